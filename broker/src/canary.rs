@@ -447,6 +447,14 @@ pub enum Mutant {
     RecoveryAdoptsDeletions,
     /// The controller merges a clone's copy of the metadata before it refuses the clone.
     RefusedCloneIsMerged,
+    /// A copy of a cluster changes the bucket that the original holds.
+    CopySharesBucket,
+    /// The objects of trimmed or expired records get no grace period.
+    ReleasedObjectsGoAtOnce,
+    /// The objects of a deleted topic get no grace period.
+    DeletedTopicGoesAtOnce,
+    /// Metadata from a backup deletes by its own settings, although the bucket has newer ones.
+    BackupOverrulesBucket,
 }
 
 #[cfg(feature = "canary")]

@@ -30,6 +30,7 @@ BAD_VALUES = {
     "tls.sasl=true": "set tls.secret",
     r"config.node\.id=1": "the chart sets node.id",
     r"config.etcd\.password=x": "envSecret",
+    r"config.remote\.storage\.options=region=a\,secret_access_key=x": "envSecret",
     "config.log.level=debug": "one key",
     r"podLabels.app\.kubernetes\.io/name=x": "another label",
     "replaceClaims={/data/1}": "not a broker's claim",

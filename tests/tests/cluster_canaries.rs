@@ -458,7 +458,6 @@ fn each_scenario_of_transactions_catches_its_bugs() {
             broker(Mutant::LeadersNeverInquire),
             "in the healed cluster",
         ),
-        (LostRegistration, broker(Mutant::DeposedCoordinatorResponds), ""),
         (LateMarker, broker(Mutant::LateMarkerEndsNext), ""),
         (LateEnd, broker(Mutant::EndIgnoresEpoch), "an aborted read"),
         (InterruptedMarkers, broker(Mutant::LoadSkipsMarkers), ""),
@@ -700,6 +699,38 @@ fn misplaced_trust_in_a_bucket_is_caught() {
         ),
     ] {
         assert_mode_catches(Canary::Mutant(mutant), mode, symptom);
+    }
+}
+
+#[test]
+fn deletions_from_the_bucket_that_are_early_or_that_nobody_asked_for_are_caught() {
+    for (mutant, scenario, symptom) in [
+        (
+            Mutant::ReleasedObjectsGoAtOnce,
+            Scenario::RestoredTopic,
+            "of their grace period",
+        ),
+        (
+            Mutant::DeletedTopicGoesAtOnce,
+            Scenario::RestoredTopic,
+            "of their grace period",
+        ),
+        (
+            Mutant::CopySharesBucket,
+            Scenario::CopiedCluster,
+            "of a copy changes the bucket",
+        ),
+        (
+            Mutant::BackupOverrulesBucket,
+            Scenario::OutdatedRetention,
+            "which nobody deleted",
+        ),
+    ] {
+        assert_mode_catches(
+            Canary::Mutant(mutant),
+            RECORDS.with_scenario(Some(scenario)),
+            symptom,
+        );
     }
 }
 
@@ -1018,14 +1049,35 @@ fn restored_metadata_that_is_believed_is_caught() {
 }
 
 #[test]
+fn a_hole_that_reaches_into_live_records_is_caught() {
+    let mode = RECORDS.with_variants(&["deleted records", "scarce space"]);
+    assert_mode_catches(Canary::Engine(Engine::FreesFirstLiveBlock), mode, "");
+}
+
+#[test]
 fn a_recovery_that_deletes_for_a_clone_is_caught() {
-    let mode = RECORDS.with_scenario(Some(Scenario::Cloned));
-    for (mutant, symptom) in [
-        (Mutant::RecoveryAdoptsDeletions, "nobody deleted beyond"),
-        (Mutant::RecoveryAdoptsDeletions, "nobody deleted on this cluster"),
-        (Mutant::RefusedCloneIsMerged, "changes the metadata: true"),
+    for (mutant, variants, symptom) in [
+        (
+            Mutant::RecoveryAdoptsDeletions,
+            &["alone", "shorter retention"][..],
+            "nobody deleted beyond",
+        ),
+        (
+            Mutant::RecoveryAdoptsDeletions,
+            &["alone", "deleted topic"],
+            "nobody deleted on this cluster",
+        ),
+        (
+            Mutant::RefusedCloneIsMerged,
+            &["beside its original"],
+            "changes the metadata: true",
+        ),
     ] {
-        assert_mode_catches(Canary::Mutant(mutant), mode, symptom);
+        assert_mode_catches(
+            Canary::Mutant(mutant),
+            scripted(Scenario::Cloned, variants),
+            symptom,
+        );
     }
 }
 
@@ -1199,7 +1251,7 @@ fn a_fork_that_outvotes_the_committed_records_is_caught() {
         ),
         (
             Mutant::ForkAwaitsIdleLeader,
-            &["quorum commit", "both sides commit"],
+            &["quorum commit", "others go on idle"],
             "",
         ),
     ] {

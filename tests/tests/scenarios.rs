@@ -390,6 +390,30 @@ fn a_cluster_from_a_backup_leaves_a_newer_bucket_intact() {
 }
 
 #[test]
+fn a_copy_of_a_cluster_only_reads_from_the_bucket() {
+    told(Scenario::CopiedCluster, 3);
+}
+
+#[test]
+fn deleted_records_stay_for_their_grace_period_and_can_be_restored() {
+    told(Scenario::RestoredTopic, 2);
+}
+
+#[test]
+fn a_backup_deletes_nothing_by_its_outdated_retention() {
+    told(Scenario::OutdatedRetention, 2);
+}
+
+#[test]
+fn no_guard_of_the_bucket_acts_on_an_ordinary_day() {
+    for variants in [&["a catch-up"], &["slow lookups"]] {
+        let plan = Plan::new(1, 0).with_scenario(Some(Scenario::OrdinaryDay));
+        run(plan.with_tiering(true).with_variants(variants))
+            .unwrap_or_else(|violation| panic!("{variants:?}: {violation}"));
+    }
+}
+
+#[test]
 fn an_estimated_size_deletes_nothing_from_the_bucket() {
     told(Scenario::UnevenBatches, 2);
 }

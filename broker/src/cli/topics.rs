@@ -26,7 +26,7 @@ use crate::protocol::native::{
 use crate::settings::MAX_MESSAGE_BYTES;
 use crate::settings::forecast::{Edit, Forecast};
 
-/// Create, list, describe, change, trim, delete, restore and rebuild topics
+/// Create, list, describe, change, trim, delete and restore topics
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence topics create events --partitions 8 --config retention.ms=3600000
@@ -54,6 +54,8 @@ enum Action {
     Delete(Delete),
     Restore(super::restore::Restore),
     Rebuild(super::restore::Rebuild),
+    Purge(super::restore::Purge),
+    TakeOver(super::restore::TakeOver),
 }
 
 /// Brokers of one partition.
@@ -162,6 +164,8 @@ impl Topics {
             Action::Delete(delete) => delete.run().await,
             Action::Restore(restore) => restore.run().await,
             Action::Rebuild(rebuild) => rebuild.run().await,
+            Action::Purge(purge) => purge.run().await,
+            Action::TakeOver(take_over) => take_over.run().await,
         }
     }
 }
@@ -493,6 +497,12 @@ fn print_tier(usage: Usage) -> Result<(), CliError> {
     line(&format!(
         "tiered storage: {local} local, {remote} in the bucket, {lag} not uploaded yet"
     ))?;
+    if usage.pending_deletion_bytes > 0 {
+        let pending = indicatif::HumanBytes(usage.pending_deletion_bytes);
+        line(&format!(
+            "{pending} of deleted records stay in the bucket until their grace period ends"
+        ))?;
+    }
     match usage.failing_partitions {
         0 => Ok(()),
         count => line(&format!(

@@ -13,9 +13,11 @@ use super::consume::choose_partitions;
 use super::names::TopicName;
 use super::output::{self, CliError, Table, or_dash};
 use super::position::Position;
-use super::preview::is_protected;
+use super::preview::{grace_note, has_flag, is_protected};
 use crate::client::{Client, ClientError, Lookups, StartAt};
-use crate::settings::is_internal_topic;
+use crate::core::tier::Usage;
+use crate::protocol::native::TopicDescription;
+use crate::settings::{is_internal_topic, tier};
 
 /// Delete the records before an offset or a time
 #[derive(Debug, Args)]
@@ -53,13 +55,18 @@ type Changes = BTreeMap<PartitionId, Change>;
 impl Trim {
     pub(super) async fn run(self) -> Result<(), CliError> {
         let client = self.remote.connect().await?;
-        self.check_topic(&client).await?;
+        let topic = self.check_topic(&client).await?;
+        let grace = self.grace_note(&client, &topic).await;
         let mut changes = self.plan(&client).await?;
         if self.execute {
-            self.confirm(&changes)?;
+            self.confirm(&changes, grace.as_deref())?;
             apply(&client, &mut changes).await;
         }
         let printed = self.print(&changes);
+        grace
+            .iter()
+            .filter(|_| !self.execute)
+            .for_each(|it| eprintln!("{it}"));
         let errors = Vec::from_iter(changes.values().filter_map(|it| it.error.as_ref()));
         match errors.first() {
             Some(error) => Err(CliError::failed(format!(
@@ -71,7 +78,15 @@ impl Trim {
         }
     }
 
-    fn confirm(&self, changes: &Changes) -> Result<(), CliError> {
+    /// For the preview of a tiered topic. A user who may not describe the cluster gets none.
+    async fn grace_note(&self, client: &Client, topic: &TopicDescription) -> Option<String> {
+        let is_shown = !self.remote.json && (!self.execute || self.confirmation.is_needed(false));
+        (is_shown && has_flag(topic, tier::ENABLE)).then_some(())?;
+        let view = super::cluster::look_if_allowed(client).await.ok()??;
+        Usage::of(&view.info, topic.id)?.grace_ms.map(grace_note)
+    }
+
+    fn confirm(&self, changes: &Changes, grace: Option<&str>) -> Result<(), CliError> {
         let count = |below: fn(&Change) -> Offset| {
             changes
                 .values()
@@ -87,11 +102,12 @@ impl Trim {
             changes.len()
         );
         explain_space();
+        grace.into_iter().for_each(|it| eprintln!("{it}"));
         ask(&format!("Trim topic {}?", self.name.as_str()))
     }
 
     /// Refuses what the brokers would, so that a preview does not promise it.
-    async fn check_topic(&self, client: &Client) -> Result<(), CliError> {
+    async fn check_topic(&self, client: &Client) -> Result<TopicDescription, CliError> {
         let name = self.name.as_str();
         if is_internal_topic(name) {
             return Err(CliError::failed(format!(
@@ -113,7 +129,7 @@ impl Trim {
                 "note: topic '{name}' has deletion.protection, which keeps the topic but not its records"
             );
         }
-        Ok(())
+        Ok(topic)
     }
 
     async fn plan(&self, client: &Client) -> Result<Changes, CliError> {

@@ -59,7 +59,7 @@ fn client(uri: &Uri, truststore: &Settings) -> io::Result<Client> {
 }
 
 /// A proxy would take such an address for its own.
-fn is_loopback(uri: &Uri) -> bool {
+pub(crate) fn is_loopback(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }

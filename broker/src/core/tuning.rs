@@ -170,6 +170,13 @@ pub(crate) struct TierTuning {
     pub(crate) settle_ms: u64,
 }
 
+impl TierTuning {
+    /// How long a listing proves that the bucket is the cluster's to change.
+    pub(crate) fn proof_ms(self) -> u64 {
+        self.settle_ms / 3
+    }
+}
+
 impl Default for TierTuning {
     fn default() -> TierTuning {
         TierTuning {

@@ -376,7 +376,7 @@ pub const KEYS: &[Key] = &[
         "Minimum time between the starts of two scrub rounds.",
         Public(|d, v| put_number(&mut d.config.scrub_interval_ms, v, 1, LONG_MAX))),
     key("file.delete.delay.ms", Long, Some("60000"),
-        "Time between a deletion and the removal of its files.",
+        "Time between a deletion and the removal of its files. If set, it also replaces the 24 hours for which a bucket keeps deleted records.",
         Public(|d, v| put_number(&mut d.config.delete_delay_ms, v, 0, LONG_MAX))),
     key("leader.epoch.checkpoint.max.entries", Int, Some("100"),
         "Leader epochs kept per partition in memory.",

@@ -13,6 +13,10 @@ pub(crate) const ENABLE: &str = "remote.storage.enable";
 pub(super) const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
 /// Holds a [`TierState`]. Only brokers and `topics restore` set it, and it is never described.
 pub(crate) const STATE: &str = "remote.storage.state";
+/// Where it is set, on a topic or else on the broker, it replaces [`DEFAULT_GRACE_MS`].
+pub(crate) const DELETE_DELAY: &str = "file.delete.delay.ms";
+/// How long the bucket keeps the objects of deleted records.
+pub(crate) const DEFAULT_GRACE_MS: u64 = 86_400_000;
 const SCHEMES: [&str; 4] = ["s3", "gs", "az", "file"];
 
 #[derive(Debug, Clone, Default)]
@@ -25,6 +29,22 @@ pub(crate) struct TierConfig {
     pub(crate) fetch_rate: u64,
     pub(super) local_ms: LocalLimit,
     pub(super) local_bytes: LocalLimit,
+}
+
+impl TierConfig {
+    /// A checksum of the bucket's address, without the credentials.
+    pub(crate) fn location(&self) -> u32 {
+        let mut address = self.url.as_ref().map(BucketUrl::to_string).unwrap_or_default();
+        for (name, value) in self.options.pairs().flatten() {
+            if ["endpoint", "base_url", "account_name"]
+                .iter()
+                .any(|it| name.contains(it))
+            {
+                address += value;
+            }
+        }
+        crc32fast::hash(address.as_bytes())
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -157,6 +177,8 @@ pub(crate) struct TierState {
     pub(crate) restored: Option<(TopicId, u32)>,
     /// It follows the second `@` in the text, where 0.4.0 does not look.
     pub(crate) bucket: Option<BucketId>,
+    /// The highest revision of the settings that the descriptor may have. It follows the third `@`, where 0.5.0 does not look.
+    pub(crate) revision: Option<u32>,
 }
 
 impl TierState {
@@ -164,6 +186,7 @@ impl TierState {
         let mut fields = text.split('@').next()?.split(':');
         let state = TierState {
             bucket: text.split('@').nth(2).and_then(BucketId::parse),
+            revision: text.split('@').nth(3).and_then(|it| it.parse().ok()),
             generation: fields.next()?.parse::<u16>().ok()?.into(),
             is_created: fields.next()?.parse().ok()?,
             restored: match fields.next() {
@@ -182,24 +205,49 @@ impl TierState {
         let known = TierState {
             is_created: true,
             bucket: None,
+            revision: None,
             ..self
         };
-        match self.bucket {
-            Some(bucket) => format!("{known}@{id}@{bucket}"),
-            None => format!("{known}@{id}"),
+        format!("{known}@{id}{}", self.suffix())
+    }
+
+    /// The fields that earlier releases ignore.
+    fn suffix(self) -> String {
+        let bucket = self.bucket.map(|it| it.to_string());
+        match (bucket, self.revision) {
+            (bucket, Some(revision)) => format!("@{}@{revision}", bucket.unwrap_or_default()),
+            (Some(bucket), None) => format!("@{bucket}"),
+            (None, None) => String::new(),
         }
     }
 
-    /// A report only adds to what is known.
-    fn apply_report(&mut self, id: TopicId, text: &str) {
+    /// A report only adds to what is known. Returns whether it counts, which means that the topic is tiered.
+    ///
+    /// The end of tiering raises the generation. So a report for one that has not begun here shows that the metadata is from a backup.
+    fn apply_report(&mut self, id: TopicId, text: &str) -> bool {
         let is_own = text.split('@').nth(1).and_then(TopicId::parse) == Some(id);
-        if let Some(report) = TierState::parse(text).filter(|it| is_own && it.generation == self.generation) {
-            self.is_created |= report.is_created;
-            self.bucket = self.bucket.or(report.bucket);
-            self.restored = self
-                .restored
-                .max(report.restored.filter(|(topic, _)| *topic == id));
+        let Some(report) = TierState::parse(text).filter(|it| is_own && it.generation >= self.generation)
+        else {
+            return false;
+        };
+        if report.generation > self.generation {
+            self.begin_generation(report.generation);
         }
+        self.is_created |= report.is_created;
+        self.bucket = self.bucket.or(report.bucket);
+        self.revision = self.revision.max(report.revision);
+        self.restored = self
+            .restored
+            .max(report.restored.filter(|(topic, _)| *topic == id));
+        true
+    }
+
+    fn begin_generation(&mut self, generation: u32) {
+        *self = TierState {
+            generation,
+            restored: self.restored,
+            ..TierState::default()
+        };
     }
 
     pub(crate) fn first_epoch(self) -> u32 {
@@ -212,7 +260,10 @@ impl fmt::Display for TierState {
         write!(f, "{}:{}", self.generation, self.is_created)?;
         self.restored
             .map_or(Ok(()), |(id, epoch)| write!(f, ":{id}:{epoch}"))?;
-        self.bucket.map_or(Ok(()), |bucket| write!(f, "@@{bucket}"))
+        match self.suffix().as_str() {
+            "" => Ok(()),
+            suffix => write!(f, "@{suffix}"),
+        }
     }
 }
 
@@ -234,6 +285,13 @@ impl TopicConfig {
             .find(|(key, _)| *key == STATE)
             .and_then(|(_, text)| TierState::parse(text))
             .unwrap_or_default()
+    }
+
+    /// The topic's own [`DELETE_DELAY`].
+    pub(crate) fn delete_delay(&self) -> Option<&str> {
+        self.overrides()
+            .find(|(key, _)| *key == DELETE_DELAY)
+            .map(|it| it.1)
     }
 
     /// Whether the bucket may hold records that the brokers lack.
@@ -260,11 +318,9 @@ impl TopicConfig {
     /// AlterConfigs removes every setting that it does not name.
     fn follow_tier_change(&mut self, id: TopicId, before: &TopicConfig) -> Result<(), TopicConfigError> {
         let mut state = before.tier_state();
-        if let Some((_, report)) = self
-            .overrides()
-            .find(|(key, _)| *key == STATE && before.tier().is_enabled)
-        {
-            state.apply_report(id, report);
+        let report = self.overrides().find(|(key, _)| *key == STATE);
+        if report.is_some_and(|(_, it)| state.apply_report(id, it)) && !before.tier().is_enabled {
+            self.set(ENABLE, "true")?;
         }
         if before.tier().is_enabled && !self.tier().is_enabled {
             if !self.tier().deletes_on_disable {
@@ -274,7 +330,7 @@ impl TopicConfig {
                     "this deletes the records in the bucket; confirm it with remote.log.delete.on.disable=true, or only stop uploads with remote.log.copy.disable=true",
                 );
             }
-            (state.generation, state.is_created, state.bucket) = (state.generation + 1, false, None);
+            state.begin_generation(state.generation + 1);
         }
         match state == TierState::default() {
             true => self.unset(STATE).map(drop),
@@ -428,6 +484,27 @@ mod tests {
                 .follow_tier_change(TopicId::default(), &config(&[on, (STATE, before)]))
                 .map(|()| after.tier_state().to_string());
             assert_eq!(state.ok().as_deref(), expected);
+        }
+    }
+
+    #[test]
+    fn a_report_brings_back_tiering_that_a_backup_lacks_but_none_that_has_ended() {
+        let id = TopicId::default();
+        for (is_enabled, before, report, expected) in [
+            ("false", "0:false", "0:true@ID@@0", (true, "0:true@@@0")),
+            ("true", "0:true@@ID@7", "1:true@ID@@0", (true, "1:true@@@0")),
+            ("true", "0:true@@ID@7", "0:true@ID@@3", (true, "0:true@@ID@7")),
+            ("true", "0:true@@ID@7", "0:true@ID@@8", (true, "0:true@@ID@8")),
+            ("false", "1:false", "0:true@ID@@0", (false, "1:false")),
+        ] {
+            let with_id = |text: &str| text.replace("ID", &id.to_string());
+            let config = |state| TopicConfig::new([(ENABLE, is_enabled), (STATE, &*with_id(state))]).unwrap();
+            let mut after = config(report);
+            after.follow_tier_change(id, &config(before)).unwrap();
+            assert_eq!(
+                (after.is_tiered(), after.tier_state().to_string()),
+                (expected.0, with_id(expected.1))
+            );
         }
     }
 

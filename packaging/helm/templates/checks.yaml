@@ -58,6 +58,8 @@
     {{- fail (printf "config: the chart sets %s itself; see the value `%s`" $key (get $managed $key)) }}
   {{- else if hasSuffix ".password" $key }}
     {{- fail (printf "config: %s would be readable in a ConfigMap; put it into the Secret that envSecret names" $key) }}
+  {{- else if and (eq $key "remote.storage.options") (regexMatch "(?i)(^|,)\\s*([a-z_]*(secret|_key|_key_base64|token)\\s*=|[a-z_]*proxy_url\\s*=[^,]*@)" (toString $value)) }}
+    {{- fail "config: a credential in remote.storage.options would be readable in a ConfigMap; put the setting as RINGFENCE_REMOTE_STORAGE_OPTIONS into the Secret that envSecret names" }}
   {{- else if or (kindIs "map" $value) (kindIs "slice" $value) }}
     {{- fail (printf "config: %s is not a single value; write a setting's whole name as one key, with \\. for each dot after --set" $key) }}
   {{- end }}

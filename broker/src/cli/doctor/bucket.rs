@@ -2,22 +2,24 @@
 
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::rc::Rc;
 use std::time::Instant;
 
+use futures_util::future::join_all;
 use ringfence_engine::io::probe::{Finding, Verdict};
 use ringfence_engine::meta::NodeMeta;
-use tokio::task::JoinSet;
 
 use super::finding;
+use crate::cli::output::CliError;
+use crate::cli::restore::{Requests, first_gap};
 use crate::client::executor;
 use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::records::{self, TOPICS, TopicRecord};
 use crate::core::metadata::{MetadataError, MetadataStore};
-use crate::core::tier::{ClusterPrefix, Marks, TierError, TopicPrefix};
+use crate::core::tier::claim::Etcd;
+use crate::core::tier::{ClusterPrefix, Marks, Op, TierError, TopicPrefix};
 use crate::protocol::native::ClusterId;
 use crate::server::bucket::{Bucket, probe};
-use crate::server::datadir::drives::find_home;
+use crate::server::datadir::drives::{absolute, find_home};
 use crate::server::datadir::{METADATA, NODE_META};
 use crate::server::store::embedded::Embedded;
 use crate::settings::Config;
@@ -26,6 +28,7 @@ use crate::settings::tier::BucketId;
 const PARALLEL_LISTINGS: usize = 16;
 const CHECK_ACCESS: &str = "check that the bucket exists, the endpoint and credentials in remote.storage.options, and the rights to put, get, list and delete";
 const CHECK_URL: &str = "check the bucket and the prefix in remote.storage.url, that a directory is mounted, and that a copied bucket is complete";
+const COMPLETE_COPY: &str = "complete a copied bucket; `ringfence topics rebuild` lists all that is missing";
 
 /// What the bucket must have.
 struct Recorded {
@@ -65,8 +68,8 @@ impl Recorded {
         }))
     }
 
-    async fn compare(&self, bucket: Rc<Bucket>) -> Result<Finding, TierError> {
-        let marks = Marks::parse(&bucket.list(&self.cluster.directory(), "").await?);
+    async fn compare(&self, config: &Config, bucket: &Requests) -> Result<Finding, TierError> {
+        let marks = Marks::parse(&bucket.keys(self.cluster.directory()).await?);
         if let Some(id) = self.identities.difference(&marks.identities).next() {
             let found = format!(
                 "it lacks the identity {id} that this broker has recorded, so it is not the cluster's bucket"
@@ -75,7 +78,7 @@ impl Recorded {
         }
         let lacking = self.undescribed_topics(bucket).await?;
         let Some(first) = lacking.first() else {
-            return Ok(report(Verdict::Ok, "it has what this broker has recorded", ""));
+            return self.compare_contents(config, bucket).await;
         };
         let found = format!(
             "it lacks the descriptors of {} of this broker's {} tiered topics, such as {first}",
@@ -92,19 +95,47 @@ impl Recorded {
         })
     }
 
-    async fn undescribed_topics(&self, bucket: Rc<Bucket>) -> Result<BTreeSet<String>, TierError> {
+    async fn undescribed_topics(&self, bucket: &Requests) -> Result<BTreeSet<String>, TierError> {
         let mut lacking = BTreeSet::new();
         for topics in self.topics.chunks(PARALLEL_LISTINGS) {
-            let mut listings = JoinSet::new();
-            for (name, prefix) in topics.iter().cloned() {
-                let bucket = Rc::clone(&bucket);
-                listings.spawn_local(async move { (name, bucket.list(&prefix.descriptors(), "").await) });
-            }
-            for (name, keys) in listings.join_all().await {
-                lacking.extend(keys?.is_empty().then_some(name));
+            let listings = topics
+                .iter()
+                .map(|(_, prefix)| bucket.names(Op::list(prefix.descriptors())));
+            for ((name, _), keys) in topics.iter().zip(join_all(listings).await) {
+                lacking.extend(keys?.is_empty().then(|| name.clone()));
             }
         }
         Ok(lacking)
+    }
+
+    /// A copy that was interrupted has the small files, and lacks objects that they name.
+    async fn compare_contents(&self, config: &Config, bucket: &Requests) -> Result<Finding, TierError> {
+        for topics in self.topics.chunks(PARALLEL_LISTINGS) {
+            for gap in join_all(topics.iter().map(|(_, prefix)| first_gap(bucket, *prefix))).await {
+                let (found, fix) = match gap {
+                    Ok(Some(gap)) => (format!("it lacks the objects of {gap}"), COMPLETE_COPY),
+                    Err(CliError::Failed(cause)) => (cause, CHECK_ACCESS),
+                    _ => continue,
+                };
+                return Ok(report(Verdict::Fail, found, fix));
+            }
+        }
+        let (etcd, path) = (
+            Etcd::of(&config.metadata),
+            absolute(&config.data_dir).display().to_string(),
+        );
+        let claim = bucket.claim(self.cluster).await?;
+        Ok(match claim.filter(|it| !it.may_be_home(etcd.as_ref(), &path)) {
+            Some(claim) => report(
+                Verdict::Warn,
+                format!(
+                    "it has what this broker has recorded, but is held by {}",
+                    claim.holder()
+                ),
+                "if this is a copy of that, give it a bucket of its own; the one that should write needs `ringfence topics take-over`",
+            ),
+            None => report(Verdict::Ok, "it has what this broker has recorded", ""),
+        })
     }
 }
 
@@ -165,7 +196,7 @@ async fn try_bucket(config: &Config) -> Result<Finding, TierError> {
     probe::all_operations(&bucket).await?;
     let millis = began.elapsed().as_millis();
     let mut finding = match Recorded::read(config) {
-        Ok(Some(recorded)) => recorded.compare(Rc::new(bucket)).await?,
+        Ok(Some(recorded)) => recorded.compare(config, &Requests::new(bucket)).await?,
         Ok(None) => report(
             Verdict::Ok,
             format!("{UNKNOWN}, because it finds no tiered topic in log.dirs"),

@@ -36,6 +36,8 @@ pub(super) struct Loss {
     /// No count includes these. They are offline, or their leader cannot tell what the bucket holds.
     pub(super) unknown_partitions: u32,
     offline_partitions: u32,
+    /// How long the bucket keeps a tiered topic's deleted records.
+    pub(super) grace_ms: Option<u64>,
 }
 
 /// A partition as its leader reports it.
@@ -211,6 +213,7 @@ pub(super) async fn estimate(
         let mut loss = Loss {
             topic: name.clone(),
             by_compaction: change.compacts,
+            grace_ms: usage.and_then(|it| it.grace_ms),
             ..Loss::default()
         };
         for (status, log) in partitions {

@@ -66,7 +66,7 @@ impl Preview {
 }
 
 /// Whether a topic has a flag set.
-fn has_flag(topic: &TopicDescription, key: &str) -> bool {
+pub(super) fn has_flag(topic: &TopicDescription, key: &str) -> bool {
     topic
         .settings
         .iter()
@@ -75,6 +75,20 @@ fn has_flag(topic: &TopicDescription, key: &str) -> bool {
 
 pub(super) fn is_protected(topic: &TopicDescription) -> bool {
     has_flag(topic, "deletion.protection")
+}
+
+/// What the grace period means for the records that a tiered topic is about to lose.
+pub(super) fn grace_note(grace_ms: u64) -> String {
+    match grace_ms {
+        0 => format!(
+            "The bucket deletes them at once too, because {} is 0.",
+            tier::DELETE_DELAY
+        ),
+        _ => format!(
+            "The bucket keeps those that were uploaded for {}. Until then, `ringfence topics restore` can bring them back.",
+            units::readable(tier::DELETE_DELAY, &grace_ms.to_string())
+        ),
+    }
 }
 
 /// Shows what a topic holds and asks, unless it is empty or the brokers will refuse to delete it.
@@ -217,7 +231,17 @@ struct Report {
 
 impl Report {
     async fn of(endpoint: &Endpoint, resource: Resource<'_>, edit: &Edit) -> Result<Report, CliError> {
-        Report::count(&endpoint.client, forecast(endpoint, resource, edit).await?).await
+        let mut report = Report::count(&endpoint.client, forecast(endpoint, resource, edit).await?).await?;
+        if edit.keys().any(|it| it == tier::DELETE_DELAY) {
+            // Without a value of its own, the topic follows brokers whose setting is not known here.
+            let delay = edit.set.iter().find(|(key, _)| key == tier::DELETE_DELAY);
+            let grace_ms = delay.and_then(|(_, value)| value.parse().ok());
+            report
+                .losses
+                .iter_mut()
+                .for_each(|it| it.grace_ms = it.grace_ms.and(grace_ms));
+        }
+        Ok(report)
     }
 
     async fn count(client: &Client, mut forecast: Forecast) -> Result<Report, CliError> {
@@ -270,7 +294,9 @@ impl Report {
             let causes = Vec::from_iter(loss.causes.iter().copied()).join(", ");
             table.row(vec![loss.topic.clone(), records, all, size, causes]);
         }
-        format!("{text}{}{}\n", table.text(), self.summary())
+        let grace = self.losses.iter().filter_map(|it| it.grace_ms).min();
+        let grace = grace.map(|it| grace_note(it) + "\n").unwrap_or_default();
+        format!("{text}{}{}\n{grace}", table.text(), self.summary())
     }
 
     fn summary(&self) -> String {

@@ -1,11 +1,13 @@
 //! The topics in a bucket.
 
 use std::path::PathBuf;
+use std::time::UNIX_EPOCH;
 
 use clap::Args;
 use futures_util::future::join_all;
 use ringfence_engine::types::TopicId;
 
+use super::report::Report;
 use super::requests::Requests;
 use crate::cli::output::CliError;
 use crate::core::tier::register::Register;
@@ -23,6 +25,12 @@ pub(super) struct Source {
     /// The topics [default: all]
     #[arg(value_name = "NAME|ID")]
     pub(super) names: Vec<String>,
+    #[command(flatten)]
+    location: Location,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Location {
     /// A broker's configuration file, for remote.storage.url and remote.storage.options
     #[arg(long, value_name = "FILE", env = "RINGFENCE_CONFIG")]
     broker_config: Option<PathBuf>,
@@ -31,9 +39,67 @@ pub(super) struct Source {
     url: Option<String>,
 }
 
+/// One generation of a topic.
+#[derive(Clone)]
 pub(super) struct ArchivedTopic {
     pub(super) prefix: TopicPrefix,
     pub(super) descriptor: Descriptor,
+    /// The topic has no later generation.
+    pub(super) is_latest: bool,
+}
+
+impl ArchivedTopic {
+    /// `None` unless the bucket has its descriptor, and also objects if it is deleted.
+    pub(super) async fn read(
+        requests: &Requests,
+        prefix: TopicPrefix,
+    ) -> Result<Option<ArchivedTopic>, TierError> {
+        let found: Option<Descriptor> = requests.load(&mut Register::new(prefix.descriptors())).await?;
+        if found.as_ref().is_none_or(|it| it.deleted_ms.is_some())
+            && requests.names(Op::list(prefix.partitions())).await?.is_empty()
+        {
+            return Ok(None);
+        }
+        let mut descriptor = found.ok_or_else(|| TierError::Missing(prefix.descriptors()))?;
+        // A new partition can upload before the descriptor has it.
+        let used = numbered(requests, prefix.partitions()).await?.pop();
+        descriptor.partitions = descriptor
+            .partitions
+            .max(used.map_or(0, |it| it.saturating_add(1)));
+        Ok(Some(ArchivedTopic {
+            prefix,
+            descriptor,
+            is_latest: true,
+        }))
+    }
+
+    /// The topic was deleted, or its tiering has ended.
+    pub(super) fn is_deleted(&self) -> bool {
+        self.descriptor.deleted_ms.is_some() || !self.is_latest
+    }
+
+    /// Names it and no other.
+    pub(super) fn address(&self) -> String {
+        format!("{}/{}", self.prefix.topic, self.prefix.generation)
+    }
+
+    pub(super) fn is_named(&self, name: &str) -> bool {
+        [
+            &self.descriptor.name,
+            &self.prefix.topic.to_string(),
+            &self.address(),
+        ]
+        .iter()
+        .any(|it| *it == name)
+    }
+}
+
+/// The numbers of the directories in one, in order.
+async fn numbered(requests: &Requests, directory: String) -> Result<Vec<u32>, TierError> {
+    let names = requests.names(Op::Directories(directory)).await?;
+    let mut numbers = Vec::from_iter(names.iter().filter_map(|it| it.parse::<u32>().ok()));
+    numbers.order_by(Ord::cmp);
+    Ok(numbers)
 }
 
 pub(super) struct Archive {
@@ -49,6 +115,10 @@ impl From<TierError> for CliError {
 
 impl Archive {
     pub(super) fn open(source: &Source) -> Result<Archive, CliError> {
+        Archive::open_at(&source.location)
+    }
+
+    pub(super) fn open_at(source: &Location) -> Result<Archive, CliError> {
         let flags = source
             .url
             .iter()
@@ -71,88 +141,109 @@ impl Archive {
         }
     }
 
-    /// In the order of their names.
-    pub(super) async fn select(
-        &self,
-        names: &[String],
-        problems: &mut Vec<String>,
-    ) -> Result<Vec<ArchivedTopic>, TierError> {
+    /// With the deleted ones that still have objects, in the order of their names.
+    pub(super) async fn all(&self, problems: &mut Vec<String>) -> Result<Vec<ArchivedTopic>, TierError> {
         let directories = self.requests.names(Op::Directories(String::new())).await?;
+        let ids = Vec::from_iter(directories.iter().filter_map(|it| TopicId::parse(it)));
         let mut topics = Vec::new();
-        for ids in
-            Vec::from_iter(directories.iter().filter_map(|it| TopicId::parse(it))).chunks(TOPICS_AT_ONCE)
-        {
-            for (id, found) in ids
+        for some in ids.chunks(TOPICS_AT_ONCE) {
+            for (id, found) in some
                 .iter()
-                .zip(join_all(ids.iter().map(|id| self.topic(*id))).await)
+                .zip(join_all(some.iter().map(|id| self.generations(*id))).await)
             {
                 match found {
-                    Ok(topic) => topics.extend(topic),
+                    Ok(found) => topics.extend(found),
                     Err(error) => problems.push(format!("{id}: {error}")),
                 }
             }
         }
-        let is_named = |topic: &ArchivedTopic, name: &String| {
-            topic.descriptor.name == *name || topic.prefix.topic.to_string() == *name
-        };
-        let absent = names
-            .iter()
-            .filter(|name| !topics.iter().any(|it| is_named(it, name)));
-        problems.extend(
-            absent.map(|name| format!("{name} is not in the bucket; run this without names to see what is")),
-        );
-        topics.retain(|it| names.is_empty() || names.iter().any(|name| is_named(it, name)));
         topics.order_by(|a, b| a.descriptor.name.cmp(&b.descriptor.name));
-        if topics.is_empty() && problems.is_empty() {
-            problems.push("the bucket has no topics; check the prefix in its URL".to_owned());
-        }
         Ok(topics)
     }
 
-    async fn highest(&self, directory: String) -> Result<Option<u32>, TierError> {
-        let names = self.requests.names(Op::Directories(directory)).await?;
-        Ok(names.iter().filter_map(|it| it.parse().ok()).max())
-    }
-
-    /// `None` if it was deleted.
-    async fn topic(&self, topic: TopicId) -> Result<Option<ArchivedTopic>, TierError> {
-        let Some(generation) = self.highest(topic.to_string()).await? else {
-            return Ok(None);
-        };
-        let prefix = TopicPrefix { topic, generation };
-        let found: Option<Descriptor> = self
-            .requests
-            .load(&mut Register::new(prefix.descriptors()))
-            .await?;
-        if found.is_none()
-            && !self
-                .requests
-                .names(Op::list(prefix.partitions()))
-                .await?
-                .is_empty()
-        {
-            return Err(TierError::Missing(prefix.descriptors()));
+    async fn generations(&self, topic: TopicId) -> Result<Vec<ArchivedTopic>, TierError> {
+        let (generations, mut all) = (numbered(&self.requests, topic.to_string()).await?, Vec::new());
+        for &generation in &generations {
+            let found = ArchivedTopic::read(&self.requests, TopicPrefix { topic, generation }).await?;
+            let is_latest = generations.last() == Some(&generation);
+            all.extend(found.map(|it| ArchivedTopic { is_latest, ..it }));
         }
-        let Some(mut descriptor) = found.filter(|it| it.deleted_ms.is_none()) else {
-            return Ok(None);
-        };
-        // A new partition can upload before the descriptor has it.
-        let used = self
-            .highest(prefix.partitions())
-            .await?
-            .map_or(0, |it| it.saturating_add(1));
-        descriptor.partitions = descriptor.partitions.max(used);
-        Ok(Some(ArchivedTopic { prefix, descriptor }))
+        Ok(all)
     }
 
-    /// Returns how often the topic has moved now.
+    /// The named topics, or all that are not deleted. A name stands for a deleted topic only if no other has it.
+    pub(super) async fn select(
+        &self,
+        names: &[String],
+        report: &mut Report,
+    ) -> Result<Vec<ArchivedTopic>, TierError> {
+        let mut topics = self.all(&mut report.problems).await?;
+        let absent = names
+            .iter()
+            .filter(|name| !topics.iter().any(|it| it.is_named(name)));
+        report.problems.extend(
+            absent.map(|name| format!("{name} is not in the bucket; run this without names to see what is")),
+        );
+        if topics.is_empty() && report.problems.is_empty() {
+            report
+                .problems
+                .push("the bucket has no topics; check the prefix in its URL".to_owned());
+        }
+        topics.retain(|it| names.is_empty() || names.iter().any(|name| it.is_named(name)));
+        let is_live = |name: &&String| topics.iter().any(|it| it.is_named(name) && !it.is_deleted());
+        let of_deleted = Vec::from_iter(names.iter().filter(|name| !is_live(name)));
+        topics.retain(|topic| {
+            let is_wanted = !topic.is_deleted() || of_deleted.iter().any(|name| topic.is_named(name));
+            report.warnings.extend((!is_wanted).then(|| {
+                let (name, address) = (&topic.descriptor.name, topic.address());
+                format!("the deleted topic {name} is left out; while it has objects, {address} names it")
+            }));
+            is_wanted
+        });
+        Ok(topics)
+    }
+
+    /// Also removes the mark of a deletion. Returns how often the topic has moved now.
     pub(super) async fn set_owner(
         &self,
         topic: &ArchivedTopic,
         cluster: ClusterId,
+        partitions: Option<u32>,
     ) -> Result<u32, TierError> {
-        let edit = |it: &mut Descriptor| (it.cluster, it.restores) = (cluster.to_string(), it.restores + 1);
+        let edit = |it: &mut Descriptor| {
+            (it.cluster, it.restores, it.deleted_ms) = (cluster.to_string(), it.restores + 1, None);
+            it.partitions = partitions.unwrap_or(it.partitions);
+        };
+        self.check_unchanged(topic).await?;
         let owned = self.requests.change(topic.prefix.descriptors(), &edit).await?;
-        owned.check_owner(cluster).map(|()| owned.restores)
+        Ok(owned.restores)
+    }
+
+    /// Fails if the topic was deleted or restored since it was read.
+    pub(super) async fn check_unchanged(&self, topic: &ArchivedTopic) -> Result<(), TierError> {
+        let mut register = Register::<Descriptor>::new(topic.prefix.descriptors());
+        let state = |it: &Descriptor| (it.restores, it.deleted_ms);
+        match self.requests.load(&mut register).await?.as_ref().map(state) == Some(state(&topic.descriptor)) {
+            true => Ok(()),
+            false => Err(TierError::Conflict),
+        }
+    }
+
+    pub(super) async fn mark_deleted(&self, topic: &ArchivedTopic) -> Result<(), TierError> {
+        let now_ms = UNIX_EPOCH.elapsed().map_or(0, |it| it.as_millis() as i64);
+        let edit = |it: &mut Descriptor| it.deleted_ms = it.deleted_ms.or(Some(now_ms));
+        self.requests
+            .change(topic.prefix.descriptors(), &edit)
+            .await
+            .map(drop)
+    }
+
+    /// Writes the descriptor of a topic that has none.
+    pub(super) async fn describe(&self, topic: &ArchivedTopic) -> Result<(), TierError> {
+        let edit = |it: &mut Descriptor| it.clone_from(&topic.descriptor);
+        self.requests
+            .change(topic.prefix.descriptors(), &edit)
+            .await
+            .map(drop)
     }
 }

@@ -1,25 +1,33 @@
 //! `ringfence topics restore`: creates topics from the bucket of tiered storage, or takes them back from another cluster.
 
 mod archive;
+mod expiry;
 mod partitions;
+mod purge;
 mod rebuild;
 mod report;
 mod requests;
+mod take_over;
 mod target;
-
-use std::collections::BTreeMap;
 
 use clap::Args;
 use futures_util::future::join_all;
+use ringfence_engine::types::TopicId;
 
 use self::archive::{Archive, ArchivedTopic, Source, TOPICS_AT_ONCE};
 use self::partitions::{Action, Partitions, Task};
+pub(super) use self::purge::Purge;
 pub(super) use self::rebuild::Rebuild;
 use self::report::{Outcome, PartitionReport, Report};
+pub(super) use self::requests::Requests;
+pub(super) use self::take_over::TakeOver;
 use self::target::Target;
+use super::confirmation::{Confirmation, ask};
 use super::output::CliError;
 use super::{Remote, key_value};
 use crate::client::{ClusterView, NewTopic};
+use crate::core::tier::{Descriptor, TopicPrefix};
+use crate::server::control::random_id;
 use crate::settings::goal::MIN_ISR;
 use crate::settings::tier::{self, TierState};
 
@@ -29,14 +37,15 @@ const NOT_RESTORED: &str = "Not in the bucket: records from END on, topics that 
 const UNCHANGED: &str = "Nothing was changed. With --execute, this cluster takes the topics over from their owner, even if that still runs.";
 const UNDO: &str = "To undo this, run the same command on the former owner. Deleting a topic here before that deletes its objects.";
 
-/// Bring tiered topics back from their bucket, into a new cluster or their former one
+/// Bring tiered topics back from their bucket: into a new cluster, into their former one, or after a deletion
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence topics restore --broker-config /etc/ringfence/ringfence.toml
   ringfence topics restore orders --url s3://logs/prod --config retention.ms=-1 --execute
+  ringfence topics restore orders --url s3://logs/prod --as orders-restored --execute
 
-No records are copied. The cluster that had the topics loses the use of their objects.
-To undo a restore, run this command on that cluster.")]
+Without --as, no records are copied, and the cluster that had the topics loses the use of their objects.
+To undo that, run this command on that cluster. A deleted topic is restored only if it is named.")]
 pub(super) struct Restore {
     #[command(flatten)]
     source: Source,
@@ -46,6 +55,9 @@ pub(super) struct Restore {
     /// A setting that differs from the stored one, for instance retention.ms=-1
     #[arg(long, short, value_name = "KEY=VALUE", value_parser = key_value)]
     config: Vec<(String, String)>,
+    /// Copy one topic into a new one, with the deleted records that the bucket still has, and without retention
+    #[arg(long = "as", value_name = "NAME")]
+    copy_name: Option<String>,
     /// End each partition at its first gap, and give up the records after it
     #[arg(long)]
     stop_at_gap: bool,
@@ -56,6 +68,8 @@ pub(super) struct Restore {
     #[arg(long)]
     execute: bool,
     #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
     remote: Remote,
 }
 
@@ -64,14 +78,15 @@ struct Context<'a> {
     target: &'a Target,
     partitions: Partitions<'a>,
     is_own_bucket: bool,
+    writes: bool,
 }
 
 impl Restore {
     pub(super) async fn run(self) -> Result<(), CliError> {
-        let (archive, mut report) = (&Archive::open(&self.source)?, Report::default());
+        let archive = &Archive::open(&self.source)?;
         let target = &Target::of(self.remote.connect().await?).await?;
-        report.cluster = Some(target.view.info.cluster.to_string());
-        let topics = archive.select(&self.source.names, &mut report.problems).await?;
+        let mut report = Report::of(target);
+        let topics = archive.select(&self.source.names, &mut report).await?;
         let mismatch = target.mismatch(archive).await?;
         if let Some(cause) = &mismatch {
             let refusal = format!(
@@ -83,90 +98,163 @@ impl Restore {
             }
             report.warnings.push(refusal);
         }
-        self.check_names(&topics)?;
-        let cx = Context {
+        self.check_names(target, &topics)?;
+        let context = |writes| Context {
             archive,
             target,
             partitions: Partitions::new(&archive.requests, &topics),
             is_own_bucket: mismatch.is_none(),
+            writes,
         };
+        if self.execute && self.confirmation.is_needed(self.remote.json) {
+            confirm(
+                &self
+                    .restore_all(context(false), &topics, Report::of(target))
+                    .await?,
+            )?;
+        }
+        let report = self.restore_all(context(self.execute), &topics, report).await?;
+        let footer = match (self.copy_name.is_some(), self.execute) {
+            (false, false) => &[NOT_RESTORED, UNCHANGED][..],
+            (false, true) => &[NOT_RESTORED, UNDO],
+            (true, false) => {
+                &["Nothing was changed. With --execute, these records are copied into the new topic."]
+            }
+            (true, true) => &[],
+        };
+        report.finish(self.remote.json, footer)
+    }
+
+    fn check_names(&self, target: &Target, topics: &[ArchivedTopic]) -> Result<(), CliError> {
+        if self.copy_name.is_some() && self.source.names.len() != 1 {
+            return Err(CliError::Usage("with --as, name exactly one topic".to_owned()));
+        }
+        let is_new = |it: &&ArchivedTopic| self.copy_name.is_some() || target.name_of(it).is_none();
+        let new = Vec::from_iter(topics.iter().filter(is_new));
+        let clashes = |pair: &&[&ArchivedTopic]| self.name(pair[0]) == self.name(pair[1]);
+        match new.windows(2).find(clashes) {
+            Some([a, b]) if self.execute => Err(CliError::failed(format!(
+                "{} and {} are both named {}; choose one by its id",
+                a.address(),
+                b.address(),
+                a.descriptor.name
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    fn name<'a>(&'a self, topic: &'a ArchivedTopic) -> &'a str {
+        self.copy_name.as_ref().unwrap_or(&topic.descriptor.name)
+    }
+
+    async fn restore_all(
+        &self,
+        cx: Context<'_>,
+        topics: &[ArchivedTopic],
+        mut report: Report,
+    ) -> Result<Report, CliError> {
         for some in topics.chunks(TOPICS_AT_ONCE) {
             let outcomes = join_all(some.iter().map(|it| self.restore(&cx, it))).await;
             some.iter()
                 .zip(outcomes)
                 .try_for_each(|(topic, outcome)| report.add(topic, outcome))?;
         }
-        drop(cx);
-        report.finish(
-            self.remote.json,
-            &[NOT_RESTORED, if self.execute { UNDO } else { UNCHANGED }],
-        )
-    }
-
-    fn check_names(&self, topics: &[ArchivedTopic]) -> Result<(), CliError> {
-        match topics
-            .windows(2)
-            .find(|pair| pair[0].descriptor.name == pair[1].descriptor.name)
-        {
-            Some([a, b]) if self.execute => Err(CliError::failed(format!(
-                "{} and {} are both named {}; choose one by its id",
-                a.prefix.topic, b.prefix.topic, a.descriptor.name
-            ))),
-            _ => Ok(()),
-        }
+        Ok(report)
     }
 
     async fn restore(&self, cx: &Context<'_>, topic: &ArchivedTopic) -> Outcome {
-        let action = Action::TakeOver {
-            stops_at_gap: self.stop_at_gap,
-        };
-        let task = Task {
-            topic,
-            leaders: &BTreeMap::new(),
-            action,
-            restores: None,
-        };
-        match cx.target.namesake(topic) {
-            None => self.take_over(cx, task).await,
-            Some(other) if other != topic.prefix.topic => Err(CliError::failed(
-                "this cluster has another topic of that name; stop its clients, and delete it first",
-            )),
-            Some(_) if !cx.is_own_bucket => Ok(("present", cx.partitions.run(task).await?)),
-            Some(_) => {
-                let task = Task {
-                    leaders: &cx.target.remembered(topic).await?,
-                    ..task
-                };
-                match cx.target.owns(topic) {
-                    true => Ok(("present", cx.partitions.run(task).await?)),
-                    false => self.take_back(cx, task).await,
-                }
+        if self.copy_name.is_some() || cx.target.name_of(topic).is_none() {
+            return self.create(cx, topic).await;
+        }
+        let task = Task::new(topic, Action::Inspect);
+        if !cx.is_own_bucket {
+            return Ok(("present", cx.partitions.run(task).await?));
+        }
+        if !topic.is_latest || (topic.is_deleted() && !cx.target.is_tiered(topic).await?) {
+            return Err(CliError::failed(
+                "its tiering has ended; copy the records that it had in the bucket into a new topic with --as NAME",
+            ));
+        }
+        // A broker from a backup has a topic that was deleted since.
+        if topic.is_deleted() && topic.descriptor.cluster == cx.target.view.info.cluster.to_string() {
+            let found = cx.partitions.run(task).await?;
+            if cx.writes {
+                cx.archive
+                    .set_owner(topic, cx.target.view.info.cluster, None)
+                    .await?;
             }
+            return Ok((if cx.writes { "restored" } else { "restorable" }, found));
+        }
+        let task = Task {
+            leaders: &cx.target.remembered(topic).await?,
+            ..task
+        };
+        match cx.target.owns(topic) {
+            true => Ok(("present", cx.partitions.run(task).await?)),
+            false => self.take_back(cx, task).await,
         }
     }
 
-    async fn take_over(&self, cx: &Context<'_>, task: Task<'_>) -> Outcome {
-        let (Target { client, view, .. }, topic) = (cx.target, task.topic);
+    async fn create(&self, cx: &Context<'_>, topic: &ArchivedTopic) -> Outcome {
+        let Target { client, view, .. } = cx.target;
+        self.check_creation(cx, topic).await?;
+        let action = Action::TakeOver {
+            stops_at_gap: self.stop_at_gap,
+            revives: self.copy_name.is_some(),
+        };
+        let task = Task {
+            retention: expiry::retention(&self.definition(view, topic, 0).settings)?,
+            ..Task::new(topic, action)
+        };
+        if !cx.writes {
+            return Ok(("restorable", cx.partitions.run(task).await?));
+        }
+        let copy = self
+            .copy_name
+            .as_deref()
+            .map(|it| copy_of(topic, it, cx.target))
+            .transpose()?;
+        let new = copy.as_ref().unwrap_or(topic);
+        // Before the old cluster loses the topic.
+        client.check_topic(self.definition(view, new, 0)).await?;
+        if let Some(copy) = &copy {
+            cx.archive.describe(copy).await?;
+            cx.partitions.copy(topic, copy.prefix).await?;
+        }
+        let restores = Some(cx.archive.set_owner(new, view.info.cluster, None).await?);
+        let partitions = cx
+            .partitions
+            .run(Task {
+                topic: new,
+                restores,
+                ..task
+            })
+            .await?;
+        let epoch = partitions.iter().map(PartitionReport::epoch).max().unwrap_or(0);
+        client.create_topic(self.definition(view, new, epoch)).await?;
+        Ok(("restored", partitions))
+    }
+
+    async fn check_creation(&self, cx: &Context<'_>, topic: &ArchivedTopic) -> Result<(), CliError> {
         let (name, had, brokers) = (
-            &topic.descriptor.name,
+            self.name(topic),
             topic.descriptor.replication_factor,
-            view.live.len(),
+            cx.target.view.live.len(),
         );
-        if self.replication_factor.is_none() && usize::from(had) > brokers {
+        if cx.target.has_name(name) {
+            return Err(CliError::failed(
+                "this cluster has another topic of that name; stop its clients and delete it first, or choose a name with --as",
+            ));
+        }
+        if self.copy_name.is_none() && cx.writes {
+            cx.target.await_deletion(topic).await?;
+        }
+        if self.replication_factor.is_none() && usize::from(had) > brokers && cx.writes == self.execute {
             eprintln!(
                 "warning: {name} had {had} replicas, but gets {brokers}, and at most that {MIN_ISR}; start more brokers first, or raise both afterwards"
             );
         }
-        if !self.execute {
-            return Ok(("restorable", cx.partitions.run(task).await?));
-        }
-        // Before the old cluster loses the topic.
-        client.check_topic(self.definition(view, topic, 0)).await?;
-        let restores = Some(cx.archive.set_owner(topic, view.info.cluster).await?);
-        let partitions = cx.partitions.run(Task { restores, ..task }).await?;
-        let epoch = partitions.iter().map(PartitionReport::epoch).max().unwrap_or(0);
-        client.create_topic(self.definition(view, topic, epoch)).await?;
-        Ok(("restored", partitions))
+        Ok(())
     }
 
     /// The descriptor changes last, because this cluster's leaders must not load a manifest with the other's records.
@@ -177,7 +265,7 @@ impl Restore {
             may_discard: self.discard_uploads || !self.execute,
         };
         let found = cx.partitions.run(Task { action, ..task }).await?;
-        if !self.execute {
+        if !cx.writes {
             return Ok(("returnable", found));
         }
         cx.partitions.count_again(task.topic);
@@ -190,14 +278,18 @@ impl Restore {
                 ..task
             })
             .await?;
-        cx.archive.set_owner(task.topic, cluster).await?;
+        cx.archive
+            .set_owner(task.topic, cluster, Some(task.leaders.len() as u32))
+            .await?;
         Ok(("returned", partitions))
     }
 
     fn definition(
         &self,
         view: &ClusterView,
-        ArchivedTopic { prefix, descriptor }: &ArchivedTopic,
+        ArchivedTopic {
+            prefix, descriptor, ..
+        }: &ArchivedTopic,
         last_epoch: u32,
     ) -> NewTopic {
         let replication_factor = self
@@ -207,6 +299,7 @@ impl Restore {
             generation: prefix.generation,
             is_created: true,
             bucket: None,
+            revision: Some(descriptor.revision),
             restored: Some((prefix.topic, last_epoch + EPOCH_MARGIN)),
         };
         let mut settings = descriptor.settings.clone();
@@ -216,6 +309,9 @@ impl Restore {
         settings
             .entry(crate::settings::compaction::POLICY.to_owned())
             .or_insert_with(|| "delete".to_owned());
+        if self.copy_name.is_some() {
+            settings.extend(["retention.ms", "retention.bytes"].map(|key| (key.to_owned(), "-1".to_owned())));
+        }
         settings.extend(self.config.clone());
         settings.extend([
             (tier::STATE.to_owned(), state.to_string()),
@@ -229,4 +325,59 @@ impl Restore {
             settings: settings.into_iter().collect(),
         }
     }
+}
+
+/// Asks unless no record would go.
+fn confirm(preview: &Report) -> Result<(), CliError> {
+    match preview.losses() {
+        0 => Ok(()),
+        records => {
+            preview.show()?;
+            eprintln!("Up to {records} records would be deleted.");
+            ask("Restore all the same?")
+        }
+    }
+}
+
+/// A new topic for a copy of this one's objects.
+fn copy_of(topic: &ArchivedTopic, name: &str, target: &Target) -> Result<ArchivedTopic, CliError> {
+    let id = random_id().map_err(|error| CliError::failed(format!("cannot choose a topic id: {error}")))?;
+    Ok(ArchivedTopic {
+        prefix: TopicPrefix {
+            topic: TopicId(id),
+            generation: 0,
+        },
+        descriptor: Descriptor {
+            cluster: target.view.info.cluster.to_string(),
+            name: name.to_owned(),
+            deleted_ms: None,
+            ..topic.descriptor.clone()
+        },
+        is_latest: true,
+    })
+}
+
+/// Names the first records of a topic whose objects the bucket lacks.
+pub(super) async fn first_gap(requests: &Requests, prefix: TopicPrefix) -> Result<Option<String>, CliError> {
+    let Some(topic) = ArchivedTopic::read(requests, prefix)
+        .await?
+        .filter(|it| !it.is_deleted())
+    else {
+        return Ok(None);
+    };
+    let (name, partitions) = (
+        &topic.descriptor.name,
+        Partitions::new(requests, std::slice::from_ref(&topic)),
+    );
+    let found = partitions.run(Task::new(&topic, Action::Inspect)).await?;
+    Ok(match found.iter().find_map(PartitionReport::first_gap) {
+        Some((index, gap)) => Some(format!(
+            "offsets {} to {} of {name}/{index}",
+            gap.start,
+            gap.end - 1
+        )),
+        None => {
+            (found.iter().position(PartitionReport::is_absent)).map(|index| format!("all of {name}/{index}"))
+        }
+    })
 }

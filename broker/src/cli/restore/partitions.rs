@@ -9,12 +9,14 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tokio::sync::Semaphore;
 
 use super::archive::ArchivedTopic;
+use super::expiry::first_retained;
 use super::report::PartitionReport;
 use super::requests::{ATTEMPTS, Requests};
 use crate::cli::output::CliError;
 use crate::core::tier::rebuild::{Condition, Goal, Inventory, Plan, Remembered, Versions};
 use crate::core::tier::register::{self, Register};
-use crate::core::tier::{Manifest, Prefix, TierError, Writer};
+use crate::core::tier::{LISTING_KEYS, Manifest, Op, Prefix, TierError, TopicPrefix, Writer};
+use crate::settings::tier::Retention;
 
 const PARTITIONS_AT_ONCE: usize = 64;
 /// Each may hold a whole object in memory.
@@ -24,17 +26,27 @@ const LINE_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy)]
 pub(super) enum Action<'a> {
+    /// Only compares the manifest with a listing.
+    Inspect,
     Rebuild,
     /// Afterwards the former owner can neither add nor delete objects. It may be repeated.
     TakeOver {
         stops_at_gap: bool,
+        /// Deleted records return too, as far as the bucket still has them.
+        revives: bool,
     },
     /// The history goes back to where this cluster lost it.
     TakeBack {
         cluster: &'a str,
         may_discard: bool,
     },
+    /// The same for a bucket that a copy of this cluster has held.
+    Rewind {
+        may_discard: bool,
+    },
 }
+
+static NO_LEADERS: BTreeMap<u32, Remembered> = BTreeMap::new();
 
 #[derive(Clone, Copy)]
 pub(super) struct Task<'a> {
@@ -43,34 +55,59 @@ pub(super) struct Task<'a> {
     pub(super) action: Action<'a>,
     /// The owner's count of restores, for the new manifests. Without it nothing is written.
     pub(super) restores: Option<u32>,
+    /// What the topic is about to get.
+    pub(super) retention: Retention,
 }
 
-impl Task<'_> {
-    fn goal(&self, index: u32, stored: &Manifest) -> Goal {
+impl<'a> Task<'a> {
+    /// It writes nothing, and knows no leader.
+    pub(super) fn new(topic: &'a ArchivedTopic, action: Action<'a>) -> Task<'a> {
+        Task {
+            topic,
+            leaders: &NO_LEADERS,
+            action,
+            restores: None,
+            retention: Retention::default(),
+        }
+    }
+
+    fn goal(&self, index: u32, stored: &Manifest) -> Result<Goal, CliError> {
         let leader = self.leaders.get(&index).copied();
         let goal = Goal {
             leader: leader.unwrap_or_default(),
             ..Goal::default()
         };
-        match self.action {
+        Ok(match self.action {
+            Action::Inspect => goal,
             Action::Rebuild => Goal {
                 reads_all_pages: true,
                 ..goal
             },
-            Action::TakeOver { stops_at_gap } => Goal { stops_at_gap, ..goal },
+            Action::TakeOver { stops_at_gap, revives } => Goal { stops_at_gap, revives_from: revives.then_some(0), ..goal },
             // The cluster has no records of a partition that was added meanwhile.
             Action::TakeBack { cluster, .. } => Goal {
                 limit: Some(leader.map_or(0, |it| stored.end_for(cluster, it.epoch))),
+                revives_from: goal.leader.start,
                 ..goal
             },
-        }
+            Action::Rewind { .. } => Goal {
+                limit: Some(leader.map_or(Some(0), shared_end).ok_or_else(|| {
+                    CliError::failed(format!(
+                        "partition {index} has no leader that knows what it has uploaded; see `ringfence cluster`, or add --keep-uploads"
+                    ))
+                })?),
+                revives_from: goal.leader.start,
+                ..goal
+            },
+        })
     }
 
     fn sign(&self, manifest: &mut Manifest, goal: &Goal, restores: u32) {
         let (former, end) = (&self.topic.descriptor.cluster, manifest.end());
         manifest.writer.restores = restores;
         match self.action {
-            Action::Rebuild => {}
+            Action::Inspect | Action::Rebuild => {}
+            Action::Rewind { .. } => manifest.writer = Writer::operator(restores, goal.leader.epoch),
             Action::TakeOver { .. } => _ = manifest.former_owners.insert(former.clone(), end),
             Action::TakeBack { cluster, .. } => {
                 manifest.writer = Writer::operator(restores, goal.leader.epoch);
@@ -83,6 +120,14 @@ impl Task<'_> {
             .values_mut()
             .for_each(|it| *it = end.min(*it));
     }
+}
+
+/// A leader that does not hold the bucket records none of the holder's uploads. It reports no upload once all are deleted.
+fn shared_end(leader: Remembered) -> Option<u64> {
+    leader
+        .confirmed
+        .filter(|it| *it > 0)
+        .or(leader.confirmed.and(leader.local_start))
 }
 
 /// Keeps the other cluster's deletions from the records that are still on this one's disks.
@@ -154,20 +199,48 @@ impl<'a> Partitions<'a> {
         join_all(all).await.into_iter().collect()
     }
 
+    /// Copies a topic's objects to another. One that is deleted meanwhile becomes a gap.
+    pub(super) async fn copy(&self, topic: &ArchivedTopic, to: TopicPrefix) -> Result<(), TierError> {
+        for index in 0..topic.descriptor.partitions {
+            let [source, target] = [topic.prefix, to].map(|it| it.partition(index).objects());
+            for keys in self.requests.keys(source.clone()).await?.chunks(LISTING_KEYS) {
+                let copies = keys.iter().map(async |key| {
+                    let _turn = self.transfers.acquire().await;
+                    if let Some(bytes) = Box::pin(self.requests.get(key.clone())).await? {
+                        let creation = Op::Create(key.replacen(&source, &target, 1), vec![bytes]);
+                        Box::pin(self.requests.execute(&creation)).await?;
+                    }
+                    self.on_downloaded();
+                    Ok::<(), TierError>(())
+                });
+                try_join_all(copies).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn on_downloaded(&self) {
+        self.downloads.set(self.downloads.get() + 1);
+        self.show_progress();
+    }
+
     async fn partition(&self, task: Task<'_>, index: u32) -> Result<PartitionReport, CliError> {
         let (prefix, mut inventory) = (task.topic.prefix.partition(index), Inventory::default());
         for _ in 0..ATTEMPTS {
             self.list(prefix, &mut inventory).await?;
             let (goal, stored_end) = (
-                task.goal(index, &inventory.versions().manifest),
+                task.goal(index, &inventory.versions().manifest)?,
                 inventory.versions().manifest.end(),
             );
             let mut plan = self.plan(prefix, &mut inventory, &goal).await?;
-            if let Action::TakeBack { may_discard, .. } = task.action {
+            if let Action::TakeBack { may_discard, .. } | Action::Rewind { may_discard } = task.action {
                 check_return(index, &plan, &goal, stored_end, may_discard)?;
                 prepare_return(&mut plan, &goal);
             }
             let mut report = PartitionReport::new(prefix, index, &plan, &goal, stored_end);
+            report.set_first_retained(
+                first_retained(self.requests, prefix, &plan.manifest, task.retention).await?,
+            );
             let Some(restores) = task.restores else {
                 return Ok(report);
             };
@@ -255,8 +328,7 @@ impl<'a> Partitions<'a> {
                 inventory
                     .borrow_mut()
                     .on_downloaded(name, bytes.as_deref().unwrap_or_default(), now_ms);
-                self.downloads.set(self.downloads.get() + 1);
-                self.show_progress();
+                self.on_downloaded();
                 Ok::<(), TierError>(())
             });
             try_join_all(downloads).await?;
@@ -296,6 +368,8 @@ fn check_return(
 ) -> Result<(), CliError> {
     let end = goal.limit.unwrap_or(stored_end);
     Err(CliError::failed(match plan.condition {
+        // Its first manifest is yet to be written.
+        Condition::Missing if goal.leader.confirmed == Some(0) && plan.manifest.end() == 0 => return Ok(()),
         Condition::Missing | Condition::Corrupt => {
             format!("partition {index} has no usable manifest; run `ringfence topics rebuild` first")
         }

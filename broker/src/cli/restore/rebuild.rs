@@ -33,7 +33,7 @@ impl Rebuild {
     pub(in crate::cli) async fn run(self) -> Result<(), CliError> {
         let (archive, mut report) = (Archive::open(&self.source)?, Report::default());
         let target = self.target(&archive, &mut report).await?;
-        let topics = archive.select(&self.source.names, &mut report.problems).await?;
+        let topics = archive.select(&self.source.names, &mut report).await?;
         let partitions = Partitions::new(&archive.requests, &topics);
         for some in topics.chunks(TOPICS_AT_ONCE) {
             let outcomes = join_all(
@@ -83,10 +83,9 @@ impl Rebuild {
         let restores = self.execute.then_some(topic.descriptor.restores);
         let found = partitions
             .run(Task {
-                topic,
                 leaders,
-                action: Action::Rebuild,
                 restores,
+                ..Task::new(topic, Action::Rebuild)
             })
             .await?;
         let state = match found.iter().all(PartitionReport::is_sound) {

@@ -6,6 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde::Serialize;
 
 use super::archive::ArchivedTopic;
+use super::target::Target;
 use crate::cli::output::{self, CliError, Table, line, or_dash};
 use crate::core::tier::rebuild::{Condition, Goal, Plan};
 use crate::core::tier::{Manifest, Prefix};
@@ -46,7 +47,13 @@ pub(super) struct PartitionReport {
     /// What another cluster has uploaded or deleted since it took the topic from this one.
     discarded: Option<Range<u64>>,
     deleted: Option<Range<u64>>,
+    /// What retention deletes at once, and what `--stop-at-gap` gives up.
+    expired: Option<Range<u64>>,
+    cut_off: Option<Range<u64>>,
     unreadable: Vec<String>,
+    /// The manifest is made from the objects on purpose.
+    #[serde(skip)]
+    is_revived: bool,
     #[serde(skip)]
     has_leader: bool,
     #[serde(skip)]
@@ -72,6 +79,10 @@ impl PartitionReport {
                 .and(goal.leader.start)
                 .map(|start| start..plan.manifest.start)
                 .filter(|it| !it.is_empty()),
+            expired: None,
+            cut_off: Some(plan.manifest.end()..plan.promised_end)
+                .filter(|it| goal.stops_at_gap && !it.is_empty()),
+            is_revived: goal.revives_from.is_some(),
             unreadable: plan
                 .unreadable
                 .iter()
@@ -80,6 +91,15 @@ impl PartitionReport {
             has_leader: goal.leader.local_start.is_some(),
             is_written: false,
         }
+    }
+
+    pub(super) fn set_first_retained(&mut self, offset: u64) {
+        self.expired = Some(self.extent.start..offset).filter(|it| !it.is_empty());
+    }
+
+    /// The first offsets whose objects are missing.
+    pub(super) fn first_gap(&self) -> Option<(u32, Range<u64>)> {
+        Some((self.partition, self.missing.first()?.clone()))
     }
 
     pub(super) fn on_written(&mut self, manifest: &Manifest) {
@@ -96,7 +116,11 @@ impl PartitionReport {
 
     /// Nothing says what it had. Even an empty partition has a manifest.
     pub(super) fn is_absent(&self) -> bool {
-        !self.is_sound() && !self.has_leader && self.extent.end == 0 && self.discarded.is_none()
+        !self.is_sound()
+            && !self.has_leader
+            && self.extent.end == 0
+            && self.discarded.is_none()
+            && !self.is_revived
     }
 
     /// A copy that is only shorter than its original is usable once it has a new manifest.
@@ -111,6 +135,7 @@ impl PartitionReport {
     fn cells(&self) -> Vec<String> {
         let manifest = match self.manifest {
             Condition::Sound => "ok",
+            Condition::Stale if self.is_revived && !self.is_written => "ok",
             _ if self.is_written && !self.is_absent() => "rebuilt",
             Condition::Missing => "missing",
             Condition::Corrupt => "corrupt",
@@ -148,9 +173,39 @@ pub(super) struct Report {
     topics: Vec<TopicReport>,
     pub(super) problems: Vec<String>,
     pub(super) warnings: Vec<String>,
+    /// Those of the problems that are about missing objects.
+    #[serde(skip)]
+    damage: Vec<String>,
 }
 
 impl Report {
+    pub(super) fn of(target: &Target) -> Report {
+        Report {
+            cluster: Some(target.view.info.cluster.to_string()),
+            ..Report::default()
+        }
+    }
+
+    /// Missing objects become warnings.
+    pub(super) fn downgrade_damage(&mut self) {
+        self.problems.retain(|it| !self.damage.contains(it));
+        self.warnings.append(&mut self.damage);
+    }
+
+    fn count(&self, of: fn(&PartitionReport) -> &Option<Range<u64>>) -> u64 {
+        let partitions = self.topics.iter().flat_map(|it| &it.partitions);
+        partitions.flat_map(of).map(|it| it.end - it.start).sum()
+    }
+
+    pub(super) fn discarded(&self) -> u64 {
+        self.count(|it| &it.discarded)
+    }
+
+    /// How many records the command deletes or gives up.
+    pub(super) fn losses(&self) -> u64 {
+        self.discarded() + self.count(|it| &it.expired) + self.count(|it| &it.cut_off)
+    }
+
     pub(super) fn add(&mut self, topic: &ArchivedTopic, outcome: Outcome) -> Result<(), CliError> {
         let name = topic.descriptor.name.clone();
         let (state, partitions) = match outcome {
@@ -160,9 +215,11 @@ impl Report {
             }
             outcome => outcome?,
         };
+        let known = self.problems.len();
         partitions
             .iter()
             .for_each(|it| self.explain(&format!("{name}/{}", it.partition), it));
+        self.damage.extend_from_slice(&self.problems[known..]);
         self.topics.push(TopicReport {
             name,
             id: topic.prefix.topic.to_string(),
@@ -179,7 +236,7 @@ impl Report {
         let Extent { start, end, .. } = found.extent;
         if found.is_absent() {
             self.problems.push(format!("{name}: the bucket has no usable manifest or object; unless the partition was new, its records are missing, so complete the copy"));
-        } else if !found.is_sound() && !found.is_written && found.discarded.is_none() {
+        } else if !found.is_sound() && !found.is_written && found.discarded.is_none() && !found.is_revived {
             self.warnings.push(format!("{name}: the manifest does not match the objects, which end at offset {end}; `ringfence topics rebuild --execute` replaces it, as does a restore into a new cluster"));
         }
         for missing in &found.missing {
@@ -210,6 +267,28 @@ impl Report {
                 .iter()
                 .map(|it| format!("{name}: the other cluster has deleted {}", offsets(it))),
         );
+        self.warnings.extend(found.expired.iter().map(|it| {
+            format!("{name}: retention deletes {} at once; --config retention.ms=-1 and --config retention.bytes=-1 keep them", offsets(it))
+        }));
+        self.warnings.extend(
+            found
+                .cut_off
+                .iter()
+                .map(|it| format!("{name}: --stop-at-gap gives up {}", offsets(it))),
+        );
+    }
+
+    /// Prints it before a question.
+    pub(super) fn show(&self) -> Result<(), CliError> {
+        self.topics.iter().try_for_each(|it| self.print(it))?;
+        self.print_warnings();
+        Ok(())
+    }
+
+    pub(super) fn print_warnings(&self) {
+        self.warnings
+            .iter()
+            .for_each(|it| eprintln!("warning: {}", output::escaped(it.as_bytes())));
     }
 
     /// Prints it, and fails if it has problems.
@@ -220,9 +299,7 @@ impl Report {
             self.topics.iter().try_for_each(|it| self.print(it))?;
             footer.iter().try_for_each(|it| line(it))?;
         }
-        self.warnings
-            .iter()
-            .for_each(|it| eprintln!("warning: {}", output::escaped(it.as_bytes())));
+        self.print_warnings();
         match self.problems.is_empty() {
             true => Ok(()),
             false => Err(CliError::failed(self.problems.join("\n"))),
@@ -231,6 +308,7 @@ impl Report {
 
     fn print(&self, topic: &TopicReport) -> Result<(), CliError> {
         let whose = match &self.cluster {
+            Some(_) if topic.state == "held elsewhere" => "",
             Some(cluster) if *cluster == topic.owner => " (this cluster)",
             Some(_) if matches!(topic.state, "restored" | "returned") => " (until now)",
             Some(_) => " (another cluster)",

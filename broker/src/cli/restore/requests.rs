@@ -7,8 +7,9 @@ use ringfence_engine::io::buf::BufSlice;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::core::tier::register::{Progress, Register};
-use crate::core::tier::{LISTING_KEYS, Op, Reply, TierError};
+use crate::core::tier::claim::Claim;
+use crate::core::tier::register::{self, Progress, Register};
+use crate::core::tier::{ClusterPrefix, Op, Reply, TierError};
 use crate::server::bucket::Bucket;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
@@ -18,41 +19,54 @@ const PATIENCE: Duration = Duration::from_secs(15);
 /// For a change that a leader may overtake.
 pub(super) const ATTEMPTS: usize = 30;
 
-pub(super) struct Requests {
+pub(in crate::cli) struct Requests {
     bucket: Bucket,
     /// A request was given up, and none has succeeded since. Each partition would otherwise wait out the same outage.
     is_down: Cell<bool>,
 }
 
 impl Requests {
-    pub(super) fn new(bucket: Bucket) -> Requests {
+    pub(in crate::cli) fn new(bucket: Bucket) -> Requests {
         Requests {
             bucket,
             is_down: Cell::new(false),
         }
     }
 
-    pub(super) async fn execute(&self, op: &Op) -> Result<Reply, TierError> {
+    /// Returns the last result, and whether an attempt had failed before it.
+    async fn repeat<T>(
+        &self,
+        attempt: impl AsyncFn() -> Result<T, TierError>,
+    ) -> (Result<T, TierError>, bool) {
         let (mut pause, mut failed_at) = (FIRST_PAUSE, None::<Instant>);
         loop {
-            match (self.bucket.execute(op.clone()).await, op) {
-                (Err(TierError::Bucket(_)), _)
-                    if !self.is_down.get()
-                        && failed_at.get_or_insert_with(Instant::now).elapsed() < PATIENCE => {}
-                // The attempt that failed may have taken effect.
-                (Err(TierError::Conflict), Op::Create(key, pieces)) if failed_at.is_some() => {
-                    let stored = Box::pin(self.get(key.clone())).await?;
-                    let is_own =
-                        stored.is_some_and(|it| it.iter().eq(pieces.iter().flat_map(|piece| piece.iter())));
-                    return is_own.then_some(Reply::Done).ok_or(TierError::Conflict);
-                }
-                (result, _) => {
-                    self.is_down.set(matches!(result, Err(TierError::Bucket(_))));
-                    return result;
-                }
+            let result = attempt().await;
+            let has_failed = matches!(result, Err(TierError::Bucket(_)));
+            if !has_failed
+                || self.is_down.get()
+                || failed_at.get_or_insert_with(Instant::now).elapsed() >= PATIENCE
+            {
+                self.is_down.set(has_failed);
+                return (result, failed_at.is_some());
             }
             tokio::time::sleep(pause).await;
             pause = (2 * pause).min(MAX_PAUSE);
+        }
+    }
+
+    pub(super) async fn execute(&self, op: &Op) -> Result<Reply, TierError> {
+        match (
+            self.repeat(async || self.bucket.execute(op.clone()).await).await,
+            op,
+        ) {
+            // The attempt that failed may have taken effect.
+            ((Err(TierError::Conflict), true), Op::Create(key, pieces)) => {
+                let stored = Box::pin(self.get(key.clone())).await?;
+                let is_own =
+                    stored.is_some_and(|it| it.iter().eq(pieces.iter().flat_map(|piece| piece.iter())));
+                is_own.then_some(Reply::Done).ok_or(TierError::Conflict)
+            }
+            ((result, _), _) => result,
         }
     }
 
@@ -65,30 +79,35 @@ impl Requests {
         }
     }
 
-    pub(super) async fn names(&self, listing: Op) -> Result<Vec<String>, TierError> {
-        match self.execute(&listing).await? {
-            Reply::Names(names) => Ok(names),
-            reply => unreachable!("{reply:?} to a listing"),
-        }
+    pub(in crate::cli) async fn names(&self, listing: Op) -> Result<Vec<String>, TierError> {
+        self.execute(&listing).await.map(Reply::into_names)
     }
 
     /// All keys below a directory, in order.
-    pub(super) async fn keys(&self, directory: String) -> Result<Vec<String>, TierError> {
-        let mut keys = Vec::new();
-        loop {
-            let after = keys.last().cloned().unwrap_or_default();
-            let more = self
-                .names(Op::List {
-                    directory: directory.clone(),
-                    after,
-                })
-                .await?;
-            let is_last = more.len() < LISTING_KEYS;
-            keys.extend(more);
-            if is_last {
-                return Ok(keys);
+    pub(in crate::cli) async fn keys(&self, directory: String) -> Result<Vec<String>, TierError> {
+        self.repeat(async || self.bucket.list_all(&directory).await)
+            .await
+            .0
+    }
+
+    pub(in crate::cli) async fn claim(&self, cluster: ClusterPrefix) -> Result<Option<Claim>, TierError> {
+        self.load(&mut Register::new(cluster.claims())).await
+    }
+
+    /// The version before it need not be readable.
+    pub(super) async fn set_claim(&self, cluster: ClusterPrefix, claim: Claim) -> Result<(), TierError> {
+        for _ in 0..ATTEMPTS {
+            let highest = register::numbers(&self.keys(cluster.claims()).await?)
+                .max()
+                .unwrap_or(0);
+            let mut register = Register::new(cluster.claims());
+            let op = register.skip_to(highest, highest + 1, claim.clone());
+            match self.complete(&mut register, op).await {
+                Err(TierError::Conflict) => {}
+                result => return result.map(drop),
             }
         }
+        Err(TierError::Conflict)
     }
 
     pub(super) async fn complete<T: Serialize + DeserializeOwned + PartialEq>(

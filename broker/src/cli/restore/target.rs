@@ -7,14 +7,16 @@ use ringfence_engine::types::TopicId;
 
 use super::archive::{Archive, ArchivedTopic};
 use crate::cli::output::CliError;
-use crate::cli::preview::{Endpoint, Resource};
+use crate::cli::preview::{Endpoint, Resource, has_flag};
 use crate::client::{Client, ClusterView};
 use crate::core::tier::rebuild::Remembered;
-use crate::core::tier::{ClusterPrefix, EARLIEST_LOCAL, LATEST_TIERED, Marks, TierError};
+use crate::core::tier::{
+    ClusterPrefix, DISPLACED, EARLIEST_LOCAL, INCARNATION, LATEST_TIERED, Marks, TierError,
+};
 use crate::ordered::{CollectTree, Tree};
 use crate::protocol::kafka::Api;
 use crate::protocol::kafka::offsets::{ListOffsetsRequest, ListOffsetsResponse, PartitionTime, TopicTimes};
-use crate::protocol::native::{NodeId, TIMESTAMP_EARLIEST};
+use crate::protocol::native::{NodeId, ShardStatus, TIMESTAMP_EARLIEST};
 use crate::settings::tier;
 
 /// A broker that has just started needs a moment for its mark.
@@ -24,7 +26,7 @@ const MARK_PAUSE: Duration = Duration::from_millis(200);
 pub(super) struct Target {
     pub(super) client: Client,
     pub(super) view: ClusterView,
-    topics: BTreeMap<String, TopicId>,
+    topics: BTreeMap<TopicId, String>,
 }
 
 impl Target {
@@ -40,19 +42,71 @@ impl Target {
             .list_topics()
             .await?
             .into_iter()
-            .map(|it| (it.name, it.id))
+            .map(|it| (it.id, it.name))
             .collect_tree();
         Ok(Target { client, view, topics })
     }
 
-    /// The cluster's topic of the same name.
-    pub(super) fn namesake(&self, topic: &ArchivedTopic) -> Option<TopicId> {
-        self.topics.get(&topic.descriptor.name).copied()
+    pub(super) fn prefix(&self) -> ClusterPrefix {
+        ClusterPrefix(self.view.info.cluster)
+    }
+
+    pub(super) fn has_name(&self, name: &str) -> bool {
+        self.topics.values().any(|it| it == name)
+    }
+
+    /// Of the cluster's topic with the same id. A recovery may have renamed it.
+    pub(super) fn name_of(&self, topic: &ArchivedTopic) -> Option<&str> {
+        self.topics.get(&topic.prefix.topic).map(String::as_str)
     }
 
     pub(super) fn owns(&self, topic: &ArchivedTopic) -> bool {
-        self.namesake(topic) == Some(topic.prefix.topic)
-            && topic.descriptor.check_owner(self.view.info.cluster).is_ok()
+        self.name_of(topic).is_some() && topic.descriptor.check_owner(self.view.info.cluster).is_ok()
+    }
+
+    /// Whether the cluster has the topic, with tiering enabled.
+    pub(super) async fn is_tiered(&self, topic: &ArchivedTopic) -> Result<bool, CliError> {
+        Ok(match self.name_of(topic) {
+            Some(name) => has_flag(&self.client.describe_topic(name).await?, tier::ENABLE),
+            None => false,
+        })
+    }
+
+    /// Waits until no broker is deleting the topic any longer, because a restore gives it the same id.
+    pub(super) async fn await_deletion(&self, topic: &ArchivedTopic) -> Result<(), CliError> {
+        let began = Instant::now();
+        while self
+            .client
+            .deletions()
+            .await?
+            .iter()
+            .any(|it| it.id == topic.prefix.topic)
+        {
+            if began.elapsed() > MARK_WAIT {
+                return Err(CliError::failed(
+                    "its deletion has not finished; start the brokers that `ringfence topics list` names, or restore a copy with --as NAME",
+                ));
+            }
+            tokio::time::sleep(MARK_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// By broker.
+    fn figures(&self, name: &str) -> BTreeMap<u32, u64> {
+        let shards = self.view.info.shards.iter();
+        let figure = |shard: &ShardStatus| {
+            Some((
+                shard.node.0,
+                shard.figures.iter().find(|it| it.name == name)?.value,
+            ))
+        };
+        shards.filter_map(figure).collect_tree()
+    }
+
+    /// Of the brokers that respond and have a bucket.
+    pub(super) fn incarnations(&self) -> BTreeMap<u32, u64> {
+        self.figures(INCARNATION)
     }
 
     /// The brokers that respond, with their addresses.
@@ -71,7 +125,11 @@ impl Target {
     /// Why this is not the cluster's bucket. A copy has the same marks, and another endpoint can have the same URL.
     pub(super) async fn mismatch(&self, archive: &Archive) -> Result<Option<String>, TierError> {
         let cause = match self.other_url(archive).await {
-            Some((node, url)) => format!("broker {} has {}={url:?}", node.0, tier::URL),
+            Some(cause) => cause,
+            None if self.figures(DISPLACED).values().any(|it| *it > 0) => {
+                "a cluster that descends from the same disks holds it (see `ringfence topics take-over`)"
+                    .to_owned()
+            }
             None => match self.unmarked(archive).await?.as_slice() {
                 [] => return Ok(None),
                 nodes => format!("brokers {nodes:?} have not written to it"),
@@ -83,7 +141,8 @@ impl Target {
         )))
     }
 
-    async fn other_url(&self, archive: &Archive) -> Option<(NodeId, String)> {
+    /// Names a broker that has another bucket.
+    pub(super) async fn other_url(&self, archive: &Archive) -> Option<String> {
         let (wanted, mut other) = (normalize(&archive.url.to_string()), None);
         for (node, address) in self.brokers() {
             let endpoint = Endpoint {
@@ -109,7 +168,7 @@ impl Target {
                 // Hosts may mount a directory in different places.
                 true if archive.url.scheme == "file" => return None,
                 true => {}
-                false => other = Some((node, url)),
+                false => other = Some(format!("broker {} has {}={url:?}", node.0, tier::URL)),
             }
         }
         other
@@ -126,12 +185,7 @@ impl Target {
             Instant::now(),
         );
         loop {
-            let marks = Marks::parse(
-                &archive
-                    .requests
-                    .keys(ClusterPrefix(self.view.info.cluster).directory())
-                    .await?,
-            );
+            let marks = Marks::parse(&archive.requests.keys(self.prefix().directory()).await?);
             nodes.retain(|it| !marks.brokers.contains(it));
             if nodes.is_empty() || began.elapsed() > MARK_WAIT {
                 return Ok(nodes);
@@ -173,7 +227,7 @@ impl Target {
                 continue;
             }
             for timestamp in [TIMESTAMP_EARLIEST, EARLIEST_LOCAL, LATEST_TIERED] {
-                let request = lookup(&topic.descriptor.name, &led, timestamp);
+                let request = lookup(self.name_of(topic).unwrap_or_default(), &led, timestamp);
                 let response: ListOffsetsResponse = transport
                     .call(&address, Api::ListOffsets.header(9), &request)
                     .await?;

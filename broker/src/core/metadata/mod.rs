@@ -9,6 +9,7 @@ pub(crate) mod assignment;
 pub(crate) mod boot;
 pub(crate) mod catalog;
 pub(crate) mod copy;
+pub(crate) mod directory;
 pub(crate) mod drives;
 pub(crate) mod fenced;
 pub(crate) mod memory;

@@ -21,14 +21,12 @@ pub(super) struct ReplicaDeletion {
 impl Shard {
     /// Returns whether the command must wait for that. After a restart, nothing tells whether a deleted topic was tiered.
     pub(super) fn purge_bucket(&mut self, command: u64, topic: TopicId) -> bool {
+        let last = self.metadata.topic(topic).map(|it| &**it);
         let purges = self.id.0 == 0
             && self.metadata.settings().tier.url.is_some()
-            && self
-                .metadata
-                .topic(topic)
-                .is_none_or(|it| it.config.needs_tiering());
+            && last.is_none_or(|it| it.config.needs_tiering());
         if purges {
-            self.tier.purge(topic, u32::MAX, Some(command));
+            self.tier.purge(topic, u32::MAX, last, Some(command));
         }
         purges
     }

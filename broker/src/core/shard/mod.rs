@@ -186,7 +186,7 @@ impl Shard {
             budgets,
             connections,
             tuning,
-            directory,
+            claimant,
         } = resources;
         let (kind, mut store) = store.into_parts();
         let is_owner = kind != ShardKind::Connections;
@@ -216,7 +216,7 @@ impl Shard {
                 budgets.transactions.clone(),
             )),
             shares: Shares::new(&budgets),
-            tier: Tier::new(&settings.tier, metadata.tuning().tier, id.0 == 0, directory),
+            tier: Tier::new(&settings.tier, metadata.tuning().tier, (id, is_owner), claimant),
             peers: Peers::default(),
             watches: Watches::default(),
             roles_changed: false,

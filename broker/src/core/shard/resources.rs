@@ -1,8 +1,11 @@
 //! What the shards of one node have in common.
 
+use std::sync::Arc;
+
 use crate::core::budget::Budgets;
 use crate::core::listener::ConnectionQuota;
 use crate::core::metadata_cache::NodeInfo;
+use crate::core::tier::claim::Claimant;
 use crate::core::tuning::Tuning;
 use crate::settings::{BrokerSettings, Limits};
 
@@ -16,8 +19,7 @@ pub(crate) struct NodeResources {
     pub(super) budgets: Budgets,
     pub(super) connections: ConnectionQuota,
     pub(super) tuning: Tuning,
-    /// Differs between a data directory and a copy of it; 0 if it is unknown.
-    pub(super) directory: u64,
+    pub(super) claimant: Arc<Claimant>,
 }
 
 impl NodeResources {
@@ -25,7 +27,7 @@ impl NodeResources {
         NodeResources {
             connections: ConnectionQuota::new(limits.max_connections),
             tuning: Tuning::default(),
-            directory: 0,
+            claimant: Arc::default(),
             node,
             limits,
             shard_count,
@@ -45,8 +47,9 @@ impl NodeResources {
         }
     }
 
-    pub(crate) fn in_directory(self, directory: u64) -> NodeResources {
-        NodeResources { directory, ..self }
+    pub(crate) fn with_claimant(self, claimant: Claimant) -> NodeResources {
+        let claimant = Arc::new(claimant);
+        NodeResources { claimant, ..self }
     }
 
     #[cfg(any(test, feature = "sim"))]

@@ -1,5 +1,6 @@
 //! Applies topic metadata: makes each local replica a leader or a follower.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use ringfence_engine::error::{CommandError, FenceReason};
@@ -17,7 +18,7 @@ use crate::core::in_doubt::InDoubt;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::topic::Topic;
 use crate::core::replica::leader::Leader;
-use crate::core::tier::Doubt;
+use crate::core::tier::Reason;
 use crate::core::tuning::Threshold;
 use crate::ordered::CollectTree;
 use crate::protocol::error::WireError;
@@ -182,7 +183,9 @@ impl Shard {
                 .metadata
                 .partition(*id)
                 .is_some_and(|it| it.replicas.contains(&me));
-            if let Some(topic) = self.metadata.topic(id.topic).filter(|_| is_assigned) {
+            // The end of a hold applies the defaults.
+            let is_due = is_assigned && !self.tier.holds_retention(id.topic);
+            if let Some(topic) = self.metadata.topic(id.topic).filter(|_| is_due) {
                 self.store.set_compaction(*id, topic.config.compaction(defaults));
                 let is_served = self
                     .partitions
@@ -236,7 +239,7 @@ impl Shard {
             Some((_, assigned_epoch)) if assigned_epoch > epoch => return,
             Some((Role::Deleting, _)) => return,
             Some((Role::Leading, assigned_epoch)) if assigned_epoch == epoch => {
-                self.configure_log(id, topic);
+                self.configure_log(now, id, topic);
                 self.tier.lead(now, topic, id, epoch, None);
                 self.update_leader(now, id, record, topic, out);
                 return;
@@ -244,7 +247,7 @@ impl Shard {
             Some((Role::Following, assigned_epoch))
                 if assigned_epoch == epoch && record.leader != Some(me) =>
             {
-                self.configure_log(id, topic);
+                self.configure_log(now, id, topic);
                 let follower = self
                     .partitions
                     .get_mut(&id)
@@ -267,7 +270,7 @@ impl Shard {
                 self.partitions.add(id);
             }
         }
-        self.configure_log(id, topic);
+        self.configure_log(now, id, topic);
         if role.is_none()
             && self.store.view(id).and_then(|view| view.fenced) == Some(FenceReason::SegmentFailed)
         {
@@ -277,19 +280,15 @@ impl Shard {
             self.make_follower(now, id, record, out);
             return;
         }
-        let doubt = topic
-            .config
-            .is_tiered()
-            .then(|| self.doubt(id, epoch, topic))
-            .flatten();
-        if doubt.is_some() && self.partitions.get(&id).is_some_and(|it| it.leader().is_some()) {
+        let reason = self.reason_to_wait(id, epoch, topic);
+        if reason.is_some() && self.partitions.get(&id).is_some_and(|it| it.leader().is_some()) {
             self.step_down(now, id, out);
         }
         self.with_fetcher(now, out, |it, cx| it.detach(cx, id));
         if let Some(state) = self.partitions.get_mut(&id) {
             state.begin_become_leader(epoch);
         }
-        if !self.tier.lead(now, topic, id, epoch, doubt) {
+        if !self.tier.lead(now, topic, id, epoch, reason) {
             self.commands.add_effect(token);
             self.begin_epoch(now, token, id, epoch, out);
         } else if !self.metadata.is_clustered() && self.tier.hold(id, token) {
@@ -299,7 +298,11 @@ impl Shard {
     }
 
     /// Why the bucket may have records that the leader of `epoch` lacks. No other leader waits for the bucket.
-    fn doubt(&self, id: PartitionId, epoch: LeaderEpoch, topic: &Topic) -> Option<Doubt> {
+    fn reason_to_wait(&self, id: PartitionId, epoch: LeaderEpoch, topic: &Topic) -> Option<Reason> {
+        if !topic.config.is_tiered() {
+            // It may have been tiered since a backup.
+            return (!self.partitions.get(&id)?.has_served()).then_some(Reason::Restart);
+        }
         let record = &topic.partitions[id.index as usize];
         let succeeds_itself = self
             .partitions
@@ -313,15 +316,15 @@ impl Shard {
         if !succeeds_itself
             && (is_unclean || (is_new && may_be_replaced) || Mutant::LeaderAwaitsBucket.is_on())
         {
-            return Some(Doubt::Election);
+            return Some(Reason::Election);
         }
         let (state, span) = (self.partitions.get(&id)?, self.store.remote_span(id)?);
-        let is_copy = ![0, self.tier.directory()].contains(&span.directory) && !state.has_served();
-        let doubt = match is_copy || self.store.view(id)?.log_end < span.end {
-            true => Some(Doubt::Backup),
-            false => (!is_new && !state.has_served()).then_some(Doubt::Restart),
+        let is_copy = self.tier.is_copied(span) && !state.has_served();
+        let reason = match is_copy || self.store.view(id)?.log_end < span.end {
+            true => Some(Reason::Backup),
+            false => (!is_new && !state.has_served()).then_some(Reason::Restart),
         };
-        doubt.filter(|_| !Mutant::RestoredLeaderSkipsBucket.is_on())
+        reason.filter(|_| !Mutant::RestoredLeaderSkipsBucket.is_on())
     }
 
     pub(super) fn begin_verified_epoch(
@@ -417,7 +420,7 @@ impl Shard {
     }
 
     /// Registers a partition with the store and applies its topic's settings.
-    fn configure_log(&mut self, id: PartitionId, topic: &Topic) {
+    fn configure_log(&mut self, now: Now, id: PartitionId, topic: &Topic) {
         self.store.create(
             id,
             &topic.name,
@@ -435,10 +438,38 @@ impl Shard {
                 .is_enabled
                 .then(|| topic.config.tier_state().generation),
         );
-        self.store
-            .set_compaction(id, topic.config.compaction(self.topic_defaults));
+        self.tier.watch(now, topic, self.store.remote_span(id));
+        self.apply_retention(id, topic);
         if crate::core::coordinator::topic::limits_itself(topic) {
             self.store.lift_batch_limit(id);
+        }
+    }
+
+    /// Gives the store a replica's retention and compaction, which wait while the bucket may have newer settings.
+    fn apply_retention(&mut self, id: PartitionId, topic: &Topic) {
+        let mut config = Cow::Borrowed(&topic.config);
+        if self.tier.holds_retention(topic.id) {
+            config.to_mut().is_suspended = true;
+        }
+        self.store
+            .create(id, &topic.name, config.log(&topic.settings, &self.topic_defaults));
+        self.store
+            .set_compaction(id, config.compaction(self.topic_defaults));
+    }
+
+    /// The same for all of a topic's replicas on this shard.
+    pub(super) fn reapply_retention(&mut self, topic: TopicId) {
+        let (Some(topic), me) = (self.metadata.topic(topic).cloned(), self.metadata.node().node.0) else {
+            return;
+        };
+        for id in Vec::from_iter(self.owned(topic.id, 0..topic.partitions.len() as u32)) {
+            let is_served = self
+                .partitions
+                .get(&id)
+                .is_some_and(|it| it.role() != Role::Deleting);
+            if is_served && topic.partitions[id.index as usize].replicas.contains(&me) {
+                self.apply_retention(id, &topic);
+            }
         }
     }
 

@@ -107,6 +107,12 @@ impl Shard {
             }
             Output::Verified(id, epoch, command) => self.begin_verified_epoch(now, id, epoch, command, out),
             Output::Behind(id, end) => self.refuse_writes_below(now, id, end),
+            Output::Current(id) => {
+                if let Some(state) = self.partitions.get_mut(&id) {
+                    state.tier.is_behind = false;
+                }
+            }
+            Output::Retention(topic) => self.reapply_retention(topic),
             Output::Alter(change) => out.send_event(ShardEvent::AdminRequest {
                 deadline: None,
                 call: NO_CALL,
@@ -116,10 +122,14 @@ impl Shard {
         }
     }
 
-    /// The span tells the next leader too.
-    fn refuse_writes_below(&mut self, now: Now, id: PartitionId, end: Offset) {
-        if let Some((state, mut span)) = self.partitions.get_mut(&id).zip(self.store.remote_span(id)) {
-            (state.tier.is_behind, span.end) = (true, span.end.max(end));
+    /// The span tells the next leader too, unless the bucket's end is that of another cluster.
+    fn refuse_writes_below(&mut self, now: Now, id: PartitionId, end: Option<Offset>) {
+        let Some(state) = self.partitions.get_mut(&id) else {
+            return;
+        };
+        state.tier.is_behind = true;
+        if let Some((end, mut span)) = end.zip(self.store.remote_span(id)) {
+            span.end = span.end.max(end);
             // The next look at the bucket repeats it.
             let _ = self.store.set_remote_span(now, id, span);
             self.follower_sessions.wake(state.slot());

@@ -214,6 +214,7 @@ define_metrics! {
     Gauge pub(crate) remote_bytes "Bytes in the bucket of the tiered partitions that this broker leads.";
     Gauge pub(crate) remote_local_bytes "Bytes on this broker of the tiered partitions that it leads.";
     Gauge pub(crate) remote_upload_lag_bytes "Committed bytes of those partitions that are not in the bucket yet.";
+    Gauge pub(crate) remote_pending_deletion_bytes "Bytes of deleted records that the bucket keeps for their grace period. One broker reports those of deleted topics.";
     Gauge pub(crate) remote_failing_partitions "Tiered partitions whose last attempt to use the bucket failed; the broker's log has the cause.";
     Gauge pub(crate) remote_memory_bytes "Bytes in use of remote.storage.memory.bytes.";
     Counter pub(crate) remote_uploaded_bytes "Bytes that were uploaded and verified.";

@@ -38,6 +38,10 @@ impl Op {
             after: String::new(),
         }
     }
+
+    pub(crate) fn is_change(&self) -> bool {
+        matches!(self, Op::Create(..) | Op::Delete(_))
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -47,6 +51,15 @@ pub(crate) enum Reply {
     Bytes(BufSlice, u32),
     Checksum(u32),
     Names(Vec<String>),
+}
+
+impl Reply {
+    pub(crate) fn into_names(self) -> Vec<String> {
+        match self {
+            Reply::Names(names) => names,
+            other => unreachable!("{other:?} to a listing"),
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -69,8 +82,32 @@ pub(crate) enum TierError {
     Missing(String),
     #[error("the topic was restored into cluster {0}, so this cluster leaves its objects alone")]
     Foreign(String),
-    #[error("the topic's objects were deleted; disable remote.storage.enable, and enable it again")]
+    #[error(
+        "the bucket has marked the topic as deleted; bring it back with `ringfence topics restore TOPIC`, or else disable remote.storage.enable and enable it again"
+    )]
     Deleted,
+    #[error(
+        "it is held by {0}, which descends from the same disks, so this broker only reads from it; give a copy a bucket of its own, and run `ringfence topics take-over` on the one that should write"
+    )]
+    Displaced(String),
+    #[error(
+        "the bucket has lost this broker's claim; check that a directory is mounted, or restart the broker if the bucket was emptied on purpose"
+    )]
+    Unclaimed,
+    #[error(
+        "the bucket has newer settings of topic '{0}' than the metadata, which may come from a backup; if that lasts, check that the topic's first partition has a leader and that its settings allow tiering"
+    )]
+    Ahead(String),
+    #[error("this data directory is a copy, and cannot be compared with the bucket: {0}")]
+    NotCompared(Box<TierError>),
+    #[error(
+        "the bucket has {1} partitions of topic '{0}', and the metadata fewer; run `ringfence topics add-partitions {0} --partitions {1}`"
+    )]
+    MorePartitions(String, u32),
+    #[error(
+        "the bucket has topic '{0}', and the metadata does not; run `ringfence topics restore {1}`, or delete its objects with `ringfence topics purge {1}`"
+    )]
+    Stray(String, TopicId),
     #[error(
         "a later leader, of epoch {0}, has written to the bucket; if this single broker came from a backup, restart it; if a whole cluster did, use `ringfence topics restore` on an empty one"
     )]
@@ -108,6 +145,10 @@ impl TierError {
             | TierError::Unlisted(_)
             | TierError::Missing(_)
             | TierError::Diverged(_)
+            | TierError::Displaced(_)
+            | TierError::Unclaimed
+            | TierError::NotCompared(_)
+            | TierError::MorePartitions(..)
             | TierError::Foreign(_) => Impact::Critical,
             _ => Impact::Warning,
         }
@@ -133,6 +174,11 @@ impl ClusterPrefix {
 
     pub(super) fn identity(self, id: BucketId) -> String {
         format!("{}/identity-{id}", self.directory())
+    }
+
+    /// It follows the marks in a listing, of which earlier releases read only the beginning.
+    pub(crate) fn claims(self) -> String {
+        format!("{}/owner", self.directory())
     }
 
     pub(super) fn broker(self, node: NodeId) -> String {

@@ -11,8 +11,9 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 use super::bucket::{Op, Prefix, Reply, TierError};
 use super::gate::Gates;
 use super::identity::Identity;
-use super::manifest::Manifest;
+use super::manifest::{Manifest, Settings};
 use super::reader::{Caches, Reader};
+use super::rollback::Rollback;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::stats::ShardStats;
@@ -25,6 +26,8 @@ const MIN_BACKOFF_MS: u64 = 100;
 const MAX_BACKOFF_MS: u64 = 5_000;
 const MAX_STRETCH_MS: u64 = 120_000;
 const PAUSE_MS: u64 = 200;
+/// Asks for those of the given settings that keep more records than the topic's own.
+const KEEP: &str = "recovery.keep";
 
 /// The shard's part in a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +68,10 @@ pub(super) struct Context<'a> {
     pub(super) caches: &'a mut Caches,
     pub(super) gates: &'a mut Gates,
     pub(super) identity: &'a mut Identity,
+    pub(super) rollback: &'a mut Rollback,
     pub(super) outputs: &'a mut Outputs,
+    /// See [`Manifest::location`].
+    pub(super) location: u32,
     /// The number of tiered partitions.
     pub(super) partitions: usize,
     /// The budget has room for another object.
@@ -126,8 +132,12 @@ pub(crate) enum Output {
     Wake(PartitionId),
     /// The epoch may begin. With the control command that waits for it.
     Verified(PartitionId, LeaderEpoch, Option<u64>),
-    /// The bucket ends here, beyond the log. It has records at the offsets that this leader would assign next.
-    Behind(PartitionId, Offset),
+    /// The bucket has records at the offsets that this leader would assign next. With its end, if they are this cluster's.
+    Behind(PartitionId, Option<Offset>),
+    /// The log continues the bucket.
+    Current(PartitionId),
+    /// The hold on the topic's retention has begun or ended.
+    Retention(TopicId),
     Alter(AlterTopic),
     /// The control command with this token need not wait any longer.
     Applied(u64),
@@ -135,9 +145,18 @@ pub(crate) enum Output {
 
 impl Output {
     pub(super) fn report(topic: &Topic, state: TierState) -> Output {
+        Output::alter(topic, STATE, state.report(topic.id))
+    }
+
+    pub(super) fn keep(topic: &Topic, settings: &Settings) -> Output {
+        let settings = serde_json::to_string(settings).expect("its keys are strings");
+        Output::alter(topic, KEEP, format!("{} {settings}", topic.id))
+    }
+
+    pub(super) fn alter(topic: &Topic, key: &str, value: String) -> Output {
         let set = vec![Setting {
-            key: STATE.to_owned(),
-            value: state.report(topic.id),
+            key: key.to_owned(),
+            value,
         }];
         Output::Alter(AlterTopic {
             name: topic.name.clone(),
@@ -160,6 +179,10 @@ pub(super) struct Backoff {
 impl Backoff {
     pub(super) fn is_over(&self, now: Now) -> bool {
         self.until <= now.mono
+    }
+
+    pub(super) fn until(&self) -> u64 {
+        self.until
     }
 
     pub(super) fn hurry(&mut self, now: Now) {

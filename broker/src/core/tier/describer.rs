@@ -1,17 +1,21 @@
 //! Keeps a topic's descriptor up to date. The leader of its first partition does that.
+//!
+//! The descriptor gets new settings only under a *revision* that the metadata has recorded first. A descriptor with a higher one
+//! therefore shows that the metadata comes from a backup.
 
 use super::bucket::{Op, Reply, TierError, TopicPrefix};
 use super::context::{Backoff, Context, Env, Output};
-use super::manifest::Descriptor;
+use super::manifest::{Descriptor, Settings};
 use super::register::{Progress, Register};
+use super::rollback;
 use crate::core::metadata::topic::Topic;
 use crate::ordered::CollectTree;
-
 use crate::settings::tier::{STATE, TierState};
 
-const REPORT_RETRY_MS: u64 = 1_000;
-/// A controller of 0.4.0 ignores the identity, for as long as the upgrade takes.
+pub(super) const REPORT_RETRY_MS: u64 = 1_000;
+/// A controller of an earlier release ignores parts of a report, for as long as the upgrade takes.
 const MAX_REPORT_RETRY_MS: u64 = 60_000;
+pub(super) const FIRST_REVISION: u32 = 1;
 
 #[derive(Debug)]
 pub(super) struct Describer {
@@ -20,11 +24,10 @@ pub(super) struct Describer {
     is_busy: bool,
     /// When the descriptor is next compared with the topic.
     due: u64,
-    /// The last look has found it in the bucket.
-    is_found: bool,
-    /// When the bucket's identity is next reported, and the pause after that.
-    report_at: u64,
-    report_pause_ms: u64,
+    /// The revision that was requested for these settings.
+    reserved: Option<(u32, Settings)>,
+    /// Until the next look, while the metadata lacks what was reported.
+    pause_ms: u64,
     backoff: Backoff,
 }
 
@@ -32,12 +35,11 @@ impl Describer {
     pub(super) fn new(prefix: TopicPrefix) -> Describer {
         Describer {
             prefix,
-            register: Register::new(prefix.descriptors()),
+            register: Register::keeping_versions(prefix.descriptors()),
             is_busy: false,
             due: 0,
-            is_found: false,
-            report_at: 0,
-            report_pause_ms: REPORT_RETRY_MS,
+            reserved: None,
+            pause_ms: REPORT_RETRY_MS,
             backoff: Backoff::default(),
         }
     }
@@ -51,13 +53,16 @@ impl Describer {
     }
 
     pub(super) fn on_topic_changed(&mut self) {
-        self.due = 0;
+        (self.due, self.pause_ms) = (0, REPORT_RETRY_MS);
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Option<Op> {
-        let (env, tuning) = (cx.env, cx.tuning);
+        let env = cx.env;
         let topic = env.metadata.topic(self.prefix.topic)?;
-        self.record_identity(cx, topic);
+        // The other cluster may change the descriptor before this one holds the bucket again.
+        if cx.identity.displacement().is_some() {
+            self.due = 0;
+        }
         // A deposed leader would bring back old settings.
         if self.is_busy
             || env.now.mono < self.due
@@ -66,61 +71,26 @@ impl Describer {
         {
             return None;
         }
-        if !topic.config.is_tiered() {
-            let is_admitted = cx
-                .identity
-                .admits_new(&env, topic)
-                .map_err(|error| self.on_error(&env, &error));
-            is_admitted.ok()?.then_some(())?;
-        }
+        let may_look = may_look(cx, topic).map_err(|error| self.on_error(&env, &error));
+        may_look.ok()?.then_some(())?;
         if self.backoff.has_failed() {
             cx.gates.writes.admit(env.now).ok()?;
         }
-        self.is_busy = true;
-        self.due = env.now.after_ms(if topic.config.is_tiered() {
-            tuning.sweep_ms
-        } else {
-            REPORT_RETRY_MS
-        });
+        (self.is_busy, self.due) = (true, env.now.after_ms(cx.tuning.sweep_ms));
         Some(self.register.load())
-    }
-
-    /// This also migrates the topics and buckets of 0.4.0.
-    fn record_identity(&mut self, cx: &mut Context<'_>, topic: &Topic) {
-        let state = topic.config.tier_state();
-        if !self.is_found || !state.is_created {
-            return;
-        }
-        let bucket = cx.identity.confirm(topic.id);
-        // Only a fresh look at the descriptor may mark a bucket, which can be unmounted later.
-        self.is_found = bucket.is_none() || bucket != state.bucket;
-        if bucket.is_some() && state.bucket.is_none() && self.report_at <= cx.env.now.mono {
-            self.report_at = cx.env.now.after_ms(self.report_pause_ms);
-            self.report_pause_ms = (2 * self.report_pause_ms).min(MAX_REPORT_RETRY_MS);
-            cx.outputs
-                .push_back(Output::report(topic, TierState { bucket, ..state }));
-        }
     }
 
     fn on_error(&mut self, env: &Env<'_>, error: &TierError) {
         self.backoff
             .on_failure(env, Some(self.prefix.topic), "describe the topic", error);
-        (self.due, self.is_found) = (0, false);
+        self.due = 0;
     }
 
     pub(super) fn on_result(&mut self, cx: &mut Context<'_>, result: Result<Reply, TierError>) -> Option<Op> {
         let topic = cx.env.metadata.topic(self.prefix.topic)?;
-        match result.and_then(|reply| self.on_reply(&cx.env, topic, reply)) {
+        match result.and_then(|reply| self.on_reply(cx, topic, reply)) {
             Ok(Some(op)) => return Some(op),
-            Ok(None) => {
-                (self.backoff, self.is_found) = (Backoff::default(), true);
-                let state = TierState {
-                    generation: self.prefix.generation,
-                    ..topic.config.tier_state()
-                };
-                cx.outputs
-                    .extend((!topic.config.is_tiered()).then(|| Output::report(topic, state)));
-            }
+            Ok(None) => self.backoff = Backoff::default(),
             Err(error) => {
                 cx.gates.writes.on_failure(cx.env.now, &error);
                 self.on_error(&cx.env, &error);
@@ -130,29 +100,117 @@ impl Describer {
         None
     }
 
-    fn on_reply(&mut self, env: &Env<'_>, topic: &Topic, reply: Reply) -> Result<Option<Op>, TierError> {
-        let found = match self.register.on_reply(reply)? {
-            Progress::Next(op) => return Ok(Some(op)),
+    fn on_reply(
+        &mut self,
+        cx: &mut Context<'_>,
+        topic: &Topic,
+        reply: Reply,
+    ) -> Result<Option<Op>, TierError> {
+        let (cluster, is_tiered) = (cx.env.metadata.node().cluster, topic.config.is_tiered());
+        match self.register.on_reply(reply)? {
+            Progress::Next(op) => Ok(Some(op)),
             // Earlier versions stay until the topic is deleted.
-            Progress::Confirmed(..) => return Ok(None),
-            Progress::Loaded(found) => found,
-        };
-        let cluster = env.metadata.node().cluster;
-        match &found {
-            Some(found) if found.name == topic.name => found.check_owner(cluster)?,
-            None if !topic.config.is_tiered() => {}
-            _ => return Err(TierError::Missing(self.prefix.descriptors())),
+            Progress::Confirmed(..) if is_tiered => Ok(None),
+            Progress::Loaded(None) if is_tiered => Err(TierError::Missing(self.prefix.descriptors())),
+            Progress::Loaded(None) => Ok(Some(self.register.write(Descriptor {
+                cluster: cluster.to_string(),
+                revision: FIRST_REVISION,
+                ..describe(&cx.env, topic)
+            }))),
+            Progress::Loaded(Some(found)) | Progress::Confirmed(found, _) => {
+                found.check_owner(cluster)?;
+                if is_tiered {
+                    return self.update(cx, topic, &found);
+                }
+                // A later revision is from after a backup, and must still show as that.
+                let state = TierState {
+                    generation: self.prefix.generation,
+                    revision: Some(found.revision.min(FIRST_REVISION)),
+                    ..topic.config.tier_state()
+                };
+                self.request(cx, [Output::report(topic, state)]);
+                Ok(None)
+            }
+        }
+    }
+
+    /// Asks for a change of the metadata, and looks again later.
+    fn request(&mut self, cx: &mut Context<'_>, changes: impl IntoIterator<Item = Output>) {
+        cx.outputs.extend(changes);
+        self.due = self.due.min(cx.env.now.after_ms(self.pause_ms));
+        self.pause_ms = (2 * self.pause_ms).min(MAX_REPORT_RETRY_MS);
+    }
+
+    fn update(
+        &mut self,
+        cx: &mut Context<'_>,
+        topic: &Topic,
+        found: &Descriptor,
+    ) -> Result<Option<Op>, TierError> {
+        let (env, state) = (cx.env, topic.config.tier_state());
+        cx.identity.on_descriptor(topic.id);
+        if cx.rollback.on_descriptor(&env, self.prefix, found, cx.outputs) {
+            self.request(cx, rollback::requests_to_keep(&env, topic, found));
+            return Ok(None);
+        }
+        let own = describe(&env, topic);
+        let revision = self.revision_for(&own.settings, state, found);
+        let is_recorded = state.revision >= Some(revision);
+        // This also migrates the topics and buckets of earlier releases.
+        if !is_recorded || state.bucket.is_none() {
+            let (bucket, revision) = (cx.identity.of_topic(topic.id), Some(revision));
+            let report = Output::report(
+                topic,
+                TierState {
+                    bucket,
+                    revision,
+                    ..state
+                },
+            );
+            self.request(cx, (!is_recorded || bucket.is_some()).then_some(report));
+        }
+        // A controller of 0.5.0 records no revisions.
+        if !is_recorded && (state.revision.is_some() || !env.metadata.is_clustered()) {
+            return Ok(None);
         }
         let wanted = Descriptor {
-            cluster: cluster.to_string(),
-            restores: found.as_ref().map_or(0, |it| it.restores),
-            ..describe(env, topic)
+            cluster: found.cluster.clone(),
+            restores: found.restores,
+            revision: if is_recorded { revision } else { found.revision },
+            partitions: own.partitions.max(found.partitions),
+            ..own
         };
-        Ok((found.as_ref() != Some(&wanted)).then(|| self.register.write(wanted)))
+        match wanted == *found {
+            false => Ok(Some(self.register.write(wanted))),
+            true if topic.partitions.len() < found.partitions as usize => {
+                Err(TierError::MorePartitions(topic.name.clone(), found.partitions))
+            }
+            true => Ok(None),
+        }
+    }
+
+    /// A backup may have any revision that is recorded already, so other settings need a new one.
+    fn revision_for(&mut self, settings: &Settings, state: TierState, found: &Descriptor) -> u32 {
+        if *settings == found.settings {
+            return found.revision;
+        }
+        self.reserved
+            .take_if(|(revision, reserved)| *revision <= found.revision || reserved != settings);
+        let next = found.revision.max(state.revision.unwrap_or(0)).saturating_add(1);
+        self.reserved.get_or_insert_with(|| (next, settings.clone())).0
     }
 }
 
-fn describe(env: &Env<'_>, topic: &Topic) -> Descriptor {
+fn may_look(cx: &mut Context<'_>, topic: &Topic) -> Result<bool, TierError> {
+    match (cx.identity.verify(cx.env.now), topic.config.is_tiered()) {
+        (Ok(true), false) => cx.identity.admits_new(&cx.env, topic),
+        // The descriptor gives a copy of the bucket the identity that it lacks.
+        (Err(TierError::WrongBucket(_)), true) => Ok(true),
+        (verdict, _) => verdict,
+    }
+}
+
+pub(super) fn describe(env: &Env<'_>, topic: &Topic) -> Descriptor {
     // The defaults of the cluster that restores it must not delete its records.
     let deletes = topic.config.cleanup(env.topic_defaults).deletes;
     let limit = |limit: Option<u64>| limit.filter(|_| deletes).map_or(-1, u64::cast_signed).to_string();

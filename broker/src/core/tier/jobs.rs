@@ -16,15 +16,21 @@ pub(super) enum Job {
     Log(PartitionId),
     Follow(PartitionId),
     Describe(TopicId),
+    Compare(TopicId),
     Purge(TopicId),
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Purpose {
-    Job { job: Job, is_upload: bool },
+    Job {
+        job: Job,
+        is_upload: bool,
+    },
     Index(Location),
     Chunk(Location),
-    Survey,
+    /// A listing of the bucket's topics, for the comparisons after a start or to find deleted ones.
+    FirstListing,
+    Search,
 }
 
 #[derive(Debug, Default)]
@@ -102,6 +108,10 @@ impl Jobs {
             debug_assert!(earlier.is_none() && self.uploads <= self.max_uploads);
         }
         token
+    }
+
+    pub(super) fn is_running(&self, job: Job, token: u64) -> bool {
+        self.running.get(&job) == Some(&token)
     }
 
     /// Its result is dropped. Its memory counts until then.

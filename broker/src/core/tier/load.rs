@@ -5,7 +5,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use ringfence_engine::types::Offset;
 
 use super::bucket::{LISTING_KEYS, Op, Prefix, Reply, TierError};
-use super::context::Env;
+use super::context::{Context, Env};
 use super::manifest::{Descriptor, Entry, Manifest};
 use super::register::{Progress, Register};
 use crate::canary::Mutant;
@@ -52,16 +52,18 @@ impl Load {
 
     pub(super) fn on_reply(
         &mut self,
-        env: &Env<'_>,
+        cx: &mut Context<'_>,
         manifests: &mut Register<Manifest>,
         reply: Reply,
     ) -> Result<ControlFlow<Loaded, Op>, TierError> {
-        let name = env.metadata.topic(self.prefix.id().topic).map(|it| &it.name);
+        let env = cx.env;
         Ok(match &mut self.step {
             Step::Descriptor(register) => match register.on_reply(reply)? {
                 Progress::Next(op) => Continue(op),
-                Progress::Loaded(Some(descriptor)) if Some(&descriptor.name) == name => {
+                Progress::Loaded(Some(descriptor)) => {
                     descriptor.check_owner(env.metadata.node().cluster)?;
+                    cx.rollback
+                        .on_descriptor(&env, self.prefix.topic, &descriptor, cx.outputs);
                     (self.step, self.restores) = (Step::Manifest, descriptor.restores);
                     Continue(manifests.load())
                 }
@@ -69,7 +71,7 @@ impl Load {
             },
             Step::Manifest => match manifests.on_reply(reply)? {
                 Progress::Next(op) => Continue(op),
-                Progress::Loaded(found) => self.on_manifest(env, found),
+                Progress::Loaded(found) => self.on_manifest(&env, found),
                 Progress::Confirmed(..) => unreachable!("nothing was written"),
             },
             Step::Objects(..) if !matches!(&reply, Reply::Names(keys) if keys.is_empty()) => {
@@ -85,9 +87,7 @@ impl Load {
                 })
             }
             Step::Tail(manifest, from) => {
-                let Reply::Names(keys) = reply else {
-                    unreachable!("{reply:?} to a listing")
-                };
+                let keys = reply.into_names();
                 let is_missing = |it: &&Entry| {
                     keys.len() < LISTING_KEYS && !keys.contains(&self.prefix.object(it.first, it.number))
                 };

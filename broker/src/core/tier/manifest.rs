@@ -8,8 +8,11 @@ use ringfence_engine::types::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
 
 use super::bucket::{Prefix, TierError};
+use super::grace::Release;
 use crate::canary::Mutant;
 use crate::protocol::native::ClusterId;
+
+pub(crate) type Settings = BTreeMap<String, String>;
 
 /// A topic, and the cluster that owns it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,7 +23,10 @@ pub(crate) struct Descriptor {
     pub(crate) name: String,
     pub(crate) partitions: u32,
     pub(crate) replication_factor: u16,
-    pub(crate) settings: BTreeMap<String, String>,
+    pub(crate) settings: Settings,
+    /// Of the settings. See [`TierState::revision`](crate::settings::tier::TierState::revision).
+    #[serde(default)]
+    pub(crate) revision: u32,
     pub(crate) deleted_ms: Option<i64>,
 }
 
@@ -197,6 +203,12 @@ pub(crate) struct Manifest {
     /// The clusters that it was taken from, and the offset up to which it is still their history.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) former_owners: BTreeMap<String, u64>,
+    /// The oldest first. All precede the entries.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) released: Vec<Release>,
+    /// A checksum of the bucket's address when all objects were last known to exist. A copy of the bucket has another address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) location: Option<u32>,
 }
 
 impl Manifest {
@@ -262,9 +274,28 @@ impl Manifest {
     /// Makes it an empty history.
     pub(crate) fn restart_at(&mut self, start: u64) {
         (self.start, self.entries, self.epochs, self.deleted_below) = (start, Vec::new(), Vec::new(), None);
+        self.revoke_releases();
     }
 
-    pub(super) fn end_position(&self) -> u64 {
+    /// The first offset of its objects.
+    pub(crate) fn oldest(&self) -> u64 {
+        self.entries.first().map_or(self.start, |it| it.first)
+    }
+
+    /// Objects that it names again, after its start has fallen, must not be deleted.
+    pub(super) fn revoke_releases(&mut self) {
+        let oldest = self.oldest();
+        self.released.retain_mut(|it| {
+            it.next = it.next.min(oldest);
+            it.first < it.next
+        });
+    }
+
+    pub(super) fn released_bytes(&self) -> u64 {
+        self.released.iter().map(|it| it.bytes).sum()
+    }
+
+    pub(crate) fn end_position(&self) -> u64 {
         self.entries.last().map_or(0, |last| last.position + last.bytes)
     }
 

@@ -3,13 +3,16 @@
 //! The store's log start is the local one. Each replica also records a [`RemoteSpan`], which says what the bucket must hold.
 //! See `docs/internals/tiering.md`.
 
+mod audit;
 mod bucket;
 mod cache;
+pub(crate) mod claim;
 mod comparison;
 mod context;
 mod describer;
 mod follower;
 mod gate;
+mod grace;
 mod history;
 mod identity;
 mod jobs;
@@ -26,22 +29,24 @@ mod reader;
 pub(crate) mod rebuild;
 pub(crate) mod register;
 mod remote_log;
+mod report;
 mod retention;
+mod rollback;
 mod upload;
 mod usage;
 mod wait;
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfence_engine::store::Store;
 use ringfence_engine::tiering::RemoteSpan;
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
+use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, ShardId, TopicId};
 
 pub(crate) use self::bucket::{ClusterPrefix, LISTING_KEYS, Op, Prefix, Reply, TierError, TopicPrefix};
 pub(crate) use self::cache::Miss;
 use self::cache::{Cache, Location};
+use self::claim::Claimant;
 use self::context::{Backoff, Context, Outputs};
 pub(crate) use self::context::{Env, Io, Outcome, Output, Phase, Replicas};
 use self::describer::Describer;
@@ -52,20 +57,19 @@ pub(crate) use self::history::{EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST_T
 use self::identity::Identity;
 pub(crate) use self::identity::Marks;
 use self::jobs::{Job, Jobs, Purpose};
-pub(crate) use self::wait::Doubt;
+pub(crate) use self::wait::Reason;
+use self::wait::Wait;
 
-#[cfg(feature = "sim")]
-pub(crate) use self::manifest::Index;
-pub(crate) use self::manifest::{Descriptor, Entry, Manifest, Writer};
+pub(crate) use self::manifest::{Descriptor, Entry, Index, Manifest, Writer};
+pub(crate) use self::policy::exceeds;
 use self::purge::Purge;
 use self::reader::{Caches, RemoteRead};
 use self::remote_log::RemoteLog;
-pub(crate) use self::usage::Usage;
+use self::rollback::Rollback;
+pub(crate) use self::usage::{DISPLACED, INCARNATION, Usage};
 use crate::canary::Mutant;
-use crate::core::health::Impact;
 use crate::core::metadata::topic::Topic;
 use crate::core::tuning::{Threshold, TierTuning};
-use crate::protocol::native::MetricValue;
 use crate::settings::tier::TierConfig;
 
 const REVIEW_MS: u64 = 250;
@@ -74,9 +78,13 @@ const REVIEW_MS: u64 = 250;
 pub(crate) struct Tier {
     tuning: TierTuning,
     incarnation: Option<u64>,
-    /// See [`Env::directory`].
-    directory: u64,
+    /// See [`Manifest::location`].
+    location: u32,
+    is_first_shard: bool,
     identity: Identity,
+    rollback: Rollback,
+    /// Creations and deletions that wait for [`Identity::permits_change`], with their tokens.
+    changes: Vec<(Job, u64, Op)>,
     gates: Gates,
     followers: BTreeMap<PartitionId, Follower>,
     sweeper: Option<PartitionId>,
@@ -93,7 +101,9 @@ pub(crate) struct Tier {
     usage: BTreeMap<PartitionId, Usage>,
     review_at: u64,
     /// When the bucket is next searched for deleted topics; never on other shards than the first.
-    survey_at: u64,
+    search_at: u64,
+    /// This is the shard that does so for the cluster, as of the last review.
+    is_searcher: bool,
     wake_at: u64,
 }
 
@@ -101,21 +111,21 @@ impl Tier {
     pub(crate) fn new(
         config: &TierConfig,
         mut tuning: TierTuning,
-        is_first_shard: bool,
-        directory: u64,
+        (shard, is_owner): (ShardId, bool),
+        claimant: Arc<Claimant>,
     ) -> Tier {
+        let (is_first_shard, has_bucket) = (shard.0 == 0, is_owner && config.url.is_some());
         let half = config.memory_bytes / 2;
         tuning.object_bytes = tuning.object_bytes.min(half as u64);
-        let survey_at = if is_first_shard && config.url.is_some() {
-            0
-        } else {
-            u64::MAX
-        };
+        let at_once_if = |condition: bool| if condition { 0 } else { u64::MAX };
         Tier {
             tuning,
             incarnation: None,
-            directory,
-            identity: Identity::new(is_first_shard),
+            location: config.location(),
+            is_first_shard,
+            rollback: Rollback::new(has_bucket, claimant.directory().is_new_copy),
+            identity: Identity::new(is_first_shard, claimant),
+            changes: Vec::new(),
             gates: Gates::new(tuning),
             followers: BTreeMap::new(),
             sweeper: None,
@@ -132,8 +142,9 @@ impl Tier {
             outputs: Outputs::new(),
             usage: BTreeMap::new(),
             review_at: 0,
-            survey_at,
-            wake_at: survey_at,
+            search_at: at_once_if(is_first_shard && has_bucket),
+            is_searcher: false,
+            wake_at: at_once_if(has_bucket),
         }
     }
 
@@ -148,6 +159,9 @@ impl Tier {
         for log in std::mem::take(&mut self.logs).into_values() {
             log.close(&mut self.outputs);
         }
+        for topic in Vec::from_iter(self.rollback.open_topics()) {
+            self.rollback.forget(topic, &mut self.outputs);
+        }
         self.wake_at = u64::MAX;
     }
 
@@ -160,6 +174,26 @@ impl Tier {
         self.wake_at = 0;
     }
 
+    /// The shard has a replica of this topic, with this span if it is tiered.
+    pub(crate) fn watch(&mut self, now: Now, topic: &Topic, span: Option<RemoteSpan>) {
+        if self
+            .rollback
+            .watch(now, topic, span.is_some_and(|it| self.is_copied(it)))
+        {
+            self.queue(Job::Compare(topic.id));
+        }
+    }
+
+    /// Whether the span was recorded in another data directory.
+    pub(crate) fn is_copied(&self, span: RemoteSpan) -> bool {
+        ![0, self.directory()].contains(&span.directory)
+    }
+
+    /// Whether the topic's retention and compaction must wait, because the bucket may have newer settings.
+    pub(crate) fn holds_retention(&self, topic: TopicId) -> bool {
+        self.rollback.holds(topic)
+    }
+
     /// Follows the settings of a partition that this shard leads. Returns whether its epoch must wait for [`Output::Verified`].
     pub(crate) fn lead(
         &mut self,
@@ -167,45 +201,54 @@ impl Tier {
         topic: &Topic,
         id: PartitionId,
         epoch: LeaderEpoch,
-        doubt: Option<Doubt>,
+        reason: Option<Reason>,
     ) -> bool {
         self.unfollow(id);
-        if !topic.config.needs_tiering() {
-            self.resign(id);
-            return false;
-        }
         let prefix = TopicPrefix {
             topic: topic.id,
             generation: topic.config.tier_state().generation,
         };
-        if id.index == 0 {
-            self.describe(prefix, topic.config.tier().is_enabled);
+        match id.index {
+            0 if topic.config.needs_tiering() => self.describe(prefix, topic.config.tier().is_enabled),
+            0 => self.stop_describing(topic.id),
+            _ => {}
         }
-        let term = topic
-            .config
-            .is_tiered()
-            .then_some((prefix.partition(id.index), epoch));
-        if self.logs.get(&id).map(RemoteLog::term) != term {
+        if !topic.config.is_tiered() {
             self.close(id);
-            if let Some(term) = term {
-                let incarnation = *self.incarnation.get_or_insert(now.mono);
-                self.logs
-                    .insert(id, RemoteLog::new(now, term, incarnation, doubt, self.tuning));
-                self.queue(Job::Log(id));
-            }
+            return reason.is_some() && self.rollback.lead(now, (id, epoch), &mut self.outputs);
         }
+        let term = (prefix.partition(id.index), epoch);
+        if self.logs.get(&id).map(RemoteLog::term) != Some(term) {
+            // A wait goes on when the metadata adopts the bucket's tiering.
+            let earlier = self
+                .wait(id)
+                .filter(|it| it.term().1 == epoch)
+                .and_then(|it| it.reason());
+            self.rollback.resign(id, &mut self.outputs);
+            self.close(id);
+            let incarnation = *self.incarnation.get_or_insert(now.mono);
+            let log = RemoteLog::new(now, term, incarnation, reason.max(earlier), self.tuning);
+            self.logs.insert(id, log);
+            self.queue(Job::Log(id));
+        }
+        self.wait(id).is_some_and(|it| it.reason().is_some())
+    }
+
+    fn wait(&mut self, id: PartitionId) -> Option<&mut Wait> {
         self.logs
             .get_mut(&id)
-            .is_some_and(|it| it.wait().doubt().is_some())
+            .map(RemoteLog::wait)
+            .or(self.rollback.wait(id))
     }
 
     /// Has a control command wait briefly for [`Output::Verified`]. Returns whether it does.
     pub(crate) fn hold(&mut self, id: PartitionId, command: u64) -> bool {
-        self.logs.get_mut(&id).is_some_and(|it| it.wait().hold(command))
+        self.wait(id).is_some_and(|it| it.hold(command))
     }
 
+    /// See [`Env::directory`].
     pub(crate) fn directory(&self) -> u64 {
-        self.directory
+        self.identity.claimant().directory().fingerprint
     }
 
     /// A follower should drop its records below `start`. Returns how far it may at once.
@@ -245,7 +288,7 @@ impl Tier {
             self.describers
                 .extend(is_enabled.then(|| (prefix.topic, Describer::new(prefix))));
             if prefix.generation > 0 {
-                self.purge(prefix.topic, prefix.generation, None);
+                self.purge(prefix.topic, prefix.generation, None, None);
             }
         }
         self.queue(Job::Describe(prefix.topic));
@@ -255,7 +298,13 @@ impl Tier {
     pub(crate) fn on_topic_changed(&mut self, topic: &Topic) {
         if self.identity.on_topic(topic) {
             self.queue(Job::Identify);
+            if !topic.config.tier().is_enabled {
+                self.search_soon();
+            }
         }
+        self.purges
+            .entry(topic.id)
+            .and_modify(|it| it.on_topic_changed(topic));
         self.describers
             .entry(topic.id)
             .and_modify(Describer::on_topic_changed);
@@ -269,16 +318,28 @@ impl Tier {
     pub(crate) fn resign(&mut self, id: PartitionId) {
         self.unfollow(id);
         self.close(id);
+        self.rollback.resign(id, &mut self.outputs);
         if id.index == 0 {
             self.stop_describing(id.topic);
         }
     }
 
     pub(crate) fn forget_topic(&mut self, topic: TopicId) {
-        self.identity.forget_topic(topic);
+        if self.identity.forget_topic(topic) {
+            self.search_soon();
+        }
+        self.rollback.forget(topic, &mut self.outputs);
+        self.jobs.abandon(Job::Compare(topic));
         let [first, last] = [0, u32::MAX].map(|index| PartitionId { topic, index });
         for id in Vec::from_iter(self.logs.range(first..=last).map(|(id, _)| *id).chain([first])) {
             self.resign(id);
+        }
+    }
+
+    /// A topic's objects are released. The searcher reports their size, although it may have had no replica of them.
+    fn search_soon(&mut self) {
+        if self.search_at != u64::MAX {
+            (self.search_at, self.wake_at) = (0, 0);
         }
     }
 
@@ -292,12 +353,12 @@ impl Tier {
         }
     }
 
-    /// Deletes a topic's generations below this one.
-    pub(crate) fn purge(&mut self, topic: TopicId, below: u32, command: Option<u64>) {
+    /// Deletes a topic's generations below this one. `last` is the topic as it was when it was deleted.
+    pub(crate) fn purge(&mut self, topic: TopicId, below: u32, last: Option<&Topic>, command: Option<u64>) {
         self.purges
             .entry(topic)
             .or_insert_with(|| Purge::new(topic))
-            .extend(below, command);
+            .extend(below, last, command);
         self.queue(Job::Purge(topic));
     }
 
@@ -410,6 +471,12 @@ impl Tier {
             self.run(env, job, None);
         }
         tuning.count_if(Threshold::TierJobs, self.jobs.has_next());
+        self.submit_changes(env);
+        // It takes no place among the jobs, which may all be waiting for it.
+        self.run(env, Job::Identify, None);
+        if let Some(op) = self.rollback.poll_listing(env.now) {
+            self.submit(Purpose::FirstListing, op);
+        }
         let indexes = self
             .caches
             .indexes
@@ -423,8 +490,7 @@ impl Tier {
                 .into_iter()
                 .map(|at| (Purpose::Chunk(at), at)),
         ) {
-            self.outputs
-                .push_back(Output::Io(self.jobs.begin(purpose), Io::Bucket(at.download())));
+            self.submit(purpose, at.download());
         }
         let is_idle = self.is_idle();
         if is_idle {
@@ -433,11 +499,38 @@ impl Tier {
         self.wake_at = match self.jobs.has_next() {
             true => 0,
             false if is_idle => self
-                .survey_at
+                .search_at
                 .min(self.identity.wake_at(&env))
                 .max(self.review_at),
             false => self.review_at,
         };
+    }
+
+    fn submit(&mut self, purpose: Purpose, op: Op) {
+        self.outputs
+            .push_back(Output::Io(self.jobs.begin(purpose), Io::Bucket(op)));
+    }
+
+    /// No object is created or deleted in a bucket that is not mounted, or that a copy of the cluster holds.
+    fn submit_changes(&mut self, env: Env<'_>) {
+        self.changes
+            .retain(|(job, token, _)| self.jobs.is_running(*job, *token) || self.jobs.end(*token).is_some());
+        if self.changes.is_empty() {
+            return;
+        }
+        match self.identity.permits_change(env.now) {
+            Ok(false) => {}
+            Ok(true) => {
+                let changes = self.changes.drain(..);
+                self.outputs
+                    .extend(changes.map(|(_, token, op)| Output::Io(token, Io::Bucket(op))));
+            }
+            Err(error) => {
+                for (_, token, _) in std::mem::take(&mut self.changes) {
+                    self.on_result(env, token, Err(error.clone()));
+                }
+            }
+        }
     }
 
     fn is_idle(&self) -> bool {
@@ -445,6 +538,7 @@ impl Tier {
             && self.followers.is_empty()
             && self.describers.is_empty()
             && self.purges.is_empty()
+            && self.rollback.is_idle()
     }
 
     fn review(&mut self, env: &Env<'_>) {
@@ -456,22 +550,17 @@ impl Tier {
         self.logs
             .values_mut()
             .for_each(|it| it.review_wait(env.now, &mut self.outputs));
-        self.jobs.queue(Job::Identify);
+        let is_displaced = self.identity.displacement().is_some();
+        self.rollback
+            .review(env, self.tuning, is_displaced, &mut self.outputs);
         self.queue_dependents();
-        self.purges.keys().for_each(|id| self.jobs.queue(Job::Purge(*id)));
-        if self.survey_at <= env.now.mono {
-            self.survey_at = env.now.after_ms(self.tuning.purge_ms);
-            if env
-                .metadata
-                .brokers()
-                .keys()
-                .next()
-                .is_none_or(|first| *first == env.metadata.node().node.0)
-            {
-                self.outputs.push_back(Output::Io(
-                    self.jobs.begin(Purpose::Survey),
-                    Io::Bucket(Op::Directories(String::new())),
-                ));
+        let first_broker = env.metadata.brokers().keys().next();
+        self.is_searcher =
+            self.is_first_shard && first_broker.is_none_or(|it| *it == env.metadata.node().node.0);
+        if self.search_at <= env.now.mono {
+            self.search_at = env.now.after_ms(self.tuning.purge_ms);
+            if self.is_searcher {
+                self.submit(Purpose::Search, Op::Directories(String::new()));
             }
         }
         self.wake_starved();
@@ -485,6 +574,8 @@ impl Tier {
         let describers = self.describers.keys().copied().map(Job::Describe);
         logs.chain(describers)
             .chain(self.followers.keys().copied().map(Job::Follow))
+            .chain(self.rollback.open_topics().map(Job::Compare))
+            .chain(self.purges.keys().copied().map(Job::Purge))
             .for_each(|job| self.jobs.queue(job));
     }
 
@@ -493,12 +584,16 @@ impl Tier {
         let io = match job {
             Job::Identify => Io::Bucket(self.run_identity(&env, result)?),
             Job::Purge(id) => Io::Bucket(self.run_purge(&env, id, result)?),
+            Job::Compare(id) => Io::Bucket(self.run_comparison(&env, id, result)?),
             _ => self.run_in_context(env, job, result)?,
         };
         let is_upload =
             matches!(job, Job::Log(id) if self.logs.get(&id).is_some_and(RemoteLog::is_uploading));
-        self.outputs
-            .push_back(Output::Io(self.jobs.begin(Purpose::Job { job, is_upload }), io));
+        let token = self.jobs.begin(Purpose::Job { job, is_upload });
+        match io {
+            Io::Bucket(op) if op.is_change() && job != Job::Identify => self.changes.push((job, token, op)),
+            io => self.outputs.push_back(Output::Io(token, io)),
+        }
         Some(())
     }
 
@@ -506,10 +601,24 @@ impl Tier {
         match result {
             Some(result) => {
                 self.queue_dependents();
-                self.identity.on_result(env, result.map(Outcome::into_reply))
+                self.identity
+                    .on_result(env, self.tuning, result.map(Outcome::into_reply))
             }
             None if self.is_idle() && self.identity.wake_at(env) == u64::MAX => None,
             None => self.identity.poll(env, self.tuning),
+        }
+    }
+
+    fn run_comparison(
+        &mut self,
+        env: &Env<'_>,
+        id: TopicId,
+        result: Option<Result<Outcome, TierError>>,
+    ) -> Option<Op> {
+        let (loads, outputs) = (&mut self.gates.loads, &mut self.outputs);
+        match result.map(|it| it.map(Outcome::into_reply)) {
+            Some(result) => self.rollback.on_result(env, id, result, loads, outputs),
+            None => self.rollback.poll(env, id, (&mut self.identity, loads), outputs),
         }
     }
 
@@ -522,10 +631,11 @@ impl Tier {
         let purge = self.purges.get_mut(&id)?;
         let op = match result {
             Some(result) => purge.on_result(env, self.tuning, result.map(Outcome::into_reply)),
-            None => purge.poll(env),
+            None => purge.poll(env, &mut self.identity, self.is_searcher),
         };
-        if let Some(commands) = purge.finished() {
-            self.outputs.extend(commands.iter().copied().map(Output::Applied));
+        self.outputs
+            .extend(purge.take_commands().into_iter().map(Output::Applied));
+        if op.is_none() && purge.is_finished() {
             self.purges.remove(&id);
         }
         op
@@ -543,6 +653,8 @@ impl Tier {
             caches: &mut self.caches,
             gates: &mut self.gates,
             identity: &mut self.identity,
+            rollback: &mut self.rollback,
+            location: self.location,
             outputs: &mut self.outputs,
             partitions: self.logs.len() + self.followers.len(),
             may_upload: self.jobs.may_upload(),
@@ -570,10 +682,11 @@ impl Tier {
                     .sweeper
                     .filter(|it| *it != id)
                     .or(log.is_sweeping().then_some(id));
-                self.usage.extend(measure(&env, id, log).map(|usage| (id, usage)));
+                self.usage
+                    .extend(report::measure(&env, id, log).map(|usage| (id, usage)));
                 io.inspect(|_| self.last_served = id)
             }
-            (Job::Identify | Job::Purge(_), _) => unreachable!("{job:?} has no context"),
+            (Job::Identify | Job::Compare(_) | Job::Purge(_), _) => unreachable!("{job:?} has no context"),
         }
     }
 
@@ -598,25 +711,29 @@ impl Tier {
                 self.caches.chunks.on_downloaded(env.now, at, bytes);
                 self.jobs.queue(Job::Log(at.prefix.id()));
             }
-            Some(Purpose::Survey) => self.on_surveyed(&env, result),
+            Some(Purpose::FirstListing) => {
+                self.rollback.on_listed(&env, result.map(Outcome::into_reply));
+                self.review_at = 0;
+            }
+            Some(Purpose::Search) => self.on_searched(&env, result),
             None => {}
         }
     }
 
-    fn on_surveyed(&mut self, env: &Env<'_>, result: Result<Outcome, TierError>) {
-        match result.map(Outcome::into_reply) {
-            Ok(Reply::Names(names)) => {
+    fn on_searched(&mut self, env: &Env<'_>, result: Result<Outcome, TierError>) {
+        match result.map(|it| it.into_reply().into_names()) {
+            Ok(names) => {
                 for id in names.iter().filter_map(|it| TopicId::parse(it)) {
                     match env.metadata.topic(id).map(|it| it.config.tier_state().generation) {
                         Some(0) => {}
-                        generation => self.purge(id, generation.unwrap_or(0), None),
+                        generation => self.purge(id, generation.unwrap_or(0), None, None),
                     }
                 }
             }
-            Ok(reply) => unreachable!("{reply:?} to a listing"),
             Err(error) => {
                 env.stats.remote_errors.add(1);
                 tracing::warn!("tiered storage cannot list the bucket: {error}");
+                self.search_at = self.search_at.min(env.now.after_ms(20 * self.tuning.settle_ms));
             }
         }
     }
@@ -646,84 +763,4 @@ impl Tier {
             .on_failure(env, Some(at.prefix.id().topic), "read", &error);
         None
     }
-
-    fn by_topic(&self) -> BTreeMap<TopicId, Usage> {
-        let mut topics = BTreeMap::<TopicId, Usage>::new();
-        self.usage
-            .iter()
-            .for_each(|(id, usage)| topics.entry(id.topic).or_default().add(*usage));
-        for (id, describer) in &self.describers {
-            topics.entry(*id).or_insert(Usage {
-                failing_partitions: describer.backoff().has_failed().into(),
-                ..Usage::default()
-            });
-        }
-        topics
-    }
-
-    /// What fails at present, with the next step, for the broker's list of problems.
-    pub(crate) fn problem(&self, now: Now) -> Option<(Impact, String)> {
-        // Only clients repeat a read, so its failure counts for half a minute.
-        let earlier = Now {
-            mono: now.mono.saturating_sub(30_000_000_000),
-            ..now
-        };
-        let logs = self.logs.values().map(RemoteLog::backoffs);
-        let uploads = logs
-            .clone()
-            .map(|[it, _]| it)
-            .chain(self.describers.values().map(Describer::backoff));
-        let deletions = logs
-            .map(|[_, it]| it)
-            .chain(self.purges.values().map(Purge::backoff));
-        let all = uploads
-            .map(|it| ("uploads to the bucket fail, so records stay on the disks", it))
-            .chain([("the bucket cannot be used", self.identity.backoff())])
-            .chain(
-                self.followers
-                    .values()
-                    .map(|it| ("uploaded records stay on this broker's disks", it.backoff())),
-            )
-            .chain(
-                Some(("records in the bucket cannot be read", &self.download_failures))
-                    .filter(|(_, it)| !it.is_over(earlier)),
-            )
-            .chain(deletions.map(|it| ("deleted records stay in the bucket", it)));
-        let (what, error) = all
-            .filter_map(|(what, it)| Some((what, it.error()?)))
-            .min_by_key(|(_, it)| Reverse(it.impact()))?;
-        Some((error.impact(), format!("{what}: {error}")))
-    }
-
-    pub(crate) fn figures(&self) -> impl Iterator<Item = MetricValue> {
-        self.by_topic()
-            .into_iter()
-            .flat_map(|(id, usage)| usage.figures(id))
-    }
-
-    fn publish(&self, env: &Env<'_>) {
-        let (mut all, stats) = (Usage::default(), env.stats);
-        self.by_topic().into_values().for_each(|usage| all.add(usage));
-        stats.remote_bytes.set(all.remote_bytes);
-        stats.remote_local_bytes.set(all.local_bytes);
-        stats.remote_upload_lag_bytes.set(all.upload_lag_bytes);
-        stats.remote_failing_partitions.set(all.failing_partitions);
-        let cached = self.caches.indexes.bytes()
-            + self.caches.chunks.bytes()
-            + self.sweeper.map_or(0, |_| orphans::SWEEP_BYTES);
-        stats
-            .remote_memory_bytes
-            .set(cached as u64 + self.jobs.uploads() as u64 * self.tuning.object_bytes);
-    }
-}
-
-fn measure(env: &Env<'_>, id: PartitionId, log: &RemoteLog) -> Option<Usage> {
-    let (view, span) = (env.store.view(id)?, env.store.remote_span(id)?);
-    let uploaded = span.end.max(view.log_start);
-    Some(Usage {
-        local_bytes: env.store.bytes_between(id, view.log_start, view.log_end),
-        remote_bytes: span.bytes,
-        upload_lag_bytes: env.store.bytes_between(id, uploaded, view.high_watermark),
-        failing_partitions: log.has_failed().into(),
-    })
 }

@@ -156,3 +156,146 @@ fn without_the_listing_one_does() {
     assert_eq!(explore([2, 5, 1], None, false), None);
     Mutant::set(None);
 }
+
+/// Explores the starts of a broker and of a copy of its disk, and every interleaving of their looks at the claim with their writes.
+mod claims {
+    use super::HashSet;
+    use crate::core::metadata::directory::Directory;
+    use crate::core::tier::claim::{Claim, Claimant, Site, Standing, Version};
+
+    const STARTS: usize = 3;
+
+    #[derive(Debug, Clone, Default)]
+    struct Broker {
+        site: Site,
+        fingerprint: u64,
+        incarnations: Vec<u64>,
+        starts: usize,
+        held: Option<Version>,
+        /// A version on its way to the bucket, and whether it is a renewal.
+        write: Option<(u64, Claim, bool)>,
+        has_recorded_its_loss: bool,
+    }
+
+    #[derive(Debug, Clone, Default)]
+    struct World {
+        claim: Option<(u64, Claim)>,
+        /// The original first.
+        brokers: Vec<Broker>,
+    }
+
+    impl World {
+        fn standing(&self, at: usize) -> Option<Standing> {
+            let broker = self.brokers.get(at).filter(|it| it.starts > 0)?;
+            let directory = Directory {
+                fingerprint: broker.fingerprint,
+                ..Directory::default()
+            };
+            let claimant = Claimant::new(1, broker.incarnations.clone(), directory, broker.site.clone());
+            Some(claimant.standing(self.claim.as_ref(), broker.held, &|| true))
+        }
+
+        fn start(mut self, at: usize) -> Option<World> {
+            let broker = self.brokers.get_mut(at).filter(|it| it.starts < STARTS)?;
+            (broker.starts, broker.held, broker.write) = (broker.starts + 1, None, None);
+            broker.incarnations.push((10 * at + broker.starts) as u64);
+            Some(self)
+        }
+
+        fn copy(mut self, site: &Site, fingerprint: u64) -> Option<World> {
+            (self.brokers.len() == 1 && self.claim.is_some()).then_some(())?;
+            self.brokers.push(Broker {
+                site: site.clone(),
+                fingerprint,
+                incarnations: self.brokers[0].incarnations.clone(),
+                ..Broker::default()
+            });
+            Some(self)
+        }
+
+        fn look(mut self, at: usize) -> Option<World> {
+            let number = self.claim.as_ref().map_or(0, |it| it.0) + 1;
+            self.brokers[at].write = match self.standing(at)? {
+                Standing::Renews { next, .. } => Some((number, next, true)),
+                Standing::Displaced(note) => Some((number, note?, false)),
+                Standing::Holds => return None,
+            };
+            Some(self)
+        }
+
+        fn write(mut self, at: usize) -> Option<World> {
+            let broker = self.brokers.get_mut(at)?;
+            let (number, claim, is_renewal) = broker.write.take()?;
+            if self.claim.as_ref().is_none_or(|it| it.0 < number) {
+                broker.has_recorded_its_loss |= !is_renewal;
+                if is_renewal {
+                    broker.held = Some(claim.version(number));
+                }
+                self.claim = Some((number, claim));
+            }
+            Some(self)
+        }
+
+        fn may_change(&self, at: usize) -> bool {
+            matches!(self.standing(at), Some(Standing::Holds | Standing::Renews { .. }))
+        }
+    }
+
+    /// Returns the number of states.
+    fn explore(site: &Site, fingerprint: u64, check: impl Fn(&World)) -> usize {
+        let first = World {
+            claim: None,
+            brokers: vec![Broker::default()],
+        };
+        let (mut seen, mut open) = (HashSet::new(), vec![first]);
+        while let Some(world) = open.pop() {
+            check(&world);
+            let steps = [World::start, World::look, World::write];
+            let next = (0..world.brokers.len())
+                .flat_map(|at| steps.map(|step| step(world.clone(), at)))
+                .chain([world.clone().copy(site, fingerprint)]);
+            open.extend(next.flatten().filter(|it| seen.insert(format!("{it:?}"))));
+        }
+        seen.len()
+    }
+
+    #[test]
+    fn a_copy_that_runs_elsewhere_never_holds_the_bucket() {
+        let elsewhere = Site {
+            address: "elsewhere".to_owned(),
+            ..Site::default()
+        };
+        for fingerprint in [0, 1] {
+            let states = explore(&elsewhere, fingerprint, |world| {
+                assert!(
+                    !world.may_change(1) && world.may_change(0) == (world.brokers[0].starts > 0),
+                    "{world:?}"
+                );
+            });
+            assert!(states > 100);
+        }
+    }
+
+    #[test]
+    fn of_two_twins_one_holds_the_bucket_and_a_loser_stays_out() {
+        for fingerprint in [0, 1] {
+            let states = explore(&Site::default(), fingerprint, |world| {
+                let has_held = |at: &usize| world.brokers[*at].held.is_some();
+                let all = || 0..world.brokers.len();
+                assert!(
+                    all().filter(has_held).filter(|at| world.may_change(*at)).count() < 2,
+                    "{world:?}"
+                );
+                assert!(
+                    all().all(|at| !world.brokers[at].has_recorded_its_loss || !world.may_change(at)),
+                    "{world:?}"
+                );
+                assert!(
+                    all().any(|at| world.may_change(at) || world.brokers[at].starts == 0),
+                    "{world:?}"
+                );
+            });
+            assert!(states > 1_000);
+        }
+    }
+}

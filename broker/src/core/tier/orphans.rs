@@ -1,13 +1,16 @@
-//! Deletes a partition's objects that no manifest can ever name again.
+//! Deletes a partition's objects that no manifest names: released ones after their grace period, and those of failed uploads.
 
 use std::mem::take;
+use std::ops::Range;
 
 use ringfence_engine::tiering::RemoteSpan;
 use ringfence_engine::types::Now;
 
+use super::audit::Audit;
 use super::bucket::{LISTING_KEYS, Op, Prefix, Reply, TierError, parse_object};
 use super::context::{Backoff, Context};
-use super::manifest::{Entry, Name};
+use super::grace::{Grace, Release};
+use super::manifest::{Entry, Manifest, Name};
 use super::reader::Reader;
 use crate::canary::Mutant;
 use crate::core::tuning::TierTuning;
@@ -33,6 +36,10 @@ pub(super) struct Orphans {
     sweep_at: u64,
     /// Deleted records below this have left the bucket ahead of their manifest.
     freed: u64,
+    grace: Grace,
+    /// The release whose objects are being listed.
+    expiring: Option<Release>,
+    audit: Audit,
     backoff: Backoff,
 }
 
@@ -53,7 +60,29 @@ impl Orphans {
         &self.backoff
     }
 
-    /// What a confirmed manifest has dropped.
+    pub(super) fn grace(&self) -> &Grace {
+        &self.grace
+    }
+
+    pub(super) fn grace_mut(&mut self) -> &mut Grace {
+        &mut self.grace
+    }
+
+    /// Whether a sweep of this leader has found all objects.
+    pub(super) fn has_found_all(&self) -> bool {
+        self.audit.has_passed()
+    }
+
+    /// The offsets from `start` on whose objects the last sweep did not find.
+    pub(super) fn missing(&self, start: u64) -> Option<Range<u64>> {
+        self.audit.missing(start)
+    }
+
+    pub(super) fn sweep_by(&mut self, mono: u64) {
+        self.sweep_at = self.sweep_at.min(mono);
+    }
+
+    /// What a confirmed manifest has dropped, and need not be kept.
     pub(super) fn add(&mut self, dropped: &[Entry], versions: Vec<u64>) {
         self.versions = versions;
         match self.garbage.len() < MAX_GARBAGE {
@@ -76,7 +105,9 @@ impl Orphans {
         !self.is_sweeping && self.sweep_at <= now.mono && self.garbage.is_empty() && self.backoff.is_over(now)
     }
 
-    pub(super) fn begin_sweep(&mut self, now: Now, tuning: TierTuning) {
+    /// The manifest is stored as `number`.
+    pub(super) fn begin_sweep(&mut self, now: Now, tuning: TierTuning, manifest: &Manifest, number: u64) {
+        self.audit.begin(manifest, number);
         (self.is_sweeping, self.after, self.sweep_at) =
             (true, Some(String::new()), now.after_ms(tuning.sweep_ms));
     }
@@ -108,11 +139,14 @@ impl Orphans {
     /// may be all that is left of their records. So may those below an inherited start.
     pub(super) fn look_up(&mut self, reader: &mut Reader<'_>, number: u64, span: RemoteSpan) {
         let (manifest, is_sweeping) = (reader.manifest, self.is_sweeping);
-        let oldest = manifest.entries.first().map_or(manifest.start, |it| it.first);
+        if is_sweeping && !self.audit.check(reader, &self.suspects, span.start.0) {
+            return;
+        }
+        let (oldest, unprotected) = (manifest.oldest(), self.grace.unprotected_below(manifest));
         while let Some(&(first, own)) = self.suspects.last().filter(|_| self.garbage.len() < MAX_GARBAGE) {
             let is_orphan = match first < manifest.end()
                 && if first < oldest {
-                    !manifest.is_rebuilt && !span.is_start_inherited
+                    !manifest.is_rebuilt && !span.is_start_inherited && first < unprotected
                 } else {
                     own <= number
                 } {
@@ -132,11 +166,21 @@ impl Orphans {
         }
     }
 
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, prefix: Prefix, is_uploading: bool) -> Option<Op> {
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        prefix: Prefix,
+        expired: Option<Release>,
+        is_uploading: bool,
+    ) -> Option<Op> {
         if !self.backoff.is_over(cx.env.now) {
             return None;
         }
-        let least = if is_uploading { BATCH } else { 1 };
+        let least = if is_uploading && expired.is_none() {
+            BATCH
+        } else {
+            1
+        };
         if self.garbage.len() >= least || self.versions.len() >= BATCH {
             cx.gates.deletions.admit(cx.env.now).ok()?;
             let objects = self
@@ -149,7 +193,14 @@ impl Orphans {
                 .map(|it| super::register::key(&prefix.manifests(), *it));
             return Some(Op::Delete(objects.chain(versions).collect()));
         }
-        if !self.suspects.is_empty() {
+        if let Some(release) = expired {
+            self.expiring = expired;
+            return Some(Op::List {
+                directory: prefix.objects(),
+                after: prefix.object(release.first, 0),
+            });
+        }
+        if !self.suspects.is_empty() || (self.is_sweeping && self.audit.awaits_download()) {
             return None;
         }
         (self.suspects, self.is_sweeping) = (Vec::new(), self.after.is_some());
@@ -166,17 +217,27 @@ impl Orphans {
         prefix: Prefix,
         result: Result<Reply, TierError>,
     ) {
-        match result {
-            Ok(Reply::Names(keys)) => {
-                self.after = keys.get(LISTING_KEYS - 1).cloned();
-                self.suspects = keys.iter().filter_map(|it| parse_object(it)).collect();
+        match (result, self.expiring.take()) {
+            (Ok(Reply::Names(keys)), Some(release)) => {
+                let names = keys.iter().filter_map(|it| parse_object(it));
+                self.garbage
+                    .extend(names.filter(|it| it.0 < release.next).take(MAX_GARBAGE));
+                if self.garbage.is_empty() {
+                    self.grace.on_removed(release);
+                }
                 self.backoff = Backoff::default();
             }
-            Ok(_) => {
+            (Ok(Reply::Names(keys)), None) => {
+                self.after = keys.get(LISTING_KEYS - 1).cloned();
+                self.suspects = keys.iter().filter_map(|it| parse_object(it)).collect();
+                self.audit.on_listed(&self.suspects, self.after.is_none());
+                self.backoff = Backoff::default();
+            }
+            (Ok(_), _) => {
                 (self.garbage, self.versions, self.backoff) = Default::default();
                 cx.gates.deletions.on_success();
             }
-            Err(error) => {
+            (Err(error), _) => {
                 self.backoff
                     .on_failure(&cx.env, Some(prefix.id().topic), "delete old objects", &error);
                 cx.gates.deletions.on_failure(cx.env.now, &error);
@@ -191,10 +252,10 @@ mod tests {
     use ringfence_engine::types::{Offset, TopicId};
 
     use super::*;
-    use crate::core::tier::{Cache, Caches, Manifest, TopicPrefix};
+    use crate::core::tier::{Cache, Caches, TopicPrefix};
 
     #[test]
-    fn a_sweep_keeps_objects_below_the_start_until_they_are_deleted_on_purpose() {
+    fn a_sweep_keeps_objects_below_the_start_until_they_are_deleted_on_purpose_and_past_their_grace() {
         let manifest = Manifest {
             start: 50,
             ..Manifest::default()
@@ -214,12 +275,13 @@ mod tests {
         };
         let mut trimmed = RemoteSpan::default();
         trimmed.delete_below(Offset(50));
-        for (span, garbage) in [(RemoteSpan::default(), 0), (trimmed, 1)] {
+        for (span, grace_ms, garbage) in [(RemoteSpan::default(), 0, 0), (trimmed, 1, 0), (trimmed, 0, 1)] {
             let mut orphans = Orphans {
                 suspects: vec![(0, 2)],
                 is_sweeping: true,
                 ..Orphans::default()
             };
+            orphans.grace.follow(Now::default(), grace_ms, 50);
             orphans.look_up(&mut reader, 3, manifest.span(span));
             assert_eq!((orphans.suspects.len(), orphans.garbage.len()), (0, garbage));
         }

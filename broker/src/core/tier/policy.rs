@@ -5,10 +5,10 @@ use ringfence_engine::tiering::RemoteSpan;
 use ringfence_engine::types::{Offset, PartitionId};
 
 use super::bucket::{Prefix, TierError};
-use super::context::Env;
+use super::context::Context;
+use super::grace;
 use super::manifest::{Entry, Manifest};
 use crate::canary::Mutant;
-use crate::core::tuning::TierTuning;
 use crate::settings::Durability;
 use crate::settings::tier::Retention;
 
@@ -20,7 +20,7 @@ const MAX_SKEW_MS: i64 = 3_600_000;
 pub(super) struct Policy {
     pub(super) view: PartitionView,
     pub(super) span: RemoteSpan,
-    /// See [`Env::directory`].
+    /// See [`Env::directory`](super::Env::directory).
     pub(super) directory: u64,
     /// Records below this are committed, synced, and in no open transaction.
     pub(super) stable_end: Offset,
@@ -28,6 +28,9 @@ pub(super) struct Policy {
     pub(super) max_wait_ms: u64,
     pub(super) uploads: bool,
     pub(super) is_durable: bool,
+    /// The settings are known to be current.
+    pub(super) may_delete: bool,
+    pub(super) grace_ms: u64,
     total: Retention,
     local: Retention,
     /// The estimated size of all committed records, counted like [`Entry::position`].
@@ -38,12 +41,8 @@ pub(super) struct Policy {
 }
 
 impl Policy {
-    pub(super) fn of(
-        env: &Env<'_>,
-        tuning: TierTuning,
-        id: PartitionId,
-        manifest: &Manifest,
-    ) -> Option<Policy> {
+    pub(super) fn of(cx: &Context<'_>, id: PartitionId, manifest: &Manifest) -> Option<Policy> {
+        let (env, tuning) = (&cx.env, cx.tuning);
         let (topic, view, broker) = (
             env.metadata.topic(id.topic)?,
             env.store.view(id)?,
@@ -61,7 +60,8 @@ impl Policy {
             config.local_retention(total, &broker.tier),
             !config.tier().is_copy_disabled,
         );
-        let may_delete = env.store.has_current_settings(env.now) && !config.is_suspended;
+        let may_delete =
+            env.store.has_current_settings(env.now) && !config.is_suspended && !cx.rollback.holds(id.topic);
         let stable = match Mutant::UploadPassesStableOffset.is_on() {
             true => Some(view.high_watermark),
             false => env.store.stable_offset(id, view.high_watermark),
@@ -86,6 +86,8 @@ impl Policy {
                 .clamp(MIN_WAIT_MS, MAX_WAIT_MS),
             uploads,
             is_durable: settings.durability == Durability::Sync,
+            may_delete,
+            grace_ms: grace::of_topic(env, topic),
             total: if may_delete { total } else { Retention::default() },
             local: if may_delete && uploads {
                 local
@@ -140,7 +142,8 @@ impl Policy {
     }
 }
 
-fn exceeds(entry: &Entry, retention: Retention, end_position: u64, now_ms: i64) -> bool {
+/// Whether retention deletes the entry's records, in a history that ends at this [`Entry::position`].
+pub(crate) fn exceeds(entry: &Entry, retention: Retention, end_position: u64, now_ms: i64) -> bool {
     // As on a disk, records from the future age from their arrival. A long way between the two may be the uploader's wrong clock instead.
     let is_plausible = entry.max_timestamp.saturating_sub(entry.time) <= MAX_SKEW_MS;
     let time = match entry.max_timestamp > now_ms.saturating_add(if is_plausible { 0 } else { MAX_SKEW_MS }) {

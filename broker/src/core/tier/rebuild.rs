@@ -32,9 +32,17 @@ pub(crate) struct Goal {
     pub(crate) leader: Remembered,
     /// Objects from this offset on are left out.
     pub(crate) limit: Option<u64>,
+    /// Deleted records from this offset on are brought back, as far as their objects still exist.
+    pub(crate) revives_from: Option<u64>,
     pub(crate) stops_at_gap: bool,
     /// Otherwise the pages of a long history are read only if its listing is irregular.
     pub(crate) reads_all_pages: bool,
+}
+
+impl Goal {
+    fn lower(&self, floor: u64) -> u64 {
+        self.revives_from.map_or(floor, |it| it.min(floor))
+    }
 }
 
 /// A partition's manifests.
@@ -126,6 +134,8 @@ pub(crate) struct Plan {
     pub(crate) missing: Vec<Range<u64>>,
     /// Objects beyond the end that fail their checksums.
     pub(crate) unreadable: Vec<Name>,
+    /// Where the stored manifest or the last object ends.
+    pub(crate) promised_end: u64,
     /// No object or manifest has a higher number.
     highest: u64,
 }
@@ -184,14 +194,14 @@ impl Inventory {
     }
 
     pub(crate) fn plan(&self, goal: &Goal) -> Lookup<Plan> {
-        let (base, floor) = (&self.versions.manifest, self.floor(goal));
+        let (base, floor) = (&self.versions.manifest, goal.lower(self.floor(goal)));
         let kept = self.intact_entries(goal, floor)?;
         let from = kept.last().map(|it| it.next);
         let mut chain = self.chain(goal, from.unwrap_or(0))?;
         let origins = Vec::from_iter(chain.iter().filter_map(|it| self.records(it)?.origin));
         let stated = origins.iter().map(|it| it.start).max();
         let deliberate = origins.iter().filter(|it| !it.is_start_inherited);
-        let floor = deliberate.map(|it| it.start).fold(floor, u64::max);
+        let floor = goal.lower(deliberate.map(|it| it.start).fold(floor, u64::max));
         chain.retain(|it| floor < it.next);
         let kept = if from > Some(floor) { kept } else { &[] };
         let mut chain = with_gaps(kept.last().map(|it| it.next), chain);
@@ -208,7 +218,7 @@ impl Inventory {
             .leader
             .start
             .map(|it| it.max(floor))
-            .or(promised_start)
+            .or(promised_start.filter(|_| goal.revives_from.is_none()))
             .unwrap_or(manifest.start)
             ..goal.leader.local_start.or(goal.limit).unwrap_or(promised_end);
         let beyond = self.contents.range((manifest.end(), 0)..);
@@ -219,6 +229,7 @@ impl Inventory {
                 .filter(|(_, it)| matches!(it, Content::Unreadable))
                 .map(|(name, _)| *name)
                 .collect(),
+            promised_end,
             highest: self
                 .names
                 .iter()
@@ -295,8 +306,8 @@ impl Inventory {
     /// The manifest's leading entries that have all their objects.
     fn intact_entries(&self, goal: &Goal, floor: u64) -> Lookup<&[Entry]> {
         let base = &self.versions.manifest;
-        let oldest = base.entries.first().map_or(base.start, |it| it.first);
-        // A copy was completed after its rebuild.
+        let oldest = base.oldest();
+        // A copy was completed after its rebuild, or released objects return.
         if floor < base.start && self.names.first().is_some_and(|it| it.0 < oldest) {
             return Ok(&[]);
         }
@@ -463,6 +474,7 @@ impl Inventory {
             manifest.writer = Writer::operator(base.writer.restores, epoch);
         }
         manifest.raise_start(manifest.entries.first().map_or(0, |it| it.first));
+        manifest.revoke_releases();
         Ok(manifest)
     }
 

@@ -1,7 +1,7 @@
 //! A leader's work on its partition in the bucket, one operation at a time.
 //!
 //! Invariant: nothing is uploaded or deleted, here or in the bucket, unless the manifest is *accepted*. It then has all that the replica
-//! remembers of the bucket, the local log continues it, and no later leader has written it. Reading needs only a loaded one.
+//! remembers of the bucket, the local log continues it, no later leader has written it, and this cluster holds the bucket. Reading needs only a loaded one.
 
 use std::mem::{replace, take};
 use std::ops::ControlFlow;
@@ -21,7 +21,7 @@ use super::reader::{Caches, Reader};
 use super::register::{Progress, Register};
 use super::retention::{self, Expiry};
 use super::upload::{Staged, Upload};
-use super::wait::{Doubt, Wait};
+use super::wait::{Reason, Wait};
 use crate::canary::Mutant;
 use crate::core::tuning::TierTuning;
 use crate::settings::tier::TierState;
@@ -39,10 +39,9 @@ enum Step {
     Sweeping,
 }
 
-/// What must precede the next write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Prelude {
-    None,
+enum BeforeWrite {
+    Nothing,
     /// The last one failed, but may have taken effect.
     Load,
     /// The same manifest is written again. No request that is still on its way can then take effect, and object names are fresh.
@@ -61,7 +60,7 @@ pub(super) struct RemoteLog {
     is_accepted: bool,
     /// `None` if it must be loaded again.
     loaded_at: Option<Now>,
-    prelude: Prelude,
+    before_write: BeforeWrite,
     /// The shard's gate has admitted the next write.
     has_turn: bool,
     wait: Wait,
@@ -86,7 +85,7 @@ impl RemoteLog {
         now: Now,
         (prefix, epoch): (Prefix, LeaderEpoch),
         incarnation: u64,
-        doubt: Option<Doubt>,
+        reason: Option<Reason>,
         tuning: TierTuning,
     ) -> RemoteLog {
         RemoteLog {
@@ -100,13 +99,13 @@ impl RemoteLog {
             manifest: None,
             is_accepted: false,
             loaded_at: None,
-            prelude: if doubt == Some(Doubt::Election) {
-                Prelude::Fence
+            before_write: if reason == Some(Reason::Election) {
+                BeforeWrite::Fence
             } else {
-                Prelude::None
+                BeforeWrite::Nothing
             },
             has_turn: false,
-            wait: Wait::new(now, (prefix.id(), epoch), doubt),
+            wait: Wait::new(now, (prefix.id(), epoch), reason),
             step: Step::Idle,
             backoff: Backoff::default(),
             comparison: Comparison::default(),
@@ -168,6 +167,18 @@ impl RemoteLog {
         [&self.backoff, self.orphans.backoff()]
     }
 
+    /// What the last sweep has found to be missing, unless it is deleted.
+    pub(super) fn damage(&self) -> Option<TierError> {
+        let missing = self.orphans.missing(self.manifest.as_ref()?.start)?;
+        Some(TierError::Lacks(self.prefix.objects(), missing))
+    }
+
+    /// Of deleted records that are still in the bucket.
+    pub(super) fn pending_bytes(&self) -> u64 {
+        self.accepted()
+            .map_or(0, |it| self.orphans.grace().pending_bytes(it))
+    }
+
     pub(super) fn has_failed(&self) -> bool {
         self.backoff.has_failed()
     }
@@ -203,7 +214,7 @@ impl RemoteLog {
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Option<Io> {
-        let phase = if self.wait.doubt().is_some() {
+        let phase = if self.wait.reason().is_some() {
             Phase::Waiting
         } else {
             Phase::Serving
@@ -278,7 +289,7 @@ impl RemoteLog {
     }
 
     fn on_write_failed(&mut self, cx: &mut Context<'_>, error: &TierError) {
-        self.prelude = Prelude::Load;
+        self.before_write = BeforeWrite::Load;
         cx.gates.writes.on_failure(cx.env.now, error);
     }
 
@@ -286,6 +297,10 @@ impl RemoteLog {
         let PartitionId { topic, index } = self.id();
         if !error.is_outage() && !matches!(error, TierError::Local(_) | TierError::NotDurable) {
             (self.is_accepted, self.loaded_at) = (false, None);
+        }
+        // Its tiering may have ended and begun again since a snapshot.
+        if *error == TierError::Deleted {
+            self.wait.on_outdated();
         }
         self.has_turn = false;
         self.orphans.abandon_sweep(cx.env.now, cx.tuning);
@@ -308,19 +323,28 @@ impl RemoteLog {
 
     fn plan(&mut self, cx: &mut Context<'_>, manifest: Option<&Manifest>) -> Next {
         let is_own_bucket = cx.identity.admits(self.id().topic)?;
+        if let Some(error) = cx.identity.displacement().filter(|_| self.is_accepted) {
+            return Err(error);
+        }
         let Some(manifest) = manifest.filter(|_| self.is_accepted || self.loaded_at.is_some()) else {
             return Ok(self.load(cx));
         };
-        let Some(policy) = Policy::of(&cx.env, cx.tuning, self.id(), manifest) else {
+        let Some(policy) = Policy::of(cx, self.id(), manifest) else {
             return Ok(None);
         };
         if !self.is_accepted {
-            let next = self.judge(cx, &policy, manifest)?;
+            let next = match cx.identity.verify(cx.env.now) {
+                Ok(true) => self.judge(cx, &policy, manifest)?,
+                verdict => match cx.identity.displacement() {
+                    Some(error) => return Err(self.only_read(cx, &policy, manifest, error)),
+                    None => verdict.map(|_| None)?,
+                },
+            };
             if !self.is_accepted {
                 return Ok(next);
             }
         }
-        if self.wait.doubt().is_some() {
+        if self.wait.reason().is_some() {
             self.wait.end(cx.outputs);
             return Ok(None);
         }
@@ -328,6 +352,10 @@ impl RemoteLog {
             return Ok(None);
         }
         policy.check_holds(self.prefix, manifest)?;
+        if policy.may_delete {
+            let grace = self.orphans.grace_mut();
+            grace.follow(cx.env.now, policy.grace_ms, policy.span.start.0);
+        }
         if let Some(io) = self
             .expiry
             .next_record(&policy, &mut cx.reader(self.prefix, manifest))
@@ -339,6 +367,23 @@ impl RemoteLog {
             None if self.loaded_at.is_none() => Ok(self.load(cx)),
             None => self.plan_write(cx, &policy, manifest),
         }
+    }
+
+    /// A copy of the cluster holds the bucket. Its later records are not this log's, and their offsets are not used again.
+    fn only_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        policy: &Policy,
+        manifest: &Manifest,
+        error: TierError,
+    ) -> TierError {
+        let is_short = policy.view.log_end.0 < manifest.end();
+        cx.outputs
+            .extend(is_short.then_some(Output::Behind(self.id(), None)));
+        if !is_short || self.wait.reason() != Some(Reason::Election) {
+            self.wait.end(cx.outputs);
+        }
+        error
     }
 
     fn load(&mut self, cx: &mut Context<'_>) -> Option<(Step, Io)> {
@@ -358,15 +403,19 @@ impl RemoteLog {
             restores,
             is_new,
             missing,
-        } = match load.on_reply(&cx.env, &mut self.register, reply)? {
+        } = match load.on_reply(cx, &mut self.register, reply)? {
             ControlFlow::Continue(op) => return Ok(Some((Step::Loading(load), Io::Bucket(op)))),
             ControlFlow::Break(loaded) => loaded,
         };
         cx.gates.loads.on_success();
-        if is_new || self.prelude == Prelude::Load {
-            self.prelude = Prelude::Fence;
+        if is_new || self.before_write == BeforeWrite::Load {
+            self.before_write = BeforeWrite::Fence;
         }
-        self.is_accepted &= self.manifest.as_ref() == Some(&manifest);
+        if self.manifest.as_ref() != Some(&manifest) {
+            self.is_accepted = false;
+            self.orphans.abandon_sweep(cx.env.now, cx.tuning);
+            self.orphans.grace_mut().on_other_manifest(&manifest);
+        }
         (self.manifest, self.loaded_at, self.writer.restores) = (Some(manifest), Some(cx.env.now), restores);
         cx.outputs.push_back(Output::Wake(self.id()));
         missing.map_or(Ok(None), |it| {
@@ -381,21 +430,24 @@ impl RemoteLog {
             && !self.writer.may_succeed(manifest.writer)
             && !Mutant::DeposedLeaderUploads.is_on();
         let (is_short, env) = (policy.view.log_end.0 < manifest.end(), cx.env);
-        match self.wait.doubt() {
-            Some(Doubt::Election) if is_fenced && env.metadata.is_clustered() => {
+        match self.wait.reason() {
+            Some(Reason::Election) if is_fenced && env.metadata.is_clustered() => {
                 return Err(TierError::Fenced(manifest.writer.epoch));
             }
             Some(_) if is_fenced || is_short => self.wait.on_outdated(),
             None if is_short => cx
                 .outputs
-                .push_back(Output::Behind(self.id(), Offset(manifest.end()))),
+                .push_back(Output::Behind(self.id(), Some(Offset(manifest.end())))),
             _ => {}
         }
         // The log is about to depend on the bucket's end, which an earlier leader must no longer move.
-        if self.wait.doubt() == Some(Doubt::Election) && !is_fenced && self.prelude != Prelude::None {
+        if self.wait.reason() == Some(Reason::Election)
+            && !is_fenced
+            && self.before_write != BeforeWrite::Nothing
+        {
             return Ok(self
                 .take_turn(cx)
-                .then(|| self.begin_prelude(cx, manifest))
+                .then(|| self.prepare_write(cx, manifest))
                 .flatten());
         }
         match self.comparison.judge(&env, &mut cx.reader(self.prefix, manifest)) {
@@ -406,11 +458,20 @@ impl RemoteLog {
             Ok(Verdict::Read(request)) => Ok(Some((Step::Comparing(request.offset), Io::Read(request)))),
             Ok(Verdict::Same) if !is_short && !is_fenced => {
                 self.is_accepted = true;
-                cx.outputs.push_back(Output::Wake(self.id()));
+                if !self.is_known_whole(cx, manifest) {
+                    self.orphans.sweep_by(0);
+                }
+                cx.outputs
+                    .extend([Output::Current(self.id()), Output::Wake(self.id())]);
                 Ok(None)
             }
             Ok(verdict) => self.reconcile(cx, manifest, matches!(verdict, Verdict::Same), is_short),
         }
+    }
+
+    /// Whether this bucket is known to have had all of the manifest's objects. One that was copied here may be incomplete.
+    fn is_known_whole(&self, cx: &Context<'_>, manifest: &Manifest) -> bool {
+        manifest.entries.is_empty() || manifest.location == Some(cx.location) || self.orphans.has_found_all()
     }
 
     /// The bucket has gone on without this log. Records that only the log has are given up after an unclean election alone.
@@ -422,13 +483,13 @@ impl RemoteLog {
         is_short: bool,
     ) -> Next {
         let (id, end, later) = (self.id(), manifest.end(), manifest.writer.epoch);
-        let may_continue = match self.wait.doubt() {
-            Some(Doubt::Election) => true,
-            doubt => doubt.is_some() && is_same && !cx.env.metadata.is_clustered(),
+        let may_continue = match self.wait.reason() {
+            Some(Reason::Election) => true,
+            reason => reason.is_some() && is_same && !cx.env.metadata.is_clustered(),
         };
         if !may_continue {
             cx.outputs
-                .extend(is_short.then_some(Output::Behind(id, Offset(end))));
+                .extend(is_short.then_some(Output::Behind(id, Some(Offset(end)))));
             self.wait.end(cx.outputs);
             return Err(if is_same {
                 TierError::Fenced(later)
@@ -461,26 +522,34 @@ impl RemoteLog {
         // The load has shown that the topic still belongs to this cluster.
         let is_recent = now.mono < self.loaded_at?.after_ms(tuning.settle_ms);
         let begins_sweep = cx.may_sweep && self.orphans.is_sweep_due(now);
+        let grace = self.orphans.grace();
+        let expired = grace.expired(&env, manifest).filter(|_| policy.may_delete);
         let start = match cx.gates.writes.is_closed(now) {
-            true if Mutant::FullBucketIsFreedEarly.is_on() => policy.span.start.0,
-            true => policy.span.start.min(env.replicas.replicated_start(self.id())).0,
+            true if Mutant::FullBucketIsFreedEarly.is_on() => grace.outlasted(),
+            true => grace.outlasted().min(env.replicas.replicated_start(self.id()).0),
             false => 0,
         };
         let mut reader = cx.reader(self.prefix, manifest);
         if begins_sweep {
-            self.orphans.begin_sweep(now, tuning);
+            self.orphans
+                .begin_sweep(now, tuning, manifest, self.register.number());
         }
-        if !is_recent && (begins_sweep || self.orphans.freeable(&mut reader, start).is_some()) {
+        let has_expired = expired.is_some() && self.orphans.backoff().is_over(now);
+        if !is_recent && (begins_sweep || has_expired || self.orphans.freeable(&mut reader, start).is_some())
+        {
             self.loaded_at = None;
             return None;
         }
         self.orphans.free(&mut reader, start);
-        if self.prelude != Prelude::Load {
+        if self.before_write != BeforeWrite::Load {
             self.orphans
                 .look_up(&mut reader, self.register.number(), policy.span);
         }
+        if self.orphans.missing(manifest.start).is_some() {
+            self.orphans.sweep_by(now.after_ms(10 * tuning.settle_ms));
+        }
         self.orphans
-            .poll(cx, self.prefix, now.mono < self.streaming_until)
+            .poll(cx, self.prefix, expired, now.mono < self.streaming_until)
     }
 
     fn take_turn(&mut self, cx: &mut Context<'_>) -> bool {
@@ -494,10 +563,10 @@ impl RemoteLog {
         self.has_turn
     }
 
-    fn begin_prelude(&mut self, cx: &mut Context<'_>, manifest: &Manifest) -> Option<(Step, Io)> {
+    fn prepare_write(&mut self, cx: &mut Context<'_>, manifest: &Manifest) -> Option<(Step, Io)> {
         self.dropped.clear();
-        match self.prelude {
-            Prelude::Load => self.load(cx),
+        match self.before_write {
+            BeforeWrite::Load => self.load(cx),
             _ => Some(self.write(manifest.clone())),
         }
     }
@@ -523,29 +592,36 @@ impl RemoteLog {
             shorter.is_some() && (self.is_hurried || !is_tidy || self.streaming_until <= cx.env.now.mono);
         let surplus = next.surplus(cx.tuning.page_entries);
         let uploads = (self.is_upload_due(cx, policy, Offset(next.end())) || surplus.is_some()) && is_tidy;
-        if !shortens && !uploads && self.prelude == Prelude::None {
+        if !shortens && !uploads && self.before_write == BeforeWrite::Nothing {
             (self.backoff, self.has_turn) = (Backoff::default(), false);
             return Ok(None);
         }
         if !self.take_turn(cx) {
             return Ok(None);
         }
+        let mut next = next.clone();
         self.dropped = dropped.unwrap_or_default();
+        self.orphans
+            .grace()
+            .release(&mut next, &mut self.dropped, cx.env.time.stamp());
+        if self.is_known_whole(cx, manifest) {
+            next.location = Some(cx.location);
+        }
         Ok(match surplus {
-            _ if self.prelude != Prelude::None => self.begin_prelude(cx, manifest),
-            _ if shortens => Some(self.write(next.clone())),
+            _ if self.before_write != BeforeWrite::Nothing => self.prepare_write(cx, manifest),
+            _ if shortens => Some(self.write(next)),
             _ if !policy.is_durable => return Err(TierError::NotDurable),
             _ if !cx.may_upload => {
                 (self.awaits_room, self.has_turn) = (true, false);
                 None
             }
-            Some(moved) => Some(self.store(Staged::page(next, moved, self.register.number() + 1))),
-            None => Some(self.read(cx, policy, Box::new(Upload::after(next)))),
+            Some(moved) => Some(self.store(Staged::page(&next, moved, self.register.number() + 1))),
+            None => Some(self.read(cx, policy, Box::new(Upload::after(&next)))),
         })
     }
 
     fn write(&mut self, manifest: Manifest) -> (Step, Io) {
-        let is_rebuilt = manifest.is_rebuilt && self.prelude != Prelude::None;
+        let is_rebuilt = manifest.is_rebuilt && self.before_write != BeforeWrite::Nothing;
         (
             Step::Registering,
             Io::Bucket(self.register.write(Manifest {
@@ -564,7 +640,9 @@ impl RemoteLog {
         };
         self.orphans.add(&take(&mut self.dropped), obsolete);
         // A bucket that is nearly full takes a fence, but not the upload after it.
-        if replace(&mut self.prelude, Prelude::None) == Prelude::None || self.waiting_since.is_none() {
+        if replace(&mut self.before_write, BeforeWrite::Nothing) == BeforeWrite::Nothing
+            || self.waiting_since.is_none()
+        {
             (self.backoff, self.has_turn) = (Backoff::default(), false);
             cx.gates.writes.on_success();
         }
@@ -592,7 +670,7 @@ impl RemoteLog {
         let policy = self
             .manifest
             .as_ref()
-            .and_then(|it| Policy::of(&cx.env, cx.tuning, self.id(), it));
+            .and_then(|it| Policy::of(cx, self.id(), it));
         // A repair during the read may have made the transactions unknown, and a deletion makes the store forget them.
         let Some(policy) =
             policy.filter(|it| read.next <= it.stable_end && it.view.log_start.0 <= upload.offsets().start)

@@ -4,12 +4,9 @@ use ringfence_engine::types::{LeaderEpoch, Now, PartitionId};
 
 use super::context::{Output, Outputs};
 
-/// Neither a restart nor a control command waits for longer.
-const BRIEF_MS: u64 = 1_000;
-
-/// Why a leader does not begin its epoch at once.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Doubt {
+/// Why a leader does not begin its epoch at once. Each outranks those before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reason {
     /// Nothing has confirmed the log since the process started, and its disk may come from a snapshot. An outage ends the wait.
     Restart,
     /// The data directory is a copy, or is known to be out of date.
@@ -21,47 +18,54 @@ pub(crate) enum Doubt {
 #[derive(Debug)]
 pub(super) struct Wait {
     term: (PartitionId, LeaderEpoch),
-    doubt: Option<Doubt>,
+    reason: Option<Reason>,
     command: Option<u64>,
     deadline: u64,
 }
 
 impl Wait {
-    pub(super) fn new(now: Now, term: (PartitionId, LeaderEpoch), doubt: Option<Doubt>) -> Wait {
+    /// Neither a restart nor a control command waits for longer.
+    pub(super) const BRIEF_MS: u64 = 1_000;
+
+    pub(super) fn new(now: Now, term: (PartitionId, LeaderEpoch), reason: Option<Reason>) -> Wait {
         Wait {
             term,
-            doubt,
+            reason,
             command: None,
-            deadline: now.after_ms(BRIEF_MS),
+            deadline: now.after_ms(Wait::BRIEF_MS),
         }
     }
 
+    pub(super) fn term(&self) -> (PartitionId, LeaderEpoch) {
+        self.term
+    }
+
     /// `None` once the epoch may begin.
-    pub(super) fn doubt(&self) -> Option<Doubt> {
-        self.doubt
+    pub(super) fn reason(&self) -> Option<Reason> {
+        self.reason
     }
 
     /// Returns whether the control command waits too.
     pub(super) fn hold(&mut self, command: u64) -> bool {
-        self.doubt.is_some() && self.command.is_none() && self.command.replace(command).is_none()
+        self.reason.is_some() && self.command.is_none() && self.command.replace(command).is_none()
     }
 
     pub(super) fn on_outdated(&mut self) {
-        if self.doubt == Some(Doubt::Restart) {
-            self.doubt = Some(Doubt::Backup);
+        if self.reason == Some(Reason::Restart) {
+            self.reason = Some(Reason::Backup);
         }
     }
 
     pub(super) fn end(&mut self, outputs: &mut Outputs) {
-        if self.doubt.take().is_some() {
+        if self.reason.take().is_some() {
             outputs.push_back(Output::Verified(self.term.0, self.term.1, self.command.take()));
         }
     }
 
     pub(super) fn review(&mut self, now: Now, has_failed: bool, outputs: &mut Outputs) {
-        match self.doubt {
+        match self.reason {
             _ if now.mono < self.deadline && !has_failed => {}
-            Some(Doubt::Restart) => self.end(outputs),
+            Some(Reason::Restart) => self.end(outputs),
             _ => self.release(outputs),
         }
     }

@@ -45,6 +45,17 @@ pub(super) fn of_creation(error: Error) -> TierError {
     }
 }
 
+/// The library takes every status 404 for a missing object, also that of a bucket that is gone.
+pub(super) fn is_missing_object(error: &Error) -> bool {
+    matches!(error, Error::NotFound { .. }) && !names_missing_bucket(&error.to_string())
+}
+
+pub(super) fn names_missing_bucket(cause: &str) -> bool {
+    ["NoSuchBucket", "ContainerNotFound"]
+        .iter()
+        .any(|it| cause.contains(it))
+}
+
 pub(super) fn root_cause(error: &Error) -> Option<&(dyn std::error::Error + 'static)> {
     std::iter::successors(std::error::Error::source(error), |it| it.source()).last()
 }

@@ -12,14 +12,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame};
+use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
-    HttpService, ReqwestConnector,
+    HttpService,
 };
-use object_store::{Certificate, ClientOptions};
+use reqwest::tls::Certificate;
 use tokio::time::{Sleep, sleep, timeout};
 
+use super::http;
 use super::options::Options;
+use crate::client::provider::is_loopback;
 use crate::core::tier::TierError;
 
 const MAX_SILENCE: Duration = Duration::from_secs(30);
@@ -64,26 +67,46 @@ impl Connector {
     }
 }
 
+impl Connector {
+    fn link(&self, options: &ClientOptions) -> Result<Link, http::Error> {
+        let options = match self.max_silence {
+            Some(_) => options
+                .clone()
+                .with_timeout_disabled()
+                .with_read_timeout_disabled(),
+            None => options.clone(),
+        };
+        let builder = || http::builder(&options, &self.authorities);
+        let direct = match http::inherits_proxy(&options) {
+            true => Some(HttpClient::new(builder()?.no_proxy().build()?)),
+            false => None,
+        };
+        Ok(Link {
+            client: HttpClient::new(builder()?.build()?),
+            direct,
+            max_silence: self.max_silence,
+        })
+    }
+}
+
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let options = self
-            .authorities
-            .iter()
-            .cloned()
-            .fold(options.clone(), ClientOptions::with_root_certificate);
-        let Some(max_silence) = self.max_silence else {
-            return ReqwestConnector::default().connect(&options);
-        };
-        let client = ReqwestConnector::default()
-            .connect(&options.with_timeout_disabled().with_read_timeout_disabled())?;
-        Ok(HttpClient::new(Link { client, max_silence }))
+        let link = self
+            .link(options)
+            .map_err(|source| object_store::Error::Generic {
+                store: "HTTP client",
+                source,
+            })?;
+        Ok(HttpClient::new(link))
     }
 }
 
 #[derive(Debug)]
 struct Link {
     client: HttpClient,
-    max_silence: Duration,
+    /// For loopback addresses, if the other has a proxy from the environment.
+    direct: Option<HttpClient>,
+    max_silence: Option<Duration>,
 }
 
 impl HttpService for Link {
@@ -94,17 +117,22 @@ impl HttpService for Link {
     where
         Self: 'call,
     {
+        let direct = self.direct.as_ref().filter(|_| is_loopback(request.uri()));
+        let client = direct.unwrap_or(&self.client);
+        let Some(max_silence) = self.max_silence else {
+            return Box::pin(client.execute(request));
+        };
         let sending = Duration::from_secs(request.body().content_length() as u64 / MIN_BYTES_PER_SECOND);
-        let limit = self.max_silence.saturating_add(sending);
+        let limit = max_silence.saturating_add(sending);
         Box::pin(async move {
-            let response = timeout(limit, self.client.execute(request))
+            let response = timeout(limit, client.execute(request))
                 .await
                 .map_err(|_| timed_out(limit))??;
             Ok(response.map(|body| {
                 HttpResponseBody::new(TimedBody {
                     body,
-                    max_silence: self.max_silence,
-                    timer: Box::pin(sleep(self.max_silence)),
+                    max_silence,
+                    timer: Box::pin(sleep(max_silence)),
                 })
             }))
         })

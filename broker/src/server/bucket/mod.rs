@@ -3,6 +3,7 @@
 mod directory;
 mod download;
 mod failure;
+mod http;
 mod link;
 mod open;
 mod options;
@@ -13,7 +14,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use object_store::path::Path;
-use object_store::{Error, GetOptions, ObjectStore, PutMode, PutPayload};
+use object_store::{GetOptions, ObjectStore, PutMode, PutPayload};
 use ringfence_engine::io::buf::BufSlice;
 use tokio_stream::StreamExt;
 
@@ -107,7 +108,9 @@ impl Bucket {
         let options = GetOptions::default().with_range(range);
         self.request(async {
             let found = match self.store.get_opts(&self.path(key), options).await {
-                Err(Error::NotFound { .. }) => return Err(TierError::Missing(key.to_owned())),
+                Err(error) if failure::is_missing_object(&error) => {
+                    return Err(TierError::Missing(key.to_owned()));
+                }
                 found => found?,
             };
             match found.range.end - found.range.start {
@@ -118,34 +121,46 @@ impl Bucket {
         .await
     }
 
+    /// The first [`LISTING_KEYS`] keys that follow `after`.
     pub(crate) async fn list(&self, directory: &str, after: &str) -> Result<Vec<String>, TierError> {
+        self.first_keys(directory, after, LISTING_KEYS).await
+    }
+
+    /// In order.
+    pub(crate) async fn list_all(&self, directory: &str) -> Result<Vec<String>, TierError> {
+        self.first_keys(directory, "", usize::MAX).await
+    }
+
+    async fn first_keys(&self, directory: &str, after: &str, most: usize) -> Result<Vec<String>, TierError> {
         if let Some(files) = &self.directory {
             files.remove_abandoned(directory).await;
         }
-        self.request(self.first_keys(&self.path(directory), after)).await
-    }
-
-    async fn first_keys(&self, directory: &Path, after: &str) -> Result<Vec<String>, TierError> {
-        let mut listing = match after {
-            "" => self.store.list(Some(directory)),
-            _ => self.store.list_with_offset(Some(directory), &self.path(after)),
-        };
-        let mut keys = std::collections::BTreeSet::new();
-        // Only a directory is listed out of order.
-        while (keys.len() < LISTING_KEYS || self.directory.is_some())
-            && let Some(object) = listing.try_next().await?
-        {
-            let key = object
-                .location
-                .prefix_match(&self.root)
-                .map(|parts| Path::from_iter(parts).to_string());
-            // Azurite ignores the offset.
-            keys.extend(key.filter(|it| it.as_str() > after));
-            if keys.len() > LISTING_KEYS {
-                keys.pop_last();
+        self.request(async {
+            let mut listing = match after {
+                "" => self.store.list(Some(&self.path(directory))),
+                _ => self
+                    .store
+                    .list_with_offset(Some(&self.path(directory)), &self.path(after)),
+            };
+            // No store promises an order. The rest of a listing is skipped only if all of its keys so far have risen.
+            let (mut keys, mut is_ordered) = (std::collections::BTreeSet::new(), self.directory.is_none());
+            while (keys.len() < most || !is_ordered)
+                && let Some(object) = listing.try_next().await?
+            {
+                let key = object.location.prefix_match(&self.root);
+                // Azurite ignores the offset.
+                let key = key
+                    .map(|it| Path::from_iter(it).to_string())
+                    .filter(|it| it.as_str() > after);
+                is_ordered &= key.as_ref().is_none_or(|it| keys.last() < Some(it));
+                keys.extend(key);
+                if keys.len() > most {
+                    keys.pop_last();
+                }
             }
-        }
-        Ok(keys.into_iter().collect())
+            Ok(keys.into_iter().collect())
+        })
+        .await
     }
 
     pub(crate) async fn directories(&self, directory: &str) -> Result<Vec<String>, TierError> {
@@ -165,7 +180,7 @@ impl Bucket {
         self.request(async {
             let mut results = self.store.delete_stream(Box::pin(tokio_stream::iter(paths)));
             while let Some(result) = results.next().await {
-                if !matches!(result, Err(Error::NotFound { .. })) {
+                if !result.as_ref().is_err_and(failure::is_missing_object) {
                     result?;
                 }
             }

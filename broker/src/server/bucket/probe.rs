@@ -3,6 +3,7 @@
 use ringfence_engine::io::buf::BufSlice;
 
 use super::Bucket;
+use super::failure::names_missing_bucket;
 use crate::core::tier::{Op, TierError};
 use crate::server::control::random_id;
 
@@ -19,10 +20,14 @@ pub(crate) async fn all_operations(bucket: &Bucket) -> Result<(), TierError> {
     let key = format!("{DIRECTORY}/{:x}", u128::from_be_bytes(id));
     let delete = || bucket.execute(Op::Delete(vec![key.clone()]));
     // Where deletions are refused, each run would leave an object.
-    delete().await.map_err(|error| match error {
-        TierError::Bucket(cause) => TierError::Bucket(format!("cannot delete an object: {cause}")),
-        other => other,
-    })?;
+    match delete().await {
+        // Some stores create the bucket at the first upload.
+        Err(TierError::Bucket(cause)) if names_missing_bucket(&cause) => {}
+        Err(TierError::Bucket(cause)) => {
+            return Err(TierError::Bucket(format!("cannot delete an object: {cause}")));
+        }
+        result => _ = result?,
+    }
     let checked = check(bucket, &key).await;
     checked.and(delete().await.map(drop))
 }

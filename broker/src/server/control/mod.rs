@@ -57,6 +57,7 @@ use crate::core::fault::Plan;
 use crate::core::member::{Member, Published, Publisher};
 use crate::core::message::{JsonCall, JsonResult, Message, SecurityCall, SecurityEvent};
 use crate::core::metadata::catalog::Catalog;
+use crate::core::metadata::directory::Directory;
 use crate::core::metadata::rollback::RolledBack;
 use crate::core::metadata::shutdown::StoppedLogs;
 use crate::core::metadata_cache::NodeInfo;
@@ -378,6 +379,9 @@ impl Control {
             return Err(ServeError::Cluster(RolledBack.to_string()));
         }
         control.admin_service.shut_down(control.stopped_logs);
+        if let Err(error) = Directory::note_stop(control.admin_service.store_mut()) {
+            tracing::warn!(%error, "cannot record the clean shutdown");
+        }
         control
             .local_writes
             .finish(control.admin_service.store_mut())

@@ -62,11 +62,13 @@ use crate::core::fault::{self, Plan};
 use crate::core::metadata::MetadataError;
 use crate::core::metadata::boot::{Boot, Start, boot, cluster_id};
 use crate::core::metadata::catalog::Catalog;
+use crate::core::metadata::directory::Directory;
 use crate::core::metadata::topic_memory::TopicBudget;
 use crate::core::metadata::validation::TopicLimits;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::shard::NodeResources;
 use crate::core::stats::ShardStats;
+use crate::core::tier::claim::{Claimant, Etcd, Site};
 use crate::protocol::native::{ClusterId, DiskId, NodeId};
 use crate::server::control::settings::{DefaultsGate, Host, SettingsService};
 use crate::server::store::embedded::Embedded;
@@ -268,6 +270,8 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         space: storage.space(),
         ..node_info(config, ports.native(), ports.first_kafka(), owners, &boot)
     };
+    let directory = Directory::note_start(catalog.store_mut(), data.fingerprint())?;
+    let claimant = Claimant::new(config.node_id, boot.lives.clone(), directory, site(config, &node));
     let mut endpoints =
         mesh(usize::from(shards) + 1, mailbox::capacity(shards)).map_err(|source| ServeError::Io {
             what: "creating the mailboxes",
@@ -312,8 +316,7 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     })?;
     limit_memory(usize::try_from(buffers).unwrap_or(usize::MAX));
     let running = Arc::new(AtomicU16::new(shards));
-    let resources =
-        NodeResources::new(node, config.limits.clone(), shards, budgets).in_directory(data.fingerprint());
+    let resources = NodeResources::new(node, config.limits.clone(), shards, budgets).with_claimant(claimant);
     for (((cores, endpoint), stats), shard) in cores.into_iter().zip(endpoints).zip(stats).zip(0..) {
         let id = ShardId(shard);
         let setup = ShardSetup {
@@ -628,6 +631,17 @@ fn membership(
         },
         polite: cluster.polite,
     }))
+}
+
+fn site(config: &Config, node: &NodeInfo) -> Site {
+    let host_name = ports::host_name();
+    let host = Some(&*node.host).filter(|it| *it != host_name);
+    Site {
+        address: format!("{}:{}", host.unwrap_or_default(), node.port),
+        host_name,
+        path: node.data_dir.clone(),
+        etcd: Etcd::of(&config.metadata),
+    }
 }
 
 fn node_info(

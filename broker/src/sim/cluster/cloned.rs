@@ -29,16 +29,15 @@ enum Arrival {
     InPlaceOfItsOriginal,
 }
 
-const ARRIVALS: [Arrival; 4] = [
-    Arrival::BesideItsOriginal,
-    Arrival::BesideTheOthers,
-    Arrival::Alone,
-    Arrival::InPlaceOfItsOriginal,
+const ARRIVALS: [(&str, Arrival); 4] = [
+    ("beside its original", Arrival::BesideItsOriginal),
+    ("beside the others", Arrival::BesideTheOthers),
+    ("alone", Arrival::Alone),
+    ("in place of its original", Arrival::InPlaceOfItsOriginal),
 ];
 
 pub(super) fn run(original: &mut Cluster) -> Result<(), Violation> {
-    let variant = original.plan.seed.wrapping_sub(1) as usize;
-    let (arrival, deletes_topic) = (ARRIVALS[variant % 4], variant / 4 % 2 == 1);
+    let (arrival, deletes_topic) = (original.plan.choose(ARRIVALS), original.plan.has("deleted topic"));
     let mut clone = Cluster::boot(original.plan)?;
     clone.run_for(original.now - clone.now)?;
     for cluster in [&mut clone, &mut *original] {
@@ -54,6 +53,8 @@ pub(super) fn run(original: &mut Cluster) -> Result<(), Violation> {
     original.count("clone at the wrong store");
     original.judge.suspend();
     let is_merged = offer(original, from, &heartbeat.into())?;
+    // A throttled follower would never catch up.
+    original.clients.finish();
     stopped.into_iter().for_each(|node| original.start(node));
     let is_left = |cluster: &Cluster| cluster.topics().iter().any(|topic| topic.id == id);
     original.expect("the cluster is whole again", |it| {

@@ -78,6 +78,8 @@ pub(super) struct Control {
     pub(super) defaults: crate::settings::TopicSettings,
     /// Delivered at the next tick, so that it is stale like a real one.
     plan: Option<Vec<planner::Move>>,
+    /// When the deletion of each topic was first requested.
+    pub(super) requested_deletions: BTreeMap<TopicId, u64>,
     pub(super) out: Vec<ControllerOutput>,
 }
 
@@ -108,6 +110,7 @@ impl Control {
             balance_config: BalanceConfig::default(),
             defaults: settings().defaults,
             plan: None,
+            requested_deletions: BTreeMap::new(),
             out: Vec::new(),
         }
     }
@@ -233,6 +236,9 @@ impl Control {
     }
 
     fn send_request(&mut self, now: Now, request: Request<BufSlice>, fresh: TopicId) {
+        if let Request::DeleteTopic(it) = &request {
+            self.requested_deletions.entry(it.id).or_insert(now.mono);
+        }
         let (call, request) = (self.next_call, Box::new(request));
         self.step(now, Event::Request { call, request, fresh });
     }

@@ -515,6 +515,7 @@ impl Cluster {
             config,
             &host.persisted,
             self.tuning.clone(),
+            self.tiering.site(node),
         ));
         process.set_first_producer_epoch(groups::first_producer_epoch(self.plan.seed));
         self.schedule(ready, SimEvent::Up { node, generation });
@@ -740,6 +741,7 @@ impl Cluster {
             SimEvent::Tick => {
                 tiering::faults::end_expired(self)?;
                 tiering::inherited::observe(self);
+                tiering::checks::on_tick(self)?;
                 self.tick();
                 self.schedule(TICK_NS, SimEvent::Tick);
             }

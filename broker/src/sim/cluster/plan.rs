@@ -148,6 +148,9 @@ impl Plan {
                     | Scenario::DeposedUploader
                     | Scenario::UnevenBatches
                     | Scenario::RestoredBesideBucket
+                    | Scenario::CopiedCluster
+                    | Scenario::RestoredTopic
+                    | Scenario::OutdatedRetention
             )
         )
     }
@@ -229,6 +232,11 @@ impl Plan {
 
     pub(super) fn has_quorum(&self) -> bool {
         self.has_quorum || self.insists_on("quorum commit")
+    }
+
+    /// Whether stores free every deleted block. Otherwise the segments of a run are too small to get holes.
+    pub(super) fn has_scarce_space(&self) -> bool {
+        self.insists_on("scarce space") || (self.is_random() && !self.plain && self.seed % 23 >= 12)
     }
 
     pub(super) fn has_wide_produces(&self) -> bool {

@@ -18,11 +18,13 @@ use crate::core::budget::Budgets;
 use crate::core::drives::ShardStore;
 use crate::core::event::{Event, Outbox};
 use crate::core::metadata::boot::Boot;
+use crate::core::metadata::directory::Directory;
 use crate::core::metadata::drives::DriveIds;
 use crate::core::metadata::shutdown::StoppedLogs;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::shard::{NodeResources, Shard};
 use crate::core::stats::ShardStats;
+use crate::core::tier::claim::{Claimant, Site};
 use crate::core::tuning::Tuning;
 use crate::settings::{BrokerSettings, Config};
 use crate::sim::shared_disk::{self, ShardPort};
@@ -58,6 +60,8 @@ pub(super) fn prepare(store: &mut Store, plan: Plan, keyed: Option<&Keyed>) {
     if plan.seed.is_multiple_of(2) || plan.compaction.is_some() {
         store.check_files();
     }
+    store.watch_for_returned_files();
+    store.reclaim_space(plan.has_scarce_space());
     if plan.has_load() {
         store.set_ample_space(true);
     }
@@ -129,11 +133,14 @@ impl Process {
         config: &Config,
         persisted: &PersistedState,
         tuning: Tuning,
+        site: Site,
     ) -> Process {
-        let (boot, admin) = persisted.boot(info, config, &stores);
+        let (boot, mut admin) = persisted.boot(info, config, &stores);
+        let directory =
+            Directory::note_start(admin.store_mut(), persisted.directory).expect("memory does not fail");
         let budgets = Budgets::new(BrokerSettings::of(&info.settings).memory);
         let resources = NodeResources::new(info.clone(), config.limits.clone(), stores.len() as u16, budgets)
-            .in_directory(persisted.directory)
+            .with_claimant(Claimant::new(info.node.0, boot.lives.clone(), directory, site))
             .with_tuning(tuning);
         let cores = (0..).zip(stores).map(|(id, store)| {
             let stats = Arc::new(ShardStats::default());

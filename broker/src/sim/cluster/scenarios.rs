@@ -159,6 +159,12 @@ pub enum Scenario {
     SlicedWork,
     /// A clone of the cluster deletes records, and then one of its brokers gets the original's store. The original keeps them.
     Cloned,
+    /// A copy of all disks runs with another store and the same bucket. It takes writes, and trims and deletes the topic.
+    CopiedCluster,
+    /// A tiered topic is trimmed, deleted and restored. Its objects stay for their grace period, also across restarts.
+    RestoredTopic,
+    /// All disks and the store return from a backup whose retention is shorter than the one in the bucket.
+    OutdatedRetention,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -207,6 +213,9 @@ impl Cluster {
             Scenario::PagedRecovery => self.lose_store_under_load(),
             Scenario::DeposedUploader => tiering::scenario::deposed_uploader(self),
             Scenario::RestoredBesideBucket => tiering::backups::run(self),
+            Scenario::CopiedCluster => tiering::mistakes::copied_cluster(self),
+            Scenario::RestoredTopic => tiering::mistakes::restored_topic(self),
+            Scenario::OutdatedRetention => tiering::mistakes::outdated_retention(self),
             Scenario::Unmounted => super::unmounted::run(self),
             Scenario::TwoRestored => super::two_restored::run(self),
             Scenario::ResumedSnapshot => super::resumed_snapshot::run(self),
@@ -679,6 +688,7 @@ impl Scenario {
         match (self, node) {
             (Scenario::WrongClocks, 1) => Some(-DAY),
             (Scenario::WrongClocks, 2) => Some(DAY),
+            (Scenario::RestoredTopic | Scenario::OutdatedRetention, _) => Some(0),
             _ => None,
         }
     }

@@ -7,7 +7,8 @@ use super::round_trips::Case;
 use super::{Plan, Scenario};
 
 /// What a plan of any kind can insist on. Otherwise these are drawn where they take effect.
-const FEATURES: [&str; 6] = [
+const FEATURES: [&str; 7] = [
+    "scarce space",
     "quorum commit",
     "full disks",
     "lowered limits",
@@ -145,6 +146,23 @@ const RESTORED_BESIDE_BUCKET: &[Choice] = &[choice(
     1,
     &["file copies and a failover", "file copies", "volume snapshots"],
 )];
+const BACKUP: Choice = choice(1, &["volume snapshots", "file copies"]);
+const COPIED_CLUSTER: &[Choice] = &[
+    BACKUP,
+    choice(1, &["original goes on", "original is idle", "original is idle"]),
+];
+const CLONED: &[Choice] = &[
+    choice(
+        1,
+        &[
+            "beside its original",
+            "beside the others",
+            "alone",
+            "in place of its original",
+        ],
+    ),
+    choice(4, &["shorter retention", "deleted topic"]),
+];
 
 const SHARE_GROUP: &[Choice] = &[choice(
     1,
@@ -180,6 +198,9 @@ fn choices(plan: &Plan) -> &'static [Choice] {
         Scenario::StaleBucket => STALE_BUCKET,
         Scenario::FullBucket => FULL_BUCKET,
         Scenario::RestoredBesideBucket => RESTORED_BESIDE_BUCKET,
+        Scenario::CopiedCluster => COPIED_CLUSTER,
+        Scenario::OutdatedRetention => &[BACKUP],
+        Scenario::Cloned => CLONED,
         Scenario::OrdinaryDay => const { &[choice(1, &Condition::ORDINARY_NAMES)] },
         Scenario::SickInZones => const { &[choice(1, &Condition::SICK_NAMES)] },
         Scenario::RoundTrips => const { &[choice(1, &Case::NAMES)] },

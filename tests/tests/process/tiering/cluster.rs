@@ -164,3 +164,39 @@ fn a_topic_is_restored_from_the_bucket_alone_and_its_old_cluster_is_fenced() {
         last.broker.kill_and_restart();
     }
 }
+
+/// A restore reuses the id of a topic that this cluster has deleted before.
+#[test]
+fn a_restored_topic_survives_a_restore_of_etcd() {
+    let bucket = scratch();
+    let change = |setup| super::grace::with_default_grace(in_directory(patient(setup), bucket.path()));
+    let Some(mut cluster) = Members::start("a_restored_topic_survives", 1, change) else {
+        return;
+    };
+    let at = create(&cluster, &format!("--partitions 1 {TIERED}"));
+    let mut client = leader_client(&cluster, at);
+    produce(&mut client, 0..20);
+    await_local_start(&mut client, 20);
+    cluster.brokers[0].run("topics delete t", "");
+    let restore = super::restore::command("restore t --execute", bucket.path());
+    wait_until("the restore", || {
+        let words = Vec::from_iter(restore.split(' '));
+        cluster.brokers[0].cli(&words, b"").code == 0 && cluster.topic("t") == Some(at.topic)
+    });
+    assert_reads(&mut leader_client(&cluster, at), 0..20);
+
+    let (backup, epoch) = (cluster.etcd.snapshot(), |it: &Members| {
+        Some(it.record(at)?.leader_epoch)
+    });
+    let before = epoch(&cluster);
+    let later = cluster.create("later", 1, &[]);
+    cluster.etcd.restore(&backup);
+    wait_until("the recovery", || {
+        cluster.topic("later") == Some(later) && epoch(&cluster) > before && cluster.leader(at).is_some()
+    });
+    assert_reads(&mut leader_client(&cluster, at), 0..20);
+    assert_eq!(
+        json(&cluster.brokers[0], "recovery"),
+        serde_json::json!({"held": []})
+    );
+}

@@ -39,6 +39,8 @@ pub(super) struct State {
     pub(super) refused: Option<(Kind, (u16, &'static str))>,
     pub(super) quota: Option<usize>,
     pub(super) overwrites: bool,
+    pub(super) lists_backwards: bool,
+    pub(super) redirects_to: Option<SocketAddr>,
     pub(super) link: Link,
     is_closed: bool,
 }
@@ -200,6 +202,13 @@ impl State {
 
     fn respond(&mut self, request: Request) -> Response {
         self.requests.push((request.kind, request.key.clone()));
+        if let Some(address) = self.redirects_to {
+            return (
+                307,
+                format!("Location: http://{address}/logs/{}\r\n", request.key),
+                Vec::new(),
+            );
+        }
         if let Some((_, refusal)) = self.refused.filter(|(kind, _)| *kind == request.kind) {
             return error(refusal);
         }
@@ -261,6 +270,10 @@ impl State {
                 None => format!("<Contents><Key>{key}</Key><Size>{}</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>", bytes.len()),
             })
         }));
-        xml(200, "ListBucketResult", &String::from_iter(rows))
+        let mut rows = Vec::from_iter(rows);
+        if self.lists_backwards {
+            rows.reverse();
+        }
+        xml(200, "ListBucketResult", &rows.concat())
     }
 }

@@ -1,6 +1,10 @@
 //! Tiered storage on a single broker, with a directory as its bucket.
 
+mod backups;
 mod cluster;
+mod copies;
+mod grace;
+mod listings;
 mod mock;
 mod options;
 mod previews;

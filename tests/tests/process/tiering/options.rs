@@ -12,7 +12,7 @@ use super::mock::{Mock, URL};
 use super::{TIERED, files, filled, in_directory, url};
 
 /// The verdict and the text of the finding about the bucket.
-fn doctor(data: &Path, url: &str, options: &str) -> (Value, String) {
+pub(super) fn doctor(data: &Path, url: &str, options: &str) -> (Value, String) {
     let dir = scratch();
     let file = dir.path().join("server.properties");
     let settings = format!(

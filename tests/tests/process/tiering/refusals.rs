@@ -12,14 +12,14 @@ use super::{TIERED, VALUE_BYTES, assert_reads, await_local_start, doctor, files,
 use crate::Fixture;
 use crate::health::await_problem;
 
-fn upload(f: &Fixture, offsets: std::ops::Range<i64>) {
+pub(super) fn upload(f: &Fixture, offsets: std::ops::Range<i64>) {
     let mut client = kafka(&f.broker);
     produce(&mut client, offsets.clone());
     await_local_start(&mut client, offsets.end);
 }
 
 /// With so many records in the bucket, and none on its disk.
-fn with_history(s3: &Mock, records: i64) -> Fixture {
+pub(super) fn with_history(s3: &Mock, records: i64) -> Fixture {
     let f = Fixture::with(|setup| s3.configure(setup, ""));
     f.broker
         .run(&format!("topics create t --partitions 1 {TIERED}"), "");
@@ -28,7 +28,7 @@ fn with_history(s3: &Mock, records: i64) -> Fixture {
 }
 
 #[track_caller]
-fn assert_doctor_fails(s3: &Mock, options: &str, cause: &str) {
+pub(super) fn assert_doctor_fails(s3: &Mock, options: &str, cause: &str) {
     let finding = doctor(URL, &s3.options(options));
     assert!(
         finding["verdict"] == "fail" && finding.to_string().contains(cause),

@@ -13,16 +13,16 @@ use tempfile::TempDir;
 use super::{assert_reads, await_local_start, files, filled, in_directory, kafka, produce, time, url};
 use crate::{Fixture, assert_refused};
 
-fn command(words: &str, bucket: &Path) -> String {
+pub(super) fn command(words: &str, bucket: &Path) -> String {
     format!("topics {words} --url {}", url(bucket))
 }
 
 #[track_caller]
-fn topic(broker: &Broker, words: &str, bucket: &Path) -> Value {
+pub(super) fn topic(broker: &Broker, words: &str, bucket: &Path) -> Value {
     crate::json(broker, &command(words, bucket))["topics"][0].take()
 }
 
-fn empty(bucket: &Path) -> Fixture {
+pub(super) fn empty(bucket: &Path) -> Fixture {
     Fixture::with(|setup| in_directory(setup, bucket))
 }
 
@@ -37,7 +37,7 @@ fn copy(from: &Path, left_out: &[PathBuf]) -> TempDir {
     to
 }
 
-fn remove(paths: &[PathBuf]) {
+pub(super) fn remove(paths: &[PathBuf]) {
     paths
         .iter()
         .try_for_each(fs::remove_file)
@@ -52,7 +52,7 @@ fn first_offset(object: &Path) -> i64 {
 
 /// It has these records, and uploads a further object.
 #[track_caller]
-fn assert_continues(broker: &Broker, start: i64, end: i64) {
+pub(super) fn assert_continues(broker: &Broker, start: i64, end: i64) {
     let mut client = kafka(broker);
     assert_reads(&mut client, start..end);
     produce(&mut client, end..end + 9);

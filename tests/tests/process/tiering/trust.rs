@@ -16,7 +16,7 @@ use super::{
 use crate::json;
 use crate::log_start::{leader_client, patient};
 
-fn copy(from: &Path, to: &Path) {
+pub(super) fn copy(from: &Path, to: &Path) {
     assert!(
         Command::new("cp")
             .arg("-aT")
@@ -27,7 +27,7 @@ fn copy(from: &Path, to: &Path) {
     );
 }
 
-fn restart_with(broker: &mut Broker, bucket: &Path) {
+pub(super) fn restart_with(broker: &mut Broker, bucket: &Path) {
     broker.kill();
     *broker = broker
         .setup
@@ -37,7 +37,7 @@ fn restart_with(broker: &mut Broker, bucket: &Path) {
 }
 
 #[track_caller]
-fn await_problem(broker: &Broker, words: &str) {
+pub(super) fn await_problem(broker: &Broker, words: &str) {
     wait_until(words, || broker.admin("/api/v1/health").contains(words));
 }
 
@@ -133,7 +133,8 @@ fn a_broker_from_a_backup_waits_for_the_bucket_and_continues_at_its_end() {
         }
         f.broker.kill();
     }
-    f.broker.setup.data = backup.path().to_owned();
+    fs::remove_dir_all(&f.broker.setup.data).expect("it is writable");
+    copy(backup.path(), &f.broker.setup.data);
     for _ in 0..2 {
         restart_with(&mut f.broker, &bucket.path().join("away"));
         assert_ne!(

@@ -323,3 +323,36 @@ fn no_partition_is_added_that_a_late_copy_may_have() {
     run_terms(&mut rig);
     assert!(matches!(rig.response(grow()), Response::AddPartitions));
 }
+
+#[test]
+fn a_disputed_copy_takes_no_replica_away() {
+    let mut rig = cluster(2);
+    let id = rig.create_on("t", &[&[1]]);
+    rig.run(3);
+    let grow_on = |rig: &mut Rig, node| {
+        let request = Request::AddPartitions(AddPartitions {
+            name: "t".into(),
+            total: 2,
+            assignment: super::rig::assignment(&[&[node]]),
+            validate_only: false,
+        });
+        let response = rig.response(request);
+        assert!(matches!(response, Response::AddPartitions), "{response:?}");
+        rig.run(3);
+        rig.kill(node);
+    };
+    rig.kill(1);
+    let (backup, epoch) = (rig.store.clone(), rig.controller.epoch);
+    grow_on(&mut rig, 2);
+    (rig.store, rig.controller.epoch) = (backup, epoch);
+    rig.take_over();
+    rig.start(1, 1);
+    run_terms(&mut rig);
+    grow_on(&mut rig, 1);
+    rig.take_over();
+    rig.start(2, 2);
+    rig.brokers.get_mut(&2).unwrap().port += 100;
+    run_terms(&mut rig);
+    let record = rig.record(id, 1);
+    assert_eq!((record.replicas, record.removing), (vec![1, 2], vec![]));
+}

@@ -53,7 +53,8 @@
  *   records: (LogRecord & {partition: number})[], errors: string[]}} topic-records
  * @property {{total: number, topics: Topic[]}} topics
  * @property {{total: number, settings: {key: string, value: string, own: boolean}[], partitions: Partition[],
- *   tier: {local_bytes: number, remote_bytes: number, upload_lag_bytes: number, failing_partitions: number} | null}} topic
+ *   tier: {local_bytes: number, remote_bytes: number, upload_lag_bytes: number, failing_partitions: number,
+ *     pending_deletion_bytes: number, grace_ms: number | null} | null}} topic
  * @property {Epochs} epochs
  * @property {{log_start: number, high_watermark: number, next: number, records: LogRecord[]}} records
  * @property {{total: number, groups: Group[]}} groups

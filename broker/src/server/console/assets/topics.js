@@ -83,6 +83,7 @@ export async function topicPage(route, signal) {
       ['Local', bytes(tier.local_bytes)],
       ['In the bucket', bytes(tier.remote_bytes)],
       ['Not uploaded yet', bytes(tier.upload_lag_bytes)],
+      ['Deleted, still in the bucket', bytes(tier.pending_deletion_bytes)],
       ['Partitions with bucket errors', tier.failing_partitions > 0
         ? h('a', { href: href('') }, badge('warning', `${count(tier.failing_partitions)}, see the cause`)) : count(0)],
     ]),

@@ -12,17 +12,17 @@ use crate::sim::cluster::judge::Judge;
 use crate::sim::cluster::{Cluster, MS, SECOND, operator, store};
 
 /// The number of the first record that is sent to the outdated cluster.
-const OTHER_RECORDS: u64 = 1 << 20;
+pub(super) const OTHER_RECORDS: u64 = 1 << 20;
 
 /// All data directories and the metadata store, as of one moment.
-struct Backup {
+pub(super) struct Backup {
     directories: Vec<(u32, operator::Backup)>,
     store: store::Backup,
 }
 
 impl Backup {
     /// Stops the cluster. See [`Cluster::snapshot`] for `kind`.
-    fn take(cluster: &mut Cluster, kind: Crash) -> Result<Backup, Violation> {
+    pub(super) fn take(cluster: &mut Cluster, kind: Crash) -> Result<Backup, Violation> {
         cluster.clients.finish();
         cluster.await_idle_clients()?;
         stop(cluster)?;
@@ -35,7 +35,7 @@ impl Backup {
         })
     }
 
-    fn put_back(self, cluster: &mut Cluster) {
+    pub(super) fn put_back(self, cluster: &mut Cluster) {
         for (node, directory) in self.directories {
             cluster.put_back(node, directory);
         }
@@ -45,7 +45,7 @@ impl Backup {
     }
 }
 
-fn stop(cluster: &mut Cluster) -> Result<(), Violation> {
+pub(super) fn stop(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster
         .nodes()
         .into_iter()
@@ -100,7 +100,7 @@ pub(in crate::sim::cluster) fn run(cluster: &mut Cluster) -> Result<(), Violatio
 }
 
 /// Replaces the clients with one producer.
-fn produce(cluster: &mut Cluster, id: PartitionId, first: u64) {
+pub(super) fn produce(cluster: &mut Cluster, id: PartitionId, first: u64) {
     cluster.clients = Clients::new(cluster.rng.fork(), &[id], first, cluster.plan);
     cluster.clients.only_retry();
     cluster.clients.resume();

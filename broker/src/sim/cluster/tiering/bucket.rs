@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::{PartitionId, TopicId};
 
-use super::inherited::InheritedStarts;
 use crate::core::tier::memory::MemoryBucket;
-use crate::core::tier::register::decode;
-use crate::core::tier::{Entry, Index, Manifest, Op, Reply, TierError, TopicPrefix};
+use crate::core::tier::register::{Register, decode, numbers};
+use crate::core::tier::{Descriptor, Entry, Index, Manifest, Op, Reply, TierError, TopicPrefix};
 use crate::sim::Violation;
 
 /// A partition's highest manifest.
@@ -23,6 +22,10 @@ struct Latest {
 pub(super) struct Bucket {
     objects: MemoryBucket,
     latest: BTreeMap<PartitionId, Latest>,
+    /// The end of each object of records that a latest manifest has named, by its first offset and number.
+    history: BTreeMap<(PartitionId, u64, u64), u64>,
+    /// The ends of those that were deleted since [`Bucket::take_removed`].
+    removed: Vec<(PartitionId, u64)>,
     violation: Option<String>,
     creations: u64,
     partition_changes: u64,
@@ -111,6 +114,9 @@ impl Bucket {
                 "{key} does not continue the history: {new:?} follows {old:?}"
             ));
         }
+        let objects = new.entries.iter().filter(|it| it.level == 0);
+        self.history
+            .extend(objects.map(|it| ((id, it.first, it.number), it.next)));
         (latest.number, latest.manifest) = (number, new);
     }
 
@@ -119,6 +125,8 @@ impl Bucket {
         match *name {
             Name::Manifest(number) => self.latest.retain(|at, it| (*at, it.number) != (id, number)),
             Name::Object { first, number } => {
+                self.removed
+                    .extend(self.history.remove(&(id, first, number)).map(|next| (id, next)));
                 // A purge leaves manifests without their pages. The end of a run checks those of the other topics.
                 let path = self
                     .named(id, &|it| (it.first..it.next).contains(&first))
@@ -134,6 +142,37 @@ impl Bucket {
                 }
             }
         }
+    }
+
+    pub(super) fn take_removed(&mut self) -> Vec<(PartitionId, u64)> {
+        std::mem::take(&mut self.removed)
+    }
+
+    pub(super) fn partitions(&self) -> Vec<PartitionId> {
+        self.latest.keys().copied().collect()
+    }
+
+    pub(super) fn has_objects_below(&self, id: PartitionId, offset: u64) -> bool {
+        self.history
+            .iter()
+            .any(|(it, next)| it.0 == id && *next <= offset)
+    }
+
+    /// Returns the descriptor that a restore leaves.
+    pub(super) fn remove_deletion_mark(&mut self, topic: TopicId) -> Result<Descriptor, Violation> {
+        let directory = TopicPrefix { topic, generation: 0 }.descriptors();
+        let keys = Vec::from_iter(self.objects.keys(&directory).cloned());
+        let found = keys
+            .last()
+            .and_then(|key| decode::<Descriptor>(key, self.objects.get(key).ok()?).ok());
+        let mut descriptor = found
+            .filter(|it| it.deleted_ms.is_some())
+            .ok_or_else(|| Violation("the deleted topic has no mark".to_owned()))?;
+        (descriptor.deleted_ms, descriptor.restores) = (None, descriptor.restores + 1);
+        let highest = numbers(&keys).max().unwrap_or(0);
+        let creation = Register::new(directory).skip_to(highest, highest + 1, descriptor.clone());
+        self.apply(&creation).expect("the number is free");
+        Ok(descriptor)
     }
 
     pub(super) fn verdict(&mut self) -> Result<(), Violation> {
@@ -198,7 +237,7 @@ impl Bucket {
     }
 
     /// Sweeps keep an object that a later manifest may add, or that may be all that is left of its records.
-    fn is_kept(&self, key: &str, inherited: &InheritedStarts) -> bool {
+    fn is_kept(&self, key: &str, keeps_below: &dyn Fn(PartitionId, u64) -> bool) -> bool {
         let Some((id, Name::Object { first, number })) = parse(key) else {
             return false;
         };
@@ -211,7 +250,7 @@ impl Bucket {
             let start = latest.manifest.start;
             latest.manifest.end() <= first
                 || (latest.number < number && is_current)
-                || (!is_current && first < start && inherited.is_inherited(id, start))
+                || (!is_current && first < start && keeps_below(id, start))
         })
     }
 
@@ -220,7 +259,7 @@ impl Bucket {
         &self,
         topics: &[TopicId],
         ignores_others: bool,
-        inherited: &InheritedStarts,
+        keeps_below: &dyn Fn(PartitionId, u64) -> bool,
     ) -> Result<Option<String>, Violation> {
         let (own, mut named) = (
             Vec::from_iter(topics.iter().map(TopicId::to_string)),
@@ -234,7 +273,7 @@ impl Bucket {
             );
         }
         let is_orphan = |key: &&String| match own.iter().any(|topic| key.starts_with(topic)) {
-            true => key.contains("/objects/") && !named.contains(*key) && !self.is_kept(key, inherited),
+            true => key.contains("/objects/") && !named.contains(*key) && !self.is_kept(key, keeps_below),
             false => key.contains("/partitions/") && !ignores_others,
         };
         Ok(self.objects.keys("").find(is_orphan).cloned())

@@ -6,8 +6,13 @@ use ringfence_engine::types::PartitionId;
 
 use super::bucket::Bucket;
 use super::wrong_bucket::{Holdings, WrongBucket};
-use crate::sim::cluster::{CONVERGENCE_NS, Cluster, MS, SECOND};
+use super::{delete_delay, ledger};
+use crate::sim::cluster::{CONVERGENCE_NS, Cluster, MS, SECOND, Scenario};
 use crate::sim::{Violation, batch};
+
+pub(super) const DISPLACED: &str = "does not hold the bucket";
+/// Parts of the problems by which the guards of the bucket act.
+const GUARDS: [&str; 4] = [DISPLACED, "retention waits", "are not served", "lacks offsets"];
 
 /// Where a replica's records begin.
 #[derive(Debug, Clone, Copy)]
@@ -21,6 +26,31 @@ pub(in crate::sim::cluster) struct Starts {
 pub(super) fn replica(cluster: &Cluster, id: PartitionId, node: u32) -> Option<(PartitionView, RemoteSpan)> {
     let store = cluster.hosts[&node].process.as_ref()?.store(id);
     store.view(id).zip(store.remote_span(id))
+}
+
+pub(super) fn has_problem(cluster: &Cluster, words: &str) -> bool {
+    let mut shards = cluster
+        .hosts
+        .values()
+        .flat_map(|it| &it.process)
+        .flat_map(|it| it.stats());
+    shards.any(|it| it.bucket.problem(0).is_some_and(|(_, text)| text.contains(words)))
+}
+
+/// No fault makes a cluster lose its own bucket, and on an ordinary day no guard acts at all.
+pub(in crate::sim::cluster) fn on_tick(cluster: &mut Cluster) -> Result<(), Violation> {
+    if !cluster.plan.is_tiered() || cluster.tiering.is_copy {
+        return Ok(());
+    }
+    ledger::observe(cluster);
+    let is_ordinary = cluster.plan.scenario == Some(Scenario::OrdinaryDay);
+    let guards = if is_ordinary { &GUARDS[..] } else { &[DISPLACED] };
+    match guards.iter().find(|it| has_problem(cluster, it)) {
+        Some(words) => Err(Violation(format!(
+            "a broker shows the problem '{words}' without a cause"
+        ))),
+        None => Ok(()),
+    }
 }
 
 fn check_continuous(bucket: &Bucket, id: PartitionId, starts: Starts) -> Result<(), String> {
@@ -153,11 +183,16 @@ pub(in crate::sim::cluster) fn finish(cluster: &mut Cluster) -> Result<(), Viola
     let deadline = cluster.now + CONVERGENCE_NS / 3;
     let topics = Vec::from_iter(cluster.client_topics().map(|(id, _)| id));
     // A restore of the store may have lost a deletion.
-    while let Some(key) =
-        cluster
-            .tiering
-            .bucket
-            .orphan(&topics, cluster.judge.expects_strays, &cluster.tiering.inherited)?
+    let keeps_released = delete_delay(cluster.plan).is_none();
+    let ignores_others = cluster.judge.expects_strays || keeps_released;
+    let keeps_below =
+        |cluster: &Cluster, id, start| keeps_released || cluster.tiering.inherited.is_inherited(id, start);
+    while let Some(key) = cluster
+        .tiering
+        .bucket
+        .orphan(&topics, ignores_others, &|id, start| {
+            keeps_below(cluster, id, start)
+        })?
     {
         if cluster.now > deadline {
             return Err(Violation(format!("the bucket keeps the orphan {key}")));

@@ -5,6 +5,8 @@ mod bucket;
 pub(super) mod checks;
 pub(super) mod faults;
 pub(super) mod inherited;
+mod ledger;
+pub(super) mod mistakes;
 pub(super) mod scenario;
 mod service;
 pub(super) mod uneven_batches;
@@ -17,11 +19,13 @@ use ringfence_engine::types::{PartitionId, ShardId};
 use self::bucket::Bucket;
 use self::faults::Faults;
 use self::inherited::InheritedStarts;
+use self::ledger::Ledger;
 use self::service::{Fate, Service};
 use self::wrong_bucket::WrongBucket;
 use super::mailbox::Delivery;
 use super::{Cluster, MS, Plan, Scenario, SimEvent};
 use crate::core::message::Message;
+use crate::core::tier::claim::{Etcd, Site};
 use crate::core::tier::{Manifest, Op, TierError};
 use crate::core::tuning::TierTuning;
 use crate::protocol::native::{self, AlterTopic, Setting};
@@ -46,7 +50,18 @@ pub(super) fn broker_settings(plan: Plan) -> impl Iterator<Item = (&'static str,
         ("remote.storage.memory.bytes", "262144"),
     ]
     .into_iter()
+    .chain(delete_delay(plan).map(|it| (tier::DELETE_DELAY, it)))
     .filter(move |_| plan.is_tiered())
+}
+
+/// Without one, the grace period outlasts the run.
+fn delete_delay(plan: Plan) -> Option<&'static str> {
+    match plan.scenario {
+        Some(Scenario::RestoredTopic) => Some(mistakes::GRACE_MS),
+        Some(Scenario::OrdinaryDay) => Some("1500"),
+        Some(_) => Some("0"),
+        None => [Some("0"), Some("1500"), None][(plan.seed / 3 % 3) as usize],
+    }
 }
 
 pub(super) fn topic_settings(
@@ -64,22 +79,43 @@ pub(super) struct Tiering {
     wrong: Option<WrongBucket>,
     faults: Faults,
     inherited: InheritedStarts,
+    ledger: Ledger,
+    /// The brokers that start now are copies, on other hosts and with another store.
+    is_copy: bool,
+    violation: Option<Violation>,
 }
 
 impl Tiering {
     pub(super) fn new(plan: Plan) -> Tiering {
         let begins_wrong = plan.scenario == Some(Scenario::WrongBucket);
+        let grace_ms = delete_delay(plan).map_or(tier::DEFAULT_GRACE_MS, |it| it.parse().expect("a number"));
         Tiering {
             bucket: Bucket::default(),
             service: Service::new(plan),
             wrong: begins_wrong.then(|| WrongBucket::new(1 + (plan.seed % 3) as u32, Bucket::default())),
             faults: Faults::new(plan),
             inherited: InheritedStarts::default(),
+            ledger: Ledger::new(grace_ms),
+            is_copy: false,
+            violation: None,
         }
     }
 
     pub(super) fn verdict(&mut self) -> Result<(), Violation> {
-        self.bucket.verdict()
+        self.violation.take().map_or_else(|| self.bucket.verdict(), Err)
+    }
+
+    pub(super) fn site(&self, node: u32) -> Site {
+        let domain = if self.is_copy { "staging" } else { "production" };
+        Site {
+            host_name: format!("node-{node}"),
+            address: format!("node-{node}.{domain}:9192"),
+            path: "/data".to_owned(),
+            etcd: Some(Etcd {
+                endpoints: vec![format!("etcd.{domain}:2379")],
+                prefix: String::new(),
+            }),
+        }
     }
 
     /// Of a partition's records in the bucket.
@@ -103,6 +139,12 @@ pub(super) struct Request {
 }
 
 pub(super) fn submit(cluster: &mut Cluster, (node, shard): (u32, ShardId), token: u64, op: Op) {
+    if op.is_change() {
+        ledger::observe(cluster);
+        if cluster.tiering.is_copy {
+            cluster.tiering.violation = Some(Violation(format!("node {node} of a copy changes the bucket")));
+        }
+    }
     // It always responds, because a replica may give up waiting for a bucket that does not.
     if let Some(wrong) = cluster.tiering.wrong.as_mut().filter(|it| it.node() == node) {
         let done = Message::BucketDone(token, Box::new(wrong.apply(&op)));
@@ -147,6 +189,11 @@ pub(super) fn complete(
         .tiering
         .service
         .serve(&mut cluster.tiering.bucket, op, fate);
+    for (id, next) in cluster.tiering.bucket.take_removed() {
+        if let Err(violation) = ledger::check_removal(cluster, id, next) {
+            cluster.tiering.violation = Some(violation);
+        }
+    }
     if fate != Fate::Late && cluster.is_running(node, generation) {
         cluster.post(
             MS,

@@ -192,7 +192,7 @@ fn await_drops(cluster: &mut Cluster, what: &str) -> Result<(), Violation> {
     await_replicas(cluster, what, &|id, start, _| start > before.end(id))
 }
 
-fn set(cluster: &mut Cluster, key: &str, value: &str) -> Result<(), Violation> {
+pub(super) fn set(cluster: &mut Cluster, key: &str, value: &str) -> Result<(), Violation> {
     let request = alteration(&cluster.wanted.name, &[(key, value)]);
     request_until(cluster, &request, "the topic is changed", |it| {
         it.topics()
@@ -238,7 +238,7 @@ pub(super) fn expect(
 }
 
 /// Repeats a request, which may be lost with its controller.
-fn request_until(
+pub(super) fn request_until(
     cluster: &mut Cluster,
     request: &Request<ringfence_engine::io::buf::BufSlice>,
     what: &str,
@@ -264,6 +264,9 @@ pub(super) fn leader(cluster: &Cluster, id: PartitionId) -> u32 {
 
 /// The old leader still has records to upload when the stall ends, and does not know that it is deposed.
 fn fail_over_in_stall(cluster: &mut Cluster, id: PartitionId) -> Result<(), Violation> {
+    expect(cluster, "the consumer needs no record from the bucket", |it| {
+        it.judge.positions.get(&id) >= Some(&it.tiering.bucket.end(id))
+    })?;
     let stall_end = cluster.now + 19 * SECOND;
     cluster.tiering.service.stall(stall_end);
     cluster.run_for(3 * SECOND)?;
@@ -286,7 +289,7 @@ fn fail_over_in_stall(cluster: &mut Cluster, id: PartitionId) -> Result<(), Viol
     Ok(())
 }
 
-fn upload_all(cluster: &mut Cluster) -> Result<(), Violation> {
+pub(super) fn upload_all(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.converge()?;
     let request = alteration(
         &cluster.wanted.name,

@@ -1,0 +1,385 @@
+//! Decides which of two clusters that descend from the same disks may change the bucket.
+//!
+//! Both have the same cluster id. So the bucket has a *claim*, in which each broker records at every start its incarnation and where
+//! it runs. A broker may renew it if it runs in the same place, or if it continues the recorded incarnation. Any other only reads.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use serde::{Deserialize, Serialize};
+
+use crate::canary::Mutant;
+use crate::core::metadata::directory::Directory;
+use crate::settings::MetadataChoice;
+
+/// Where a cluster keeps its metadata.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Etcd {
+    pub(crate) endpoints: Vec<String>,
+    pub(crate) prefix: String,
+}
+
+impl Etcd {
+    pub(crate) fn of(choice: &MetadataChoice) -> Option<Etcd> {
+        match choice {
+            MetadataChoice::Embedded => None,
+            MetadataChoice::Etcd(config) => Some(Etcd {
+                endpoints: config.endpoints.clone(),
+                prefix: config.prefix.clone(),
+            }),
+        }
+    }
+
+    /// Members come and go, so one common endpoint is enough.
+    fn is_same(&self, other: &Etcd) -> bool {
+        self.prefix == other.prefix && self.endpoints.iter().any(|it| other.endpoints.contains(it))
+    }
+}
+
+/// Where a broker runs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Site {
+    pub(crate) host_name: String,
+    /// The advertised native address. It has only the port if its host is the host name.
+    pub(crate) address: String,
+    /// Of the data directory.
+    pub(crate) path: String,
+    pub(crate) etcd: Option<Etcd>,
+}
+
+impl Site {
+    /// How many of the address and the path differ. A container gets a new host name whenever it is created.
+    fn differences(&self, other: &Site) -> usize {
+        usize::from(self.address != other.address) + usize::from(self.path != other.path)
+    }
+}
+
+impl fmt::Display for Site {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.etcd {
+            Some(etcd) => write!(
+                f,
+                "the cluster at etcd://{}/{}",
+                etcd.endpoints.join(","),
+                etcd.prefix.trim_matches('/')
+            ),
+            None => write!(f, "the broker in {} on {}", self.path, self.host_name),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Holder {
+    incarnation: u64,
+    /// See [`Directory::fingerprint`].
+    directory: u64,
+    /// `None` from an operator's takeover until the broker has renewed the claim.
+    site: Option<Site>,
+    /// A running incarnation that lost the claim to its twin. Its restart would otherwise pass for a restore in place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    displaced: Option<u64>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Claim {
+    /// The incarnation that wrote its first version. A claim with another id is in another bucket.
+    id: u64,
+    brokers: BTreeMap<u32, Holder>,
+}
+
+impl Claim {
+    /// The next version, which only these incarnations hold.
+    pub(crate) fn granted_to(&self, incarnations: &BTreeMap<u32, u64>) -> Claim {
+        let mut next = Claim {
+            id: self.id,
+            brokers: BTreeMap::new(),
+        };
+        for (&node, &incarnation) in incarnations {
+            next.brokers.entry(node).or_default().incarnation = incarnation;
+        }
+        next
+    }
+
+    pub(crate) fn is_held_by(&self, node: u32, incarnation: u64) -> bool {
+        self.brokers
+            .get(&node)
+            .is_some_and(|it| it.incarnation == incarnation)
+    }
+
+    pub(super) fn version(&self, number: u64) -> Version {
+        (self.id, number)
+    }
+
+    fn sites(&self) -> impl Iterator<Item = &Site> {
+        self.brokers.values().filter_map(|it| it.site.as_ref())
+    }
+
+    /// Whether a broker at this site belongs to the holder, or was restored in its place.
+    fn is_home(&self, site: &Site) -> bool {
+        self.sites().any(|other| match (&site.etcd, &other.etcd) {
+            (Some(own), Some(other)) => own.is_same(other),
+            _ => site == other,
+        })
+    }
+
+    /// The same, as far as a configuration file tells.
+    pub(crate) fn may_be_home(&self, etcd: Option<&Etcd>, path: &str) -> bool {
+        self.sites().any(|other| match (etcd, &other.etcd) {
+            (Some(own), Some(other)) => own.is_same(other),
+            _ => other.path == path,
+        })
+    }
+
+    /// For messages.
+    pub(crate) fn holder(&self) -> String {
+        self.sites()
+            .next()
+            .map_or_else(|| "an unfinished takeover".to_owned(), Site::to_string)
+    }
+}
+
+/// A claim's id and the number of one of its versions.
+pub(super) type Version = (u64, u64);
+
+/// What a broker may do under a claim.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Standing {
+    Holds,
+    /// It may change the bucket, and writes this version first.
+    Renews {
+        next: Claim,
+        is_restart: bool,
+    },
+    /// It only reads. It writes this version, if any, so that it stays displaced after a restart.
+    Displaced(Option<Claim>),
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    held: Option<Version>,
+    /// The monotonic time from which the shards may change the bucket; `None` until the first has tried to renew the claim.
+    ready_at: Option<u64>,
+}
+
+/// A broker's process. Its shards share it.
+#[derive(Debug, Default)]
+pub(crate) struct Claimant {
+    node: u32,
+    /// The data directory's latest incarnations, the present one last.
+    incarnations: Vec<u64>,
+    directory: Directory,
+    site: Site,
+    progress: Mutex<Progress>,
+}
+
+impl Claimant {
+    pub(crate) fn new(node: u32, incarnations: Vec<u64>, directory: Directory, site: Site) -> Claimant {
+        Claimant {
+            node,
+            incarnations,
+            directory,
+            site,
+            progress: Mutex::default(),
+        }
+    }
+
+    pub(super) fn incarnation(&self) -> u64 {
+        self.incarnations.last().copied().unwrap_or_default()
+    }
+
+    pub(super) fn directory(&self) -> Directory {
+        self.directory
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The latest version that this process has held.
+    pub(super) fn held(&self) -> Option<Version> {
+        self.progress().held
+    }
+
+    pub(super) fn on_held(&self, claim: &Claim, number: u64) {
+        self.progress().held = Some(claim.version(number));
+    }
+
+    /// The claim is renewed, or the bucket refuses writes. A full one must still be freed.
+    pub(super) fn on_renewal_ended(&self, ready_at: u64) {
+        self.progress().ready_at.get_or_insert(ready_at);
+    }
+
+    pub(super) fn is_ready(&self, mono: u64) -> bool {
+        self.progress().ready_at.is_some_and(|at| at <= mono)
+    }
+
+    /// `held` is from before the claim was looked for. `has_majority` tells whether most of the cluster's brokers are live.
+    pub(super) fn standing(
+        &self,
+        found: Option<&(u64, Claim)>,
+        held: Option<Version>,
+        has_majority: &dyn Fn() -> bool,
+    ) -> Standing {
+        let Some((number, claim)) = found else {
+            let first = Claim {
+                id: self.incarnation(),
+                brokers: BTreeMap::new(),
+            };
+            return self.renew(first, true);
+        };
+        let holder = claim.brokers.get(&self.node);
+        if claim.is_held_by(self.node, self.incarnation()) {
+            return match holder.is_some_and(|it| it.site.is_some()) {
+                true => Standing::Holds,
+                false => self.renew(claim.clone(), true),
+            };
+        }
+        let continues = holder.is_some_and(|it| self.continues(it, has_majority));
+        if !continues && !claim.is_home(&self.site) && !Mutant::CopySharesBucket.is_on() {
+            return Standing::Displaced(None);
+        }
+        let was_displaced = holder
+            .is_some_and(|it| it.displaced.and_then(|it| self.position(it)) > self.position(it.incarnation));
+        match was_displaced || held.is_some_and(|(id, own)| id == claim.id && own < *number) {
+            true => Standing::Displaced(self.note_displacement(claim)),
+            false => self.renew(claim.clone(), continues),
+        }
+    }
+
+    fn position(&self, incarnation: u64) -> Option<usize> {
+        self.incarnations.iter().position(|it| *it == incarnation)
+    }
+
+    /// Whether this is a later start of the holder. A snapshot of its disk has the same history, but runs elsewhere.
+    fn continues(&self, holder: &Holder, has_majority: &dyn Fn() -> bool) -> bool {
+        match &holder.site {
+            _ if self.position(holder.incarnation).is_none() => false,
+            None => true,
+            Some(_) if holder.directory != self.directory.fingerprint => false,
+            Some(site) => match (&self.site.etcd, &site.etcd) {
+                (Some(own), Some(other)) if own.is_same(other) => true,
+                // A broker that moves to another etcd alone has left its cluster.
+                (Some(_), Some(_)) => self.site.differences(site) == 0 && has_majority(),
+                _ => self.site.differences(site) <= usize::from(self.directory.was_stopped),
+            },
+        }
+    }
+
+    fn renew(&self, mut next: Claim, is_restart: bool) -> Standing {
+        let holder = next.brokers.entry(self.node).or_default();
+        (holder.incarnation, holder.directory) = (self.incarnation(), self.directory.fingerprint);
+        holder.site = Some(self.site.clone());
+        Standing::Renews { next, is_restart }
+    }
+
+    fn note_displacement(&self, claim: &Claim) -> Option<Claim> {
+        let mut next = claim.clone();
+        next.brokers.get_mut(&self.node)?.displaced = Some(self.incarnation());
+        (next != *claim).then_some(next)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A broker that starts after incarnation 1 has claimed the bucket.
+    struct Start {
+        site: Site,
+        directory: Directory,
+        incarnations: Vec<u64>,
+        node: u32,
+        has_majority: bool,
+    }
+
+    fn etcd(endpoints: &[&str]) -> Option<Etcd> {
+        Some(Etcd {
+            endpoints: Vec::from_iter(endpoints.iter().map(|it| (*it).to_owned())),
+            prefix: "rf/".to_owned(),
+        })
+    }
+
+    fn is_admitted(etcd: Option<Etcd>, change: fn(&mut Start)) -> bool {
+        let mut start = Start {
+            site: Site {
+                etcd,
+                ..Site::default()
+            },
+            directory: Directory::default(),
+            incarnations: vec![1, 2],
+            node: 1,
+            has_majority: true,
+        };
+        let first = Claimant::new(1, vec![1], start.directory, start.site.clone());
+        let Standing::Renews { next, .. } = first.standing(None, None, &|| true) else {
+            panic!("the first broker claims the bucket");
+        };
+        change(&mut start);
+        let later = Claimant::new(start.node, start.incarnations, start.directory, start.site);
+        let standing = later.standing(Some(&(1, next)), None, &|| start.has_majority);
+        matches!(standing, Standing::Renews { .. })
+    }
+
+    type Case = (&'static str, bool, fn(&mut Start));
+
+    #[test]
+    fn a_single_broker_is_admitted_in_its_place_and_a_copy_is_not() {
+        let cases: [Case; 9] = [
+            ("a restart", true, |_| {}),
+            ("a new container", true, |it| it.site.host_name += "b"),
+            ("a restore in place", true, |it| {
+                (it.directory.fingerprint, it.incarnations) = (9, vec![5]);
+            }),
+            ("a new address", true, |it| {
+                (it.site.address, it.directory.was_stopped) = ("b".into(), true);
+            }),
+            ("a snapshot of a running broker", false, |it| {
+                it.site.address += "b";
+            }),
+            ("a snapshot of a stopped broker", false, |it| {
+                (it.site.address, it.site.path, it.directory.was_stopped) = ("b".into(), "b".into(), true);
+            }),
+            ("an older snapshot", false, |it| {
+                (it.site.host_name, it.incarnations) = ("b".into(), vec![5]);
+            }),
+            ("a copy on another host", false, |it| {
+                (it.site.host_name, it.directory.fingerprint) = ("b".into(), 9);
+            }),
+            ("a copy beside it", false, |it| {
+                (it.site.path, it.directory.fingerprint) = ("b".into(), 9);
+            }),
+        ];
+        for (name, expected, change) in cases {
+            assert_eq!(is_admitted(None, change), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_cluster_admits_its_members_and_moves_to_another_etcd_only_as_a_whole() {
+        let cases: [Case; 7] = [
+            ("an added broker", true, |it| {
+                (it.node, it.site.address) = (4, "b".into());
+            }),
+            ("a replaced broker", true, |it| {
+                (it.incarnations, it.site.address) = (vec![5], "b".into());
+            }),
+            ("a replaced member of etcd", true, |it| {
+                (it.node, it.site.etcd) = (4, etcd(&["b", "c"]));
+            }),
+            ("a new etcd", true, |it| it.site.etcd = etcd(&["c"])),
+            ("one broker with a wrong etcd", false, |it| {
+                (it.site.etcd, it.has_majority) = (etcd(&["c"]), false);
+            }),
+            ("a copy", false, |it| {
+                (it.site.etcd, it.directory.fingerprint) = (etcd(&["c"]), 9);
+            }),
+            ("a snapshot", false, |it| {
+                (it.site.etcd, it.site.address) = (etcd(&["c"]), "b".into());
+            }),
+        ];
+        for (name, expected, change) in cases {
+            assert_eq!(is_admitted(etcd(&["a", "b"]), change), expected, "{name}");
+        }
+    }
+}
