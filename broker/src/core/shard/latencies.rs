@@ -17,6 +17,9 @@ const WRITE_LIFETIME_NS: u64 = 5_000 * MS;
 const CLEARED_NS: u64 = 600 * MS;
 /// What a byte may take on a healthy drive (200 MB/s), so that a broker that catches up is not slow.
 const NS_PER_BYTE: u64 = 5;
+/// What a byte of a bulk load may take before its write counts as stalled (10 MB/s), and the most that one write has.
+const BULK_NS_PER_BYTE: u64 = 100;
+const MAX_WRITE_BYTES: u64 = 16 << 20;
 /// An evicted broker keeps up once it has gone this long without a backlog, or an operation that hangs for half as long.
 const KEEPING_UP_NS: u64 = 5_000 * MS;
 
@@ -42,6 +45,8 @@ pub(super) struct LatencyProbe {
     recent: VecDeque<(u64, Writes)>,
     /// The shard's total at the end of the last interval.
     written_bytes: u64,
+    /// Until then, the size of a write may explain why it has not ended.
+    busy_until: u64,
     pub(super) pings: Pings,
     pub(super) backlog: Backlog,
     /// The nanoseconds that waiting for a CPU may add to a write.
@@ -57,6 +62,7 @@ impl LatencyProbe {
             current: Writes::NONE,
             recent: VecDeque::new(),
             written_bytes: 0,
+            busy_until: 0,
             pings: Pings::default(),
             backlog: Backlog::default(),
             cpu_delay: 0,
@@ -108,7 +114,14 @@ impl LatencyProbe {
         }
         self.recent.truncate(WRITES as usize);
         self.recent.retain(|(at, _)| now < at + WRITE_LIFETIME_NS);
-        let waited = oldest.map(|at| now.saturating_sub(at));
+        if let Some(excess) = (bytes.min(MAX_WRITE_BYTES) * BULK_NS_PER_BYTE).checked_sub(INTERVAL_NS) {
+            self.busy_until = self.busy_until.max(now + excess);
+        }
+        // The last writes say nothing new until the large one has ended.
+        if count == 0 && oldest.is_some() && now < self.busy_until {
+            return None;
+        }
+        let waited = oldest.map(|at| now.saturating_sub(at.max(self.busy_until)));
         waited.filter(|it| *it >= STALL_NS).max(self.fastest_write(now))
     }
 
@@ -123,7 +136,8 @@ impl LatencyProbe {
             all.count += writes.count;
             all.fastest = all.fastest.min(writes.fastest);
             // Until the next write has had time to stall too.
-            let has_stalled = all.fastest >= STALL_NS && now <= at + STALL_NS;
+            let lasted = all.fastest.min(at.saturating_sub(self.busy_until));
+            let has_stalled = lasted >= STALL_NS && now <= at + STALL_NS;
             if all.count >= WRITES || has_stalled {
                 return Some(all.fastest);
             }
@@ -173,6 +187,21 @@ mod tests {
         assert_eq!(disk(&[&[1; 9], &[900], &[]], 0), Some(900));
         assert_eq!(disk(&[&[1; 9], &[900], &[], &[]], 0), Some(1));
         assert_eq!(LatencyProbe::new().disk(STALL_NS, 0, Some(0)), Some(STALL_NS));
+    }
+
+    #[test]
+    fn a_large_write_stalls_only_after_the_time_that_its_size_explains() {
+        let (mut probe, bytes) = (LatencyProbe::new(), 10_000_000);
+        let stalls = [200, 1_200, 1_300].map(|ms| probe.disk(ms * MS, bytes, Some(0)));
+        assert_eq!(stalls, [None, None, Some(STALL_NS)]);
+    }
+
+    #[test]
+    fn slow_writes_count_no_longer_for_a_large_one_that_follows() {
+        let (mut probe, bytes) = (LatencyProbe::new(), 10_000_000);
+        (0..WRITES).for_each(|_| probe.on_write(80 * MS));
+        let latencies = [200, 400].map(|ms| probe.disk(ms * MS, bytes, Some(100 * MS)));
+        assert_eq!(latencies.map(|it| it.is_some()), [true, false]);
     }
 
     #[test]
