@@ -11,8 +11,10 @@ harsh_seeds=8
 # Integration tests that run in simulated time only.
 clockless=(model property scenarios)
 unit_tests=(--exclude ringfence-bench --lib)
+# Unit tests with these names try every step, order or size. The stage `models` runs them, and spares the short tier their time.
+exhaustive=(core::tier::model:: ::frugality:: _every_step _any_step _any_transaction)
 # Without the tests' package, the dependencies would get other features. The stage `unit` runs the tests of its library.
-tool_tests=(--exclude ringfence-{engine,broker,harness} --lib --bins -- --skip layers:: --skip sim::model::)
+tool_tests=(--exclude=ringfence-{engine,broker,harness} --lib --bins -- --skip layers:: --skip sim::model::)
 
 # first_steps [CLIENT]: does what the README begins with: starts a broker, types what it says, and stops it like Ctrl-C.
 first_steps() {
@@ -76,6 +78,12 @@ integration() {
     cargo_test --doc && return "$status"
 }
 
+models() {
+    local status=0
+    cargo_test "${clockless[@]/#/--test=}" || status=$?
+    cargo_test "${unit_tests[@]}" -- "${exhaustive[@]}" && return "$status"
+}
+
 # simulate_storage FIRST LAST
 simulate_storage() {
     build dev sim && target/debug/sim --seed "$1" --count $(($2 - $1 + 1)) --jobs 2 --quiet --totals --open tests/open-seeds.txt
@@ -133,7 +141,7 @@ perform() {
             cargo clippy "${test_build[@]}" --test compat -- -D warnings
         ;;
     rustdoc) scripts/compat --newest rustdoc ;;
-    unit) cargo_test "${unit_tests[@]}" ;;
+    unit) cargo_test "${unit_tests[@]}" -- "${exhaustive[@]/#/--skip=}" ;;
     tools) cargo_test "${tool_tests[@]}" ;;
     integration) integration ;;
     seeds) first_seeds ;;
@@ -143,7 +151,7 @@ perform() {
     shares) other_seeds $((mode_seeds / 2)) --shares ;;
     tiered) other_seeds $((mode_seeds / 4)) --tiered && simulate_clusters 1 8 12 --tiered --transactions ;;
     flips) build dev flips && target/debug/flips --every 997 --jobs 2 ;;
-    models) cargo_test "${clockless[@]/#/--test=}" ;;
+    models) models ;;
     canaries) cargo_test --test '*canaries' -- --show-output ;;
     run) first_steps ;;
     demo) RINGFENCE_PROFILE=dev scripts/demo --short ;;
