@@ -287,6 +287,7 @@ impl Control {
         let Ok(logs_changed) = setup.recovered.await else {
             return Ok(());
         };
+        setup.catalog.store_mut().keep_reserve();
         if let Some(membership) = setup.membership.as_mut().filter(|_| logs_changed) {
             setup.catalog.mark_unverified()?;
             membership.rebooted = true;

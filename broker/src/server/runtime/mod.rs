@@ -525,6 +525,7 @@ fn open_metadata(
         return Err(data.lost_metadata().into());
     }
     let mut store = Embedded::open(&data.metadata())?;
+    store.postpone_reserve();
     match (&identity, cluster_id(&store)?) {
         (Some(meta), Some(cluster)) if meta.cluster_id != cluster => {
             return Err(data.foreign_metadata().into());

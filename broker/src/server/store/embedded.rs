@@ -31,6 +31,7 @@ use crate::core::metadata::memory::Memory;
 use crate::core::metadata::records::PARTITIONS;
 use crate::core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Version, Versioned};
 use crate::server::datadir::{io_error, is_inaccessible, may_exist};
+use reserve::Reserve;
 pub(crate) use write_behind::Write;
 
 /// Key -> (version, value).
@@ -60,6 +61,8 @@ struct Files {
     /// The second copy, if one exists and is up to date.
     copy: Option<Database>,
     syncs: Arc<SharedSyncs>,
+    /// After the files, so that it is dropped after they are closed.
+    reserve: Reserve,
 }
 
 /// redb's cache only serves commits.
@@ -129,6 +132,7 @@ impl Embedded {
             database: Ok(main.database),
             copy: same.map(|copy| copy.database),
             syncs: Arc::default(),
+            reserve: Reserve::new([path.to_owned(), copy_of(path)]),
         };
         Ok(Embedded {
             committed: main.contents,
@@ -159,6 +163,15 @@ impl Embedded {
         (self.files.as_mut()).map_or(Ok(()), |files| files.keep_copy(&self.committed))
     }
 
+    /// Sets no space aside until [`Embedded::keep_reserve`], because a start on a full disk needs what is left.
+    pub(crate) fn postpone_reserve(&mut self) {
+        self.files.iter_mut().for_each(|files| files.reserve.postpone());
+    }
+
+    pub(crate) fn keep_reserve(&mut self) {
+        self.files.iter_mut().for_each(|files| files.reserve.keep());
+    }
+
     /// The error that blocks commits until [`Embedded::recover`] succeeds.
     pub(crate) fn failure(&self) -> Option<&MetadataError> {
         self.failure.as_ref()
@@ -182,7 +195,10 @@ impl Files {
         let path = copy_of(&self.path);
         remove(&path)?;
         match rewrite(&path, contents, &self.syncs) {
-            Ok(copy) => self.copy = Some(copy),
+            Ok(copy) => {
+                self.copy = Some(copy);
+                self.reserve.renew();
+            }
             Err(error) => {
                 tracing::warn!(%error, "there is no second copy of the metadata until the next start");
                 remove(&path)?;
@@ -194,6 +210,7 @@ impl Files {
     /// Replaces the file that has failed.
     fn replace(&mut self, contents: &Memory) -> Result<(), MetadataError> {
         self.database = rewrite(&self.path, contents, &self.syncs).and_then(|database| {
+            self.reserve.renew();
             self.keep_copy(contents)?;
             tracing::info!(path = %self.path.display(), "the metadata file is writable again");
             Ok(database)
@@ -242,7 +259,7 @@ impl Files {
         if matches!(outcome, Commit::Applied(_)) {
             self.apply_to_copy(transaction, &outcome)?;
         }
-        self.files().for_each(|path| reserve::renew(&path));
+        self.reserve.renew();
         Ok(outcome)
     }
 
@@ -296,7 +313,6 @@ fn open_checked(path: &Path) -> Result<Opened, Unusable> {
         }
         _ => {}
     }
-    reserve::renew(path);
     ringfence_engine::io::blocks::own(path);
     let database = create(path).map_err(|error| match error {
         DatabaseError::DatabaseAlreadyOpen => Unusable::InUse,
@@ -353,7 +369,6 @@ fn replace(path: &Path, source: &Memory, reason: &str) -> Result<Opened, Metadat
 /// Puts a new file with `contents` at `path` and opens it.
 fn rewrite(path: &Path, contents: &Memory, syncs: &SharedSyncs) -> Result<Database, MetadataError> {
     write_new(path, contents, syncs)?;
-    reserve::renew(path);
     create(path).map_err(storage)
 }
 
@@ -539,6 +554,23 @@ mod tests {
         removal.remove("a");
         assert_eq!(store.commit(removal).unwrap(), Commit::Applied(Version(3)));
         assert_eq!(store.read("a").unwrap(), None);
+    }
+
+    #[test]
+    fn the_reserve_waits_for_the_start_and_outlasts_a_stop() {
+        use std::os::unix::fs::MetadataExt;
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("metadata.redb");
+        let reserved = || [&path, &copy_of(&path)].map(|it| it.metadata().unwrap().blocks() * 512 >= 4 << 20);
+        let mut store = Embedded::open(&path).unwrap();
+        store.postpone_reserve();
+        store.keep_copy().unwrap();
+        let _applied = store.commit(put("a", 0, "1")).unwrap();
+        assert_eq!(reserved(), [false; 2]);
+        store.keep_reserve();
+        assert_eq!(reserved(), [true; 2]);
+        drop(store);
+        assert_eq!(reserved(), [true; 2]);
     }
 
     #[test]

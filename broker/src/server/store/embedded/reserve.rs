@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{FallocateFlags, fallocate};
 
@@ -16,7 +16,7 @@ const MIN_BYTES: u64 = 4 << 20;
 /// Only when the disk is full: a file system that cannot preallocate is used without a reserve.
 pub(super) fn reserve(path: &Path, records: u64) -> io::Result<()> {
     match allocate(path, records) {
-        Err(error) if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+        Err(error) if !is_full(&error) => {
             tracing::debug!(%error, path = %path.display(), "the metadata file has no reserve");
             Ok(())
         }
@@ -24,11 +24,51 @@ pub(super) fn reserve(path: &Path, records: u64) -> io::Result<()> {
     }
 }
 
-/// Restores the reserve as far as there is space: growth uses it up, and a truncation by redb frees it.
-pub(super) fn renew(path: &Path) {
-    if let Err(error) = reserve(path, 0) {
-        tracing::warn!(%error, path = %path.display(), "cannot reserve space for the metadata file");
+/// Keeps the reserve of a metadata file and its copy.
+#[derive(Debug)]
+pub(super) struct Reserve {
+    paths: [PathBuf; 2],
+    is_postponed: bool,
+}
+
+impl Reserve {
+    pub(super) fn new(paths: [PathBuf; 2]) -> Reserve {
+        Reserve {
+            paths,
+            is_postponed: false,
+        }
     }
+
+    pub(super) fn postpone(&mut self) {
+        self.is_postponed = true;
+    }
+
+    pub(super) fn keep(&mut self) {
+        self.is_postponed = false;
+        self.renew();
+    }
+
+    /// Restores the reserve as far as there is space: growth uses it up, and a truncation by redb frees it.
+    pub(super) fn renew(&self) {
+        for path in self.paths.iter().filter(|_| !self.is_postponed) {
+            if let Err(error) = allocate(path, 0)
+                && is_full(&error)
+            {
+                tracing::warn!(%error, path = %path.display(), "cannot reserve space for the metadata file");
+            }
+        }
+    }
+}
+
+impl Drop for Reserve {
+    /// redb truncates a file when it closes it.
+    fn drop(&mut self) {
+        self.renew();
+    }
+}
+
+fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
 fn allocate(path: &Path, records: u64) -> io::Result<()> {
