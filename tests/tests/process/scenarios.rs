@@ -178,6 +178,22 @@ fn failures(sandbox: &Sandbox, requests: RangeInclusive<i32>) -> Vec<i32> {
     requests.filter(fails).collect()
 }
 
+#[test]
+fn a_consumer_whose_join_is_repeated_gets_its_partitions() {
+    let sandbox = Sandbox::with(Command::new(program()), "--set offsets.commit.timeout.ms=200");
+    sandbox.append("a");
+    assert_eq!(sandbox.run("consume t --group first", ""), "a\n");
+    sandbox.fault("scenario slow-disk --delay-ms 600");
+    std::thread::scope(|scope| {
+        let consumer = scope.spawn(|| sandbox.run("consume t --group g", ""));
+        wait_until("the second write", || {
+            sandbox.fault("list")["scenarios"][0]["fired"].as_u64() > Some(1)
+        });
+        sandbox.clear();
+        assert_eq!(consumer.join().expect("it succeeds"), "a\n");
+    });
+}
+
 fn two_shards() -> Sandbox {
     Sandbox::with(Command::new(program()), "--set shard.cores=2")
 }

@@ -9,14 +9,15 @@ use tokio::time::{Instant, sleep_until};
 use super::Printer;
 use super::reader::Reader;
 use super::{Isolation, Scope};
-use crate::cli::groups;
 use crate::cli::output::CliError;
 use crate::cli::position::Position;
+use crate::cli::{groups, hex};
 use crate::client::groups::{GroupClient, GroupClientError, Positions};
 use crate::client::{Client, StartAt, Topic};
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{AssignedTopic, ConsumerHeartbeatRequest};
 use crate::protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
+use crate::server::control::random_id;
 
 const REBALANCE_TIMEOUT_MS: i32 = 300_000;
 /// Without `--follow`, the member waits this many heartbeats for others to release its partitions.
@@ -42,6 +43,8 @@ impl<'a> Member<'a> {
     ) -> Result<Member<'a>, CliError> {
         let request = ConsumerHeartbeatRequest {
             group: group.to_owned(),
+            // With an id of the coordinator's choice, a repeated join would leave its partitions to a member that is not there.
+            member: format!("ringfence-{}", hex::encode(&random_id()?)),
             rebalance_timeout_ms: REBALANCE_TIMEOUT_MS,
             topics: Some(vec![topic.name.clone()]),
             owned: Some(Vec::new()),
@@ -177,8 +180,7 @@ impl<'a> Member<'a> {
             }
             result => result?,
         };
-        (self.request.member, self.request.member_epoch) =
-            (response.member.unwrap_or_default(), response.member_epoch);
+        self.request.member_epoch = response.member_epoch;
         self.heartbeat_at =
             Instant::now() + Duration::from_millis(response.heartbeat_interval_ms.unsigned_abs().into());
         let Some(assignment) = response.assignment.0 else {
