@@ -72,7 +72,13 @@ impl Tier {
         let displacement = self.identity.displacement();
         let damage = self.logs.values().find_map(RemoteLog::damage);
         let stray = self.purges.values().find_map(Purge::stray);
+        // It explains the failures of single jobs.
+        let lost_claim = self.identity.backoffs()[0].error();
         let findings = [
+            (
+                "the bucket cannot be used",
+                lost_claim.filter(|it| **it == TierError::Unclaimed),
+            ),
             ("this cluster does not hold the bucket", displacement.as_ref()),
             ("retention waits, and so may leaders", self.rollback.problem()),
             ("records in the bucket cannot be read", damage.as_ref()),

@@ -27,8 +27,11 @@ fn a_directory_that_is_unmounted_at_run_time_gets_no_topic() {
             f.broker
                 .run(&format!("topics create old --partitions 1 {TIERED}"), "");
         }
-        let last = if has_topic { "/identity-" } else { "/broker-" };
-        wait_until(last, || !files(&bucket, last).is_empty());
+        // A write that is under way would end below the mount point.
+        let writes = ["/broker-", "/identity-", "/manifests/"];
+        for name in &writes[..if has_topic { 3 } else { 1 }] {
+            wait_until(name, || !files(&bucket, name).is_empty());
+        }
         fs::rename(&bucket, &share)
             .and_then(|()| fs::create_dir(&bucket))
             .expect("it is writable");

@@ -38,7 +38,15 @@ pub(super) fn restart_with(broker: &mut Broker, bucket: &Path) {
 
 #[track_caller]
 pub(super) fn await_problem(broker: &Broker, words: &str) {
-    wait_until(words, || broker.admin("/api/v1/health").contains(words));
+    let mut shown = String::new();
+    wait_until(words, || {
+        let health = broker.admin("/api/v1/health");
+        if health != shown {
+            println!("{health}");
+            shown = health;
+        }
+        shown.contains(words)
+    });
 }
 
 #[test]
