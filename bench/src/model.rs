@@ -1,14 +1,22 @@
-//! `ringfence-bench model`: the shards' stores on modelled NVMe drives, in simulated time.
+//! `ringfence-bench model`: the shards' stores on modelled drives, in simulated time.
 //!
-//! A drive has power-loss protection, so a flush is free. It serves one operation at a time, for its bytes or for one I/O, whichever
-//! takes longer, and the latency follows. Syncing new blocks of a segment also commits the file system's metadata. The processor and
-//! the network take no time, so the result is what the write path allows, not what a host reaches.
+//! A drive has power-loss protection, so a flush is free. Syncing new blocks of a segment also commits the file system's metadata.
+//! The processor and the network take no time, so the result is what the store allows, not what a host reaches.
 
+mod device;
 mod drive;
-mod simulation;
+mod host;
+mod load;
+mod saturation;
+mod sharing;
 
 use clap::{Args, value_parser};
+use ringfence_engine::types::TopicId;
 
+use self::device::{Kind, Spec, Speed};
+use self::host::Host;
+use self::load::{Pace, Writer};
+use self::saturation::Throughput;
 use crate::figure::Target;
 use crate::flags;
 use crate::subject::Outcome;
@@ -19,6 +27,9 @@ const BANDWIDTH_TARGET: Target = Target::AtLeast(0.75);
 #[derive(Debug, Clone, Args)]
 #[non_exhaustive]
 pub struct ModelArgs {
+    /// Instead of the write rate, show how producers share such a drive with readers, catch-up and deletion.
+    #[arg(long, value_enum, conflicts_with_all = ["bandwidth", "iops", "latency", "partitions", "batch_bytes", "in_flight", "bytes", "drives"])]
+    drive: Option<Kind>,
     /// Write bandwidth of a drive, in MB/s.
     #[arg(long, default_value_t = 2000, value_parser = crate::flags::bandwidth)]
     bandwidth: u32,
@@ -52,6 +63,27 @@ impl ModelArgs {
     fn shards(&self) -> u16 {
         self.shards.unwrap_or(self.drives)
     }
+
+    fn saturate(&self, drives: u16) -> Outcome<Throughput> {
+        let speed = Speed {
+            latency_us: self.latency.into(),
+            megabytes: self.bandwidth.into(),
+        };
+        let spec = Spec {
+            iops: self.iops.into(),
+            ..Spec::new(speed, speed)
+        };
+        let mut host = Host::start(spec, drives, self.shards())?;
+        let pace = Pace::InFlight(self.in_flight.into());
+        let producer = Writer::producer(
+            &mut host,
+            TopicId([1; 16]),
+            self.partitions,
+            self.batch_bytes,
+            pace,
+        );
+        saturation::measure(&mut host, producer, self.bytes)
+    }
 }
 
 /// Runs the command. A missed target is not an error.
@@ -59,6 +91,22 @@ impl ModelArgs {
 /// # Errors
 /// When the drives cannot have equally many shards, or a store refuses the load.
 pub fn run(args: &ModelArgs) -> Outcome<()> {
+    match args.drive {
+        Some(kind) => print_sharing(kind, args.shards()),
+        None => print_write_rate(args),
+    }
+}
+
+fn print_sharing(kind: Kind, shards: u16) -> Outcome<()> {
+    let name = format!("{kind:?}").to_lowercase();
+    println!("MODEL, not a measurement: {shards} shard(s) on the drive `{name}`");
+    for row in sharing::measure(kind.spec(), shards)? {
+        println!("{}: {}", row.what, verdict(row.value, row.target));
+    }
+    Ok(())
+}
+
+fn print_write_rate(args: &ModelArgs) -> Outcome<()> {
     let ModelArgs {
         bandwidth,
         iops,
@@ -76,7 +124,7 @@ pub fn run(args: &ModelArgs) -> Outcome<()> {
             format!("{shards} shards do not divide among {drives} drives; use --shards {next}").into(),
         );
     }
-    let all = simulation::run(args, drives)?;
+    let all = args.saturate(drives)?;
     let share = all.payload / (f64::from(bandwidth) * f64::from(drives));
     println!("MODEL, not a measurement: a drive of {bandwidth} MB/s, {iops} IOPS and {latency} µs");
     println!("{batch_bytes} B batches to {partitions} partitions, {in_flight} in flight");
@@ -84,7 +132,7 @@ pub fn run(args: &ModelArgs) -> Outcome<()> {
     println!("share of the bandwidth: {}", verdict(share, BANDWIDTH_TARGET));
     println!("device bytes per payload byte: {:.2}", all.written / all.payload);
     if drives > 1 {
-        let one = simulation::run(args, 1)?;
+        let one = args.saturate(1)?;
         let target = Target::AtLeast(f64::from(drives) * 9.0 / 10.0);
         println!("shards: {shards}, drives: 1, {:.0} MB/s", one.payload);
         println!(

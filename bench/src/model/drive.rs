@@ -1,46 +1,70 @@
-//! The timing of one modelled drive, which all its shards share.
+//! A modelled drive, which all its shards share: what each operation asks of the device, and what it returns.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
+use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::sim::SimDisk;
-use ringfence_engine::io::{Completion, Disk, DiskOp, Done, OpId};
+use ringfence_engine::io::{Completion, Disk, DiskOp, Done, FileId, OpId};
 use ringfence_engine::scheduler::DeviceQueue;
+use ringfence_engine::types::TopicId;
 
-use super::ModelArgs;
+use super::device::{Device, Service, Spec};
 use crate::subject::Outcome;
 
+/// Only the records of this topic are kept, and can be read.
+pub(super) const BACKLOG: TopicId = TopicId([2; 16]);
+/// When this topic is deleted, its segments are too large to ever be gone.
+pub(super) const ENDLESS: TopicId = TopicId([3; 16]);
+const ENDLESS_BYTES: u64 = 1 << 60;
+const MAX_BACKLOG_SEGMENT: usize = 20 << 20;
 /// What a commit of the file system writes.
-const METADATA_BYTES: usize = 8 << 10;
+const METADATA_BYTES: u64 = 8 << 10;
 
-pub(super) struct Drive<'a> {
-    model: &'a ModelArgs,
-    pub(super) queue: DeviceQueue,
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Traffic {
     pub(super) written: u64,
-    free_at: u64,
+    pub(super) read: u64,
+    pub(super) freed: u64,
+}
+
+enum Segment {
+    /// With its contents, once they were read. Slices of them cost no copy.
+    Backlog(Option<BufSlice>),
+    Endless {
+        len: u64,
+    },
+}
+
+pub(super) struct Drive {
+    device: Device,
+    pub(super) queue: DeviceQueue,
+    pub(super) traffic: Traffic,
+    /// The file system's latest.
+    commit: Service,
+    /// By shard and file.
+    segments: HashMap<(usize, FileId), Segment>,
     /// By time of completion, shard and operation; with whether the file system commits then.
     pending: BTreeMap<(u64, usize, u64), (Completion, bool)>,
 }
 
-impl<'a> Drive<'a> {
-    pub(super) fn new(model: &'a ModelArgs) -> Drive<'a> {
+impl Drive {
+    pub(super) fn new(spec: Spec) -> Drive {
         Drive {
-            model,
+            device: Device::new(spec),
             queue: DeviceQueue::default(),
-            written: 0,
-            free_at: 0,
+            traffic: Traffic::default(),
+            commit: Service::default(),
+            segments: HashMap::new(),
             pending: BTreeMap::new(),
         }
     }
 
-    /// When a write that is issued at `now` completes.
-    fn write(&mut self, now: u64, bytes: usize) -> u64 {
-        let transfer = bytes as u64 * 1000 / u64::from(self.model.bandwidth);
-        self.free_at = self.free_at.max(now) + transfer.max(1_000_000_000 / u64::from(self.model.iops));
-        self.written += bytes as u64;
-        self.free_at + u64::from(self.model.latency) * 1000
+    fn write(&mut self, now: u64, bytes: u64) -> Service {
+        self.traffic.written += bytes;
+        self.device.write(now, bytes)
     }
 
-    /// Written bytes are dropped; the shard's simulated `files` serve the other operations.
+    /// The shard's simulated `files` serve the operations that take no time.
     pub(super) fn submit(
         &mut self,
         now: u64,
@@ -50,17 +74,69 @@ impl<'a> Drive<'a> {
         what: DiskOp,
     ) -> Outcome<()> {
         let (at, result, commits) = match what {
-            DiskOp::Write { bufs, sync, .. } => (
-                self.write(now, bufs.iter().map(|buf| buf.len()).sum()),
-                Ok(Done::Ok),
-                sync,
-            ),
+            DiskOp::Write {
+                file, ref bufs, sync, ..
+            } => {
+                let at = self.write(now, bufs.iter().map(|buf| buf.len() as u64).sum()).end;
+                if let Some(Segment::Backlog(_)) = self.segments.get(&(shard, file)) {
+                    files.run(vec![what])?.remove(0)?;
+                }
+                (at, Ok(Done::Ok), sync)
+            }
+            DiskOp::Read { file, pos, len } => {
+                self.traffic.read += len as u64;
+                let bytes = self.contents((shard, file), files)?;
+                let range = pos as usize..bytes.len().min(pos as usize + len);
+                let done = Done::Read(bytes.slice(range));
+                (self.device.read(now, len as u64).end, Ok(done), false)
+            }
+            DiskOp::Resize { file, len } => (self.truncate(now, (shard, file), len), Ok(Done::Ok), false),
             DiskOp::Sync { .. } | DiskOp::SyncAll | DiskOp::Allocate { .. } => (now, Ok(Done::Ok), true),
+            DiskOp::Open { file, ref path, .. } => {
+                let endless = self.open((shard, file), path);
+                let opened = files.run(vec![what])?.remove(0);
+                (now, opened.map(|done| endless.unwrap_or(done)), false)
+            }
             other => (now, files.run(vec![other])?.remove(0), false),
         };
         self.pending
             .insert((at, shard, op.0), (Completion { op, result }, commits));
         Ok(())
+    }
+
+    /// Returns the result for an endless segment.
+    fn open(&mut self, key: (usize, FileId), path: &str) -> Option<Done> {
+        let is_of = |topic: TopicId| path.contains(&topic.to_string()) && path.contains(".log");
+        self.segments.remove(&key);
+        if is_of(BACKLOG) {
+            self.segments.insert(key, Segment::Backlog(None));
+        }
+        (is_of(ENDLESS) && path.contains("-delete")).then(|| {
+            self.segments.insert(key, Segment::Endless { len: ENDLESS_BYTES });
+            Done::Opened { len: ENDLESS_BYTES }
+        })
+    }
+
+    fn contents(&mut self, key: (usize, FileId), files: &mut SimDisk) -> Outcome<&BufSlice> {
+        let Some(Segment::Backlog(contents)) = self.segments.get_mut(&key) else {
+            return Err("a store reads a file whose bytes the model has dropped".into());
+        };
+        let (file, pos, len) = (key.1, 0, MAX_BACKLOG_SEGMENT);
+        if contents.is_none()
+            && let Done::Read(bytes) = files.run(vec![DiskOp::Read { file, pos, len }])?.remove(0)?
+        {
+            *contents = Some(bytes);
+        }
+        Ok(contents.as_ref().ok_or("a read returns no bytes")?)
+    }
+
+    fn truncate(&mut self, now: u64, key: (usize, FileId), to: u64) -> u64 {
+        let Some(Segment::Endless { len }) = self.segments.get_mut(&key) else {
+            return now;
+        };
+        let freed = std::mem::replace(len, to) - to;
+        self.traffic.freed += freed;
+        self.device.truncate(now, freed).end
     }
 
     pub(super) fn next_at(&self) -> Option<u64> {
@@ -74,8 +150,12 @@ impl<'a> Drive<'a> {
             if !commits {
                 return Some((shard, completion));
             }
-            let at = self.write(now, METADATA_BYTES);
-            self.pending.insert((at, shard, op), (completion, false));
+            // As on ext4 and XFS, the syncs that wait for a commit share it.
+            if self.commit.start <= now {
+                self.commit = self.write(now, METADATA_BYTES);
+            }
+            self.pending
+                .insert((self.commit.end, shard, op), (completion, false));
         }
         None
     }
