@@ -18,3 +18,28 @@ fn a_second_drive_helps_only_if_it_has_partitions() {
     assert!(ratio("--partitions 1") < 1.05);
     refused("model --drives 4 --shards 6", "--shards 8");
 }
+
+fn assert_shares(drive: &str) {
+    for shards in [1, 4] {
+        let output = bench(&format!("model --drive {drive} --shards {shards}"));
+        let text = String::from_utf8_lossy(&output.stdout);
+        let met = text.lines().filter(|line| line.ends_with(", met"));
+        assert_eq!(met.count(), 11, "{text}{}", output.stderr);
+    }
+}
+
+#[test]
+fn producers_and_background_work_share_a_serial_drive() {
+    assert_shares("serial");
+    refused("model --drive serial --iops 5", "cannot be used with");
+}
+
+#[test]
+fn producers_and_background_work_share_a_cloud_volume() {
+    assert_shares("cloud");
+}
+
+#[test]
+fn producers_and_background_work_share_an_nvme_drive() {
+    assert_shares("nvme");
+}

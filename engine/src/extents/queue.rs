@@ -19,7 +19,9 @@ use crate::types::{LogNo, Offset, Pos};
 /// (2 cores, ext4).
 const DEPTH: usize = 16;
 /// Batches are not merged beyond this.
-const MAX_RUN_BYTES: u64 = 1 << 20;
+const MAX_RUN_BYTES: u64 = 2 << 20;
+/// Larger runs are fewer, so that a journal write waits behind no more.
+const MAX_BYTES_IN_FLIGHT: u64 = 16 << 20;
 /// A run below the mean size stays open for up to this many waves. Each write also costs file system metadata, about 8
 /// KiB on ext4. With 160 batches of 16 KB in flight on 16 partitions, waiting doubles the write size.
 const MAX_SKIPPED_WAVES: u8 = 8;
@@ -50,10 +52,10 @@ impl Run {
         self.segment == segment && self.from <= from && is_inside
     }
 
-    fn is_continued_by(&self, next: &Run) -> bool {
+    fn is_continued_by(&self, next: &Run, max_bytes: u64) -> bool {
         (self.segment, self.to, self.class) == (next.segment, next.from, next.class)
             && !(self.is_oversized || next.is_oversized)
-            && self.len() + next.len() <= MAX_RUN_BYTES
+            && self.len() + next.len() <= max_bytes
     }
 }
 
@@ -119,11 +121,19 @@ impl RunQueue {
         self.open.is_empty() && self.closed.is_empty() && self.in_flight.len() == 1
     }
 
+    fn writing_bytes(&self) -> u64 {
+        let writing = self.in_flight.iter().filter(|entry| !entry.is_durable);
+        writing.map(|entry| entry.run.len()).sum()
+    }
+
     /// Adds the extent of one batch.
     pub(crate) fn push(&mut self, extent: Run) {
         self.backlog += extent.len();
+        // Fewer partitions get larger runs, which save writes.
+        let max_bytes =
+            (MAX_BYTES_IN_FLIGHT / self.open.len().max(1) as u64).clamp(MAX_RUN_BYTES / 2, MAX_RUN_BYTES);
         let open = self.open.get_mut(&extent.log).map(|open| &mut open.run);
-        if let Some(run) = open.filter(|run| run.is_continued_by(&extent)) {
+        if let Some(run) = open.filter(|run| run.is_continued_by(&extent, max_bytes)) {
             (run.to, run.batches) = (extent.to, run.batches + 1);
             return;
         }
@@ -212,7 +222,7 @@ impl RunQueue {
     /// The next run to write, if there is room in flight. The caller must [`RunQueue::end`] it.
     pub(crate) fn issue(&mut self, now: u64) -> Option<Run> {
         let writing = self.in_flight.iter().filter(|entry| !entry.is_durable);
-        if self.closed.is_empty() || writing.count() >= DEPTH {
+        if self.closed.is_empty() || writing.count() >= DEPTH || self.writing_bytes() >= MAX_BYTES_IN_FLIGHT {
             return None;
         }
         let entry = self.closed.pop_front()?;

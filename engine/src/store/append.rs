@@ -318,8 +318,7 @@ impl Store {
                 .iter()
                 .nth_back(MAX_SEALING)
                 .is_some_and(|it| it.state() == SegmentState::Sealing);
-        let is_its_turn = request.is_awaited
-            || (self.io.admits_catch_up() && (!self.io.is_pacing() || self.runs.is_idle()));
+        let is_its_turn = request.is_awaited || self.io.admits_catch_up(self.runs.backlog());
         if !is_its_turn || awaits_seals || !self.has_room(len as u64) || self.is_extent_backlog_full(no, len)
         {
             return match self.is_out_of_space() {
@@ -397,7 +396,10 @@ impl Store {
         self.write_back.add(Usage { dirty, memory });
         self.stats.batches += 1;
         self.stats.accepted_bytes += dirty;
-        self.io.note_append(now.mono, dirty, request.is_awaited);
+        match request.is_awaited {
+            true => self.io.note_append(now.mono, (no, batch.next), dirty),
+            false => self.io.note_catch_up(now.mono, dirty, route == Route::Journal),
+        }
 
         match view {
             Some(view) if route == Route::Journal && log.held.is_empty() => {

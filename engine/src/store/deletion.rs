@@ -114,10 +114,8 @@ impl Store {
     }
 
     pub(crate) fn removal_step(&mut self, now: Now, result: Result<Done, DiskError>, out: &mut Outbox) {
-        match self
-            .removal
-            .completed(now, result, self.io.shrink_bytes(), &mut self.ops.files)
-        {
+        let step = self.io.shrink_bytes(self.needs_every_block());
+        match self.removal.completed(now, result, step, &mut self.ops.files) {
             Some(Next::Disk(op)) => self.schedule(IoClass::Deletion, Pending::Remove, op, out),
             Some(Next::EndRename(no, rename, removed)) => {
                 self.was_set_aside(now, no, rename, removed.and(Err(DiskError::NotFound)), out);

@@ -258,10 +258,10 @@ impl Store {
     /// and 4 times with whole extents of 512 KiB. The pieces make extents 10% slower.
     fn write_extent_piece(&mut self, extent: Run, at: Pos, out: &mut Outbox) {
         let to = extent.to;
-        let end = if self.runs.has_lone_run() {
+        let end = if extent.class == IoClass::CatchUp && self.io.is_contended() {
+            to.min(at.plus(self.io.extent_piece()))
+        } else if self.runs.has_lone_run() {
             to.min(at.plus(self.cfg.calm_bytes))
-        } else if extent.class == IoClass::CatchUp {
-            to.min(at.plus(self.io.piece()))
         } else {
             to
         };

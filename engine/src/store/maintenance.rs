@@ -172,7 +172,7 @@ impl Store {
         self.reclaim.enable(is_scarce);
     }
 
-    fn needs_every_block(&self) -> bool {
+    pub(super) fn needs_every_block(&self) -> bool {
         self.reclaim.is_urgent(self.is_disk_full())
     }
 
@@ -460,7 +460,7 @@ impl Store {
             checkpoints_begun: self.checkpoint.begun(),
             checkpoints_completed: self.checkpoint.completed(),
             are_checkpoints_blocked: self.checkpoint.is_blocked(),
-            shrink_bytes: self.io.shrink_bytes(),
+            shrink_bytes: self.io.shrink_bytes(self.needs_every_block()),
         }
     }
 

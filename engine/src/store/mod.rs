@@ -258,7 +258,7 @@ impl Store {
             by_id: HashMap::default(),
             commit,
             ops,
-            io: IoScheduler::new(),
+            io: IoScheduler::default(),
             runs: RunQueue::default(),
             unblocked: Vec::new(),
             checkpoint,
@@ -781,6 +781,7 @@ impl Store {
             log.has_advanced = false;
             let (partition, end) = (log.id, log.durable_end);
             out.events.push(StoreEvent::Durable { partition, end });
+            self.io.note_durable((no, end));
             self.write_back.enqueue(no, log);
             if matches!(log.state, LogState::Cutting { .. }) {
                 self.advance_truncation(now, no, out);
@@ -916,7 +917,7 @@ impl Store {
             self.stall_due(),
             self.shortages.next_wake().filter(|_| self.watches_shortages()),
             self.io.next_wake(),
-            self.io.catch_up_resumes_at(),
+            self.io.catch_up_due().filter(|_| !self.admission.is_empty()),
             self.stop.next_wake(),
             self.write_back_due(),
         ];

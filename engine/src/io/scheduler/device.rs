@@ -4,46 +4,40 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::rounds::CheckpointRounds;
+use super::window::Window;
 use super::write_budget::WriteBudget;
 
 /// The queue of one device. Clones share it; give one to each store whose segments are on the device.
-#[derive(Debug, Clone)]
-pub struct DeviceQueue(Arc<Shared>);
+///
+/// The default one keeps as much background work in flight as the device takes without delaying journal writes much.
+#[derive(Debug, Clone, Default)]
+pub struct DeviceQueue(pub(super) Arc<Shared>);
 
 #[derive(Debug, Default)]
-struct Shared {
-    limit: u64,
-    /// The total cost of all tickets ever taken, and of those released.
-    taken: AtomicU64,
-    released: AtomicU64,
-    contended_until: AtomicU64,
+pub(super) struct Shared {
+    pub(super) window: Window,
+    /// Operations of one lane do not wait for those of the other.
+    pub(super) write_back: Arc<Lane>,
+    pub(super) background: Arc<Lane>,
+    pub(super) contended_until: AtomicU64,
     write_budget: WriteBudget,
     rounds: CheckpointRounds,
-}
-
-/// A position in the queue, released on drop. Tickets are admitted in the order in which they were taken, so no shard
-/// starves.
-#[derive(Debug)]
-pub(super) struct Ticket {
-    queue: DeviceQueue,
-    start: u64,
-    cost: u64,
-}
-
-impl Default for DeviceQueue {
-    fn default() -> DeviceQueue {
-        DeviceQueue::new(768 << 10)
-    }
 }
 
 impl DeviceQueue {
     /// Creates a queue that keeps at most about `limit` bytes of background work ahead of a journal write.
     #[must_use]
     pub fn new(limit: u64) -> DeviceQueue {
-        DeviceQueue(Arc::new(Shared {
-            limit: limit.clamp(8 << 10, 1 << 40),
-            ..Shared::default()
-        }))
+        let mut shared = Shared::default();
+        shared.window.fixed = Some(limit.clamp(8 << 10, 1 << 40));
+        DeviceQueue(Arc::new(shared))
+    }
+
+    /// The bytes of background work that may now be ahead of a journal write.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn window_bytes(&self) -> u64 {
+        self.0.window.bytes()
     }
 
     /// Limits the journal writes of under 128 KiB, over all stores. Beyond it, records wait for more. 0 is unlimited.
@@ -60,37 +54,50 @@ impl DeviceQueue {
     pub(crate) fn rounds(&self) -> &CheckpointRounds {
         &self.0.rounds
     }
+}
 
-    pub(super) fn limit(&self) -> u64 {
-        self.0.limit
-    }
+/// The total cost of all tickets ever taken, of those whose operation has started, and of those released.
+#[derive(Debug, Default)]
+pub(super) struct Lane {
+    taken: AtomicU64,
+    pub(super) started: AtomicU64,
+    pub(super) released: AtomicU64,
+}
 
-    pub(super) fn take(&self, cost: u64) -> Ticket {
-        Ticket {
-            queue: self.clone(),
-            start: self.0.taken.fetch_add(cost, Relaxed),
-            cost,
-        }
-    }
-
-    pub(super) fn contended_until(&self) -> u64 {
-        self.0.contended_until.load(Relaxed)
-    }
-
-    pub(super) fn contend_until(&self, mono: u64) {
-        self.0.contended_until.store(mono, Relaxed);
-    }
+/// A position in a lane, released on drop. Tickets are admitted in the order in which they were taken, so no shard starves.
+#[derive(Debug)]
+pub(super) struct Ticket {
+    lane: Arc<Lane>,
+    position: u64,
+    pub(super) cost: u64,
+    has_started: bool,
 }
 
 impl Ticket {
+    pub(super) fn take(lane: &Arc<Lane>, cost: u64) -> Ticket {
+        Ticket {
+            lane: Arc::clone(lane),
+            position: lane.taken.fetch_add(cost, Relaxed),
+            cost,
+            has_started: false,
+        }
+    }
+
     pub(super) fn is_admitted(&self, limit: u64) -> bool {
-        let ahead = self.start.saturating_sub(self.queue.0.released.load(Relaxed));
+        let ahead = self.position.saturating_sub(self.lane.released.load(Relaxed));
         ahead == 0 || ahead + self.cost <= limit
+    }
+
+    pub(super) fn start(&mut self) {
+        if !std::mem::replace(&mut self.has_started, true) {
+            self.lane.started.fetch_add(self.cost, Relaxed);
+        }
     }
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.queue.0.released.fetch_add(self.cost, Relaxed);
+        self.start();
+        self.lane.released.fetch_add(self.cost, Relaxed);
     }
 }

@@ -3,27 +3,30 @@
 //! Journal writes are never queued. The scheduler only delays and splits other operations, as a device might, so
 //! durability does not depend on it.
 
-mod backoff;
 mod device;
-mod duty;
 mod job;
 mod pacer;
+mod producers;
 mod rounds;
+mod shrink;
 #[cfg(test)]
 mod tests;
+mod window;
 mod write_budget;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::Ordering::Relaxed;
 
-use backoff::Backoff;
 pub use device::DeviceQueue;
 use device::Ticket;
-use duty::DutyCycle;
 use job::Job;
 use pacer::Pacer;
+use producers::{BatchEnd, Producers};
 pub(crate) use rounds::Preparing;
+use shrink::ShrinkStep;
+use window::Window;
 
-use crate::io::{Completion, DiskOp, Done, OpId};
+use crate::io::{Completion, DiskOp, OpId};
 use crate::limits::BLOCK;
 
 /// The device counts as contended for about this long after an append that a producer waits for.
@@ -31,29 +34,19 @@ const CONTENDED_NS: u64 = 200_000_000;
 /// After write-back has fallen behind, it keeps up with the journal for this long, or until producers pause. If it yielded
 /// again after each checkpoint, it would have to catch up in bursts of several megabytes ahead of the journal.
 const KEEP_UP_NS: u64 = 10_000_000_000;
-/// The limit is multiplied by this while the device is not contended.
-const IDLE_FACTOR: u64 = 16;
-/// An operation that takes longer is considered hung, and no longer counts against the limit.
+/// An operation is considered hung after this long, unless the usual one takes nearly as long. It then leaves the window.
 const HUNG_NS: u64 = 50_000_000;
-/// The polling interval for a waiting ticket: other shards do not wake this one when they release theirs.
-const POLL_NS: u64 = 100_000;
 /// A producer that was just acknowledged may send more within this time.
 const QUIET_NS: u64 = 100_000;
-/// Reads and catch-up yield to a busy journal for this long. After that, only the limit restricts them.
-const YIELD_NS: u64 = 1_000_000;
-/// How long deletion waits for a gap between the journal writes of light producers.
-const GAP_WAIT_NS: u64 = 3_000_000;
 /// The cost of the smallest operation and of a sync, in bytes.
 const MIN_COST: u64 = 16 << 10;
 const SYNC_COST: u64 = 64 << 10;
-/// A pause of catch-up or compaction ends once producers have appended this much, because both must outpace producers.
-const MAX_PRODUCED_PER_PAUSE: u64 = 32 << 10;
 const MAX_WRITE: u64 = 1 << 20;
 const MAX_CREDIT: f64 = (2 << 20) as f64;
-/// The minimum and maximum step by which a deleted file is shrunk, in bytes.
-const SHRINK_RANGE: (u64, u64) = (128 << 10, 32 << 20);
-/// The target duration of one shrink step on a contended device.
-const SHRINK_NS: u64 = 250_000;
+/// What the producers' write-back may have in flight. It needs no steering by delay: its backlog raises this until it keeps up.
+const WRITE_BACK_BYTES: u64 = 768 << 10;
+/// The least piece of a catch-up extent, each of which also costs a commit of the file system.
+const EXTENT_BYTES: u64 = 512 << 10;
 
 /// The scheduling class of a disk operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,21 +65,17 @@ pub enum IoClass {
     Compaction,
 }
 
-/// The weight of each class: the bytes that it may transfer per byte of a busy journal, and its share relative to other
-/// classes.
+/// The weight of each class: its share relative to the others, and the bytes that it may transfer per byte of a busy journal. Only the
+/// window limits reads and catch-up. The backlog of write-back decides its weight.
 const WEIGHTS: [f64; 7] = [0.0, 1.0, 1.0, 0.5, 0.125, 0.25, 0.5];
 
 #[derive(Debug, Default)]
 struct Class {
     queue: VecDeque<Job>,
-    weight: f64,
     /// Bytes that the class may issue while the journal is busy.
     credit: f64,
     /// The work done so far, divided by the weight. The class with the lowest value goes next.
     virtual_time: f64,
-    resumes_at: u64,
-    /// Bytes that producers have appended since the class's pause began.
-    produced: u64,
 }
 
 #[derive(Debug)]
@@ -101,9 +90,9 @@ struct InFlightOp {
 struct JournalWrite {
     id: OpId,
     bytes: u64,
-    /// The catch-up bytes that it accounts for.
-    catch_up_bytes: u64,
     since: u64,
+    /// A write that is mostly catch-up fills the window, but does not wait for it.
+    ticket: Option<Ticket>,
 }
 
 /// The current limits for write-back.
@@ -116,67 +105,39 @@ pub(crate) struct Pace {
     pub(crate) sync: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct IoScheduler {
     device: DeviceQueue,
-    duty: DutyCycle,
-    backoff: Backoff,
+    producers: Producers,
     pacer: Pacer,
+    shrink: ShrinkStep,
     now: u64,
     classes: [Class; WEIGHTS.len()],
+    write_back_weight: f64,
     virtual_time: f64,
-    /// The next operation, which waits for its ticket to be admitted.
-    next: Option<(InFlightOp, DiskOp)>,
+    /// The next operation outside the window and in it. Each waits for its ticket to be admitted.
+    next: [Option<(InFlightOp, DiskOp)>; 2],
     /// Background operations that are queued or in flight. Most turns have none.
     jobs: usize,
     /// How many of them delete.
     deletions: usize,
     flights: BTreeMap<OpId, InFlightOp>,
+    /// The usual duration of one.
+    operation_ns: u64,
     /// Journal writes in flight, oldest first.
     journal: Vec<JournalWrite>,
     journal_done_at: u64,
-    /// When the journal's current uninterrupted busy period began.
-    busy_since: u64,
     /// Until then write-back has a weight of at least 1.
     keeps_up_until: u64,
-    /// Catch-up bytes that are accepted but not durable.
+    /// Catch-up bytes that were accepted beside the producers' since the last journal write completed.
     catch_up_bytes: u64,
-    /// Whether producers put little into the last journal write. They then gain more from an idle device than from a
-    /// fair share.
-    is_light: bool,
-    shrink_bytes: u64,
-    /// Bytes appended during the last few steps of deletion.
-    appended: u64,
+    /// Until then, the shard writes mostly for replicas that catch up.
+    catches_up_until: u64,
+    /// Whether producers put much into the last journal write. Otherwise they gain more from an idle device than from a fair share.
+    is_heavy: bool,
 }
 
 impl IoScheduler {
-    pub(crate) fn new() -> IoScheduler {
-        IoScheduler {
-            device: DeviceQueue::default(),
-            duty: DutyCycle::default(),
-            backoff: Backoff::default(),
-            pacer: Pacer::default(),
-            now: 0,
-            classes: WEIGHTS.map(|weight| Class {
-                weight,
-                ..Class::default()
-            }),
-            virtual_time: 0.0,
-            next: None,
-            jobs: 0,
-            deletions: 0,
-            flights: BTreeMap::new(),
-            journal: Vec::new(),
-            journal_done_at: 0,
-            busy_since: 0,
-            keeps_up_until: 0,
-            catch_up_bytes: 0,
-            is_light: true,
-            appended: 0,
-            shrink_bytes: SHRINK_RANGE.0,
-        }
-    }
-
     pub(crate) fn share(&mut self, device: DeviceQueue) {
         device.rounds().add_member();
         self.device = device;
@@ -187,25 +148,32 @@ impl IoScheduler {
         &self.device
     }
 
+    fn window(&self) -> &Window {
+        &self.device.0.window
+    }
+
     /// Begins a turn. The caller derives `write_back_weight` from the write-back backlog.
     pub(crate) fn advance(&mut self, now: u64, write_back_weight: f64) {
         self.now = now;
         if write_back_weight > 1.0 {
             self.keeps_up_until = now + KEEP_UP_NS;
         }
-        self.classes[IoClass::WriteBack as usize].weight = match now < self.keeps_up_until {
-            true => write_back_weight.max(1.0),
-            false => write_back_weight,
-        };
-        if self.jobs == 0 {
-            return;
+        self.write_back_weight = write_back_weight.max(f64::from(now < self.keeps_up_until));
+        if self.jobs > 0 {
+            let hung_ns = self.hung_ns();
+            let hung = self.flights.values_mut().filter(|it| now >= it.since + hung_ns);
+            hung.for_each(|flight| flight.ticket = None);
         }
-        for flight in self
-            .flights
-            .values_mut()
-            .filter(|flight| now >= flight.since + HUNG_NS)
-        {
-            flight.ticket = None;
+    }
+
+    fn hung_ns(&self) -> u64 {
+        HUNG_NS.max(4 * self.operation_ns)
+    }
+
+    fn weight(&self, class: usize) -> f64 {
+        match class == IoClass::WriteBack as usize {
+            true => self.write_back_weight,
+            false => WEIGHTS[class],
         }
     }
 
@@ -213,98 +181,96 @@ impl IoScheduler {
         self.now = now;
     }
 
-    /// Records an accepted append. One that no producer waits for is catch-up.
+    /// Records an accepted append that a producer waits for.
     #[inline(always)]
-    pub(crate) fn note_append(&mut self, now: u64, bytes: u64, is_awaited: bool) {
-        self.appended += if self.deletions > 0 { bytes } else { 0 };
-        if !is_awaited {
-            self.catch_up_bytes += bytes;
-            return;
-        }
-        for class in [IoClass::CatchUp, IoClass::Compaction] {
-            let class = &mut self.classes[class as usize];
-            class.produced += bytes;
-            if class.produced > MAX_PRODUCED_PER_PAUSE {
-                class.resumes_at = 0;
-            }
-        }
+    pub(crate) fn note_append(&mut self, now: u64, batch: BatchEnd, bytes: u64) {
+        self.shrink.appended += if self.deletions > 0 { bytes } else { 0 };
+        self.producers.on_append(now, &self.device.0, batch, bytes);
         // Update the shared value rarely, because every shard reads it.
-        if self.device.contended_until() < now + CONTENDED_NS / 2 {
-            self.device.contend_until(now + CONTENDED_NS);
+        if self.device.0.contended_until.load(Relaxed) < now + CONTENDED_NS / 2 {
+            self.device.0.contended_until.store(now + CONTENDED_NS, Relaxed);
         }
     }
 
-    /// Whether a replica that is catching up may add another batch to the journal, where it delays producers.
-    pub(crate) fn admits_catch_up(&self) -> bool {
-        match (self.is_contended(), self.is_light) {
-            (false, _) => true,
-            (true, false) => self.catch_up_bytes < self.piece(),
-            (true, true) => self.catch_up_bytes < self.piece() / 2 && self.catch_up_resumes_at().is_none(),
-        }
+    /// Records any other accepted append.
+    pub(crate) fn note_catch_up(&mut self, now: u64, bytes: u64, is_journaled: bool) {
+        let is_busy = self.producers.busy_bytes.is_some();
+        self.shrink.appended += if self.deletions > 0 { bytes } else { 0 };
+        // Busy producers share their waves with extents of catch-up.
+        self.catch_up_bytes += if is_journaled || is_busy { bytes } else { 0 };
+        self.catches_up_until = if is_busy { 0 } else { now + CONTENDED_NS };
     }
 
-    /// The end of the current catch-up pause, if any.
-    pub(crate) fn catch_up_resumes_at(&self) -> Option<u64> {
-        Some(self.classes[IoClass::CatchUp as usize].resumes_at).filter(|until| *until > self.now)
+    #[inline]
+    pub(crate) fn note_durable(&mut self, end: BatchEnd) {
+        (self.producers).on_durable(self.now, &self.device.0, end, self.operation_ns);
     }
 
-    /// Whether background writes should go one at a time, with pauses between them.
+    /// Whether a replica that is catching up may add another batch, while `extents` bytes wait for their writes.
+    pub(crate) fn admits_catch_up(&self, extents: u64) -> bool {
+        let has_room = match self.producers.busy_bytes {
+            // It must outpace them.
+            Some(bytes) => self.catch_up_bytes < self.piece().max(2 * bytes),
+            None => self.catch_up_bytes < self.piece() && extents < 4 * self.piece().max(MAX_WRITE),
+        };
+        !self.is_contended() || (has_room && self.catch_up_due().is_none())
+    }
+
+    /// When catch-up that was not admitted should ask again, if nothing completes before.
+    pub(crate) fn catch_up_due(&self) -> Option<u64> {
+        Some(self.window().probes_until()).filter(|until| *until > self.now)
+    }
+
+    /// Whether background writes should go one at a time.
     pub(crate) fn is_pacing(&self) -> bool {
-        self.is_light && self.is_contended()
-    }
-
-    /// Pauses the class for a multiple of the time that its last operation took.
-    fn pause_class(&mut self, class: IoClass, took: u64) {
-        // Catch-up also costs the network and the CPU of two brokers.
-        let factor = if class == IoClass::CatchUp { 8 } else { 3 };
-        if self.is_pacing() {
-            self.classes[class as usize].resumes_at =
-                self.now + self.backoff.stretch(factor * took).min(HUNG_NS);
-            self.classes[class as usize].produced = 0;
-        }
+        !self.is_heavy && self.is_contended()
     }
 
     pub(crate) fn is_contended(&self) -> bool {
-        self.now < self.device.contended_until()
+        self.now < self.device.0.contended_until.load(Relaxed)
     }
 
-    /// Bytes of background work that may be in flight. The limit grows with large journal writes, and when write-back
-    /// falls behind.
-    fn limit(&self) -> u64 {
-        if !self.is_contended() {
-            return self.device.limit() * IDLE_FACTOR;
-        }
-        let urgency = self.classes[IoClass::WriteBack as usize].weight.max(1.0);
-        let journal: u64 = self.journal.iter().map(|write| write.bytes).sum();
-        ((self.device.limit() as f64 * urgency * urgency) as u64).max(2 * journal)
+    /// Write-back is the producers' own cost, unless catch-up causes it.
+    fn is_in_window(&self, class: IoClass) -> bool {
+        class != IoClass::WriteBack || self.now < self.catches_up_until
     }
 
-    /// The maximum size of a background operation. At least two fit the limit, so the device always has the next one
-    /// queued.
+    /// Bytes that may be in flight in a lane. As write-back falls behind, it takes from the window, or busy producers would run out of room.
+    fn limit(&self, is_in_window: bool) -> u64 {
+        let (window, urgency) = (self.window(), self.write_back_weight.max(1.0).powi(2));
+        let bytes = if !self.is_contended() {
+            window.fixed.map_or(window::MAX_BYTES, |bytes| 16 * bytes)
+        } else if !is_in_window {
+            let journal: u64 = self.journal.iter().map(|write| write.bytes).sum();
+            ((window.fixed.unwrap_or(WRITE_BACK_BYTES) as f64 * urgency) as u64).max(2 * journal)
+        } else if self.producers.busy_bytes.is_some() {
+            ((window.bytes() as f64 / urgency) as u64).max(MIN_COST)
+        } else {
+            window.bytes()
+        };
+        bytes / BLOCK as u64 * BLOCK as u64
+    }
+
+    /// The maximum size of a background operation. It may fill the window, because each also costs the device a fixed time.
     pub(crate) fn piece(&self) -> u64 {
-        (1 << (self.limit() / 2).ilog2()).max(BLOCK as u64)
+        self.limit(true)
     }
 
-    /// The next step by which to shrink a deleted file. Its cost depends on the file system and on discards, so it is
-    /// measured.
-    pub(crate) fn shrink_bytes(&self) -> u64 {
-        match self.is_contended() {
-            // Deletion must outpace appends, even if its steps are slow.
-            true => self
-                .shrink_bytes
-                .max(4 * self.appended)
-                .min(SHRINK_RANGE.1)
-                .next_multiple_of(BLOCK as u64),
-            false => SHRINK_RANGE.1,
+    pub(crate) fn extent_piece(&self) -> u64 {
+        self.piece().max(self.window().fixed.map_or(EXTENT_BYTES, |_| 0))
+    }
+
+    /// The next step by which to shrink a deleted file. Deletion hurries if space `is_short`.
+    pub(crate) fn shrink_bytes(&self, is_short: bool) -> u64 {
+        match self.is_contended() && !is_short {
+            true => self.shrink.bytes().next_multiple_of(BLOCK as u64),
+            false => shrink::MAX_BYTES,
         }
     }
 
     pub(crate) fn is_queued(&self, class: IoClass) -> bool {
-        !self.classes[class as usize].queue.is_empty()
-            || self
-                .next
-                .as_ref()
-                .is_some_and(|(next, _)| next.job.class == class)
+        let mut next = self.next.iter().flatten();
+        !self.classes[class as usize].queue.is_empty() || next.any(|(next, _)| next.job.class == class)
     }
 
     /// When write-back may next issue a write, if nothing completes before. Write-back checks this instead of queueing,
@@ -313,40 +279,36 @@ impl IoScheduler {
         if self.is_queued(IoClass::WriteBack) {
             return None;
         }
-        let due = match self.journal.is_empty() && !self.is_write_back_urgent() {
+        let due = match self.journal.is_empty() && self.write_back_weight <= 1.0 {
             true => self.journal_done_at + QUIET_NS,
-            false => self.earliest_start(IoClass::WriteBack as usize)?,
+            false => self.earliest_start(IoClass::WriteBack)?,
         };
-        Some(match self.is_write_back_paced() {
-            true => due.max(self.pacer.due()),
-            false => due,
-        })
-    }
-
-    fn is_write_back_urgent(&self) -> bool {
-        self.classes[IoClass::WriteBack as usize].weight > 1.0
+        Some(due.max(if self.is_write_back_paced() {
+            self.pacer.due()
+        } else {
+            0
+        }))
     }
 
     /// Whether write-back follows the producers in small pieces.
     fn is_write_back_paced(&self) -> bool {
-        !self.is_write_back_urgent() && (self.journal.is_empty() || self.is_light) && self.is_contended()
+        self.write_back_weight <= 1.0 && (self.journal.is_empty() || !self.is_heavy) && self.is_contended()
     }
 
     pub(crate) fn write_back_pace(&self, calm_bytes: u64, depth: usize) -> Option<Pace> {
         self.write_back_due().filter(|due| *due <= self.now)?;
-        let sync = self.journal.is_empty() && !self.is_write_back_urgent();
-        Some(match self.is_write_back_paced() {
-            true => Pace {
-                piece: calm_bytes,
-                depth: 1,
-                sync: sync && self.pacer.wants_sync(),
-            },
-            false => Pace {
-                piece: self.piece().min(MAX_WRITE),
-                depth: if sync { depth.min(4) } else { depth },
+        let sync = self.journal.is_empty() && self.write_back_weight <= 1.0;
+        // At least two pieces fit the limit, so the device always has the next one queued.
+        let piece = 1 << (self.limit(self.is_in_window(IoClass::WriteBack)) / 2).ilog2();
+        let (piece, depth, sync) = match self.is_write_back_paced() {
+            true => (calm_bytes, 1, sync && self.pacer.wants_sync()),
+            false => (
+                MAX_WRITE.min(piece),
+                if sync { depth.min(4) } else { depth },
                 sync,
-            },
-        })
+            ),
+        };
+        Some(Pace { piece, depth, sync })
     }
 
     /// Records an issued write-back, and the dirty bytes at that time.
@@ -363,128 +325,98 @@ impl IoScheduler {
         let state = &mut self.classes[class as usize];
         // An idle class does not accumulate a lead over the others.
         state.virtual_time = state.virtual_time.max(self.virtual_time);
-        state.queue.push_back(Job::new(id, class, op));
+        state.queue.push_back(Job {
+            id,
+            class,
+            remaining: Some(op),
+            gathered: None,
+        });
         self.jobs += 1;
         self.deletions += usize::from(class == IoClass::Deletion);
     }
 
     pub(crate) fn note_journal_write(&mut self, id: OpId, op: &DiskOp) {
-        if let DiskOp::Write { bufs, .. } = op {
-            let bytes = bufs.iter().map(|buf| buf.len() as u64).sum();
-            tracing::trace!(op = id.0, bytes, ahead = ?self.flights.values().map(|flight| flight.job.class).collect::<Vec<_>>(), "journal write");
-            if self.journal.is_empty() && self.now >= self.journal_done_at + QUIET_NS {
-                self.busy_since = self.now;
-                if self.now >= self.journal_done_at + CONTENDED_NS {
-                    self.keeps_up_until = 0;
-                }
-            }
-            let accounted: u64 = self.journal.iter().map(|write| write.catch_up_bytes).sum();
-            self.journal.push(JournalWrite {
-                id,
-                bytes,
-                catch_up_bytes: self.catch_up_bytes - accounted,
-                since: self.now,
-            });
+        let DiskOp::Write { bufs, .. } = op else { return };
+        let (bytes, since) = (bufs.iter().map(|buf| buf.len() as u64).sum(), self.now);
+        if self.journal.is_empty() && since >= self.journal_done_at + CONTENDED_NS {
+            self.keeps_up_until = 0;
+        }
+        let is_catch_up = since < self.catches_up_until && bytes > MIN_COST;
+        let mut ticket = is_catch_up.then(|| Ticket::take(&self.device.0.background, bytes));
+        ticket.iter_mut().for_each(Ticket::start);
+        self.journal.push(JournalWrite {
+            id,
+            bytes,
+            since,
+            ticket,
+        });
+    }
+
+    /// The earliest time at which a class may start an operation; `None` if it must wait for a journal write to complete.
+    fn earliest_start(&self, class: IoClass) -> Option<u64> {
+        let is_free =
+            matches!(class, IoClass::Read | IoClass::CatchUp) || self.classes[class as usize].credit > 0.0;
+        match self.journal.first().filter(|_| !is_free) {
+            Some(oldest) => (class != IoClass::Scrub).then_some(oldest.since + HUNG_NS),
+            None => Some(0),
         }
     }
 
-    /// The earliest time at which a class may start an operation; `None` if it must wait for a journal write to
-    /// complete.
-    fn earliest_start(&self, class: usize) -> Option<u64> {
-        let state = &self.classes[class];
-        let pauses = class != IoClass::WriteBack as usize && self.is_contended();
-        let pause = self.duty.paused_until(self.now).filter(|_| pauses);
-        let mut pause_end = state.resumes_at.max(pause.unwrap_or(0));
-        if class == IoClass::Deletion as usize && self.is_pacing() {
-            // A shard with long turns can miss every gap.
-            pause_end = self.next_gap(pause_end).min(pause_end + GAP_WAIT_NS);
-        }
-        match self.journal.first() {
-            // A synced write leaves the device idle between its steps, which one read can use.
-            Some(_) if class == IoClass::Read as usize && self.flights.is_empty() && self.next.is_none() => {
-                Some(pause_end)
-            }
-            Some(_) if class == IoClass::Read as usize || class == IoClass::CatchUp as usize => {
-                Some(pause_end.max(self.busy_since + YIELD_NS))
-            }
-            Some(oldest) if state.credit <= 0.0 => {
-                (class != IoClass::Scrub as usize).then_some(oldest.since + HUNG_NS)
-            }
-            _ => Some(pause_end),
-        }
+    fn waiting_classes(&self, is_in_window: bool) -> impl Iterator<Item = (usize, u64)> {
+        let waiting = self.classes.iter().filter_map(|it| Some(it.queue.front()?.class));
+        waiting
+            .filter(move |class| self.is_in_window(*class) == is_in_window)
+            .filter_map(|class| Some((class as usize, self.earliest_start(class)?)))
     }
 
-    /// When a step that is due at `due` is least likely to delay a journal write: just after one. It does not wait for that if
-    /// the journal is silent or never rests.
-    fn next_gap(&self, due: u64) -> u64 {
-        if !self.journal.is_empty() {
-            due.max(self.busy_since + GAP_WAIT_NS)
-        } else if due.max(self.now) <= self.journal_done_at + QUIET_NS {
-            due
-        } else {
-            due.max(self.journal_done_at + GAP_WAIT_NS)
-        }
-    }
-
-    fn waiting_classes(&self) -> impl Iterator<Item = (usize, u64)> {
-        let waiting = (0..self.classes.len()).filter(|class| !self.classes[*class].queue.is_empty());
-        waiting.filter_map(|class| Some((class, self.earliest_start(class)?)))
-    }
-
-    fn pick(&mut self) -> Option<(InFlightOp, DiskOp)> {
-        let open = self
-            .waiting_classes()
-            .filter(|(_, at)| *at <= self.now)
-            .map(|(class, _)| class);
-        let class = open.min_by(|a, b| {
-            self.classes[*a]
-                .virtual_time
-                .total_cmp(&self.classes[*b].virtual_time)
-        })?;
-        let piece = self.piece();
+    fn pick(&mut self, is_in_window: bool) -> Option<(InFlightOp, DiskOp)> {
+        let open = self.waiting_classes(is_in_window).filter(|it| it.1 <= self.now);
+        let time = |class: usize| self.classes[class].virtual_time;
+        let (class, _) = open.min_by(|a, b| time(a.0).total_cmp(&time(b.0)))?;
+        let (piece, weight) = (self.limit(is_in_window), self.weight(class));
         let state = &mut self.classes[class];
         let mut job = state.queue.pop_front()?;
-        let (op, bytes) = job.next_piece(piece as usize);
-        let cost = (bytes as u64).max(MIN_COST);
-        self.virtual_time = self.virtual_time.max(state.virtual_time);
-        state.virtual_time += cost as f64 / state.weight;
+        let (op, bytes) = job.next_piece(piece);
+        if is_in_window {
+            self.virtual_time = self.virtual_time.max(state.virtual_time);
+            state.virtual_time += bytes.max(MIN_COST) as f64 / weight;
+        }
         state.credit = state.credit.max(0.0) - bytes as f64;
-        let ticket = Some(self.device.take(if cost <= piece + piece / 8 {
-            cost.min(piece)
-        } else {
-            cost
-        }));
-        Some((
-            InFlightOp {
-                job,
-                ticket,
-                since: self.now,
-                is_shrink: matches!(op, DiskOp::Resize { .. }),
-            },
-            op,
-        ))
+        let lane = [&self.device.0.write_back, &self.device.0.background][usize::from(is_in_window)];
+        let flight = InFlightOp {
+            job,
+            ticket: Some(Ticket::take(lane, bytes.max(MIN_COST.min(piece)))),
+            since: self.now,
+            is_shrink: matches!(op, DiskOp::Resize { .. }),
+        };
+        Some((flight, op))
     }
 
     /// Issues the operations that may start now. Call after the turn's journal writes are issued.
     #[inline]
     pub(crate) fn dispatch(&mut self, ops: &mut Vec<(OpId, DiskOp)>) {
         if self.jobs > self.flights.len() {
-            self.dispatch_waiting(ops);
+            self.dispatch_lane(false, ops);
+            self.dispatch_lane(true, ops);
         }
     }
 
-    fn dispatch_waiting(&mut self, ops: &mut Vec<(OpId, DiskOp)>) {
-        while let Some((mut flight, op)) = self.next.take().or_else(|| self.pick()) {
-            let is_admitted = flight
-                .ticket
-                .as_ref()
-                .is_none_or(|ticket| ticket.is_admitted(self.limit()));
+    fn opens_at(&self, is_in_window: bool) -> u64 {
+        self.window().opens_at() * u64::from(is_in_window)
+    }
+
+    fn dispatch_lane(&mut self, is_in_window: bool, ops: &mut Vec<(OpId, DiskOp)>) {
+        let lane = usize::from(is_in_window);
+        while let Some((mut flight, op)) = self.next[lane].take().or_else(|| self.pick(is_in_window)) {
+            let fits = |ticket: &Ticket| ticket.is_admitted(self.limit(is_in_window));
+            let is_admitted = self.now >= self.opens_at(is_in_window) && flight.ticket.iter().all(fits);
             // The wait is bounded, because the shard with the earlier ticket may hang.
-            if !is_admitted && self.now < flight.since + 20 * HUNG_NS {
-                self.next = Some((flight, op));
+            if !is_admitted && self.now < flight.since + 20 * self.hung_ns() {
+                self.next[lane] = Some((flight, op));
                 return;
             }
             flight.since = self.now;
+            flight.ticket.iter_mut().for_each(Ticket::start);
             ops.push((flight.job.id, op));
             self.flights.insert(flight.job.id, flight);
         }
@@ -495,77 +427,42 @@ impl IoScheduler {
         self.now = now;
         let op = completion.op;
         if let Some(at) = self.journal.iter().position(|write| write.id == op) {
-            let JournalWrite {
-                bytes,
-                catch_up_bytes,
-                since,
-                ..
-            } = self.journal.remove(at);
-            tracing::trace!(
-                op = op.0,
-                micros = now.saturating_sub(since) / 1000,
-                "journal write completed"
-            );
-            self.is_light = bytes.saturating_sub(catch_up_bytes) < SYNC_COST;
-            if bytes < SYNC_COST {
-                self.backoff.observe(now.saturating_sub(since));
-            }
-            if catch_up_bytes > 0 {
-                self.pause_class(IoClass::CatchUp, now.saturating_sub(since));
-            }
-            self.catch_up_bytes -= catch_up_bytes;
-            self.add_credit(bytes + SYNC_COST);
-            self.pacer.earn(now, bytes);
-            return Some(completion);
+            self.end_journal_write(at);
         }
         let Some(mut flight) = self.flights.remove(&op) else {
             return Some(completion);
         };
-        let took = now.saturating_sub(flight.since);
-        match flight.job.class {
-            _ if !self.is_contended() => {}
-            IoClass::Deletion => self.pace_deletion(took, flight.is_shrink),
-            IoClass::WriteBack => {}
-            IoClass::Compaction => {
-                self.duty.observe(now, took);
-                self.pause_class(IoClass::Compaction, took);
-            }
-            IoClass::CatchUp if !matches!(completion.result, Ok(Done::Read(_))) => {
-                self.pause_class(IoClass::CatchUp, took);
-            }
-            _ => self.duty.observe(now, took),
-        }
-        let result = flight.job.complete_piece(completion.result);
+        self.measure(&flight, now.saturating_sub(flight.since));
+        let (class, result) = (flight.job.class, flight.job.complete_piece(completion.result));
         if result.is_none() {
-            self.classes[flight.job.class as usize]
-                .queue
-                .push_front(flight.job);
+            self.classes[class as usize].queue.push_front(flight.job);
         } else {
             self.jobs -= 1;
-            self.deletions -= usize::from(flight.job.class == IoClass::Deletion);
+            self.deletions -= usize::from(class == IoClass::Deletion);
         }
         Some(Completion { op, result: result? })
     }
 
-    fn add_credit(&mut self, journal_cost: u64) {
-        self.journal_done_at = self.now;
-        for class in &mut self.classes {
-            let earned = journal_cost as f64 * class.weight;
-            class.credit = (class.credit + earned).min((2.0 * earned).min(MAX_CREDIT));
+    fn measure(&mut self, flight: &InFlightOp, took: u64) {
+        self.operation_ns = (7 * self.operation_ns + took.min(self.hung_ns())) / 8;
+        if self.is_contended() && self.is_in_window(flight.job.class) {
+            let cost = flight.ticket.as_ref().map_or(0, |it| it.cost);
+            self.window().rest_after(self.now, cost, took.min(HUNG_NS));
+            if flight.is_shrink {
+                self.shrink.observe(took, self.window().allowance_ns());
+            }
         }
     }
 
-    /// Adjusts the deletion step so that it delays a journal write only briefly.
-    fn pace_deletion(&mut self, took: u64, is_shrink: bool) {
-        self.pause_class(IoClass::Deletion, took);
-        if is_shrink {
-            self.appended /= 2;
-            let next = if took > SHRINK_NS {
-                self.shrink_bytes / 2
-            } else {
-                self.shrink_bytes * 2
-            };
-            self.shrink_bytes = next.clamp(SHRINK_RANGE.0, SHRINK_RANGE.1);
+    fn end_journal_write(&mut self, at: usize) {
+        let JournalWrite { bytes, ticket, .. } = self.journal.remove(at);
+        self.is_heavy = bytes >= SYNC_COST && ticket.is_none();
+        (self.journal_done_at, self.catch_up_bytes) = (self.now, 0);
+        self.pacer.earn(self.now, bytes);
+        for class in 0..WEIGHTS.len() {
+            let earned = (bytes + SYNC_COST) as f64 * self.weight(class);
+            let credit = &mut self.classes[class].credit;
+            *credit = (*credit + earned).min((2.0 * earned).min(MAX_CREDIT));
         }
     }
 
@@ -574,11 +471,13 @@ impl IoScheduler {
             return None;
         }
         let counted = self.flights.values().filter(|flight| flight.ticket.is_some());
-        let overdue = counted.map(|flight| flight.since + HUNG_NS).min();
-        let start = match self.next {
-            Some(_) => Some(self.now + POLL_NS * if overdue.is_some() { 10 } else { 1 }),
-            None => self.waiting_classes().map(|(_, at)| at).min(),
+        let overdue = counted.map(|flight| flight.since + self.hung_ns()).min();
+        // Other shards do not wake this one when they release their tickets.
+        let poll_at = self.now + (self.operation_ns / 8).clamp(20_000, 1_000_000);
+        let start = |is_in_window| match self.next[usize::from(is_in_window)] {
+            Some(_) => Some(poll_at.max(self.opens_at(is_in_window))),
+            None => self.waiting_classes(is_in_window).map(|(_, at)| at).min(),
         };
-        start.into_iter().chain(overdue).min()
+        [start(false), start(true), overdue].into_iter().flatten().min()
     }
 }

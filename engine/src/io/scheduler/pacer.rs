@@ -59,18 +59,3 @@ impl Pacer {
         self.has_written || self.journal_writes >= RARE_AFTER_WRITES
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_frequent_piece_is_left_for_the_journal_to_flush() {
-        for (journal_writes, wants_sync) in [(0, true), (1, false), (8, false), (120, true)] {
-            let mut pacer = Pacer::default();
-            pacer.spend(128 << 10, 0);
-            (0..journal_writes).for_each(|at| pacer.earn(at * 1_000_000, 4096));
-            assert_eq!(pacer.wants_sync(), wants_sync, "after {journal_writes} writes");
-        }
-    }
-}

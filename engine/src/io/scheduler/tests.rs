@@ -1,10 +1,13 @@
 //! Tests of the I/O scheduler.
 
+use super::window::Sample;
 use super::*;
 use crate::io::buf::BufSlice;
 use crate::io::{Done, FileId};
+use crate::types::{LogNo, Offset};
 
 const LIMIT: usize = 512 << 10;
+const BATCH: BatchEnd = (LogNo(0), Offset(1));
 const FILE_BYTES: usize = 900_000;
 
 /// Shards on a device that executes one operation at a time, in order.
@@ -19,7 +22,7 @@ struct Rig {
 impl Rig {
     fn new(shards: usize) -> Rig {
         let queue = DeviceQueue::new(LIMIT as u64);
-        let mut shards: Vec<_> = (0..shards).map(|_| IoScheduler::new()).collect();
+        let mut shards: Vec<_> = (0..shards).map(|_| IoScheduler::default()).collect();
         shards.iter_mut().for_each(|shard| shard.share(queue.clone()));
         let file = BufSlice::copy_of(&(0..FILE_BYTES).map(|n| (n % 251) as u8).collect::<Vec<_>>());
         Rig {
@@ -39,7 +42,7 @@ impl Rig {
             len: 2 << 20,
         };
         if class == IoClass::Journal {
-            self.shards[shard].note_append(self.now, 4096, true);
+            self.shards[shard].note_append(self.now, BATCH, 4096);
             op = DiskOp::Write {
                 file,
                 pos,
@@ -143,31 +146,107 @@ fn operations_that_hang_do_not_block_readers() {
             .min()
             .unwrap();
     }
-    assert!(rig.now <= HUNG_NS + POLL_NS);
+    assert!(rig.now <= HUNG_NS + 1_000_000);
 }
 
 #[test]
-fn catch_up_rests_only_while_it_outpaces_producers() {
-    let mut io = IoScheduler::new();
-    io.note_append(0, 1000, true);
-    io.pause_class(IoClass::CatchUp, 1_000_000);
-    io.note_append(0, MAX_PRODUCED_PER_PAUSE, true);
-    assert!(!io.admits_catch_up());
-    io.note_append(0, 1, true);
-    assert!(io.admits_catch_up());
+fn catch_up_outpaces_busy_producers() {
+    let mut io = IoScheduler::default();
+    io.note_append(1_000_000, BATCH, 1 << 20);
+    io.advance(1_000_000, 1.0);
+    io.note_catch_up(1_000_000, (2 << 20) - 1, false);
+    assert!(io.admits_catch_up(u64::MAX));
+    io.note_catch_up(1_000_000, 1, false);
+    assert!(!io.admits_catch_up(0));
 }
 
 #[test]
-fn compaction_rests_only_while_it_outpaces_producers() {
+fn compaction_keeps_a_share_of_a_journal_that_never_rests() {
     let mut rig = Rig::new(1);
-    rig.shards[0].note_append(0, 1000, true);
-    rig.submit(0, IoClass::Compaction);
-    assert!(rig.turn() > 0);
-    rig.complete();
-    rig.shards[0].note_append(rig.now, MAX_PRODUCED_PER_PAUSE, true);
+    let (mut journal, compaction) = (
+        rig.submit(0, IoClass::Journal),
+        rig.submit(0, IoClass::Compaction),
+    );
     assert_eq!(rig.turn(), 0);
-    rig.shards[0].note_append(rig.now, 1, true);
-    assert!(rig.turn() > 0);
+    let has_ended = (0..100).any(|_| {
+        let done = rig.complete().map(|it| it.op);
+        if done == Some(journal) {
+            journal = rig.submit(0, IoClass::Journal);
+        }
+        rig.turn();
+        done == Some(compaction)
+    });
+    assert!(has_ended);
+}
+
+/// The window after ten seconds of a thousand batches each, which take `took(window)` beside a full window and `took(0)` in a probe.
+fn steered(window: &Window, start_s: u64, operation_ns: u64, took: impl Fn(u64) -> u64) -> u64 {
+    for now in (start_s * 1000..(start_s + 10) * 1000).map(|ms| ms * 1_000_000) {
+        let beside = window.bytes() * u64::from(now >= window.opens_at());
+        let (took, is_busy) = (took(beside), false);
+        window.observe(
+            now,
+            Sample {
+                took,
+                beside,
+                is_busy,
+                operation_ns,
+            },
+        );
+    }
+    window.bytes()
+}
+
+#[test]
+fn the_window_holds_what_the_device_serves_within_the_allowance() {
+    for (base_ns, bytes_per_us, expected) in [(1_000_000, 1000, 750_000), (25_000, 7000, 1_050_000)] {
+        let bytes = steered(&Window::default(), 0, base_ns, |it| {
+            base_ns + it * 1000 / bytes_per_us
+        });
+        assert!(bytes.abs_diff(expected) < expected / 20, "{bytes}");
+    }
+}
+
+#[test]
+fn a_delay_that_does_not_follow_the_window_shrinks_nothing_for_long() {
+    let window = Window::default();
+    assert_eq!(steered(&window, 0, 300_000, |_| 300_000), window::MAX_BYTES);
+    let slower = [10, 20].map(|start_s| steered(&window, start_s, 1_500_000, |_| 1_500_000));
+    assert_eq!(slower[1], window::MAX_BYTES);
+    // Batches that overtake slow reads are delayed by something else.
+    let overtaking = |beside| if beside > 0 { 3_000_000 } else { 300_000 };
+    assert_eq!(
+        steered(&Window::default(), 0, 45_000_000, overtaking),
+        window::MAX_BYTES
+    );
+}
+
+#[test]
+fn a_fixed_window_is_neither_steered_nor_closed() {
+    let queue = DeviceQueue::new(LIMIT as u64);
+    assert_eq!(
+        steered(&queue.0.window, 0, 0, |it| 1000 + 1000 * it),
+        LIMIT as u64
+    );
+    assert_eq!(queue.0.window.opens_at(), 0);
+}
+
+#[test]
+fn producers_alone_neither_probe_nor_change_the_window() {
+    let (window, first) = (Window::default(), Window::default().bytes());
+    for ms in 0..1000 {
+        let (took, beside, is_busy, operation_ns) = (1000 << (ms % 18), 0, ms % 2 == 0, 0);
+        window.observe(
+            ms * 1_000_000,
+            Sample {
+                took,
+                beside,
+                is_busy,
+                operation_ns,
+            },
+        );
+    }
+    assert_eq!((window.bytes(), window.opens_at()), (first, 0));
 }
 
 /// Completes 32 journal writes from `start` on. Returns during how many write-back could write as much as the journal.
@@ -181,7 +260,7 @@ fn write_backs_beside_journal(io: &mut IoScheduler, start: u64, weight: f64) -> 
     let writes_back = |step: &u64| {
         let (now, mut ops) = (start + step * 500_000, Vec::new());
         io.advance(now, weight);
-        io.note_append(now, 256 << 10, true);
+        io.note_append(now, BATCH, 256 << 10);
         io.submit(IoClass::Journal, OpId(1), write(), &mut ops);
         if io.write_back_pace(128 << 10, 32).is_some() {
             io.submit(IoClass::WriteBack, OpId(2), write(), &mut ops);
@@ -198,7 +277,7 @@ fn write_backs_beside_journal(io: &mut IoScheduler, start: u64, weight: f64) -> 
 
 #[test]
 fn write_back_that_fell_behind_keeps_up_until_producers_pause() {
-    let (mut io, calm) = (IoScheduler::new(), 1.0 / 32.0);
+    let (mut io, calm) = (IoScheduler::default(), 1.0 / 32.0);
     let mut run = |start_ms: u64, weight| write_backs_beside_journal(&mut io, start_ms * 1_000_000, weight);
     assert!(run(1_000, calm) <= 2, "a burst has the device to itself");
     assert!(run(1_016, 2.0) >= 31);
@@ -207,29 +286,30 @@ fn write_back_that_fell_behind_keeps_up_until_producers_pause() {
 }
 
 #[test]
-fn deletion_begins_just_after_a_journal_write_or_in_silence() {
-    for (delay, starts) in [(0, true), (GAP_WAIT_NS / 2, false), (GAP_WAIT_NS, true)] {
-        let mut rig = Rig::new(1);
-        rig.submit(0, IoClass::Journal);
-        rig.complete();
-        rig.submit(0, IoClass::Journal);
-        rig.submit(0, IoClass::Deletion);
-        assert_eq!(rig.turn(), 0);
-        rig.complete();
-        rig.now += delay;
-        assert_eq!(rig.turn() > 0, starts, "after {delay} ns");
-    }
+fn the_step_of_a_deletion_grows_unless_its_time_follows_its_size() {
+    let step_after = |took: fn(u64) -> u64| {
+        let mut step = ShrinkStep::default();
+        (0..100).for_each(|_| step.observe(took(step.bytes()), 150_000));
+        step.bytes()
+    };
+    assert_eq!(step_after(|_| 1_000_000), shrink::MAX_BYTES);
+    assert!((400_000..800_000).contains(&step_after(|bytes| bytes / 2)));
 }
 
 #[test]
-fn deletion_begins_although_every_gap_is_missed() {
-    let mut rig = Rig::new(1);
-    rig.submit(0, IoClass::Deletion);
-    let has_begun = (0..4).any(|_| {
-        rig.submit(0, IoClass::Journal);
-        rig.complete();
-        rig.now += GAP_WAIT_NS / 3;
-        rig.turn() > 0
-    });
-    assert!(has_begun);
+fn deletion_hurries_when_space_is_short() {
+    let mut io = IoScheduler::default();
+    io.note_append(0, BATCH, 1000);
+    assert!(io.shrink_bytes(false) < shrink::MAX_BYTES);
+    assert_eq!(io.shrink_bytes(true), shrink::MAX_BYTES);
+}
+
+#[test]
+fn only_a_frequent_piece_is_left_for_the_journal_to_flush() {
+    for (journal_writes, wants_sync) in [(0, true), (1, false), (8, false), (120, true)] {
+        let mut pacer = Pacer::default();
+        pacer.spend(128 << 10, 0);
+        (0..journal_writes).for_each(|at| pacer.earn(at * 1_000_000, 4096));
+        assert_eq!(pacer.wants_sync(), wants_sync, "after {journal_writes} writes");
+    }
 }
