@@ -14,6 +14,8 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 
 use crate::limits::BLOCK;
+#[doc(hidden)]
+pub use pool::THREAD_CACHE_BYTES;
 pub use pool::{limit_memory, mapped_bytes};
 
 pub(crate) const CACHE_LINE: usize = 64;
@@ -95,6 +97,17 @@ impl AppendBuf {
     pub fn append(&mut self, bytes: &[u8]) {
         self.spare()[..bytes.len()].copy_from_slice(bytes);
         self.len += bytes.len();
+    }
+
+    /// Appends both parts, and returns a view of them.
+    #[inline(always)]
+    pub(crate) fn append_viewed(&mut self, head: &[u8], rest: &[u8]) -> BufSlice {
+        // First, because an atomic operation waits for all earlier stores, and those of the copy miss the cache.
+        let mut view = self.slice(self.len..self.len);
+        self.append(head);
+        self.append(rest);
+        view.len = head.len() + rest.len();
+        view
     }
 
     /// Appends `count` zero bytes.

@@ -109,19 +109,16 @@ impl Tail {
             self.append_across_chunks(records, 0, room_ahead);
             return None;
         };
-        let from = last.buf.len();
-        let (place, spare) = last.buf.spare().split_at_mut(len);
-        place[..HEADER_BYTES].copy_from_slice(head);
-        place[HEADER_BYTES..].copy_from_slice(records);
+        let view = last.buf.append_viewed(head, records);
+        let spare = last.buf.spare();
         // For a next batch of this size. The line with the last byte is cached already.
         prefetch(
             spare
                 .get(CACHE_LINE..spare.len().min(CACHE_LINE + len))
                 .unwrap_or_default(),
         );
-        last.buf.advance(len);
         self.end = self.end.plus(len as u64);
-        Some(last.buf.slice(from..from + len))
+        Some(view)
     }
 
     fn append_across_chunks(&mut self, mut bytes: &[u8], mut hint: usize, room_ahead: bool) {

@@ -47,6 +47,10 @@ static RESIDENT: AtomicUsize = AtomicUsize::new(0);
 /// Above this many resident bytes, free memory is released.
 static LIMIT: AtomicUsize = AtomicUsize::new(usize::MAX);
 
+/// The free memory that one thread keeps, if it uses buffers of all usual sizes. It counts against the limit.
+#[doc(hidden)]
+pub const THREAD_CACHE_BYTES: u64 = 44 << 20;
+
 /// Limits the memory of all buffers of this process, in use or free. Above the limit, free memory is released to the
 /// kernel. Buffers in use may exceed it, and each thread keeps a few MiB regardless.
 ///
