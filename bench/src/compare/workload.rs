@@ -96,9 +96,13 @@ impl Workload {
         super::help(&self)
     }
 
-    /// Whether it needs only a topic: no other result, no Java, and no access to the brokers' files.
+    /// Whether it needs only topics: no other result, no Java, and no access to the brokers' files.
     pub(super) fn is_portable(self) -> bool {
-        self.baselines().is_empty() && self.readers().is_none() && self != Self::PerfTest
+        match self {
+            Self::BesideReaders => true,
+            Self::Cold | Self::PerfTest => false,
+            _ => self.baselines().is_empty(),
+        }
     }
 
     fn is_light(self) -> bool {

@@ -42,13 +42,13 @@ fn a_host_and_a_running_cluster_share_one_page() {
     other.run("topics create theirs", "");
     fs::write(data.path().join("device.tmp"), "theirs").expect("a file");
     let output = bench(&format!(
-        "{} --cores 1 --only deep,light --seconds 0.2 --memory-bytes 128MiB --max-bytes 16MiB --cluster <b>&={} {}",
+        "{} --cores 1 --only deep,beside-readers --seconds 0.2 --memory-bytes 128MiB --max-bytes 16MiB --cluster <b>&={} {}",
         local(data.path(), out.path()),
         other.setup.kafka,
         other.setup.identity().args().join(" ")
     ));
     assert!(
-        output.code == 0 && output.stderr.contains("[7/7,"),
+        output.code == 0 && output.stderr.contains("[9/9,"),
         "{}",
         output.stderr
     );
@@ -62,6 +62,9 @@ fn a_host_and_a_running_cluster_share_one_page() {
             "{system}"
         );
     }
+    let drained = |system: usize| &report["systems"][system]["runs"]["beside-readers"][0];
+    assert!(drained(1)["backlog"]["mb_per_s"].is_number() && drained(1)["produce"].is_object());
+    assert!(drained(0).is_null() && drained(2).is_null());
     let drive = &report["hosts"][0]["drives"][0];
     assert!(drive["results"][0]["mb_per_s"].as_f64() > Some(0.0));
     assert!(drive["doctor"][0]["check"].is_string());

@@ -18,11 +18,14 @@ use crate::compare::{files, usage};
 use crate::interrupt;
 use crate::kafka_load::admin::{Admin, Topic};
 use crate::subject::Outcome;
+use crate::threads::{Pinned, usable_cores};
 
 pub(super) struct LocalCluster {
     pub(super) admin: Admin,
     pub(super) tls_admin: Option<Admin>,
     brokers: Vec<LocalBroker>,
+    /// The cores that a broker's process inherits.
+    usable: Vec<usize>,
     _etcd: Option<Etcd>,
 }
 
@@ -73,6 +76,7 @@ impl LocalCluster {
             admin,
             tls_admin,
             brokers,
+            usable: usable_cores()?,
             _etcd: etcd,
         })
     }
@@ -83,6 +87,17 @@ impl LocalCluster {
 
     pub(super) fn last_output(&self) -> String {
         Vec::from_iter(self.brokers.iter().map(LocalBroker::last_output)).join("\n")
+    }
+
+    /// Restarts one broker after the other, which empties their caches.
+    pub(super) fn restart(&mut self) -> Outcome<()> {
+        let _unpinned = Pinned::to(&self.usable)?;
+        for broker in &mut self.brokers {
+            broker.process.stop();
+            broker.process = broker.process.setup.spawn().map_err(HostError::Spawn)?;
+            broker.wait_ready()?;
+        }
+        Ok(())
     }
 
     /// Frees the topic's space, and finishes the work that would slow the next run.

@@ -36,10 +36,10 @@ pub(crate) struct HostArgs {
     /// Measure the local brokers again with TLS to their clients. For a --cluster, use --command-config.
     #[arg(long, requires = "data_dir", default_value_if("production", "true", "true"))]
     pub(super) tls: bool,
-    /// Workloads, as in `compare`.
+    /// Workloads, as in `compare`. Those with backlog readers run only on the brokers of --data-dir.
     #[arg(default_value_if("production", "true", "batches,batches-consumers,keyed-lz4"))]
     #[arg(long, value_name = "WORKLOAD", value_delimiter = ',', value_parser = portable_workload())]
-    #[arg(default_value = "small,keyed,keyed-steady-consumers,medium,deep,light")]
+    #[arg(default_value = "small,keyed,keyed-steady-consumers,medium,deep,beside-readers")]
     pub(super) only: Vec<Workload>,
     /// Length of a run, after half as long to warm up; default: what makes a round take about five minutes.
     #[arg(long, value_parser = run_seconds, default_value_if("production", "true", "30"))]

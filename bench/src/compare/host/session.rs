@@ -76,11 +76,12 @@ impl<'a> Session<'a> {
         let scale = args.scale.unwrap_or(largest.div_ceil(CORES_PER_SCALE) as u16);
         let local = (drives > 0).then(|| Local::prepare(args, layouts)).transpose()?;
         let workloads = Workload::select(&args.only, 1);
-        let systems = args.cluster.len()
-            + local
-                .as_ref()
-                .map_or(0, |local| 1 + local.layouts.len() * (1 + usize::from(args.tls)));
-        let runs = systems * workloads.len();
+        let brokers = local
+            .as_ref()
+            .map_or(0, |it| it.layouts.len() * (1 + usize::from(args.tls)));
+        let others = args.cluster.len() + usize::from(local.is_some());
+        let runs =
+            brokers * workloads.len() + others * workloads.iter().filter(|it| it.readers().is_none()).count();
         let length = Duration::from_secs_f64(args.seconds.unwrap_or_else(|| default_seconds(drives + runs)));
         Ok(Session {
             args,
@@ -159,19 +160,18 @@ impl<'a> Session<'a> {
         );
         self.attempt(&title, out, |session| {
             eprintln!("starting {title}");
-            let cluster = LocalCluster::start(&local.program, layout, &local.workspaces, memory_bytes, tls)?;
+            let mut cluster =
+                LocalCluster::start(&local.program, layout, &local.workspaces, memory_bytes, tls)?;
             let _pinned = Pinned::to(&layout.generator)?;
             let max_bytes = local.max_bytes * layout.drives as u64;
+            let (admin, tls_admin) = (cluster.admin.clone(), cluster.tls_admin.clone());
             let mut measure = |admin, tls| {
                 session.measure(kind(tls), layout.generator.len(), max_bytes, |trial| {
-                    trial.on_local(&cluster, admin)
+                    trial.on_local(&mut cluster, admin)
                 })
             };
-            measure(&cluster.admin, false)?;
-            cluster
-                .tls_admin
-                .as_ref()
-                .map_or(Ok(()), |admin| measure(admin, true))
+            measure(&admin, false)?;
+            tls_admin.as_ref().map_or(Ok(()), |admin| measure(admin, true))
         })
     }
 
@@ -215,7 +215,7 @@ impl<'a> Session<'a> {
         kind: Kind,
         threads: usize,
         max_bytes: u64,
-        run: impl Fn(&Trial) -> Outcome<Run>,
+        mut run: impl FnMut(&Trial) -> Outcome<Run>,
     ) -> Outcome<()> {
         let (length, scale) = (self.length, self.report.scale);
         let mut column = Column {
@@ -224,7 +224,9 @@ impl<'a> Session<'a> {
             seconds: length.as_secs_f64(),
             runs: BTreeMap::new(),
         };
-        let order = self.workloads.repeat(self.args.rounds.into());
+        let mut order = self.workloads.repeat(self.args.rounds.into());
+        // Only a restart makes sure that a backlog is read from the drive.
+        order.retain(|it| it.readers().is_none() || matches!(column.kind, Kind::Ringfence { .. }));
         let result = order.into_iter().try_for_each(|workload| {
             self.progress
                 .begin(&format!("{}: {}", column.title, workload.title()));
