@@ -230,9 +230,9 @@ impl IoScheduler {
         self.now < self.device.0.contended_until.load(Relaxed)
     }
 
-    /// Write-back is the producers' own cost, unless catch-up causes it.
+    /// Write-back is the producers' own cost, unless catch-up causes it. A fixed window bounds it too.
     fn is_in_window(&self, class: IoClass) -> bool {
-        class != IoClass::WriteBack || self.now < self.catches_up_until
+        class != IoClass::WriteBack || self.now < self.catches_up_until || self.window().fixed.is_some()
     }
 
     /// Bytes that may be in flight in a lane. As write-back falls behind, it takes from the window, or busy producers would run out of room.
@@ -240,7 +240,7 @@ impl IoScheduler {
         let (window, urgency) = (self.window(), self.write_back_weight.max(1.0).powi(2));
         let bytes = if !self.is_contended() {
             window.fixed.map_or(window::MAX_BYTES, |bytes| 16 * bytes)
-        } else if !is_in_window {
+        } else if !is_in_window || window.fixed.is_some() {
             let journal: u64 = self.journal.iter().map(|write| write.bytes).sum();
             ((window.fixed.unwrap_or(WRITE_BACK_BYTES) as f64 * urgency) as u64).max(2 * journal)
         } else if self.producers.busy_bytes.is_some() {

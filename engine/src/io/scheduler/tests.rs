@@ -249,6 +249,24 @@ fn producers_alone_neither_probe_nor_change_the_window() {
     assert_eq!((window.bytes(), window.opens_at()), (first, 0));
 }
 
+#[test]
+fn occasional_reads_start_no_probe() {
+    let window = Window::default();
+    for ms in 0..10_000 {
+        let (took, beside, is_busy, operation_ns) = (300_000, u64::from(ms % 100 < 10) << 20, false, 300_000);
+        window.observe(
+            ms * 1_000_000,
+            Sample {
+                took,
+                beside,
+                is_busy,
+                operation_ns,
+            },
+        );
+    }
+    assert_eq!(window.opens_at(), 0);
+}
+
 /// Completes 32 journal writes from `start` on. Returns during how many write-back could write as much as the journal.
 fn write_backs_beside_journal(io: &mut IoScheduler, start: u64, weight: f64) -> usize {
     let write = || DiskOp::Write {

@@ -1,8 +1,8 @@
 //! The window: how many bytes of background work a device may have in flight while producers are active.
 //!
 //! The *base* is the time that a producer's batch takes with no background work beside it. The window grows while batches take less than
-//! the base plus an *allowance*, and shrinks while they take longer. Now and then a *probe* closes the window, to measure the base again.
-//! So a delay of the drive's own, or of the CPU, shrinks nothing for long.
+//! the base plus an *allowance*, and shrinks while they take longer. If background work never pauses, a *probe* closes the window now and then.
+//! So the base stays current, and a delay of the drive's own, or of the CPU, shrinks nothing for long.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -39,8 +39,8 @@ pub(super) struct Window {
     /// These two are 0 until they are measured.
     bytes: AtomicU64,
     base_ns: AtomicU64,
+    /// When the base was last measured, or else the first batch was timed.
     measured_at: AtomicU64,
-    next_probe: AtomicU64,
     probes_until: AtomicU64,
     rests_until: AtomicU64,
 }
@@ -76,19 +76,20 @@ impl Window {
 
     pub(super) fn observe(&self, now: u64, sample: Sample) {
         let Sample { took, beside, .. } = sample;
-        if beside == 0 || self.base_ns.load(Relaxed) == 0 {
+        if beside == 0 {
             self.measure_base(now, took);
+        } else if self.measured_at.load(Relaxed) == 0 {
+            self.measured_at.store(now, Relaxed);
         }
         let is_in_use = beside > 0 || now.saturating_sub(took) < self.rests_until.load(Relaxed);
         if self.fixed.is_some() || !is_in_use || now < self.probes_until() {
             return;
         }
-        if now < self.next_probe.load(Relaxed) {
-            return self.steer(sample);
-        }
         let length = (PROBE_NS + 2 * (sample.operation_ns + took)).min(5 * RESPONSE_NS);
-        self.next_probe.store(now + PROBE_PARTS * length, Relaxed);
-        self.probes_until.store(now + length, Relaxed);
+        match now < self.measured_at.load(Relaxed).max(self.probes_until()) + PROBE_PARTS * length {
+            true => self.steer(sample),
+            false => self.probes_until.store(now + length, Relaxed),
+        }
     }
 
     /// The base rises only with time, so neither a short pause of the drive nor the producers' backlog at the start of a probe counts.
