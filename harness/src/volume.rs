@@ -116,6 +116,16 @@ impl Volume {
         &self.mount
     }
 
+    /// The directory in sysfs with the settings of its device's queue. They outlast the volume.
+    ///
+    /// # Panics
+    /// When it is not mounted.
+    #[must_use]
+    pub fn queue(&self) -> PathBuf {
+        let device = self.device.as_deref().expect("it is mounted");
+        format!("/sys/block/{}/queue", device.trim_start_matches("/dev/")).into()
+    }
+
     /// Mounts it (again).
     ///
     /// # Panics

@@ -266,6 +266,17 @@ tests:
         exp_samples:
           - { labels: '{alertname="RingfenceDiskStalled", job="a", instance="1"}', value: 1 }
 
+  - name: a shard is blocked in the kernel
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_shard_blocked{job="a", instance="1", shard="0"}', values: 0 0 1x20 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 1m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="RingfenceDiskStalled", job="a", instance="1"}', value: 1 }
+
   - name: the segment disk or the journal disk is nearly full
     interval: 1m
     input_series:

@@ -167,6 +167,7 @@ groups:
       - alert: RingfenceDiskStalled
         expr: |
           max by (job, instance) (max_over_time(ringfence_disk_stalled[5m])) > 0
+          or max by (job, instance) (max_over_time(ringfence_shard_blocked[5m])) > 0
           or max by (job, instance) (increase(ringfence_disk_stalls_total[5m])) > 0
         labels:
           severity: critical

@@ -60,6 +60,7 @@ need_integration_tools() {
     # A test skips itself when its tool cannot be installed.
     PATH=$PATH:/usr/sbin need mkfs.ext4 e2fsprogs || true
     PATH=$PATH:/usr/sbin need mkfs.xfs xfsprogs || true
+    need strace strace || true
     PATH=$PATH:/usr/sbin need ip iproute2 || true
     need openssl openssl || return
     need_etcd || true

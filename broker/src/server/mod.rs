@@ -12,5 +12,6 @@ pub(crate) mod runtime;
 pub(crate) mod scenarios;
 pub(crate) mod secrets;
 pub(crate) mod sizing;
+pub(crate) mod socket_buffers;
 pub(crate) mod store;
 pub(crate) mod tls;

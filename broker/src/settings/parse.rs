@@ -37,6 +37,14 @@ pub(super) fn put_number<T: TryFrom<u64>>(
     number::<T>(text, min, max).map(drop)
 }
 
+/// `None` leaves the size to the kernel.
+pub(super) fn socket_buffer(text: &str) -> Result<Option<usize>, String> {
+    match text.parse::<i32>() {
+        Ok(bytes @ -1..) => Ok(usize::try_from(bytes).ok().filter(|it| *it > 0)),
+        _ => Err(format!("expected a number between -1 and {}", i32::MAX)),
+    }
+}
+
 /// Converts a number to a smaller unit; -1 stays -1.
 pub(super) fn times(text: &str, factor: i64) -> Result<String, String> {
     let value = i64::from_str(text).map_err(|_| "expected a whole number".to_owned())?;

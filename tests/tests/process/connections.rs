@@ -97,3 +97,21 @@ fn one_shard_may_hold_all_connections_and_each_has_keepalive() {
         String::from_utf8_lossy(&sockets).matches("keepalive").count() == 16
     });
 }
+
+#[test]
+fn the_settings_size_the_buffers_of_accepted_connections() {
+    let f = Fixture::with(|setup| {
+        setup
+            .small()
+            .config("socket.send.buffer.bytes", "50000")
+            .config("socket.receive.buffer.bytes", "70000")
+    });
+    let _connection = TcpStream::connect(f.broker.setup.kafka).expect("the broker listens");
+    let filter = ["-tmn", "src", &f.broker.setup.kafka.to_string()];
+    // The kernel doubles them.
+    wait_until("the sizes", || {
+        let listed = Command::new("ss").args(filter).output().expect("ss runs").stdout;
+        let listed = String::from_utf8_lossy(&listed);
+        listed.contains(",tb100000,") && listed.contains(",rb140000,")
+    });
+}

@@ -7,6 +7,7 @@ mod drives;
 mod faults;
 mod freeing;
 mod full_volume;
+mod hung;
 mod layout;
 mod metadata_file;
 mod power_cuts;

@@ -13,6 +13,7 @@ mod interrupts;
 mod mounts;
 mod process;
 mod queues;
+mod tcp;
 #[cfg(test)]
 mod tests;
 mod tuning;

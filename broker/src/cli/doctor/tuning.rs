@@ -8,7 +8,7 @@ use rustix::fs::{major, minor};
 use super::advice::Check;
 use super::host::Host;
 use super::mounts::{self, Mount};
-use super::{cgroups, cpus, devices, interrupts, queues};
+use super::{cgroups, cpus, devices, interrupts, queues, tcp};
 use crate::server::datadir::layout;
 
 const DEVICES: Check = Check("block devices");
@@ -67,6 +67,7 @@ pub(super) fn examine(host: &Host, directories: &[Directory]) -> Vec<Finding> {
         findings.extend(interrupts::completions(host, device));
     }
     findings.extend(interrupts::network(host));
+    findings.extend(tcp::examine(host));
     findings.extend(cpus::governors(host));
     let drives: Vec<_> = devices.iter().filter(|device| device.is_drive).collect();
     findings.extend(cpus::numa(host, &drives));

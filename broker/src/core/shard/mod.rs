@@ -96,7 +96,7 @@ use watches::Watches;
 const ISR_CHECK_INTERVAL_NS: u64 = 100_000_000;
 
 /// Nanoseconds between publications of the store's metrics.
-const PUBLISH_INTERVAL_NS: u64 = 500_000_000;
+pub(crate) const PUBLISH_INTERVAL_NS: u64 = 500_000_000;
 
 /// One shard.
 #[derive(Debug)]

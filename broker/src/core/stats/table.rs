@@ -150,6 +150,8 @@ define_metrics! {
     Gauge pub journal_room_bytes "Free journal capacity for batches.";
     Gauge pub journal_oldest_write_ms by shard "Age of the oldest journal write in flight.";
     Gauge pub disk_full by shard "1 while the disk is full and new records are refused.";
+    Gauge pub(crate) shard_blocked by shard "1 while the shard's thread has been blocked in the kernel beyond log.stall.limit.ms.";
+    Gauge pub(crate) io_window_bytes by shard "Background I/O that the shard's drive may have in flight beside producers.";
     Gauge pub disk_stalled by shard "1 while the disk is stalled beyond log.stall.limit.ms and new records are refused.";
     Counter pub disk_stalls by shard "Disk stalls beyond log.stall.limit.ms.";
     Counter pub disk_stalled_ms by shard "Total duration of disk stalls.";

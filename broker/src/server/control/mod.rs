@@ -444,6 +444,7 @@ impl Control {
                 }
                 Post::WithTls(..)
                 | Post::Local(_)
+                | Post::Accepted(..)
                 | Post::Listen(_)
                 | Post::StopListening
                 | Post::Scenarios(..)

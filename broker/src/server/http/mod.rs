@@ -116,13 +116,29 @@ impl Health {
         *self.not_ready.borrow_mut() = why.into();
     }
 
-    /// Returns a shard whose event loop is stuck.
-    fn stuck(&self) -> Option<usize> {
+    /// The shards whose event loop is stuck.
+    fn stuck(&self) -> impl Iterator<Item = ShardId> {
         let now = ringfence_engine::io::uring::now().mono;
         let limit = STUCK_AFTER.as_nanos() as u64;
-        self.stats
-            .iter()
-            .position(|stats| now.saturating_sub(stats.turned_at.get()) > limit && stats.turned_at.get() > 0)
+        let shards = (0..).map(ShardId).zip(&self.stats);
+        shards
+            .filter(move |(_, stats)| {
+                now.saturating_sub(stats.turned_at.get()) > limit && stats.turned_at.get() > 0
+            })
+            .map(|(shard, _)| shard)
+    }
+
+    /// A stuck shard for which the process should be restarted. A restart would not free a hung drive, and would stop the others.
+    fn dead_shard(&self) -> Option<ShardId> {
+        let drives = self.space.drive_count();
+        let (owners, others): (Vec<_>, Vec<_>) = self
+            .stuck()
+            .partition(|shard| self.stats[usize::from(shard.0)].connection_shards.get() == 0);
+        let has_working_drive = (0..drives).any(|drive| owners.iter().all(|shard| shard.0 % drives != drive));
+        others
+            .first()
+            .or(owners.first().filter(|_| !has_working_drive))
+            .copied()
     }
 
     pub(crate) fn shard_stats(&self) -> &[Arc<ShardStats>] {
@@ -135,7 +151,9 @@ impl Health {
             .zip(&self.stats)
             .filter(|(_, stats)| stats.connection_shards.get() == 0);
         let stalled = shards.filter(|(shard, stats)| {
-            stats.stalled_since.get() > 0 || self.space.is_unreadable(ShardId(*shard))
+            stats.stalled_since.get() > 0
+                || stats.shard_blocked.get() > 0
+                || self.space.is_unreadable(ShardId(*shard))
         });
         stalled.map(|(shard, _)| ShardId(shard))
     }
@@ -171,7 +189,7 @@ impl Health {
     }
 
     fn readiness(&self) -> (u16, String) {
-        match (self.not_ready.borrow().as_str(), self.stuck()) {
+        match (self.not_ready.borrow().as_str(), self.stuck().next()) {
             ("", None) => match self.problems.for_probe(&[Impact::Unready]) {
                 lines if lines.is_empty() => (200, "ok\n".to_owned()),
                 lines => (503, lines),
@@ -195,7 +213,7 @@ impl Health {
 
     fn page(&self, path: &str) -> (u16, &'static str, String) {
         match path {
-            "/livez" => match self.stuck() {
+            "/livez" => match self.dead_shard() {
                 None => (200, TEXT, "ok\n".to_owned()),
                 Some(shard) => (503, TEXT, format!("shard {shard} is unresponsive\n")),
             },

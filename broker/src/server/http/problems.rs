@@ -160,6 +160,10 @@ impl Problems {
                 "shard {shard} refuses new records ({error}): its disk has been stalled for {seconds:.1} s"
             ));
         }
+        if stats.shard_blocked.get() > 0 {
+            let cause = on_drive("its disk does not respond; check the device");
+            return Some(format!("shard {shard} is blocked in the kernel: {cause}"));
+        }
         let is_first_of_drive = shard.0 < self.space.drive_count();
         (is_first_of_drive && self.space.is_unreadable(shard)).then(|| on_drive(UNREADABLE))
     }

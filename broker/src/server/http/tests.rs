@@ -180,3 +180,25 @@ fn a_disk_that_hangs_is_reported_by_shard_until_it_recovers() {
     assert_eq!(status, 200);
     assert!(why.contains("shard 0") && why.contains("DISK_FULL"), "{why}");
 }
+
+#[test]
+fn a_stuck_shard_fails_the_liveness_probe_unless_another_drive_works() {
+    let stuck_since = ringfence_engine::io::uring::now().mono - STUCK_AFTER.as_nanos() as u64 - 1;
+    for (drives, stuck, status) in [
+        (1, &[1][..], 503),
+        (2, &[1, 3], 200),
+        (2, &[0, 3], 503),
+        (2, &[4], 503),
+    ] {
+        let stats: Vec<Arc<ShardStats>> = (0..5).map(|_| Arc::default()).collect();
+        stats[4].connection_shards.set(1);
+        stuck
+            .iter()
+            .for_each(|shard| stats[*shard].turned_at.set(stuck_since));
+        let space = DiskSpace::of(Vec::from_iter(
+            (0..drives).map(|_| crate::core::space::Drive::default()),
+        ));
+        let health = Health::new(stats, Arc::new(space), Arc::default());
+        assert_eq!(health.page("/livez").0, status, "{stuck:?} on {drives}");
+    }
+}

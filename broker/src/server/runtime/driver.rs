@@ -5,7 +5,9 @@ use super::cpu_wait::CpuWait;
 use super::disk_scenarios::DiskScenarios;
 use super::mailbox::{Outgoing, Post};
 use super::net_scenarios::NetScenarios;
+use super::placement::Placement;
 use super::storage::{DriveSetup, set_offline};
+use super::watchdog::Pulse;
 use super::{ServeError, ThreadEvent};
 use crate::core::command::ShardEvent;
 use crate::core::drives::ShardStore;
@@ -19,15 +21,19 @@ use crate::core::space::DiskSpace;
 use crate::core::stats::ShardStats;
 use crate::server::bucket::Transfers;
 use crate::server::control::faults::{FaultCommand, execute_fault_command, numbered};
+use crate::server::socket_buffers::SocketBuffers;
 use crate::server::tls::{Gateway, Input, TlsLayer};
 use crate::settings::BrokerSettings;
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::error::Fatal;
+use ringfence_engine::io::Socket;
 use ringfence_engine::io::mailbox::Endpoint;
 use ringfence_engine::io::uring::{Injector, IoEvent, Reactor, RingError, now};
 use ringfence_engine::recovery::RecoveryReport;
 use ringfence_engine::store::Store;
 use ringfence_engine::types::ShardId;
+use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::mpsc::Sender;
@@ -45,6 +51,8 @@ pub(super) struct ShardSetup {
     pub(super) resources: NodeResources,
     pub(super) drive: DriveSetup,
     pub(super) gateway: Arc<Gateway>,
+    pub(super) placement: Arc<Placement>,
+    pub(super) pulse: Arc<Pulse>,
     pub(super) id: ShardId,
     /// The CPU affinity of the shard's thread.
     pub(super) cores: Vec<usize>,
@@ -102,11 +110,16 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
         .map_err(|source| ServeError::Ring { shard: id, source })?;
     reactor.attach(&setup.endpoint);
     reactor.report_eof();
+    reactor.hand_out_connections();
     if let Some(plan) = &setup.faults {
         reactor.inject(injector(id, plan));
     }
     let (mut store, report) = recover(&setup, &mut reactor)?;
+    if let Some(queue) = &setup.drive.block_queue {
+        reactor.share_block_queue(Arc::clone(queue));
+    }
     let node = &setup.resources.node;
+    let settings = BrokerSettings::of(&node.settings);
     let drive = id.0 % node.space.drive_count();
     let logs_changed = setup.last_shutdown.has_changed(&store, id, node.shards);
     if let Some(store) = store.recovered() {
@@ -117,10 +130,14 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
     }
     let shards = setup.endpoint.endpoints() - 1;
     let mut driver = Driver {
+        placement: setup.placement,
+        arrived: 0,
+        socket_buffers: SocketBuffers::accepted(&settings),
+        pulse: setup.pulse,
         activity: Activity::default(),
         cpu_wait: CpuWait::default(),
         transfers: Transfers::new(
-            BrokerSettings::of(&node.settings).tier,
+            settings.tier,
             node.shards,
             all_cores,
             setup.endpoint.waker(),
@@ -165,6 +182,11 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
 
 /// Connects a shard's state machine to its ring and mailbox.
 struct Driver {
+    placement: Arc<Placement>,
+    /// The connections that were placed here in this turn.
+    arrived: usize,
+    socket_buffers: SocketBuffers,
+    pulse: Arc<Pulse>,
     activity: Activity,
     cpu_wait: CpuWait,
     transfers: Transfers,
@@ -227,6 +249,7 @@ impl Driver {
         }
         self.net_scenarios.pause(now);
         let wake = self.net_scenarios.wake(wake, now);
+        self.pulse.beat();
         self.reactor.turn(wake, &mut |event| match event {
             IoEvent::Disk(completion) => shard.step(now(), Event::Disk(completion), out),
             IoEvent::Net(event) => self
@@ -234,6 +257,7 @@ impl Driver {
                 .on_event(event, &mut |input| deliver_input(shard, input, out)),
             IoEvent::Mail => has_messages = true,
         })?;
+        self.pulse.beat();
         if has_messages {
             self.tls.poll(&mut |input| deliver_input(shard, input, out));
             self.read_mailbox();
@@ -242,6 +266,7 @@ impl Driver {
             }
         }
         let now = now();
+        self.place_connections(now.mono);
         if let Some(nanos) = self.cpu_wait.measure(now.mono) {
             self.shard.set_cpu_delay(nanos);
         }
@@ -254,6 +279,11 @@ impl Driver {
         self.shard.turn_end(now, &mut self.out);
         self.net_scenarios.filter(now, &self.shard, &mut self.out.net);
         self.flush();
+        self.placement.update(
+            self.id,
+            self.reactor.connections(),
+            std::mem::take(&mut self.arrived),
+        );
         self.stats.publish_ring(&self.reactor.stats());
         if let Some(injector) = self.reactor.injector()
             && injector.total() != self.faults_published
@@ -270,7 +300,38 @@ impl Driver {
         Ok(())
     }
 
+    fn place_connections(&mut self, now: u64) {
+        while let Some((socket, listener, peer)) = self.reactor.next_accepted() {
+            self.socket_buffers.apply(&socket);
+            match self.placement.place(now, self.id, listener) {
+                shard if shard == self.id => self.serve(socket, listener, peer),
+                shard => self.outgoing.send(
+                    &mut self.endpoint,
+                    shard.0.into(),
+                    Post::Accepted(socket, listener, peer),
+                ),
+            }
+        }
+    }
+
+    fn serve(&mut self, socket: Socket, listener: u16, peer: SocketAddr) {
+        self.tls.adopt_accepted(socket, listener, peer);
+        self.arrived += 1;
+    }
+
+    fn listen(&mut self, address: SocketAddr) -> io::Result<()> {
+        let (index, _) = self.reactor.listen(address)?;
+        // Only a shard with a drive can be blocked by it.
+        if self.drive.set.is_some() {
+            self.pulse.add_listener(self.reactor.listener_socket(index)?);
+        }
+        Ok(())
+    }
+
     fn review_drive(&mut self) {
+        if self.drive.set.is_some() {
+            self.stats.io_window_bytes.set(self.drive.queue.window_bytes());
+        }
         let store = self.shard.store_mut();
         store.set_ample_space(self.space.is_ample(self.id));
         store.reclaim_space(self.space.is_scarce(self.id));
@@ -315,7 +376,7 @@ impl Driver {
                 }
                 Post::Listen(None) => self.reactor.skip_listener(),
                 Post::Listen(Some(address)) => {
-                    let result = self.reactor.listen(address).map(drop);
+                    let result = self.listen(address);
                     let post = Post::Listening { address, result };
                     self.outgoing.send(&mut self.endpoint, self.control, post);
                 }
@@ -328,6 +389,7 @@ impl Driver {
                         .set(now(), (armed, receipt), &mut self.shard, &mut self.reactor);
                 }
                 Post::Barrier(receipt) => drop(receipt),
+                Post::Accepted(socket, listener, peer) => self.serve(socket, listener, peer),
                 Post::Local(socket) => self.tls.adopt_local(socket),
                 Post::Listening { .. } | Post::FaultCounts { .. } | Post::Ended(_) => {}
             }

@@ -36,6 +36,8 @@ pub(crate) enum Post {
     },
     /// To a shard: a connection from this process itself.
     Local(Socket),
+    /// To a shard: a connection that another has accepted, with its listener and its peer.
+    Accepted(Socket, u16, SocketAddr),
     /// To a shard: stop accepting connections.
     StopListening,
     /// To a shard's driver: change the injected disk faults.

@@ -12,9 +12,11 @@ mod disk_scenarios;
 mod driver;
 pub(super) mod mailbox;
 mod net_scenarios;
+mod placement;
 mod ports;
 mod self_restart;
 mod storage;
+mod watchdog;
 
 use cores::CorePlan;
 use driver::{ShardSetup, run_shard};
@@ -27,7 +29,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU16;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use storage::{DriveSetup, Storage};
 
@@ -54,7 +56,9 @@ use super::http::EarlyProbes;
 use super::recovery;
 use super::scenarios::Restart;
 use super::sizing::journal::{self, JOURNAL_STEP, JournalLayout, largest_batch};
-use super::sizing::{JournalDisk, Machine, Sizes, host_defaults, journal_for, request_limits, state_limits};
+use super::sizing::{
+    JournalDisk, Machine, Sizes, buffer_bytes, host_defaults, journal_for, request_limits, state_limits,
+};
 use super::tls::Gateway;
 use crate::core::budget::Budgets;
 use crate::core::controller;
@@ -231,7 +235,7 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         ..config.clone()
     };
     let store = store_config(config, ShardId(0));
-    let buffers = store.buffer_bytes() * u64::from(owners);
+    let buffers = buffer_bytes(&store, owners, shards);
     let budgets = Budgets::new(state_limits(config, machine, shards, buffers));
     tracing::info!(requests_per_shard = config.limits.max_shard_bytes, state = ?budgets.limits(), "memory budgets");
     let admin = restart.admin_listener(config.admin)?;
@@ -315,6 +319,8 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         control::run(control)
     })?;
     limit_memory(usize::try_from(buffers).unwrap_or(usize::MAX));
+    let placement = Arc::new(placement::Placement::new(&stats, ports.shared()));
+    let mut watchdog = watchdog::Watchdog::new(config.stall_limit_ms);
     let running = Arc::new(AtomicU16::new(shards));
     let resources = NodeResources::new(node, config.limits.clone(), shards, budgets).with_claimant(claimant);
     for (((cores, endpoint), stats), shard) in cores.into_iter().zip(endpoints).zip(stats).zip(0..) {
@@ -327,6 +333,8 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
             },
             running: Arc::clone(&running),
             gateway: Arc::clone(&gateway),
+            placement: Arc::clone(&placement),
+            pulse: watchdog.watch(Arc::clone(&stats)),
             id,
             cores,
             io_driver: config.settings().io_driver,
@@ -346,7 +354,7 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         })?;
     }
     drop(to_main);
-    let next = supervise(&events, shards, recovered, &storage)?;
+    let next = supervise(&events, shards, recovered, &storage, watchdog)?;
     next.map_or(Ok(()), |next| Err(restart.exec(next, &binder)))
 }
 
@@ -356,10 +364,19 @@ fn supervise(
     shards: u16,
     recovered: oneshot::Sender<bool>,
     storage: &Storage,
+    mut watchdog: watchdog::Watchdog,
 ) -> Result<Option<Restart>, ServeError> {
     let (mut left, mut any_changed) = (shards, false);
     let mut recovered = Some(recovered);
-    for item in events {
+    loop {
+        let item = match events.recv_timeout(watchdog::INTERVAL) {
+            Ok(item) => item,
+            Err(RecvTimeoutError::Timeout) => {
+                watchdog.check();
+                continue;
+            }
+            Err(RecvTimeoutError::Disconnected) => return Ok(None),
+        };
         match item {
             ThreadEvent::Recovered(shard, report, logs_changed) => {
                 any_changed |= logs_changed;
@@ -381,7 +398,6 @@ fn supervise(
             ThreadEvent::Restart(restart) => return Ok(Some(restart)),
         }
     }
-    Ok(None)
 }
 
 fn open_gateway(config: &Config) -> Result<Arc<Gateway>, ServeError> {

@@ -76,6 +76,12 @@ impl Ports {
             .collect()
     }
 
+    /// In the same order: whether any shard may serve the listener's connections.
+    pub(super) fn shared(&self) -> Vec<bool> {
+        let kafka = self.kafka.iter().map(|(listener, _)| !listener.is_shard_aware);
+        std::iter::once(false).chain(kafka).collect()
+    }
+
     /// What other brokers must know about the Kafka listeners after the first.
     pub(super) fn record(&self, node: u32) -> Result<ListenersRecord, ServeError> {
         let mut record = ListenersRecord {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::io::probe::{self, Verdict};
-use ringfence_engine::io::uring::{Reactor, RingConfig, now};
+use ringfence_engine::io::uring::{BlockQueue, Reactor, RingConfig, now};
 use ringfence_engine::io::{Disk, blocks};
 use ringfence_engine::meta::JournalSet;
 use ringfence_engine::recovery::open_drive_set;
@@ -43,6 +43,8 @@ struct OpenDrive {
 pub(super) struct DriveSetup {
     pub(super) ring: RingConfig,
     pub(super) queue: DeviceQueue,
+    /// `None` without a drive.
+    pub(super) block_queue: Option<Arc<BlockQueue>>,
     pub(super) stripe_width: u64,
     /// `None` if the drive is offline.
     pub(super) set: Option<JournalSet>,
@@ -54,6 +56,7 @@ impl DriveSetup {
         DriveSetup {
             ring: home.clone(),
             queue: DeviceQueue::default(),
+            block_queue: None,
             stripe_width: 1,
             set: None,
         }
@@ -237,7 +240,8 @@ impl Storage {
         let mut devices = vec![(
             layout::device(self.home.path()),
             home.clone(),
-            device_queue(config, self.home.path()),
+            device_queue(config),
+            block_queue(self.home.path()),
         )];
         let setups = (0..).map(ShardId).zip(&self.drives).map(|(first, drive)| {
             let set = match drive
@@ -257,10 +261,15 @@ impl Storage {
             // Directories on one file system share its queue, and the failure of a sync.
             let device = layout::device(path);
             let at = devices.iter().position(|it| it.0 == device).unwrap_or_else(|| {
-                devices.push((device, RingConfig::new(path), device_queue(config, path)));
+                devices.push((
+                    device,
+                    RingConfig::new(path),
+                    device_queue(config),
+                    block_queue(path),
+                ));
                 devices.len() - 1
             });
-            let (_, ring, queue) = devices[at].clone();
+            let (_, ring, queue, block_queue) = devices[at].clone();
             ring.syncs.gather_checkpoints_of(&queue);
             Ok(DriveSetup {
                 stripe_width: BlockDevice::of(&layout::home_of(path, ringfence_engine::names::JOURNAL))
@@ -270,6 +279,7 @@ impl Storage {
                     ..ring
                 },
                 queue,
+                block_queue: Some(block_queue),
                 set,
             })
         });
@@ -354,9 +364,18 @@ pub(super) fn set_offline(space: &DiskSpace, shard: ShardId, outage: &Outage) {
     }
 }
 
-fn device_queue(config: &Config, dir: &Path) -> DeviceQueue {
-    let device = BlockDevice::of(dir).filter(|_| !config.given.contains_key("log.io.queue.bytes"));
-    DeviceQueue::new(config.settings().io_queue_bytes * device.map_or(1, |it| it.stripe_width()))
+fn device_queue(config: &Config) -> DeviceQueue {
+    config
+        .settings()
+        .io_queue_bytes
+        .map_or_else(DeviceQueue::default, DeviceQueue::new)
+}
+
+fn block_queue(dir: &Path) -> Arc<BlockQueue> {
+    let (depth, request_bytes) = BlockDevice::of(dir)
+        .and_then(|it| it.queue())
+        .unwrap_or((u64::MAX, u64::MAX));
+    Arc::new(BlockQueue::new(depth, request_bytes))
 }
 
 fn refusal(error: impl Into<DrivesError>) -> ServeError {

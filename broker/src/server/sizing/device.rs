@@ -49,6 +49,26 @@ impl BlockDevice {
         }
     }
 
+    /// The requests that it queues and the bytes that surely fit into one, or the least of the devices behind it.
+    pub(crate) fn queue(&self) -> Option<(u64, u64)> {
+        let read = |name| {
+            fs::read_to_string(self.0.join("queue").join(name))
+                .ok()?
+                .trim()
+                .parse::<u64>()
+                .ok()
+        };
+        // In the worst case, each page of a buffer is a segment.
+        let own = || {
+            Some((
+                read("nr_requests")?,
+                (read("max_sectors_kb")? << 10).min(read("max_segments")? << 12),
+            ))
+        };
+        let members = self.members().filter_map(|member| member.queue());
+        members.reduce(|a, b| (a.0.min(b.0), a.1.min(b.1))).or_else(own)
+    }
+
     /// Its own, or those of the devices behind it.
     pub(crate) fn numa_nodes(&self) -> BTreeSet<u32> {
         let read = |dir: &Path| {

@@ -7,6 +7,7 @@ mod machine;
 use std::path::{Path, PathBuf};
 
 use ringfence_engine::config::StoreConfig;
+use ringfence_engine::io::buf::THREAD_CACHE_BYTES;
 use ringfence_engine::names::{JOURNAL, LOGS};
 use thiserror::Error;
 
@@ -210,6 +211,11 @@ pub(crate) fn request_limits(config: &Config, machine: Machine, shards: u16) -> 
     limits
 }
 
+/// The limit of the buffer pool. A connection shard holds no records, but keeps free buffers like any thread.
+pub(crate) fn buffer_bytes(store: &StoreConfig, owners: u16, shards: u16) -> u64 {
+    store.buffer_bytes() * u64::from(owners) + THREAD_CACHE_BYTES * u64::from(shards - owners)
+}
+
 /// The limits on clients' state. Their defaults share what records (`buffers`, on all shards) and requests leave.
 pub(crate) fn state_limits(config: &Config, machine: Machine, shards: u16, buffers: u64) -> MemoryLimits {
     let requests = RESPONSE_OVERHEAD * config.limits.max_shard_bytes as u64 * u64::from(shards);
@@ -321,6 +327,16 @@ mod tests {
             &disk,
         )?;
         Ok((sizes.memory, sizes.journal, sizes.resize_journal))
+    }
+
+    #[test]
+    fn the_pool_has_room_for_the_free_buffers_of_connection_shards() {
+        let store = StoreConfig::new(1, ringfence_engine::types::ShardId(0));
+        assert_eq!(buffer_bytes(&store, 4, 4), 4 * store.buffer_bytes());
+        assert_eq!(
+            buffer_bytes(&store, 4, 32) - buffer_bytes(&store, 4, 4),
+            28 * (44 << 20)
+        );
     }
 
     #[test]

@@ -72,6 +72,17 @@ struct Link {
     _permit: Option<Share>,
 }
 
+/// A socket that the reactor is about to adopt.
+#[derive(Debug)]
+enum Adoption {
+    /// `None` if its state is lost.
+    Known(Option<Box<Link>>),
+    Accepted {
+        listener: u16,
+        peer: SocketAddr,
+    },
+}
+
 #[derive(Debug, Default)]
 struct Early {
     received: Vec<u8>,
@@ -155,7 +166,7 @@ pub(crate) struct TlsLayer {
     /// The links of sockets that pass through the core in this turn, from the reactor to a message or the reverse.
     passing: HashMap<RawFd, Link>,
     /// The reactor completes adoptions in order.
-    adopting: VecDeque<Option<Link>>,
+    adopting: VecDeque<Adoption>,
     writable: VecDeque<ConnId>,
     ops: Vec<NetOp>,
     finished: (Sender<Finished>, Receiver<Finished>),
@@ -185,11 +196,18 @@ impl TlsLayer {
     }
 
     pub(crate) fn adopt_local(&mut self, socket: Socket) {
-        self.adopting.push_back(Some(Link::new(
+        let link = Link::new(
             ([127, 0, 0, 1], 0).into(),
             Origin::Local { is_accepted: false },
             State::Plaintext,
-        )));
+        );
+        self.adopting.push_back(Adoption::Known(Some(Box::new(link))));
+        self.ops.push(NetOp::Adopt { socket, tag: 0 });
+    }
+
+    /// Serves a connection that a listener of any shard has accepted.
+    pub(crate) fn adopt_accepted(&mut self, socket: Socket, listener: u16, peer: SocketAddr) {
+        self.adopting.push_back(Adoption::Accepted { listener, peer });
         self.ops.push(NetOp::Adopt { socket, tag: 0 });
     }
 
@@ -252,12 +270,14 @@ impl TlsLayer {
 
     fn adopted(&mut self, conn: ConnId, tag: u64, deliver: &mut Deliver<'_>) {
         let mut event = NetEvent::Adopted { conn, tag };
-        match self
-            .adopting
-            .pop_front()
-            .flatten()
-            .filter(|link| !matches!(link.state, State::Closing))
-        {
+        let link = match self.adopting.pop_front() {
+            Some(Adoption::Accepted { listener, peer }) => {
+                return self.on_event(NetEvent::Accepted { conn, listener, peer }, deliver);
+            }
+            Some(Adoption::Known(link)) => link.map(|it| *it),
+            None => None,
+        };
+        match link.filter(|link| !matches!(link.state, State::Closing)) {
             Some(mut link) => {
                 link.identify(conn, &self.gateway, deliver);
                 if let Origin::Local { is_accepted } = &mut link.origin
@@ -508,7 +528,8 @@ impl TlsLayer {
             | NetOp::Close { conn, abort: false }
             | NetOp::Release { conn } => *conn,
             NetOp::Adopt { socket, .. } => {
-                self.adopting.push_back(self.passing.remove(&socket.as_raw_fd()));
+                let link = self.passing.remove(&socket.as_raw_fd());
+                self.adopting.push_back(Adoption::Known(link.map(Box::new)));
                 return self.ops.push(op);
             }
             _ => return self.ops.push(op),

@@ -29,6 +29,7 @@ use crate::core::health::Problem;
 use crate::core::listener::address::{PerAddress, Share};
 use crate::core::security::sasl::{Check, SaslError, Verified};
 use crate::core::security::{Identity, LogBudget};
+use crate::server::socket_buffers::SocketBuffers;
 use crate::settings::live::LiveSettings;
 use crate::settings::principal_rules::PrincipalRules;
 use crate::settings::security::Policy;
@@ -52,6 +53,7 @@ pub(crate) struct Gateway {
     principal_rules: BTreeMap<String, PrincipalRules>,
     shard_listeners: Vec<String>,
     log: LogBudget,
+    link_buffers: SocketBuffers,
 }
 
 impl Gateway {
@@ -79,6 +81,7 @@ impl Gateway {
                 .into_iter()
                 .map(|it| it.name)
                 .collect(),
+            link_buffers: SocketBuffers::dialed(&settings),
             ..Gateway::default()
         })
     }
@@ -171,6 +174,7 @@ impl Gateway {
         node: u32,
     ) -> io::Result<(Socket, TlsState)> {
         let peer = socket.peer_addr()?;
+        self.link_buffers.apply(&socket);
         socket.set_nonblocking(true)?;
         let (socket, session) = match secure(
             TcpStream::from_std(socket)?,

@@ -20,13 +20,14 @@ use std::time::Duration;
 use io_uring::types;
 use rustix::fs::fstat;
 
-use super::RingConfig;
+use super::block_queue::{BlockQueue, Occupancy};
 use super::helper::{Helper, Work, duplicate};
 use super::inject::{self, Injection, Injector};
 use super::request::{FileCall, Request};
 use super::ring::{Kind, Ring, Tag};
 use super::slab::{Key, Slab};
 use super::syncs::SharedSyncs;
+use super::{RingConfig, clock};
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::io::fault::FaultKind;
 use crate::io::file_systems::{Device, directory_used_by};
@@ -189,6 +190,7 @@ struct InFlightOp {
     op: OpId,
     step: Step,
     retries: u8,
+    occupancy: Option<Occupancy>,
 }
 
 /// Files and operations of one reactor.
@@ -201,6 +203,7 @@ pub(super) struct DiskDriver {
     depth: usize,
     helper: Helper,
     syncs: Arc<SharedSyncs>,
+    block_queue: Option<Arc<BlockQueue>>,
     /// The writes in flight that include a flush, by `RWF_DSYNC` or `O_DSYNC`.
     synced_writes: Vec<OpId>,
     /// Directories used since the last [`DiskOp::SyncAll`], which looks up their file systems on the helper thread.
@@ -224,6 +227,7 @@ impl DiskDriver {
             depth: cfg.disk_depth.max(1),
             helper: Helper::new()?,
             syncs: Arc::clone(&cfg.syncs),
+            block_queue: None,
             synced_writes: Vec::new(),
             directories: BTreeSet::new(),
             ready: VecDeque::new(),
@@ -231,6 +235,10 @@ impl DiskDriver {
             plain: cfg.plain,
             faults: None,
         })
+    }
+
+    pub(super) fn share_block_queue(&mut self, queue: Arc<BlockQueue>) {
+        self.block_queue = Some(queue);
     }
 
     /// Installs a fault injector. Files that are already open have no path for its rules to match.
@@ -424,8 +432,24 @@ impl DiskDriver {
     }
 
     fn submit_step(&mut self, ring: &mut Ring, op: OpId, step: Step) {
-        let key = self.flights.insert(InFlightOp { op, step, retries: 0 });
+        let key = self.add_flight(op, step);
         self.push(ring, key);
+    }
+
+    fn add_flight(&mut self, op: OpId, step: Step) -> Key {
+        let bytes = match &step {
+            Step::Write(write) => Some(write.total),
+            Step::Read(read) => Some(read.span),
+            Step::Stalled { .. } => None,
+            _ => Some(0),
+        };
+        let at_device = self.block_queue.as_ref().zip(bytes);
+        self.flights.insert(InFlightOp {
+            op,
+            step,
+            retries: 0,
+            occupancy: at_device.map(|(queue, bytes)| queue.occupy(clock::now().mono, bytes)),
+        })
     }
 
     fn begin(&mut self, ring: &mut Ring, op: OpId, disk_op: DiskOp) {
@@ -468,11 +492,7 @@ impl DiskDriver {
         work: impl FnOnce(&Arc<OwnedFd>) -> Result<Work, DiskError>,
     ) -> Result<(), DiskError> {
         let work = work(&self.root)?;
-        let key = self.flights.insert(InFlightOp {
-            op,
-            step: Step::Helper,
-            retries: 0,
-        });
+        let key = self.add_flight(op, Step::Helper);
         self.helper.run(key, work).inspect_err(|_| {
             self.flights.remove(key);
         })
@@ -581,7 +601,12 @@ impl DiskDriver {
     fn push(&mut self, ring: &mut Ring, key: Key) {
         let root = self.root.as_raw_fd();
         let flight = self.flights.get_mut(key).expect("only living flights are pushed");
-        let entry = entry_of(root, &mut flight.step);
+        let entry = match entry_of(root, &mut flight.step) {
+            Request::File(fd, call) if flight.occupancy.as_ref().is_some_and(|it| it.may_block) => {
+                Request::FileOnWorker(fd, call)
+            }
+            entry => entry,
+        };
         // SAFETY: the entry's paths, vectors, buffers, times and descriptors are owned by the operation, on the heap,
         // and are neither changed nor dropped before `complete` sees the completion of this key.
         unsafe { ring.push(Tag::new(Kind::Disk, key), entry) };

@@ -11,6 +11,7 @@
 
 #![allow(unsafe_code)]
 
+mod block_queue;
 mod clock;
 mod directory;
 mod disk;
@@ -38,6 +39,8 @@ use std::time::Duration;
 
 use thiserror::Error;
 
+#[doc(hidden)]
+pub use block_queue::BlockQueue;
 pub use clock::{now, thread_cpu_ns};
 pub(super) use helper::eventfd;
 pub use inject::{CLASS_ROWS, FiredCounts, Injector};
@@ -319,6 +322,34 @@ impl Reactor {
     #[doc(hidden)]
     pub fn skip_listener(&mut self) {
         self.net.skip_listener();
+    }
+
+    /// Another descriptor of a listener. Shutting it down leaves new connections to the other reactors, until this one's next turn.
+    ///
+    /// # Errors
+    /// When there is no such listener, or no free descriptor.
+    #[doc(hidden)]
+    pub fn listener_socket(&self, index: u16) -> std::io::Result<OwnedFd> {
+        self.net.listener_socket(index)
+    }
+
+    /// Keeps new connections for [`Reactor::next_accepted`], instead of serving them. The caller lets some reactor adopt them.
+    #[doc(hidden)]
+    pub fn hand_out_connections(&mut self) {
+        self.net.hand_out_connections();
+    }
+
+    /// A new connection, with its listener and its peer.
+    #[doc(hidden)]
+    #[inline]
+    pub fn next_accepted(&mut self) -> Option<(OwnedFd, u16, SocketAddr)> {
+        self.net.next_accepted()
+    }
+
+    /// Leaves to the kernel's workers the reads and writes that could block this thread at the device of `queue`.
+    #[doc(hidden)]
+    pub fn share_block_queue(&mut self, queue: Arc<BlockQueue>) {
+        self.disk.share_block_queue(queue);
     }
 
     /// Stops accepting connections. Existing ones stay open.

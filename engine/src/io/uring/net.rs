@@ -259,6 +259,8 @@ pub(super) struct NetDriver {
     large_sends: VecDeque<Key>,
     /// See [`super::Reactor::report_eof`].
     reports_eof: bool,
+    /// See [`super::Reactor::hand_out_connections`].
+    handed_out: Option<VecDeque<(OwnedFd, u16, SocketAddr)>>,
 }
 
 type Handler<'h> = dyn FnMut(NetEvent<'_>) + 'h;
@@ -288,6 +290,7 @@ impl NetDriver {
             to_send: Vec::new(),
             large_sends: VecDeque::new(),
             reports_eof: false,
+            handed_out: None,
         }
     }
 
@@ -366,6 +369,23 @@ impl NetDriver {
         });
         self.arm_accept(ring, index);
         Ok((index, bound))
+    }
+
+    pub(super) fn listener_socket(&self, index: u16) -> std::io::Result<OwnedFd> {
+        let listener = self.listeners.get(usize::from(index));
+        listener
+            .and_then(|it| it.fd.as_ref())
+            .ok_or(std::io::ErrorKind::NotFound)?
+            .try_clone()
+    }
+
+    pub(super) fn hand_out_connections(&mut self) {
+        self.handed_out.get_or_insert_default();
+    }
+
+    #[inline]
+    pub(super) fn next_accepted(&mut self) -> Option<(OwnedFd, u16, SocketAddr)> {
+        self.handed_out.as_mut()?.pop_front()
     }
 
     pub(super) fn skip_listener(&mut self) {
@@ -547,7 +567,16 @@ impl NetDriver {
         }
         if !listener.armed && listener.open {
             match -cqe.result {
-                errno @ (libc::EMFILE | libc::ENFILE | libc::ENOBUFS | libc::ENOMEM) => {
+                // Another thread has shut the listener down.
+                libc::EINVAL
+                    if listener
+                        .fd
+                        .as_ref()
+                        .is_some_and(|fd| socket::start_listening(fd).is_ok()) =>
+                {
+                    self.arm_accept(ring, index as u16);
+                }
+                errno @ (libc::EMFILE | libc::ENFILE | libc::ENOBUFS | libc::ENOMEM | libc::EINVAL) => {
                     tracing::warn!(errno, "accept failed; pausing briefly");
                     listener.retry_at = Some(clock::now().mono.saturating_add(ACCEPT_PAUSE));
                 }
@@ -557,6 +586,9 @@ impl NetDriver {
         if let Some(fd) = socket {
             // After a reset there is no peer address, but what the peer sent can still be read.
             let peer = socket::peer_addr(&fd).unwrap_or(SocketAddr::from(([0; 4], 0)));
+            if let Some(handed_out) = &mut self.handed_out {
+                return handed_out.push_back((fd, index as u16, peer));
+            }
             let key = self.insert(fd);
             let (conn, listener) = (conn_id(key), index as u16);
             handler(NetEvent::Accepted { conn, listener, peer });

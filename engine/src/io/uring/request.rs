@@ -17,6 +17,8 @@ const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
 pub(super) enum Request {
     /// On a file, or on a path below a directory.
     File(RawFd, FileCall),
+    /// The same, but it must not begin on the submitting thread.
+    FileOnWorker(RawFd, FileCall),
     Ready(RawFd, ReadyCall),
     /// The same time in both forms.
     Timeout(Duration, *const Timespec),
@@ -79,6 +81,8 @@ impl Request {
         match self {
             // SAFETY: the caller's.
             Request::File(fd, call) => unsafe { call.entry(Fd(fd)) },
+            // SAFETY: the caller's.
+            Request::FileOnWorker(fd, call) => unsafe { call.entry(Fd(fd)) }.flags(squeue::Flags::ASYNC),
             Request::Ready(fd, call) => call.entry(Fd(fd)),
             Request::Timeout(_, time) => opcode::Timeout::new(time).build(),
             Request::Wake(fd, tag) => opcode::MsgRingData::new(Fd(fd), 0, tag.bits(), None).build(),

@@ -31,9 +31,12 @@ pub(super) fn listen(addr: SocketAddr) -> io::Result<OwnedFd> {
     set(&fd, libc::SOL_SOCKET, libc::SO_REUSEADDR)?;
     set(&fd, libc::SOL_SOCKET, libc::SO_REUSEPORT)?;
     bind(&fd, addr)?;
+    start_listening(&fd).map(|()| fd)
+}
+
+pub(super) fn start_listening(fd: &OwnedFd) -> io::Result<()> {
     // SAFETY: a call on our own descriptor; it touches no memory.
-    check(unsafe { libc::listen(fd.as_raw_fd(), BACKLOG) })?;
-    Ok(fd)
+    check(unsafe { libc::listen(fd.as_raw_fd(), BACKLOG) }).map(drop)
 }
 
 /// Sends small writes at once, and detects peers that vanished.

@@ -37,6 +37,9 @@ fn a_tuned_two_socket_host_needs_no_fix() {
             "I/O scheduler: nvme0n1: none",
             "FUA: nvme0n1: supported, so a journal write needs no cache flush",
             "interrupts: nvme0n1: IRQ 41-42 on CPU 5-6",
+            "TCP: tcp_slow_start_after_idle is off",
+            "TCP: tcp_wmem allows 16384 KiB per connection",
+            "TCP: tcp_rmem allows 32768 KiB per connection",
             "CPU governor: performance on CPU 0-7",
             "NUMA: 2 nodes",
             "NUMA: nvme0n1 is on node 1, with 4 of the 8 usable CPUs",
@@ -66,6 +69,8 @@ fn running_the_commands_fixes_a_badly_tuned_host() {
             ("irq/41/smp_affinity_list", "0"),
             ("irq/42/smp_affinity_list", "1"),
             ("sys/kernel/numa_balancing", "1"),
+            ("sys/net/ipv4/tcp_slow_start_after_idle", "1"),
+            ("sys/net/ipv4/tcp_wmem", "4096\t16384\t4194304"),
         ],
     );
     tree.files(
@@ -83,6 +88,8 @@ fn running_the_commands_fixes_a_badly_tuned_host() {
             "echo 'write back' | sudo tee /sys/block/nvme0n1/queue/write_cache",
             "echo 4 | sudo tee /proc/irq/41/smp_affinity_list && echo 5 | sudo tee /proc/irq/42/smp_affinity_list",
             "echo 2 | sudo tee /sys/block/nvme0n1/queue/rq_affinity",
+            "echo 0 | sudo tee /proc/sys/net/ipv4/tcp_slow_start_after_idle",
+            "echo '4096 16384 16777216' | sudo tee /proc/sys/net/ipv4/tcp_wmem",
             "for cpu in 2 5; do echo performance | sudo tee /sys/devices/system/cpu/cpu$cpu/cpufreq/scaling_governor; done",
             "echo 0 | sudo tee /proc/sys/kernel/numa_balancing",
         ]
@@ -341,7 +348,7 @@ fn cgroup_v1_limits_are_found_and_lifted() {
 #[test]
 fn an_empty_tree_is_unknown() {
     let findings = Tree::empty().examine(&["/data"]);
-    assert_eq!(findings.len(), 7);
+    assert_eq!(findings.len(), 10);
     assert!(
         findings
             .iter()

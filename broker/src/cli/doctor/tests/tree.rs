@@ -43,6 +43,9 @@ impl Tree {
             "/proc",
             &[
                 ("sys/kernel/numa_balancing", "0"),
+                ("sys/net/ipv4/tcp_slow_start_after_idle", "0"),
+                ("sys/net/ipv4/tcp_wmem", "4096\t16384\t16777216"),
+                ("sys/net/ipv4/tcp_rmem", "4096\t131072\t33554432"),
                 ("sys/vm/zone_reclaim_mode", "0"),
                 ("self/status", "Name:\tringfence\nCpus_allowed_list:\t0-63"),
                 ("self/cgroup", "0::/system.slice/ringfence.service"),

@@ -110,7 +110,9 @@ impl Portable {
     fn start(&mut self, tag: Tag, request: Request) {
         match request {
             // SAFETY: the contract of `push` holds until the completion.
-            Request::File(fd, call) => unsafe { self.pool.run(tag, fd, call) },
+            Request::File(fd, call) | Request::FileOnWorker(fd, call) => unsafe {
+                self.pool.run(tag, fd, call);
+            },
             Request::Ready(fd, call) => self.waiting.push((tag, fd, call)),
             Request::Timeout(time, _) => self.timers.push((tag, Instant::now() + time)),
             Request::Wake(..) => self.completed.push(Cqe::last(tag, -libc::EOPNOTSUPP)),
