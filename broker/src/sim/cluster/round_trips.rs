@@ -42,7 +42,7 @@ enum Kind {
     FullWindow,
     /// Another partition catches up on the same link.
     CatchUp,
-    /// The same, while that partition takes writes too.
+    /// The same, while that partition takes writes too, which a nearer follower commits.
     BusyCatchUp,
 }
 
@@ -231,6 +231,10 @@ fn send_during_catch_up(cluster: &mut Cluster, load: &mut Load, kind: Kind) -> R
     backlog.finish(cluster)?;
     let topology = cluster.network.topology.as_mut().expect("the scenario has one");
     topology.port(replicas[2].0).bytes_per_second = Some(PORT_BYTES_PER_SECOND);
+    if kind == Kind::BusyCatchUp {
+        // The new replica then always trails the high watermark, however soon its disk takes the records.
+        topology.port(replicas[1].0).zone = topology.port(replicas[0].0).zone;
+    }
     let request = ReassignRequest {
         topic: "backlog".to_owned(),
         moves: vec![Move {
