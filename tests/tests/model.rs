@@ -5,6 +5,8 @@
 
 #[path = "model/election.rs"]
 mod election;
+#[path = "model/handover.rs"]
+mod handover;
 #[path = "model/open_fetch.rs"]
 mod open_fetch;
 #[path = "model/quorum.rs"]
