@@ -455,6 +455,22 @@ pub enum Mutant {
     DeletedTopicGoesAtOnce,
     /// Metadata from a backup deletes by its own settings, although the bucket has newer ones.
     BackupOverrulesBucket,
+    /// The controller stores a planned election without waiting for the leader.
+    ElectionIgnoresHandover,
+    /// A leader that hands over reports that it is ready before its ISR has its last records.
+    HandoverSkipsCommit,
+    /// A leader that hands over goes on appending.
+    HandoverKeepsAppending,
+    /// A leader holds its writes for as long as the controller stays silent.
+    HoldNeverEnds,
+    /// A broker that is about to lead refuses requests.
+    NextLeaderRefuses,
+    /// One partition's burst takes the whole window of a link, whatever that carries.
+    BurstFillsWindow,
+    /// A follower outside the ISR paces the records that commits wait for like its backlog.
+    JoinerPacesAwaitedRecords,
+    /// A replica that was just removed is added again in the same leader epoch.
+    ReadmissionKeepsEpoch,
 }
 
 #[cfg(feature = "canary")]

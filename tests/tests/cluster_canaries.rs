@@ -1349,6 +1349,49 @@ fn breaking_a_rule_of_the_session_is_caught() {
 }
 
 #[test]
+fn a_rough_operation_is_noticed() {
+    for (mutant, variants, symptom) in [
+        (
+            Mutant::ElectionIgnoresHandover,
+            &["preferred election"][..],
+            "ends in doubt",
+        ),
+        (
+            Mutant::HandoverSkipsCommit,
+            &["preferred election"],
+            "ends in doubt",
+        ),
+        (
+            Mutant::HandoverKeepsAppending,
+            &["preferred election"],
+            "ends in doubt",
+        ),
+        (
+            Mutant::NextLeaderRefuses,
+            &["preferred election"],
+            "refuses a write",
+        ),
+        (
+            Mutant::JoinerPacesAwaitedRecords,
+            &["added replica"],
+            "above the limit",
+        ),
+        (Mutant::BurstFillsWindow, &["burst"], "above the limit"),
+        (
+            Mutant::CatchUpIgnoresDistance,
+            &["busy rejoin"],
+            "it does not happen that all replicas are in sync",
+        ),
+    ] {
+        assert_mode_catches(
+            Canary::Mutant(mutant),
+            scripted(Scenario::Operations, variants),
+            symptom,
+        );
+    }
+}
+
+#[test]
 fn a_second_round_trip_is_noticed() {
     for (mutant, variants, symptom) in [
         (
@@ -1358,11 +1401,6 @@ fn a_second_round_trip_is_noticed() {
         ),
         (Mutant::FetchNeverStaysOpen, &["16 partitions"], "above the limit"),
         (Mutant::CreditIsKept, &["large batches"], "gets error 7"),
-        (
-            Mutant::CatchUpIgnoresDistance,
-            &["busy catch-up"],
-            "does not catch up",
-        ),
         (
             Mutant::JoinerIsNeverAwaited,
             &["busy catch-up"],

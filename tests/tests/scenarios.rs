@@ -99,6 +99,12 @@ fn an_acknowledgement_takes_one_round_trip() {
     told(Scenario::RoundTrips, 15);
 }
 
+/// Each operation, with one owner and with four.
+#[test]
+fn producers_hardly_notice_routine_operations() {
+    told(Scenario::Operations, 22);
+}
+
 #[test]
 fn a_sick_broker_is_evicted_across_zones() {
     told(Scenario::SickInZones, 5);

@@ -9,6 +9,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
 
 use crate::core::metadata::fenced::RegisteredBrokers;
+use crate::core::metadata::handovers::{HandoverId, PlannedHandover};
 use crate::core::metadata::topic::Topic;
 use crate::core::wire::{IsrRequest, LogReport, LogRequest};
 use crate::protocol::native::{NodeId, PartitionStatus, Request, Response, ShardStatus};
@@ -44,6 +45,10 @@ pub(crate) enum ControlCommand {
     /// The controller's verdict has changed.
     SlowBroker(Option<crate::core::metadata::slowness::SlowBroker>),
     Unreached(crate::core::metadata::unreached::UnreachedBrokers),
+    /// The planned handovers that the controller lists. It precedes the topics of its update.
+    Handovers(Arc<[PlannedHandover]>),
+    /// Follows those topics, and ends the handovers that are over or no longer listed.
+    EndHandovers,
     /// The replicas on these drives are offline.
     FailedDrives(crate::core::metadata::drives::FailedDrives),
     /// The broker's controller session lasts until this monotonic time, in nanoseconds. After that, the controller may
@@ -105,6 +110,8 @@ pub(crate) enum ShardEvent {
     },
     /// The response to [`ControlCommand::ReportLogEnds`].
     LogEnds(Vec<LogReport>),
+    /// The whole ISR has the clients' records of these partitions, and their leader takes no more.
+    ReadyToHandOver(Vec<HandoverId>),
     /// The shard needs producer ids.
     ProducerIdsWanted,
     /// The response to [`ControlCommand::Report`].

@@ -155,6 +155,14 @@ impl Store {
         self.check_target(log, request, request.epoch, false).map(|_| ())
     }
 
+    /// Stops pacing the copies that wait for this log, because a commit has come to depend on them.
+    #[doc(hidden)]
+    pub fn expedite_copies(&mut self, log: LogHandle) {
+        for waiting in self.log_mut(log.0).into_iter().flat_map(|log| &mut log.waiting) {
+            waiting.request.is_awaited = true;
+        }
+    }
+
     /// Lets [`Store::append`] accept batches of any size for this partition, until the process ends. This is for an
     /// owner that limits new data itself, and must be able to rewrite stored data under any later limits.
     pub fn lift_batch_limit(&mut self, partition: PartitionId) {

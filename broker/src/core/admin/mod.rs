@@ -408,7 +408,7 @@ impl<S: MetadataStore> AdminService<S> {
             self.catalog.follow(self.followed)?;
         }
         let (was_slow, had_failed) = (records.slow_broker(), records.failed_drives().clone());
-        let were_unreached = records.unreached().clone();
+        let (were_unreached, had_handovers) = (records.unreached().clone(), !records.handovers().is_empty());
         let Some(update) = records.apply(page, self.catalog.defaults()) else {
             return Ok(());
         };
@@ -425,6 +425,11 @@ impl<S: MetadataStore> AdminService<S> {
             commands.extend(to_all(shards, || {
                 ControlCommand::Unreached(records.unreached().clone())
             }));
+        }
+        let has_handovers = had_handovers || !records.handovers().is_empty();
+        if has_handovers {
+            let listed: Arc<[_]> = records.handovers().into();
+            commands.extend(to_all(shards, || ControlCommand::Handovers(Arc::clone(&listed))));
         }
         if failed_drives != had_failed {
             commands.extend(to_all(shards, || {
@@ -487,6 +492,9 @@ impl<S: MetadataStore> AdminService<S> {
             self.send_drop(Job::Clear(dropped, initiator), topic, partitions, commands);
         }
         self.send_metadata(update.topics, commands);
+        if has_handovers {
+            commands.extend(to_all(shards, || ControlCommand::EndHandovers));
+        }
         for topic in update.forgotten {
             tracing::warn!(%topic, "topic is no longer in the cluster metadata; keeping its files");
             let partitions = Vec::new();
@@ -690,7 +698,10 @@ impl<S: MetadataStore> AdminService<S> {
             ShardEvent::CommandDone { token, failed } => self.on_command_done(token, failed, commands),
             ShardEvent::ProducerIdsWanted => commands.push((shard, self.producer_block(fresh_id))),
             // A single node has no replication.
-            ShardEvent::Dial { .. } | ShardEvent::AlterIsr { .. } | ShardEvent::LogEnds(_) => {
+            ShardEvent::Dial { .. }
+            | ShardEvent::AlterIsr { .. }
+            | ShardEvent::LogEnds(_)
+            | ShardEvent::ReadyToHandOver(_) => {
                 tracing::error!(news = ?event, "unexpected cluster event on a single node");
             }
             ShardEvent::Report {

@@ -65,8 +65,11 @@ impl Controller {
             topics: &self.topics,
             brokers: &self.brokers,
         };
-        let is_pending =
-            |at: PartitionId| self.elections.is_moving(at) || self.writes.is_writing(chunk_of(at));
+        let is_pending = |at: PartitionId| {
+            self.elections.is_moving(at)
+                || self.elections.awaits_handover(at)
+                || self.writes.is_writing(chunk_of(at))
+        };
         for action in self.balancer.poll(now, state, is_pending) {
             self.apply(action, out);
         }

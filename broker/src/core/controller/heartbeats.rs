@@ -1,9 +1,10 @@
 //! Responses to heartbeats, which carry the metadata to the brokers.
 //!
 //! Each broker has one parked heartbeat, which asks for the changes since its revision. It completes when there is a
-//! change, when its wait expires, or when the broker sends the next one.
+//! change, when its wait expires, or when the broker sends the next one. A broker can therefore get one update per round trip.
+//! During a planned handover writes would wait for that, so the broker then sends *spare* heartbeats, each good for one more response.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_engine::types::{Offset, PartitionId, TopicId};
 
@@ -13,10 +14,11 @@ use super::{Controller, MS, Outbox, respond};
 use crate::canary::Mutant;
 use crate::core::features::FeatureLevel;
 use crate::core::metadata::fenced::RegisteredBrokers;
+use crate::core::metadata::handovers::SPARE_HEARTBEATS;
 use crate::core::metadata::page::{MetadataPage, TopicUpdate};
 use crate::core::tuning::Threshold;
 use crate::core::wire::{Heartbeat, LogRequest, Update};
-use crate::protocol::native::{ControllerEpoch, Response, TopicGone};
+use crate::protocol::native::{ControllerEpoch, NodeId, Response, TopicGone};
 
 /// Time for ISR requests that leaders sent before a decision to reach the controller.
 const QUIET_PERIOD_NS: u64 = 100_000_000;
@@ -25,18 +27,30 @@ const REPORT_RETRY_NS: u64 = 500 * MS;
 
 #[derive(Debug)]
 struct ParkedHeartbeat {
-    call: u64,
+    /// Those of its spares and its own, each with the end of its wait. They get their responses in this order.
+    calls: VecDeque<(u64, u64)>,
     /// The broker's revision; `None` if it has no metadata of this term.
     known: Option<u64>,
-    until: u64,
     /// An earlier release would take the [counts](crate::core::metadata::rollback) for deleted topics.
     wants_counts: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct SentPage {
+    /// The broker's revision once it has applied the page.
+    revision: u64,
+    /// The controller's at that time.
+    latest: u64,
+    /// It counts as lost from then on.
+    until: u64,
 }
 
 /// Parked heartbeats, and what each broker has been sent.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     parked: BTreeMap<u32, ParkedHeartbeat>,
+    /// What is on its way to each broker. Sending it again would use up the spares.
+    sent: BTreeMap<u32, SentPage>,
     /// Replicas that brokers shall report on, when they were asked, and the log start to adopt first.
     asked: BTreeMap<(u32, PartitionId), (u64, Option<Offset>)>,
     /// Brokers that keep a [copy of the metadata](crate::core::metadata::copy).
@@ -61,6 +75,12 @@ impl Sessions {
         self.full_update_at.contains_key(&node)
     }
 
+    pub(super) fn has_acknowledged(&self, node: u32, revision: u64) -> bool {
+        self.acknowledged
+            .get(&node)
+            .is_some_and(|known| *known >= revision)
+    }
+
     /// Whether no broker has been sent metadata in this term.
     pub(super) fn has_sent_no_metadata(&self) -> bool {
         self.full_update_at.is_empty()
@@ -69,7 +89,7 @@ impl Sessions {
     /// Ends the wait of a broker's parked heartbeat, so that it sends the next one.
     pub(super) fn request_heartbeat(&mut self, node: u32) {
         if let Some(heartbeat) = self.parked.get_mut(&node) {
-            heartbeat.until = 0;
+            heartbeat.calls.iter_mut().for_each(|(_, until)| *until = 0);
         }
     }
 
@@ -127,39 +147,63 @@ impl Controller {
     #[must_use]
     pub(crate) fn has_propagated_decisions(&self, me: u32) -> bool {
         let last = self.changes.last();
-        let has = |node: u32| {
-            self.sessions
-                .acknowledged
-                .get(&node)
-                .is_some_and(|acknowledged| *acknowledged >= last)
-        };
+        let has = |node: u32| self.sessions.has_acknowledged(node, last);
         let mut others = self.brokers.live().map(|broker| broker.info.node.0);
         self.stepped_at >= self.changed.1 + QUIET_PERIOD_NS && others.all(|node| node == me || has(node))
     }
 
+    /// Handovers travel with the broker list.
+    pub(super) fn announce_handovers(&mut self) {
+        self.elections.publish_handovers(|| {
+            self.changes.note(Item::Brokers);
+            self.changes.last()
+        });
+    }
+
     /// Parks a heartbeat until there is something to send, and completes the broker's previous one.
     pub(super) fn park(&mut self, now: u64, call: u64, request: Heartbeat, out: &mut Outbox) {
-        let heartbeat = ParkedHeartbeat {
-            call,
+        let mut heartbeat = ParkedHeartbeat {
+            calls: VecDeque::new(),
             known: (request.controller_epoch == self.epoch).then_some(request.known),
-            until: now + u64::from(request.max_wait_ms) * MS,
             wants_counts: !request.counts.is_empty(),
         };
         self.registrar.on_report(request.broker.node.0, request.registry);
         if let Some(known) = heartbeat.known {
             self.sessions.acknowledged.insert(request.broker.node.0, known);
         }
-        if let Some(old) = self.sessions.parked.insert(request.broker.node.0, heartbeat) {
-            self.complete(&old, self.empty_response(old.known), out);
+        let is_unseen = |page: &SentPage| heartbeat.known.is_some_and(|known| known < page.revision);
+        if !(request.keeps_spares
+            && self
+                .sessions
+                .sent
+                .get(&request.broker.node.0)
+                .is_some_and(is_unseen))
+        {
+            self.sessions.sent.remove(&request.broker.node.0);
         }
+        if let Some(mut old) = self.sessions.parked.remove(&request.broker.node.0) {
+            while old.calls.len() > if request.keeps_spares { SPARE_HEARTBEATS } else { 0 } {
+                let response = self.empty_response(old.known);
+                self.complete(&mut old, response, out);
+            }
+            heartbeat.calls = old.calls;
+        }
+        heartbeat
+            .calls
+            .push_back((call, now + u64::from(request.max_wait_ms) * MS));
+        self.sessions.parked.insert(request.broker.node.0, heartbeat);
     }
 
     /// Counts are confirmed only after the takeover, by which the other brokers have reported theirs.
-    fn complete(&self, heartbeat: &ParkedHeartbeat, mut response: Update, out: &mut Outbox) {
+    fn complete(&self, heartbeat: &mut ParkedHeartbeat, mut response: Update, out: &mut Outbox) {
+        let (call, _) = heartbeat
+            .calls
+            .pop_front()
+            .expect("a parked heartbeat has a call");
         if heartbeat.wants_counts && self.has_taken_over() {
             response.counts = self.brokers.heartbeat_counts();
         }
-        respond(heartbeat.call, Response::Session(response.into()), out);
+        respond(call, Response::Session(response.into()), out);
     }
 
     /// Responds to a superseded heartbeat. Only its sender can tell whether it was rolled back.
@@ -199,7 +243,7 @@ impl Controller {
             let known = heartbeat.known.filter(|known| {
                 Some(*known) != outdated && self.changes.allows_incremental_update(*known, since)
             });
-            let until = heartbeat.until;
+            let (until, sent) = (heartbeat.calls[0].1, self.sessions.sent.get(&node).copied());
             if let (Some(named), None) = (heartbeat.known, known) {
                 self.sessions.outdated.insert(node, named);
             }
@@ -208,15 +252,28 @@ impl Controller {
                 false => Vec::new(),
             };
             let is_behind = known != Some(self.changes.last()) || self.registrar.has_changes_for(node);
-            let has_changes = is_behind && !self.writes.is_group_incomplete(now);
-            let response = match admitted && (has_changes || !asked.is_empty()) {
+            let is_sent = sent.is_some_and(|page| page.latest == self.changes.last() && now < page.until);
+            let has_changes = is_behind && !is_sent && !self.writes.is_group_incomplete(now);
+            let is_update = admitted && (has_changes || !asked.is_empty());
+            let response = match is_update {
                 true => self.next_update(node, known, asked),
                 // With its revision, the response would tell a broker that is behind, such as a fenced one, that it is current.
                 false if now >= until => self.empty_response(known.filter(|it| *it == self.changes.last())),
                 false => continue,
             };
-            if let Some(heartbeat) = self.sessions.parked.remove(&node) {
-                self.complete(&heartbeat, response, out);
+            if let Some(mut heartbeat) = self.sessions.parked.remove(&node) {
+                if let Some((_, until)) = heartbeat.calls.back().filter(|_| is_update) {
+                    let page = SentPage {
+                        revision: response.metadata.revision,
+                        latest: self.changes.last(),
+                        until: *until,
+                    };
+                    self.sessions.sent.insert(node, page);
+                }
+                self.complete(&mut heartbeat, response, out);
+                self.sessions
+                    .parked
+                    .extend((!heartbeat.calls.is_empty()).then_some((node, heartbeat)));
             }
         }
     }
@@ -248,6 +305,7 @@ impl Controller {
             },
             unreached: self.brokers.newcomers().unreached_for(node),
             prevailing: self.defaults.prevailing_over(node),
+            handovers: self.elections.handovers_for(NodeId(node), |at| self.record(at)),
             ..MetadataPage::default()
         }
     }

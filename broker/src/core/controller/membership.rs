@@ -75,6 +75,8 @@ impl Controller {
         self.apply_profile(node, request.disk, take(&mut request.profile));
         self.elections
             .on_heartbeat(now, NodeId(node), take(&mut request.isr_changes));
+        self.elections
+            .on_ready_handovers(now, NodeId(node), request.ready_handovers.take());
         for dropped in &request.dropped {
             self.on_dropped(node, dropped);
         }

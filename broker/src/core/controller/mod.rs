@@ -555,7 +555,7 @@ impl Controller {
             return self.reconcile(now.mono, out);
         }
         let (elections, cx) = self.elections();
-        elections.review_isr_changes(&cx);
+        elections.review_waits(&cx);
         self.adopt_registry();
         for (call, request, fresh) in std::mem::take(&mut self.delayed) {
             self.on_admin_request(now, call, request, fresh, out);
@@ -572,6 +572,7 @@ impl Controller {
         self.drive_balancer(now.mono, out);
         self.drive_surveys();
         self.write_records(out);
+        self.announce_handovers();
         self.follow_defaults(out);
         self.finish_waiters(out);
         self.remove_tombstones(out);

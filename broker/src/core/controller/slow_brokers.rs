@@ -185,6 +185,7 @@ impl SlowBrokers {
     }
 
     fn convict(&mut self, now: u64, slow: SlowBroker) {
+        tracing::debug!(node = slow.node, reports = ?self.reports, "the evidence against a slow broker");
         self.offenses
             .retain(|_, it| now < it.last_slow_at + RELAPSE_WINDOW_NS);
         let relapses = self.offenses.get(&slow.node).map_or(0, |it| it.relapses + 1);
@@ -213,9 +214,11 @@ impl SlowBrokers {
         );
         let links = links.filter(|node| !self.is_excused(*node));
         let links = links.map(|node| (node, SlowPart::Link, Drives::ALL));
-        let disk = self.slow_disk().map(|node| match &self.reports[&node].1 {
-            report if report.lacks_cpu => (node, SlowPart::Link, Drives::ALL),
-            report => (node, SlowPart::Disk, report.slowest),
+        let disk = self.slow_disk().and_then(|node| match &self.reports[&node].1 {
+            report if report.lacks_cpu => {
+                (!self.is_excused(node)).then_some((node, SlowPart::Link, Drives::ALL))
+            }
+            report => Some((node, SlowPart::Disk, report.slowest)),
         });
         links.chain(disk).map(|(node, part, drives)| SlowBroker {
             node,
@@ -236,7 +239,7 @@ impl SlowBrokers {
         blamed.into_keys().collect()
     }
 
-    /// Whether a broker fills its link by catching up. One that has fallen behind since its eviction has no such excuse.
+    /// Whether a broker fills its link or its CPUs by catching up. One that has fallen behind since its eviction has no such excuse.
     fn is_excused(&self, node: u32) -> bool {
         self.verdict.is_none_or(|it| it.node != node)
             && self.reports.get(&node).is_some_and(|(_, it)| it.is_catching_up)
@@ -322,6 +325,19 @@ mod tests {
             };
             self.run(ms, report).map(|(node, _)| node)
         }
+    }
+
+    #[test]
+    fn a_broker_that_spends_its_cpus_on_catching_up_is_not_slow() {
+        let verdict = |is_catching_up| {
+            Rig::default().run(2_000, |node| Latencies {
+                disk: Some(if node == 2 { 50 * MS } else { MS }),
+                lacks_cpu: node == 2,
+                is_catching_up: is_catching_up && node == 2,
+                ..Latencies::default()
+            })
+        };
+        assert_eq!([true, false].map(verdict), [None, Some((2, SlowPart::Link))]);
     }
 
     #[test]

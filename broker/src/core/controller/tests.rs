@@ -5,6 +5,7 @@ mod deletion;
 mod exhausted;
 mod expansions;
 mod features;
+mod handovers;
 mod inherited;
 mod invariants;
 mod isolation;

@@ -377,8 +377,16 @@ impl Controller {
             open.any(|write| matches!(write, Write::Broker { node, .. } if waiter.admits(*node)))
         };
         let is_deferred = |waiter: &Waiter| {
-            matches!(waiter.then, WaiterAction::Elected { .. })
-                && (waiter.chunks.iter()).any(|chunk| self.elections.is_deferring(self.stepped_at, *chunk))
+            let awaits_handover = |chunk: &ChunkId| self.elections.awaits_handover_in(*chunk);
+            let awaits_quorum = |chunk: &ChunkId| self.elections.is_deferring(self.stepped_at, *chunk);
+            match waiter.then {
+                WaiterAction::Admit { .. } => false,
+                WaiterAction::Elected { .. } => waiter
+                    .chunks
+                    .iter()
+                    .any(|it| awaits_handover(it) || awaits_quorum(it)),
+                WaiterAction::Moved { .. } => waiter.chunks.iter().any(awaits_handover),
+            }
         };
         // From the end: chunks are written in order, so the last one is busy longest.
         let (waiting, done) = waiters.into_iter().partition::<Vec<_>, _>(|waiter| {

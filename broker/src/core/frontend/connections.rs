@@ -230,6 +230,7 @@ impl Connections {
                     crate::protocol::native::scenario::ScenarioRequest::API,
                     crate::protocol::native::share::API,
                     crate::core::wire::replication::BATCHED_READS,
+                    crate::protocol::native::catch_up::API,
                 ],
             ]
             .concat(),

@@ -54,6 +54,7 @@ use crate::protocol::Protocol;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::RequestError;
 use crate::protocol::kafka::wire::DecodeError;
+use crate::protocol::native::catch_up::CatchUpCredit;
 use crate::protocol::native::push::Registration;
 use crate::protocol::native::scenario::Kind;
 use crate::protocol::native::{Ack, Api, FetchRequest, FetchedPartition, Frame, Response};
@@ -108,6 +109,7 @@ pub(crate) enum Action {
         request: FetchRequest,
     },
     FollowerAck(Replica, ConnId, Vec<Ack>),
+    CatchUpCredit(Replica, ConnId, CatchUpCredit),
     FollowerGone(Replica),
     /// The result goes to [`Frontend::respond_with_report`].
     Report(NativeCall, PartitionId),

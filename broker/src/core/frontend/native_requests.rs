@@ -17,6 +17,7 @@ use crate::core::share::ShareIo;
 use crate::core::transaction::TransactionCall;
 use crate::protocol::acl::AclOperation;
 use crate::protocol::error::WireError;
+use crate::protocol::native::catch_up::CatchUpCredit;
 use crate::protocol::native::json::JsonRequest;
 use crate::protocol::native::push::Registration;
 use crate::protocol::native::traffic::{MAX_ROWS, Traffic, TrafficRequest};
@@ -59,6 +60,9 @@ impl Frontend {
         }
         if greeted && (transaction::is_transaction(&frame.header) || share::is_share_state(&frame.header)) {
             return self.on_peer_call(cx, call, frame);
+        }
+        if greeted && CatchUpCredit::is_in(&frame.header) {
+            return self.on_catch_up_credit(cx, call, &frame.tail());
         }
         if greeted && TrafficRequest::is_in(&frame.header) {
             return self.on_traffic_request(cx, call, &frame.tail());
@@ -188,6 +192,20 @@ impl Frontend {
         };
         let refusal = match (self.listener.replica(call.conn), request) {
             (Some(_), Some((operation, reply_to))) => return self.submit(cx, operation, reply_to),
+            (Some(_), None) => Refusal::of(WireError::InvalidRequest),
+            (None, _) => Refusal::because(DENIED, crate::core::security::UNPROVEN_BROKER),
+        };
+        self.respond(cx, call, Response::Refused(refusal));
+    }
+
+    fn on_catch_up_credit(&mut self, cx: &mut Context<'_>, call: NativeCall, tail: &[u8]) {
+        let refusal = match (self.listener.replica(call.conn), CatchUpCredit::decode(tail)) {
+            (Some(peer), Some(credit)) => {
+                self.listener.skip(cx.now, call.conn, call.seq, &mut cx.out.net);
+                return self
+                    .actions
+                    .push_back(Action::CatchUpCredit(peer, call.conn, credit));
+            }
             (Some(_), None) => Refusal::of(WireError::InvalidRequest),
             (None, _) => Refusal::because(DENIED, crate::core::security::UNPROVEN_BROKER),
         };

@@ -46,7 +46,7 @@ pub(crate) struct Identity {
 }
 
 /// What only the driver knows about the broker's disks.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct DiskStatus {
     /// Commits of the local metadata are not durable yet.
     pub(crate) is_syncing: bool,
@@ -178,6 +178,7 @@ impl Member {
                 });
             }
             ShardEvent::LogEnds(logs) => self.reports.add_logs(logs),
+            ShardEvent::ReadyToHandOver(ids) => self.reports.add_ready_handovers(ids),
             other => return Some(other),
         }
         None
@@ -207,7 +208,7 @@ impl Member {
         self.reports.add_dropped(admin.take_dropped());
         self.reports
             .is_urgent(self.session.is_response_due(), &self.tuning)
-            || self.session.is_idle()
+            || self.session.lacks_heartbeat()
     }
 
     /// The next heartbeat, which the caller sends at the monotonic time `now`.
@@ -253,6 +254,8 @@ impl Member {
             stamp: Some(admin.copy().head.stamp),
             copy: std::mem::take(&mut self.is_copy_wanted).then(|| Box::new(admin.copy().clone())),
             registry: Some(publisher.mirror().borrow().report()),
+            keeps_spares: self.session.keeps_spares(),
+            ready_handovers: Some(reports.ready_handovers),
             reach: self.contacts.as_ref().map(Contacts::report),
         };
         heartbeat.latencies.is_catching_up |= now < *self.rejoins_until.get_or_insert(now + MAX_REJOIN_NS);

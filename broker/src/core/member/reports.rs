@@ -1,13 +1,15 @@
 //! What a broker has yet to tell the controller.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
 use ringfence_engine::types::PartitionId;
 
 use super::HeartbeatId;
+use crate::core::metadata::handovers::HandoverId;
 use crate::core::tuning::{Threshold, Tuning};
 use crate::core::wire::{IsrChange, LogReport, ShardHealth};
+use crate::ordered::CollectTree;
 use crate::protocol::native::{FailedReplica, PartitionsDropped};
 
 /// The reports in one heartbeat.
@@ -17,6 +19,7 @@ pub(super) struct Sent {
     pub(super) isr_changes: Vec<IsrChange>,
     pub(super) logs: Vec<LogReport>,
     pub(super) dropped: Vec<PartitionsDropped>,
+    pub(super) ready_handovers: BTreeSet<HandoverId>,
 }
 
 #[derive(Debug, Default)]
@@ -27,6 +30,8 @@ pub(super) struct Reports {
     logs: Vec<LogReport>,
     /// Each with the first heartbeat that carried it. Nothing would ask for these again, so they repeat until a response.
     dropped: Vec<(Option<HeartbeatId>, PartitionsDropped)>,
+    /// These repeat until a response too, because writes are held meanwhile.
+    ready_handovers: BTreeMap<HandoverId, Option<HeartbeatId>>,
     is_urgent: bool,
     /// The ISR changes sent since the last response.
     unanswered_changes: usize,
@@ -58,6 +63,11 @@ impl Reports {
         self.hurry();
     }
 
+    pub(super) fn add_ready_handovers(&mut self, ids: Vec<HandoverId>) {
+        self.ready_handovers.extend(ids.into_iter().map(|id| (id, None)));
+        self.hurry();
+    }
+
     pub(super) fn add_dropped(&mut self, dropped: Vec<PartitionsDropped>) {
         self.is_urgent |= !dropped.is_empty();
         self.dropped.extend(dropped.into_iter().map(|it| (None, it)));
@@ -71,7 +81,8 @@ impl Reports {
     pub(super) fn take(&mut self, id: HeartbeatId) -> Sent {
         self.is_urgent = false;
         self.unanswered_changes += self.isr_changes.len();
-        for (first, _) in &mut self.dropped {
+        let dropped = self.dropped.iter_mut().map(|(first, _)| first);
+        for first in dropped.chain(self.ready_handovers.values_mut()) {
             first.get_or_insert(id);
         }
         Sent {
@@ -80,14 +91,16 @@ impl Reports {
             isr_changes: take(&mut self.isr_changes).into_values().collect(),
             logs: take(&mut self.logs),
             dropped: self.dropped.iter().map(|(_, it)| it.clone()).collect(),
+            ready_handovers: self.ready_handovers.keys().copied().collect_tree(),
         }
     }
 
     /// The controller has responded to this heartbeat.
     pub(super) fn confirm(&mut self, id: HeartbeatId) {
         self.unanswered_changes = 0;
-        self.dropped
-            .retain(|(first, _)| first.is_none_or(|first| first > id));
+        let is_later = |first: &Option<HeartbeatId>| first.is_none_or(|first| first > id);
+        self.dropped.retain(|(first, _)| is_later(first));
+        self.ready_handovers.retain(|_, first| is_later(first));
     }
 }
 

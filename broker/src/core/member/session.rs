@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::canary::Mutant;
 use crate::core::controller::SHORT_SESSION_NS;
+use crate::core::metadata::handovers::{Phase, SPARE_HEARTBEATS};
 use crate::core::metadata::records::FollowedRecord;
 use crate::core::wire::Update;
 use crate::protocol::native::ControllerEpoch;
@@ -50,6 +51,8 @@ pub(super) struct Session {
     known: Revision,
     /// The last page on this connection. A restored etcd issues epochs again, so another connection may go back.
     newest: Revision,
+    /// The last page has listed a handover whose leader is not ready.
+    keeps_spares: bool,
 }
 
 impl Session {
@@ -65,16 +68,29 @@ impl Session {
             followed,
             known: Revision::default(),
             newest: Revision::default(),
+            keeps_spares: false,
         }
     }
 
-    pub(super) fn is_idle(&self) -> bool {
+    fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
     }
 
-    /// The controller parks only the latest heartbeat.
+    pub(super) fn keeps_spares(&self) -> bool {
+        self.keeps_spares
+    }
+
+    /// The controller parks only the latest heartbeat, and its spares.
+    fn parked(&self) -> usize {
+        1 + if self.keeps_spares { SPARE_HEARTBEATS } else { 0 }
+    }
+
+    pub(super) fn lacks_heartbeat(&self) -> bool {
+        self.in_flight.len() < self.parked()
+    }
+
     pub(super) fn is_response_due(&self) -> bool {
-        self.in_flight.len() > 1
+        self.in_flight.len() > self.parked()
     }
 
     pub(super) fn known(&self) -> Revision {
@@ -98,6 +114,7 @@ impl Session {
     pub(super) fn on_connected(&mut self, is_controller_local: bool) {
         (self.is_controller_local, self.newest) = (is_controller_local, Revision::default());
         self.in_flight.clear();
+        self.keeps_spares = false;
     }
 
     pub(super) fn request_full_update(&mut self) {
@@ -137,6 +154,8 @@ impl Session {
                 tracing::info!(epoch = epoch.0, "session with the controller established");
             }
             (self.known, self.newest) = (revision, revision);
+            self.keeps_spares =
+                !self.is_controller_local && page.handovers.iter().any(|it| it.phase != Phase::Ready);
             self.followed.epoch = self.followed.epoch.max(epoch.0);
         }
         // A later heartbeat ends this one even if there are changes.

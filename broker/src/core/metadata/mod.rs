@@ -12,6 +12,7 @@ pub(crate) mod copy;
 pub(crate) mod directory;
 pub(crate) mod drives;
 pub(crate) mod fenced;
+pub(crate) mod handovers;
 pub(crate) mod memory;
 pub(crate) mod page;
 pub(crate) mod prevailing;

@@ -4,6 +4,7 @@ use ringfence_engine::types::TopicId;
 
 use super::drives::FailedDrives;
 use super::fenced::RegisteredBrokers;
+use super::handovers::PlannedHandover;
 use super::prevailing::PrevailingDefaults;
 use super::records::PartitionRecord;
 use super::slowness::SlowBroker;
@@ -38,6 +39,8 @@ pub(crate) struct MetadataPage {
     pub(crate) unreached: UnreachedBrokers,
     pub(crate) failed_drives: FailedDrives,
     pub(crate) prevailing: PrevailingDefaults,
+    /// All that concern the broker, in the order of their partitions.
+    pub(crate) handovers: Vec<PlannedHandover>,
 }
 
 impl MetadataPage {

@@ -10,6 +10,7 @@ use ringfence_engine::types::TopicId;
 use crate::canary::Mutant;
 use crate::core::metadata::drives::FailedDrives;
 use crate::core::metadata::fenced::RegisteredBrokers;
+use crate::core::metadata::handovers::PlannedHandover;
 use crate::core::metadata::page::MetadataPage;
 use crate::core::metadata::prevailing::PrevailingDefaults;
 use crate::core::metadata::slowness::SlowBroker;
@@ -47,6 +48,7 @@ pub struct Records {
     prevailing: PrevailingDefaults,
     slow: Option<SlowBroker>,
     unreached: UnreachedBrokers,
+    handovers: Vec<PlannedHandover>,
     failed_drives: FailedDrives,
 }
 
@@ -112,7 +114,7 @@ impl Records {
         if page.is_last {
             (self.prevailing, self.slow, self.failed_drives) =
                 (page.prevailing, page.slow, page.failed_drives);
-            self.unreached = page.unreached;
+            (self.unreached, self.handovers) = (page.unreached, page.handovers);
             (self.notice, self.revision) = (page.notice.unwrap_or_default(), page.store_revision);
         }
         if page.begins_full_update {
@@ -167,6 +169,10 @@ impl Records {
 
     pub(crate) fn slow_broker(&self) -> Option<SlowBroker> {
         self.slow
+    }
+
+    pub(crate) fn handovers(&self) -> &[PlannedHandover] {
+        &self.handovers
     }
 
     pub(crate) fn unreached(&self) -> &UnreachedBrokers {

@@ -26,6 +26,11 @@ impl PendingCommands {
         self.0.insert(token, Progress { left, failed });
     }
 
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(super) fn contains(&self, token: u64) -> bool {
         self.0.contains_key(&token)
     }
@@ -97,6 +102,8 @@ impl Shard {
                 self.on_brokers(now, brokers.live, out);
             }
             ControlCommand::Throttle(granted) => self.throttle(granted),
+            ControlCommand::Handovers(listed) => self.on_handovers(now, &listed),
+            ControlCommand::EndHandovers => self.handovers.on_updated(&self.metadata),
             ControlCommand::FailedDrives(drives) => self.metadata.set_failed_drives(drives),
             ControlCommand::SlowBroker(slow) => self.metadata.set_slow_broker(slow),
             ControlCommand::Unreached(brokers) => {

@@ -301,6 +301,9 @@ impl Shard {
     }
 
     pub(super) fn complete_fetch_now(&mut self, now: Now, call: CallRef, out: &mut Outbox) {
+        if !self.parking.is_empty() {
+            self.parking.hurry(call);
+        }
         if let Some(key) = self.fetches.by_call.get(&call).copied() {
             self.with_fetches(now, out, |fetches, source| fetches.stop_waiting(source, key));
         }

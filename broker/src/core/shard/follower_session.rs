@@ -5,14 +5,15 @@
 //! the oldest pending request gets the partitions that are ready, and no others. Idle partitions therefore cost
 //! nothing, and no partition waits for another's read.
 //!
-//! A response ends a fetch. That of an in-sync follower stays open instead: its parts are pushed, within the session's
-//! [`Window`], so that no record waits for a request. Its last part is sent when the leader needs a new fetch from that follower.
+//! A response ends a fetch. Most fetches stay open instead: their parts are pushed, within the session's
+//! [`Window`], so that no record waits for a request. The last part is sent when the leader needs a new fetch from that follower.
 //!
 //! A fetch counts as follower progress only after the divergence check. If the check needs old epochs, the fetch waits
 //! until the store has read them and is then checked again.
 //!
-//! Replicas outside the ISR are throttled, and get at most half of a response.
+//! Replicas outside the ISR are throttled. Their backlog has a window of its own, or else at most half of a response.
 
+mod capacity;
 mod catch_up;
 mod parked;
 mod session;
@@ -29,6 +30,7 @@ use ringfence_engine::store::{ReadBytes, Store};
 use ringfence_engine::types::{Now, PartitionId};
 
 use super::fetcher::FETCHES_PER_LAG;
+use super::parking::{Need, Request};
 use super::partitions::Partitions;
 use super::{RunState, Shard, StoreCall};
 use crate::core::event::Outbox;
@@ -39,6 +41,7 @@ use crate::core::table::Table;
 use crate::core::wire::replication::{Capability, FollowerAck};
 use crate::ordered::Tree;
 use crate::protocol::error::WireError;
+use crate::protocol::native::catch_up::CatchUpCredit;
 use crate::protocol::native::push::Registration;
 use crate::protocol::native::{Ack, FetchPartition};
 use window::Window;
@@ -112,8 +115,30 @@ impl Shard {
         let registration = Some(pending.registration);
         self.follower_sessions.on_request(now, follower_id, pending);
         for requested in requested {
-            self.register_fetch(now, follower_id.session, requested, registration, out);
+            let (session, need) = (follower_id.session, Need::Read(requested.epoch));
+            if self.must_park(now, requested.partition, need) {
+                let request = Request::FollowerFetch {
+                    session,
+                    requested: requested.clone(),
+                    registration,
+                };
+                self.parking.park(requested.partition, need, request);
+            } else {
+                self.register_fetch(now, session, requested, registration, out);
+            }
         }
+    }
+
+    pub(super) fn on_catch_up_credit(
+        &mut self,
+        now: Now,
+        follower_id: FollowerIdentity,
+        conn: ConnId,
+        credit: CatchUpCredit,
+    ) {
+        let window = || Window::for_catch_up(conn, credit.window, &self.limits);
+        self.follower_sessions
+            .on_catch_up_credit(now, follower_id.session, credit.returned, window);
     }
 
     /// Handles a `FetchAck`: the follower's progress, credit or announcements.
@@ -133,14 +158,22 @@ impl Shard {
                 FollowerAck::Window(bytes) => self
                     .follower_sessions
                     .on_window(follower_id, Window::new(conn, bytes, &self.limits)),
-                FollowerAck::Credit(bytes) => self.follower_sessions.on_credit(follower_id.session, bytes),
-                report => self.on_partition_ack(now, follower_id, ack.partition, report, out),
+                FollowerAck::Credit(bytes) => {
+                    self.follower_sessions.on_credit(now, follower_id.session, bytes);
+                }
+                report => match self.parking.need_of_session(ack.partition, follower_id.session) {
+                    Some(need) => {
+                        self.parking
+                            .park(ack.partition, need, Request::FollowerAck(follower_id, report));
+                    }
+                    None => self.on_partition_ack(now, follower_id, ack.partition, report, out),
+                },
             }
         }
     }
 
     #[inline]
-    fn on_partition_ack(
+    pub(super) fn on_partition_ack(
         &mut self,
         now: Now,
         follower_id: FollowerIdentity,
@@ -177,13 +210,17 @@ impl Shard {
             }
             FollowerAck::Window(_) | FollowerAck::Credit(_) => false,
         };
+        let may_end_quorum = leader.has_quorum_to_end();
         if has_advanced {
             self.complete_parked(now, slot, true, out);
+        }
+        if may_end_quorum {
+            self.check_isr(now, id, out);
         }
     }
 
     #[inline]
-    fn register_fetch(
+    pub(super) fn register_fetch(
         &mut self,
         now: Now,
         session: u64,

@@ -18,6 +18,7 @@ mod epochs;
 mod fetch;
 mod fetcher;
 mod follower_session;
+mod handovers;
 #[cfg(feature = "sim")]
 mod invariants;
 mod isr;
@@ -27,6 +28,7 @@ mod link_id;
 mod log_ends;
 mod messages;
 mod offsets;
+mod parking;
 mod partition;
 mod partitions;
 mod peer_reads;
@@ -81,6 +83,8 @@ use commands::PendingCommands;
 use fetch::Fetches;
 use fetcher::Fetcher;
 use follower_session::{FollowerSessions, PendingRequest};
+use handovers::Handovers;
+use parking::Parking;
 use partitions::{Partitions, Slot};
 use peer_reads::PeerReads;
 use produce::{ProducerMemory, Produces};
@@ -130,6 +134,8 @@ pub(crate) struct Shard {
     in_controlled_shutdown: bool,
     follower_sessions: FollowerSessions,
     fetcher: Fetcher,
+    handovers: Handovers,
+    parking: Parking,
     latency_probe: latencies::LatencyProbe,
     repairs: Repairs,
     peer_reads: PeerReads,
@@ -241,6 +247,8 @@ impl Shard {
             store_calls: Table::default(),
             deadlines: BTreeSet::new(),
             follower_sessions,
+            handovers: Handovers::default(),
+            parking: Parking::default(),
             repairs: Repairs::default(),
             peer_reads: PeerReads::default(),
             move_progress: MoveProgress::default(),
@@ -293,6 +301,8 @@ impl Shard {
             Some(self.publish_at.min(self.tier.wake_at())),
             self.follower_sessions.next_wake(),
             self.fetcher.next_wake(),
+            self.handovers.next_wake(),
+            self.parking.next_wake(),
             (!self.metadata.brokers().is_empty() && self.is_owner()).then_some(self.isr_check_at),
         ]
         .into_iter()
@@ -338,6 +348,7 @@ impl Shard {
     /// Issues the I/O collected during a loop turn. Call it once per turn, after all events.
     pub(crate) fn turn_end(&mut self, now: Now, out: &mut Outbox) {
         self.frontend.begin_step(now);
+        self.review_leader_changes(now, out);
         if self.shares.next_wake().is_some_and(|due| due <= now.mono) {
             self.with_shares(now, Shares::poll);
             self.pump(now, out);
@@ -349,6 +360,12 @@ impl Shard {
         self.store.turn_end(now, &mut out.disk);
         self.pump(now, out);
         self.pump_follower_sessions(now, out);
+        // The turn's own work may have ended a wait, or parked a request.
+        if self.review_leader_changes(now, out) {
+            self.store.turn_end(now, &mut out.disk);
+            self.pump(now, out);
+            self.pump_follower_sessions(now, out);
+        }
         self.with_fetcher(now, out, Fetcher::turn_end);
         self.peers
             .turn_end(now, |node| self.metadata.brokers().contains_key(&node), out);
@@ -453,6 +470,7 @@ impl Shard {
                 self.follower_sessions.heard(now, peer);
                 self.on_acks(now, peer, conn, &acks, out);
             }
+            Action::CatchUpCredit(peer, conn, credit) => self.on_catch_up_credit(now, peer, conn, credit),
             Action::FollowerGone(peer) => self.follower_sessions.close(peer.session),
             Action::Report(call, partition) => {
                 let report = Report::of(&self.store, &self.stats.events, partition);

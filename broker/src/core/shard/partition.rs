@@ -243,6 +243,13 @@ impl Partition {
         }
     }
 
+    /// A follower that a move has removed has sent its consumers back.
+    pub(super) fn keep_consumers_on(&mut self, replicas: &[u32]) {
+        self.serving_followers
+            .get_mut()
+            .retain(|node| replicas.contains(node));
+    }
+
     pub(super) fn has_sent_consumers_to(&self, matches: impl Fn(u32) -> bool) -> bool {
         self.serving_followers.borrow().iter().any(|node| matches(*node))
     }

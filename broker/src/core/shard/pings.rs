@@ -95,11 +95,12 @@ impl Pings {
         near.into_iter().map(|it| it.node.0).collect()
     }
 
-    pub(super) fn on_pong(&mut self, now: u64, node: u32) {
+    pub(super) fn on_pong(&mut self, now: u64, node: u32, sent_at: u64) {
         if let Some(peer) = self.0.get_mut(&node)
             && let Some(at) = peer.pinged_at.take()
         {
-            let nanos = now.saturating_sub(at);
+            // A peer's restart renews `pinged_at`, also while a ping is on its way. Too short a time would become the usual one.
+            let nanos = now.saturating_sub(at.min(sent_at));
             let usual = if Mutant::DistanceIsSlowness.is_on() {
                 0
             } else {
@@ -174,7 +175,7 @@ mod tests {
         let mut pings = Pings::default();
         for (now, round) in (0..).map(|round| round * INTERVAL_NS).zip(rounds) {
             for (node, ms) in begin(&mut pings, now, 3).into_iter().zip(round) {
-                ms.inspect(|ms| pings.on_pong(now + ms * MS, node));
+                ms.inspect(|ms| pings.on_pong(now + ms * MS, node, now));
             }
         }
         pings
@@ -199,6 +200,14 @@ mod tests {
         assert_eq!(slow_peers([0, 30], [Some(0), Some(80)]), [3]);
         assert_eq!(slow_peers([0, 30], [Some(20), Some(30)]), [2]);
         assert_eq!(slow_peers([0, 245], [Some(0), Some(245)]), [3]);
+    }
+
+    #[test]
+    fn a_ping_that_crosses_a_restart_does_not_shorten_the_usual_round_trip() {
+        let mut pings = Pings::default();
+        begin(&mut pings, 29 * MS, 3);
+        pings.on_pong(30 * MS, 2, 0);
+        assert_eq!(pings.0[&2].usual, Some(30 * MS));
     }
 
     #[test]

@@ -9,12 +9,13 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 use super::fetcher::Fetcher;
 use super::partition::{Partition, Role};
 use super::topic_updates::{TopicDelta, TopicUpdate};
-use super::{Shard, StoreCall};
+use super::{Shard, StoreCall, handovers};
 use crate::canary::Mutant;
 use crate::core::command::ShardEvent;
 use crate::core::drives::ShardKind;
 use crate::core::event::Outbox;
 use crate::core::in_doubt::InDoubt;
+use crate::core::metadata::handovers::PlannedHandover;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::topic::Topic;
 use crate::core::replica::leader::Leader;
@@ -387,9 +388,51 @@ impl Shard {
         self.with_fetcher(now, out, Fetcher::on_brokers);
     }
 
+    pub(super) fn on_handovers(&mut self, now: Now, listed: &[PlannedHandover]) {
+        let hosted = listed
+            .iter()
+            .filter(|it| self.partitions.get(&it.partition).is_some());
+        for new in self.handovers.on_listed(now.mono, hosted.copied().collect()) {
+            if new.successor != self.metadata.node().node {
+                self.fetcher
+                    .prepare_link(&self.metadata, new.partition, new.successor);
+            }
+        }
+    }
+
+    #[cold]
+    pub(super) fn review_handovers(&mut self, now: Now, out: &mut Outbox) {
+        let appending = self.store_calls.values_mut().filter_map(|call| match call {
+            StoreCall::Append(append) => Some(append.slot()),
+            _ => None,
+        });
+        let ready = self.handovers.review(handovers::Context {
+            now: now.mono,
+            partitions: &self.partitions,
+            appending: appending.collect_tree(),
+            connect: |id, node| self.fetcher.prepare_link(&self.metadata, id, node),
+        });
+        if !ready.is_empty() {
+            out.send_event(ShardEvent::ReadyToHandOver(ready));
+        }
+    }
+
+    /// Whether this replica's log was compared with the old leader's, which the new leader has just been shown to share.
+    fn shares_log_with_leader(&self, id: PartitionId, record: &PartitionRecord) -> bool {
+        self.partitions.get(&id).is_some_and(|state| {
+            self.handovers.is_completed_by(state, record)
+                && record.isr.contains(&self.metadata.node().node.0)
+                && (state.role() == Role::Leading || state.attachment.is_fetching())
+        })
+    }
+
     fn make_follower(&mut self, now: Now, id: PartitionId, record: &PartitionRecord, out: &mut Outbox) {
         self.tier.resign(id);
+        let is_compared = self.shares_log_with_leader(id, record);
         if let Some(slot) = self.with_fetcher(now, out, |it, cx| it.follow(cx, id, record)) {
+            if let Some(state) = self.partitions.get_mut(slot).filter(|_| is_compared) {
+                state.attachment.skip_fork_check();
+            }
             // Parked producers and consumers must find the new leader.
             self.fail_parked(now, id, InDoubt::Deposed, out);
             self.wake(slot);
@@ -502,6 +545,7 @@ impl Shard {
         if leader.may_change_isr() {
             self.unstable_isrs.insert(id);
         }
+        state.keep_consumers_on(&record.replicas);
         let slot = state.slot();
         // Wake the followers' fetches: one that left the ISR must fetch again before it can rejoin.
         self.follower_sessions.wake(slot);
@@ -563,7 +607,14 @@ impl Shard {
                         1 => view.durable_end,
                         _ => known.max(view.high_watermark),
                     };
-                    let leader = Leader::new(epoch, view.log_end, view.durable_end, &topic.settings);
+                    let mut leader = Leader::new(epoch, view.log_end, view.durable_end, &topic.settings);
+                    if self
+                        .handovers
+                        .inherited_by(self.metadata.node().node, id)
+                        .is_some()
+                    {
+                        leader.expect_writes();
+                    }
                     state.lead(leader.with_replicas(now.mono, me, record, known));
                     self.store.set_stopped(id, false);
                     self.unstable_isrs.insert(id);

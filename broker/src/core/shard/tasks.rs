@@ -6,6 +6,7 @@ use super::Shard;
 use super::delete_records::DeleteRecordsTask;
 use super::fetch::{FetchTask, Fetches};
 use super::offsets::LookupTask;
+use super::parking::{Need, Outlook, Request};
 use super::partitions::{Key, Partitions, Slot};
 use super::produce::{self, Batches, Change, Finished, Intake, ProduceTask, Produces};
 use super::session::Authority;
@@ -30,6 +31,17 @@ pub(super) enum Task {
 impl Shard {
     /// Begins the part of a request that concerns this shard.
     pub(super) fn begin_work(&mut self, now: Now, work: Work, out: &mut Outbox) {
+        if self.may_park()
+            && let Some((id, need)) = self
+                .parking
+                .awaited_by(self.outlook(now), &self.partitions, &work.kind)
+        {
+            return self.parking.park(id, need, Request::Work(work));
+        }
+        self.run_work(now, work, out);
+    }
+
+    fn run_work(&mut self, now: Now, work: Work, out: &mut Outbox) {
         let Work { call, deadline, kind } = work;
         match kind {
             WorkKind::Produce { acks, batches } => {
@@ -94,6 +106,60 @@ impl Shard {
             }
             WorkKind::Producers(partitions) => self.describe_producers(now, call, partitions, out),
         }
+    }
+
+    /// Whether a leader may be changing. The start of an epoch is an effect of a pending command.
+    #[inline]
+    fn may_park(&self) -> bool {
+        !(self.commands.is_empty() && self.handovers.is_empty() && self.parking.is_empty())
+    }
+
+    fn outlook(&self, now: Now) -> Outlook<'_> {
+        Outlook {
+            now: now.mono,
+            me: self.metadata.node().node,
+            is_stopping: self.is_stopping(),
+            handovers: &self.handovers,
+        }
+    }
+
+    #[inline]
+    pub(super) fn must_park(&self, now: Now, id: PartitionId, need: Need) -> bool {
+        let waits = |state| self.parking.must_wait(self.outlook(now), state, need);
+        self.may_park() && self.partitions.get(&id).is_some_and(waits)
+    }
+
+    /// Advances the planned handovers, and runs the parked requests that wait no longer. Returns whether there were any.
+    #[inline]
+    pub(super) fn review_leader_changes(&mut self, now: Now, out: &mut Outbox) -> bool {
+        if !self.handovers.is_empty() {
+            self.review_handovers(now, out);
+        }
+        !self.parking.is_empty() && self.resume_parked(now, out)
+    }
+
+    #[cold]
+    fn resume_parked(&mut self, now: Now, out: &mut Outbox) -> bool {
+        let mut parking = std::mem::take(&mut self.parking);
+        let due = parking.take_due(self.outlook(now), &self.partitions);
+        self.parking = parking;
+        let has_any = !due.is_empty();
+        for (id, request) in due {
+            match request {
+                Request::Batch(intake) => self.start_batches(now, intake, out),
+                Request::Work(work) => self.run_work(now, work, out),
+                Request::FollowerFetch {
+                    session,
+                    requested,
+                    registration,
+                } => self.register_fetch(now, session, &requested, registration, out),
+                Request::FollowerAck(follower_id, ack) => {
+                    self.on_partition_ack(now, follower_id, id, ack, out);
+                }
+            }
+        }
+        self.pump(now, out);
+        has_any
     }
 
     pub(super) fn on_deadline(&mut self, now: Now, key: u64, out: &mut Outbox) {
@@ -204,8 +270,15 @@ impl Shard {
         out: &mut Outbox,
         call: impl FnOnce(&mut Produces, &mut produce::Context<'_>, &mut Partitions) -> T,
     ) -> T {
+        let outlook = self.may_park().then_some(Outlook {
+            now: now.mono,
+            me: self.metadata.node().node,
+            is_stopping: self.is_stopping(),
+            handovers: &self.handovers,
+        });
         let mut cx = produce::Context {
             now,
+            parking: outlook.map(|it| (&mut self.parking, it)),
             store: &mut self.store,
             disk: &mut out.disk,
             calls: &mut self.store_calls,

@@ -98,6 +98,7 @@ define_metrics! {
     Counter pub isr_expands "ISR expansions.";
     Gauge pub partitions_under_replicated "Partitions led here whose ISR lacks a replica.";
     Gauge pub partitions_under_min_isr "Partitions led here whose ISR is below min.insync.replicas: acks=all is refused.";
+    Counter pub(crate) dropped_push_bytes "Bytes of record batches that a leader pushed and this follower had to discard.";
     Counter pub catch_up_bytes "Bytes of record batches read for replicas outside the ISR.";
     Gauge pub(crate) moves_stalled "New replicas of partitions led here, while their backlog has reached no new low for 30 s.";
     Gauge pub(crate) unreached "1 from the broker's start until the other brokers have connected to it.";

@@ -4,12 +4,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
 use serde::{Deserialize, Serialize};
 
 use super::{Heartbeat, Reach};
+use crate::core::metadata::handovers::{HandoverId, Phase, PlannedHandover};
 use crate::core::metadata::page::MetadataPage;
 use crate::core::metadata::unreached::UnreachedBrokers;
 use crate::ordered::CollectTree;
+use crate::protocol::native::NodeId;
 use crate::settings::held::HeldChange;
 
 /// Controllers before 0.4.0 ignore it.
@@ -22,12 +25,26 @@ pub(super) struct HeartbeatExtension {
     congested_peers: BTreeSet<u32>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     lacks_cpu: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ready_handovers: Option<BTreeSet<HandoverId>>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    keeps_spares: bool,
 }
 
 impl HeartbeatExtension {
-    pub(super) fn of(Heartbeat { reach, latencies, .. }: &Heartbeat) -> Option<HeartbeatExtension> {
+    pub(super) fn of(
+        Heartbeat {
+            reach,
+            latencies,
+            ready_handovers,
+            keeps_spares,
+            ..
+        }: &Heartbeat,
+    ) -> Option<HeartbeatExtension> {
         let extension = HeartbeatExtension {
             reach: reach.clone(),
+            ready_handovers: ready_handovers.clone(),
+            keeps_spares: *keeps_spares,
             lossy_peers: latencies.lossy_peers.clone(),
             congested_peers: latencies.congested_peers.clone(),
             is_catching_up: latencies.is_catching_up,
@@ -38,6 +55,7 @@ impl HeartbeatExtension {
 
     pub(super) fn add_to(self, heartbeat: &mut Heartbeat) {
         heartbeat.reach = self.reach;
+        (heartbeat.ready_handovers, heartbeat.keeps_spares) = (self.ready_handovers, self.keeps_spares);
         heartbeat.latencies.lossy_peers = self.lossy_peers;
         heartbeat.latencies.congested_peers = self.congested_peers;
         heartbeat.latencies.is_catching_up = self.is_catching_up;
@@ -54,6 +72,39 @@ pub(super) struct UpdateExtension {
     /// By the name of a topic in the page.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     held: BTreeMap<String, Box<HeldChange>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    handovers: Vec<TopicHandovers>,
+}
+
+/// A stopping broker may hand over thousands of partitions, so each is a short list.
+#[derive(Debug, Serialize, Deserialize)]
+struct TopicHandovers {
+    topic: [u8; 16],
+    /// Id, partition number, leader epoch, successor and phase.
+    partitions: Vec<(HandoverId, u32, u32, u32, Phase)>,
+}
+
+impl TopicHandovers {
+    /// They all belong to one topic.
+    fn of(handovers: &[PlannedHandover]) -> TopicHandovers {
+        let row = |it: &PlannedHandover| (it.id, it.partition.index, it.epoch.0, it.successor.0, it.phase);
+        TopicHandovers {
+            topic: handovers[0].partition.topic.0,
+            partitions: handovers.iter().map(row).collect(),
+        }
+    }
+
+    fn into_handovers(self) -> impl Iterator<Item = PlannedHandover> {
+        let topic = TopicId(self.topic);
+        let handover = move |(id, index, epoch, successor, phase)| PlannedHandover {
+            id,
+            partition: PartitionId { topic, index },
+            epoch: LeaderEpoch(epoch),
+            successor: NodeId(successor),
+            phase,
+        };
+        self.partitions.into_iter().map(handover)
+    }
 }
 
 impl UpdateExtension {
@@ -63,7 +114,12 @@ impl UpdateExtension {
         let held: BTreeMap<_, _> = topics
             .filter_map(|it| it.held.clone().map(|held| (it.name.clone(), held)))
             .collect_tree();
-        (!page.unreached.is_empty() || slow_broker_keeps_rack || !held.is_empty()).then(|| UpdateExtension {
+        let by_topic = page
+            .handovers
+            .chunk_by(|a, b| a.partition.topic == b.partition.topic);
+        let is_empty = page.unreached.is_empty() && held.is_empty() && page.handovers.is_empty();
+        (!is_empty || slow_broker_keeps_rack).then(|| UpdateExtension {
+            handovers: by_topic.map(TopicHandovers::of).collect(),
             held,
             slow_broker_keeps_rack,
             unreached: page.unreached.clone(),
@@ -75,6 +131,11 @@ impl UpdateExtension {
             topic.held = self.held.remove(&topic.name);
         }
         page.unreached = self.unreached;
+        page.handovers = Vec::from_iter(
+            self.handovers
+                .into_iter()
+                .flat_map(TopicHandovers::into_handovers),
+        );
         if let Some(slow) = &mut page.slow {
             slow.keeps_rack = self.slow_broker_keeps_rack;
         }
@@ -87,7 +148,7 @@ mod tests {
 
     #[test]
     fn the_fields_keep_their_names_and_unknown_ones_are_skipped() {
-        let known = r#""reach":{"is_reached":true,"connected":[{"node":2,"id":9}]},"lossy_peers":[3],"is_catching_up":true,"congested_peers":[4],"lacks_cpu":true"#;
+        let known = r#""reach":{"is_reached":true,"connected":[{"node":2,"id":9}]},"lossy_peers":[3],"is_catching_up":true,"congested_peers":[4],"lacks_cpu":true,"ready_handovers":[5],"keeps_spares":true"#;
         let heartbeat: HeartbeatExtension =
             serde_json::from_str(&format!(r#"{{{known},"later":1}}"#)).unwrap();
         assert_eq!(serde_json::to_string(&heartbeat).unwrap(), format!("{{{known}}}"));

@@ -1,10 +1,13 @@
 //! What a broker sends to the controller.
 
+use std::collections::BTreeSet;
+
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId};
 
 use super::Profile;
 use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::drives::DriveIds;
+use crate::core::metadata::handovers::HandoverId;
 use crate::core::metadata::rollback::HeartbeatCounts;
 use crate::core::metadata::slowness::Latencies;
 use crate::core::metadata::stamp::Stamp;
@@ -50,6 +53,10 @@ pub(crate) struct Heartbeat {
     pub(crate) copy: Option<Box<MetadataCopy>>,
     pub(crate) registry: Option<Report>,
     pub(crate) reach: Option<Reach>,
+    /// The planned handovers for which it has become ready. A release that takes part in them always sends this.
+    pub(crate) ready_handovers: Option<BTreeSet<HandoverId>>,
+    /// Its earlier heartbeats stay parked as spares.
+    pub(crate) keeps_spares: bool,
 }
 
 /// What a broker knows about [unreached brokers](crate::core::metadata::unreached).
@@ -59,7 +66,7 @@ pub(crate) struct Reach {
     /// A controller has found that the others reach this incarnation.
     pub(crate) is_reached: bool,
     /// The unreached brokers that it has connected to.
-    pub(crate) connected: std::collections::BTreeSet<Incarnation>,
+    pub(crate) connected: BTreeSet<Incarnation>,
 }
 
 impl Heartbeat {

@@ -6,8 +6,8 @@
 //!
 //! | Value | Meaning |
 //! |---|---|
-//! | `dropped` with the topic id `rf-extension....` | The heartbeat's extension, in the partition numbers: `reach`, `lossy_peers`, `is_catching_up` |
-//! | An entry of `topics` with that id | The response's extension, split over the values of its settings: `unreached`. Only for brokers that report `reach` |
+//! | `dropped` with the topic id `rf-extension....` | The heartbeat's extension, in the partition numbers: `reach`, `lossy_peers`, `is_catching_up`, `ready_handovers`, `keeps_spares` |
+//! | An entry of `topics` with that id | The response's extension, split over the values of its settings: `unreached`, `handovers`. Only for brokers that report `reach` or `ready_handovers` |
 //! | `ends` with a topic id of `drive-id` and a u64 | The id of the drive whose number is the partition number |
 //! | `ends` with a topic id of `slowdisk` and a bit mask | The broker's slowest drives. The partition number is the number of its drives |
 //! | `gone` with a topic id of `baddrive`, a bit mask and a node | That broker's failed drives. `partitions` is the number of its drives. Only for brokers of feature level 4 |

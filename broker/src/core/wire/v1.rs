@@ -160,6 +160,8 @@ impl From<SessionRequest> for Heartbeat {
             copy: None,
             registry: None,
             reach: None,
+            ready_handovers: None,
+            keeps_spares: false,
         };
         decode_ends(request.ends, &mut heartbeat);
         for entry in request.dropped {

@@ -9,6 +9,7 @@ pub(crate) mod wire;
 
 mod admin;
 pub(crate) mod balance;
+pub(crate) mod catch_up;
 pub(crate) mod cause;
 mod cluster;
 mod damage;

@@ -31,6 +31,8 @@ pub(crate) struct PartHeader {
     /// What the follower reports once it has applied the part, as another fetch would: its log end, and its log starts.
     pub(crate) wants_position: bool,
     pub(crate) wants_starts: bool,
+    /// No commit waits for it, and its credit returns as [`super::catch_up::CatchUpCredit`].
+    pub(crate) is_catch_up: bool,
 }
 
 impl PartHeader {
@@ -54,8 +56,17 @@ impl Wire for PartHeader {
         self.registration.0.put(out);
         self.first.0.put(out);
         self.next.0.put(out);
+        let flags = [
+            self.is_last,
+            self.wants_position,
+            self.wants_starts,
+            self.is_catch_up,
+        ];
         out.push(
-            u8::from(self.is_last) | u8::from(self.wants_position) << 1 | u8::from(self.wants_starts) << 2,
+            flags
+                .into_iter()
+                .rev()
+                .fold(0, |bits, flag| bits << 1 | u8::from(flag)),
         );
     }
 
@@ -70,6 +81,7 @@ impl Wire for PartHeader {
             is_last: flags & 1 != 0,
             wants_position: flags & 2 != 0,
             wants_starts: flags & 4 != 0,
+            is_catch_up: flags & 8 != 0,
         })
     }
 }
@@ -82,7 +94,7 @@ pub(crate) struct PushedPart {
 
 impl PushedPart {
     #[inline]
-    fn record_bytes(&self) -> usize {
+    pub(crate) fn record_bytes(&self) -> usize {
         self.fetched.records.iter().map(|piece| piece.len()).sum()
     }
 
@@ -167,6 +179,7 @@ mod tests {
             is_last: n == 0,
             wants_position: n == 1,
             wants_starts: n == 2,
+            is_catch_up: n > 0,
         };
         let mut parts = Vec::from_iter((0..3).map(|n| PushedPart {
             header: header(n),

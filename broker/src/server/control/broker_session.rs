@@ -132,7 +132,10 @@ impl BrokerSession {
     /// Whether a shard's event is handled here in a cluster.
     pub(super) fn takes(event: &ShardEvent) -> bool {
         match event {
-            ShardEvent::Dial { .. } | ShardEvent::AlterIsr { .. } | ShardEvent::LogEnds(_) => true,
+            ShardEvent::Dial { .. }
+            | ShardEvent::AlterIsr { .. }
+            | ShardEvent::LogEnds(_)
+            | ShardEvent::ReadyToHandOver(_) => true,
             ShardEvent::AdminRequest { request, .. } => is_for_controller(request),
             _ => false,
         }

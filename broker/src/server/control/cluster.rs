@@ -144,7 +144,7 @@ impl Control {
             is_syncing: self.local_writes.is_writing(),
             stalled: self.health.stalled_shards().chain(without_metadata).collect(),
         };
-        if !self.is_rolled_back && member.poll(&mut self.admin_service, &self.publisher, disks) {
+        while !self.is_rolled_back && member.poll(&mut self.admin_service, &self.publisher, disks.clone()) {
             let (id, heartbeat) = member.heartbeat(now().mono, &self.admin_service, &self.publisher);
             heartbeats.send(id, heartbeat);
         }

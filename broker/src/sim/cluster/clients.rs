@@ -401,7 +401,8 @@ impl Cluster {
             .enumerate()
             .filter_map(|(at, client)| Some((at, client.connection.as_mut()?)));
         let Some((at, connection)) = connections.find(|(_, connection)| connection.wire == wire) else {
-            return self.load_inboxes.on_arrival(self.now, (wire, bytes));
+            self.load_inboxes.on_arrival(self.now, (wire, bytes));
+            return Ok(());
         };
         let Some(bytes) = bytes else {
             self.disconnect(at);

@@ -15,7 +15,7 @@ use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::member::{Identity, Member, Published};
 use crate::core::message::{Message, SecurityEvent};
 use crate::core::metadata::boot::Boot;
-use crate::core::wire::Update;
+use crate::core::wire::{Heartbeat, Update};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{DiskId, Refusal, Response};
 use crate::sim::Violation;
@@ -103,7 +103,7 @@ impl Cluster {
                 let delay = self.jitter.between(100_000, 3 * MS) + lookup.unwrap_or(0);
                 self.post(delay, node, Delivery::command(from, command));
             }
-            ShardEvent::AlterIsr { .. } | ShardEvent::LogEnds(_) => {
+            ShardEvent::AlterIsr { .. } | ShardEvent::LogEnds(_) | ShardEvent::ReadyToHandOver(_) => {
                 if let Some((session, _)) = self.joined(node) {
                     session.member.on_shard_event(event);
                     self.send_heartbeat(node);
@@ -138,24 +138,26 @@ impl Cluster {
         self.send_commands(node, commands);
     }
 
-    /// Sends a heartbeat if one is due.
+    /// Sends the heartbeats that are due.
     pub(super) fn send_heartbeat(&mut self, node: u32) {
         self.reach_peers(node);
+        while let Some((from, heartbeat)) = self.next_heartbeat(node) {
+            if !self.isolated.contains(&node) && !self.is_lost(20) {
+                let (delay, heartbeat) = (self.jitter.between(50_000, 12 * MS), Box::new(heartbeat));
+                let delay = super::operations::control_delay(&self.plan, node).unwrap_or(delay);
+                self.schedule(delay, SimEvent::Session { from, heartbeat });
+            }
+        }
+    }
+
+    fn next_heartbeat(&mut self, node: u32) -> Option<(Sender, Heartbeat)> {
         let (now, clock) = (self.now, self.now_at(node).mono);
         let (connection, controller) = (self.control.connection(), self.control.host());
-        let heartbeat = self.joined(node).and_then(|(session, admin)| {
-            if std::mem::replace(&mut session.connection, connection) != connection {
-                session.member.on_connected(controller);
-            }
-            session.next_heartbeat(now, clock, admin)
-        });
-        if let Some((from, heartbeat)) = heartbeat
-            && !self.isolated.contains(&node)
-            && !self.is_lost(20)
-        {
-            let (delay, heartbeat) = (self.jitter.between(50_000, 12 * MS), Box::new(heartbeat));
-            self.schedule(delay, SimEvent::Session { from, heartbeat });
+        let (session, admin) = self.joined(node)?;
+        if std::mem::replace(&mut session.connection, connection) != connection {
+            session.member.on_connected(controller);
         }
+        session.next_heartbeat(now, clock, admin)
     }
 
     fn reach_peers(&mut self, node: u32) {
@@ -178,12 +180,19 @@ impl Cluster {
         let Some((session, _)) = self.joined(node).filter(|(it, _)| it.connection == to.connection) else {
             return Ok(());
         };
-        session.retry_at = 0;
+        let retry_at = std::mem::take(&mut session.retry_at);
         match session.member.on_response(clock, to.heartbeat, update) {
             Ok(accepted) => {
                 self.send_commands(node, accepted.commands);
                 if let Some(update) = accepted.update {
                     self.apply_update(node, update)?;
+                }
+                // As on the server, the next heartbeat follows at once. Otherwise it waits for the tick.
+                if self.plan.has_exact_control() {
+                    self.joined(node)
+                        .into_iter()
+                        .for_each(|(it, _)| it.retry_at = retry_at);
+                    self.send_heartbeat(node);
                 }
             }
             Err(error) => {
@@ -198,6 +207,7 @@ impl Cluster {
 
     fn apply_update(&mut self, node: u32, update: Update) -> Result<(), Violation> {
         let is_complete = update.metadata.is_last;
+        let _span = tracing::debug_span!("update", us = self.now / 1_000, node).entered();
         let applied = (update.metadata.store_revision, self.store_operator.restores());
         let controller = self.control.host();
         let (session, admin) = self.joined(node).expect("it has a response");

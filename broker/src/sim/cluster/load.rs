@@ -23,7 +23,7 @@ use crate::sim::Violation;
 use crate::sim::kafka::{self, text, topic_name};
 
 /// With this version, a batch adds its partition to its transaction.
-const PRODUCE_VERSION: i16 = 12;
+pub(super) const PRODUCE_VERSION: i16 = 12;
 const INIT_VERSION: i16 = 5;
 const TIMEOUT_MS: i32 = 10_000;
 const KEYS: i32 = 8;
@@ -36,34 +36,33 @@ pub(super) struct Inboxes(BTreeMap<u64, Inbox>);
 struct Inbox {
     bytes: Vec<u8>,
     frames: VecDeque<(u64, Vec<u8>)>,
+    is_closed: bool,
 }
 
 impl Inboxes {
-    pub(super) fn on_arrival(&mut self, now: u64, (wire, bytes): Arrival) -> Result<(), Violation> {
+    pub(super) fn on_arrival(&mut self, now: u64, (wire, bytes): Arrival) {
         let Some(inbox) = self.0.get_mut(&wire) else {
-            return Ok(());
+            return;
         };
-        inbox
-            .bytes
-            .extend(bytes.ok_or_else(|| Violation("a broker closes the load's connection".to_owned()))?);
+        inbox.is_closed |= bytes.is_none();
+        inbox.bytes.extend(bytes.unwrap_or_default());
         while let Some((len, rest)) = inbox.bytes.split_first_chunk()
             && let Some(frame) = rest.get(..u32::from_be_bytes(*len) as usize).map(<[u8]>::to_vec)
         {
             inbox.bytes.drain(..4 + frame.len());
             inbox.frames.push_back((now, frame));
         }
-        Ok(())
     }
 }
 
-struct Connection {
+pub(super) struct Connection {
     wire: u64,
     /// Of the requests in flight.
     sent_at: VecDeque<u64>,
 }
 
 impl Connection {
-    fn open(cluster: &mut Cluster, node: u32) -> Connection {
+    pub(super) fn open(cluster: &mut Cluster, node: u32) -> Connection {
         let conn = cluster.incoming_conn(node, true);
         let wire = cluster.network.dial((node, conn));
         cluster.accept(node, conn, KAFKA_LISTENER);
@@ -74,14 +73,14 @@ impl Connection {
         }
     }
 
-    fn send(&mut self, cluster: &mut Cluster, version: i16, request: &impl KafkaRequest) {
+    pub(super) fn send(&mut self, cluster: &mut Cluster, version: i16, request: &impl KafkaRequest) {
         let frame = kafka::encode(0, version, request).expect("the version has these fields");
         cluster.network.send_from_client(cluster.now, self.wire, frame);
         self.sent_at.push_back(cluster.now);
     }
 
     /// The next response, and how long it took.
-    fn receive<R: KafkaRequest>(
+    pub(super) fn receive<R: KafkaRequest>(
         &mut self,
         cluster: &mut Cluster,
         version: i16,
@@ -92,6 +91,10 @@ impl Connection {
             response,
             at - self.sent_at.pop_front().expect("a response has a request"),
         ))
+    }
+
+    pub(super) fn is_closed(&self, cluster: &Cluster) -> bool {
+        cluster.load_inboxes.0[&self.wire].is_closed
     }
 
     fn close(self, cluster: &mut Cluster) {
@@ -126,7 +129,7 @@ pub(super) fn administer(cluster: &mut Cluster, request: Request<BufSlice>, fres
 }
 
 /// Returns the first partition, once the followers have had time to fetch.
-fn create(cluster: &mut Cluster, topic: CreateTopic) -> Result<PartitionId, Violation> {
+pub(super) fn create(cluster: &mut Cluster, topic: CreateTopic) -> Result<PartitionId, Violation> {
     let first = PartitionId {
         topic: TopicId([220 + cluster.topics().len() as u8; 16]),
         index: 0,
@@ -144,7 +147,21 @@ fn create(cluster: &mut Cluster, topic: CreateTopic) -> Result<PartitionId, Viol
     Ok(first)
 }
 
-fn leader(cluster: &Cluster, at: PartitionId) -> Result<u32, Violation> {
+/// With `acks=all`.
+pub(super) fn produce_request(topic: &str, partition: i32, batch: Vec<u8>) -> ProduceRequest {
+    let partition = PartitionProduceData::default()
+        .with_index(partition)
+        .with_records(Some(batch.into()));
+    let topic = TopicProduceData::default()
+        .with_name(topic_name(topic))
+        .with_partition_data(vec![partition]);
+    ProduceRequest::default()
+        .with_acks(-1)
+        .with_timeout_ms(TIMEOUT_MS)
+        .with_topic_data(vec![topic])
+}
+
+pub(super) fn leader(cluster: &Cluster, at: PartitionId) -> Result<u32, Violation> {
     cluster
         .record(at)
         .and_then(|it| it.leader)
@@ -237,17 +254,9 @@ impl Load {
                 ..self.first
             },
         )?;
-        let partition = PartitionProduceData::default()
-            .with_index(index as i32)
-            .with_records(Some(self.next_batch(index).into()));
-        let topic = TopicProduceData::default()
-            .with_name(topic_name(&self.name))
-            .with_partition_data(vec![partition]);
-        let request = ProduceRequest::default()
-            .with_transactional_id(self.transaction.map(|_| text(&self.name).into()))
-            .with_acks(-1)
-            .with_timeout_ms(TIMEOUT_MS)
-            .with_topic_data(vec![topic]);
+        let batch = self.next_batch(index);
+        let request = produce_request(&self.name, index as i32, batch)
+            .with_transactional_id(self.transaction.map(|_| text(&self.name).into()));
         let connection = self
             .connections
             .entry(node)
@@ -276,6 +285,10 @@ impl Load {
     /// Takes the responses that have arrived, and returns the number of requests in flight.
     pub(super) fn poll(&mut self, cluster: &mut Cluster) -> Result<usize, Violation> {
         for connection in self.connections.values_mut() {
+            ensure(
+                !connection.is_closed(cluster),
+                "a broker closes the load's connection",
+            )?;
             while let Some((response, nanos)) = connection.receive::<ProduceRequest>(cluster, PRODUCE_VERSION)
             {
                 let error = response.responses[0].partition_responses[0].error_code;

@@ -74,6 +74,7 @@ impl Cluster {
     fn send_message(&mut self, node: u32, delivery: Delivery) {
         let delay = match delivery.to {
             to if to == delivery.from => return self.dispatch(node, delivery),
+            Peer::Control if self.plan.has_exact_control() => super::operations::LOCAL_NS,
             Peer::Control => self.jitter.between(50_000, 10 * MS),
             Peer::Shard(to) => self.shard_delay(node, to),
         };

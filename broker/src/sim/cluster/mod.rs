@@ -31,6 +31,7 @@ mod lost_frame;
 mod mailbox;
 mod moved_back;
 mod network;
+mod operations;
 mod operator;
 mod partial_restore;
 mod persisted;
@@ -278,7 +279,9 @@ impl Cluster {
     fn run_replication(&mut self) -> Result<(), Violation> {
         match self.plan.scenario {
             // It has no faults to heal, and its records are not judged.
-            Some(scenario @ Scenario::RoundTrips) => return self.run_scenario(scenario),
+            Some(scenario @ (Scenario::RoundTrips | Scenario::Operations)) => {
+                return self.run_scenario(scenario);
+            }
             Some(scenario) => self.run_scenario(scenario)?,
             None => self.run_random_faults(self.plan.faults)?,
         }
@@ -303,6 +306,7 @@ impl Cluster {
         let count = *rng.pick(&[3, 3, 4, 5]);
         let count = match plan.scenario {
             Some(Scenario::Balancing) => 5,
+            Some(Scenario::Operations) => 4,
             _ if plan.is_scripted() => 3,
             _ => count,
         };
@@ -670,6 +674,7 @@ impl Cluster {
             let delay = self.jitter.between(50_000, 20 * MS);
             match output {
                 ControllerOutput::Response { to, response } => {
+                    let delay = operations::control_delay(&self.plan, to.node).unwrap_or(delay);
                     if !self.is_lost(20) {
                         self.schedule(delay, SimEvent::Response { to, response });
                     }
@@ -684,7 +689,11 @@ impl Cluster {
                     write,
                     transaction,
                 } => self.schedule(
-                    delay,
+                    if self.plan.has_exact_control() {
+                        operations::ETCD_WRITE_NS
+                    } else {
+                        delay
+                    },
                     SimEvent::Commit {
                         term,
                         write,

@@ -279,13 +279,18 @@ impl Plan {
     pub(super) fn has_load(&self) -> bool {
         matches!(
             self.scenario,
-            Some(Scenario::RoundTrips | Scenario::UnevenBatches)
+            Some(Scenario::RoundTrips | Scenario::UnevenBatches | Scenario::Operations)
         ) || Condition::of(self).is_some_and(|it| it.is_bulk)
+    }
+
+    /// Whether the controller's messages and writes take fixed times.
+    pub(super) fn has_exact_control(&self) -> bool {
+        self.scenario == Some(Scenario::Operations)
     }
 
     pub(super) fn disk(&self) -> SimConfig {
         let latency = match self.scenario {
-            Some(Scenario::RoundTrips) => round_trips::disk_latency(),
+            Some(Scenario::RoundTrips | Scenario::Operations) => round_trips::disk_latency(),
             _ if self.has_load() => bulk::disk_latency(),
             _ => Latency::default(),
         };
@@ -298,6 +303,7 @@ impl Plan {
     pub(super) fn topology(&self) -> Option<Topology> {
         match self.scenario {
             Some(Scenario::RoundTrips) => Some(round_trips::topology()),
+            Some(Scenario::Operations) => Some(super::operations::topology()),
             _ => Condition::of(self).map(|it| it.topology()),
         }
     }
@@ -316,7 +322,11 @@ impl Plan {
             || matches!(
                 self.scenario,
                 Some(
-                    Scenario::SlowBroker | Scenario::IsolatedLeader | Scenario::Drives | Scenario::RoundTrips
+                    Scenario::SlowBroker
+                        | Scenario::IsolatedLeader
+                        | Scenario::Drives
+                        | Scenario::RoundTrips
+                        | Scenario::Operations
                 )
             )
     }
@@ -440,7 +450,7 @@ pub struct Summary {
     /// How often each threshold of the core was crossed. A 0 is listed if seeds of this mode have to cross that one.
     #[doc(hidden)]
     pub crossings: BTreeMap<&'static str, u64>,
-    /// The case and the result of [`Scenario::RoundTrips`], as a line of text.
+    /// The case and the result of [`Scenario::RoundTrips`] or [`Scenario::Operations`], as a line of text.
     #[doc(hidden)]
     pub round_trips: Option<String>,
     /// Simulated nanoseconds.

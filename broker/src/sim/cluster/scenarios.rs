@@ -165,6 +165,8 @@ pub enum Scenario {
     RestoredTopic,
     /// All disks and the store return from a backup whose retention is shorter than the one in the bucket.
     OutdatedRetention,
+    /// A healthy cluster is restarted, rebalanced or extended under a steady load. Producers must hardly notice.
+    Operations,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -201,6 +203,7 @@ impl Cluster {
             Scenario::OverruledDefault => super::administrator::scenarios::overrule_default(self),
             Scenario::OrdinaryDay | Scenario::SickInZones => super::conditions::run(self),
             Scenario::RoundTrips => super::round_trips::run(self),
+            Scenario::Operations => super::operations::run(self),
             Scenario::EarlyWriteFailure => super::early_failure::run(self),
             Scenario::Tiered => tiering::scenario::run(self),
             Scenario::WrongBucket => tiering::scenario::wrong_bucket(self),

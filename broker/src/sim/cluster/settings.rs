@@ -100,7 +100,10 @@ impl Variety {
         let (mut shards, mut journal_blocks) = (1, 129);
         if self.plan.has_load() {
             (shards, journal_blocks) = (
-                Case::of(&self.plan).map_or(1, |it| it.owners),
+                Case::of(&self.plan)
+                    .map(|it| it.owners)
+                    .or(super::operations::owners(&self.plan))
+                    .unwrap_or(1),
                 LOAD_JOURNAL_BLOCKS,
             );
             flags.remove("num.replica.fetchers");

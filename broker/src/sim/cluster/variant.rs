@@ -3,6 +3,7 @@
 //! A script asks [`Plan::has`] and never looks at the seed, so no test depends on what the digits of a seed mean.
 
 use super::conditions::Condition;
+use super::operations::{self, Operation};
 use super::round_trips::Case;
 use super::{Plan, Scenario};
 
@@ -56,6 +57,14 @@ const RESUMED_SNAPSHOT: &[Choice] = &[
             "two voters are left",
         ],
     ),
+];
+/// The strides reach each operation with each number of owners in 22 seeds, and every combination on the first link in 176.
+const OPERATIONS: &[Choice] = &[
+    choice(1, &Operation::NAMES),
+    choice(1, &operations::OWNERS),
+    choice(2, &operations::RULES),
+    choice(4, &operations::CONTROLLERS),
+    choice(176, &operations::LINKS),
 ];
 const RESUMED_ALONE: &[Choice] = &[
     choice(1, &["controller stays", "controller is lost"]),
@@ -204,6 +213,7 @@ fn choices(plan: &Plan) -> &'static [Choice] {
         Scenario::OrdinaryDay => const { &[choice(1, &Condition::ORDINARY_NAMES)] },
         Scenario::SickInZones => const { &[choice(1, &Condition::SICK_NAMES)] },
         Scenario::RoundTrips => const { &[choice(1, &Case::NAMES)] },
+        Scenario::Operations => OPERATIONS,
         _ => &[],
     }
 }

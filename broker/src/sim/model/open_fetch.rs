@@ -315,8 +315,7 @@ impl OpenFetch {
             first: part.first,
             next: Offset(part.first.0 + part.body.records.len() as u64),
             is_last: part.kind == PartKind::Last,
-            wants_position: false,
-            wants_starts: false,
+            ..PartHeader::default()
         };
         let registration = if self.has(Flaw::ReplacedPartIsAppended) {
             part.registration

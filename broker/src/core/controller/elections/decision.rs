@@ -13,6 +13,7 @@ use crate::core::controller::{ChunkId, ElectionCause, StoredTopic, chunk_of};
 use crate::core::metadata::Version;
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
 use crate::core::replica::safety_stop::stays_unclean;
+use crate::protocol::native::NodeId;
 use crate::protocol::timeline;
 
 /// The new records of a chunk, which count once they are committed.
@@ -105,10 +106,18 @@ impl Elections {
             self.unreadable_leaders
                 .on_claim(record, at, claim.from, cx.brokers);
         }
+        self.removals.on_deleted(cx.now, at, record, &requests.dropped);
         let inputs = PartitionInputs {
             floor: cx.restore.floor(),
             isr_request,
-            requested: requests.election.or(self.quorums.deferred(at)),
+            requested: (requests.election)
+                .or(self.quorums.deferred(at))
+                .or(self.handovers.requested(at, record)),
+            readmits: requests
+                .target
+                .as_ref()
+                .is_some_and(|it| self.removals.readmits(at, record, it)),
+            keeps_leader: false,
             keeps_quorum: self.quorums.has_objection(cx.now, at)
                 || quorum::may_miss_objection(record, cx.brokers, cx.term_age_ns),
             unreadable: self.unreadable_leaders.get(at),
@@ -118,7 +127,10 @@ impl Elections {
             target: requests.target.as_deref(),
             verdict: requests.verdict.as_ref(),
         };
-        let mut next = next_record(record, at, settings, cx.brokers, &inputs);
+        let next = next_record(record, at, settings, cx.brokers, &inputs);
+        let mut next = self
+            .await_handover(cx, Committed { at, record, stored }, &inputs, &next)
+            .unwrap_or(next);
         if let Some(node) = sole_survivor(record, &next, &inputs).filter(|node| !confirmed.contains(node)) {
             self.survivors.postpone(chunk_of(at), node);
             cx.sessions.request_heartbeat(node);
@@ -128,6 +140,38 @@ impl Elections {
         self.unreadable_leaders.track(at, &next);
         self.track_leaderless(cx, at, &next, settings);
         next
+    }
+
+    /// Returns the record without the election in `next`, if that is planned and the leader is not ready yet.
+    fn await_handover(
+        &mut self,
+        cx: &Context<'_>,
+        Committed { at, record, stored }: Committed<'_>,
+        inputs: &PartitionInputs<'_>,
+        next: &PartitionRecord,
+    ) -> Option<PartitionRecord> {
+        let planned = record.leader.zip(next.leader).and_then(|(leader, successor)| {
+            if leader == successor || !self.handovers.takes_part(NodeId(leader)) {
+                return None;
+            }
+            let inputs = PartitionInputs {
+                keeps_leader: true,
+                ..inputs.clone()
+            };
+            let kept = next_record(record, at, &stored.topic.settings, cx.brokers, &inputs);
+            let can_wait = kept.leader_epoch == record.leader_epoch
+                && kept.isr.contains(&successor)
+                && !kept.has_voters();
+            can_wait.then_some((kept, [leader, successor].map(NodeId)))
+        });
+        let Some((kept, nodes)) = planned else {
+            self.handovers.withdraw(at, record);
+            return None;
+        };
+        (!self
+            .handovers
+            .permits(cx.now, (at, record), nodes, inputs.requested))
+        .then_some(kept)
     }
 }
 

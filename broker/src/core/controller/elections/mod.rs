@@ -11,18 +11,22 @@
 //! | Controlled shutdown | SIGTERM | Another ISR member |
 //! | Shortage | The leader's shard lacks space or descriptors | An ISR member without a shortage; if there is none, the leader stays |
 //! | Slow broker | The leader's broker is slow | Another ISR member |
-//! | Handover | The leader asks for it: no follower reaches it, or one to which it has sent consumers is down | Another ISR member or an eligible replica; otherwise the same leader in a new epoch |
+//! | Yield | The leader asks for it: no follower reaches it, or one to which it has sent consumers is down | Another ISR member or an eligible replica; otherwise the same leader in a new epoch |
 //! | Safety stop | A candidate has committed records that the leader lacks | That candidate |
 //! | Unclean | `ringfence elect --type unclean`, or one session timeout after the loss if the topic allows it | The live replica that wins a comparison |
+//!
+//! Preferred elections, reassignments, controlled shutdowns and drains wait for a [planned handover](handovers).
 
 mod causes;
 pub(super) mod comparison;
 mod decision;
 mod exhaustion;
 mod expansions;
+mod handovers;
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 mod quorum;
+mod removals;
 pub(crate) mod rules;
 mod surveys;
 mod survivors;
@@ -41,6 +45,7 @@ use super::brokers::Brokers;
 use super::heartbeats::Sessions;
 use super::restored::RestoreState;
 use super::{ChunkId, ControllerMetrics, MS, Settings, StoredTopic, chunk_of};
+use crate::core::metadata::handovers::{HandoverId, PlannedHandover};
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::tuning::Tuning;
 use crate::core::wire::{IsrChange, IsrRequest};
@@ -107,6 +112,8 @@ pub(super) struct Elections {
     /// Leaderless partitions that may need a log comparison, and when the wait for missing replicas ends.
     leaderless: BTreeMap<PartitionId, u64>,
     expansions: expansions::Expansions,
+    handovers: handovers::Handovers,
+    removals: removals::Removals,
     survivors: survivors::Survivors,
     quorums: quorum::Quorums,
     unreadable_leaders: unreadable::UnreadableLeaders,
@@ -141,6 +148,38 @@ impl Elections {
         self.quorums.is_deferring(now, chunk)
     }
 
+    /// Whether an election waits for its leader to become ready.
+    pub(super) fn awaits_handover(&self, at: PartitionId) -> bool {
+        self.handovers.is_preparing(at)
+    }
+
+    pub(super) fn awaits_handover_in(&self, chunk: ChunkId) -> bool {
+        self.handovers.is_preparing_in(chunk)
+    }
+
+    /// The planned handovers that a broker has to know of.
+    pub(super) fn handovers_for<'a>(
+        &self,
+        node: NodeId,
+        record_of: impl Fn(PartitionId) -> Option<&'a PartitionRecord>,
+    ) -> Vec<PlannedHandover> {
+        let has_replica = |it: &PlannedHandover| {
+            record_of(it.partition)
+                .is_some_and(|it| it.replicas.contains(&node.0) || it.dropping.contains(&node.0))
+        };
+        let listed = self.handovers.takes_part(node).then(|| self.handovers.listed());
+        listed.into_iter().flatten().filter(has_replica).collect()
+    }
+
+    /// Calls `publish` if brokers must hear of a change of the handovers. That returns its revision.
+    pub(super) fn publish_handovers(&mut self, publish: impl FnOnce() -> u64) {
+        self.handovers.publish_news(publish);
+    }
+
+    pub(super) fn on_ready_handovers(&mut self, now: u64, from: NodeId, ready: Option<BTreeSet<HandoverId>>) {
+        self.handovers.on_heartbeat(now, from, ready);
+    }
+
     /// Whether a reassignment has been requested, and not decided yet.
     pub(super) fn is_moving(&self, at: PartitionId) -> bool {
         self.requests.get(&at).is_some_and(|it| it.target.is_some())
@@ -160,8 +199,9 @@ impl Elections {
         }
     }
 
-    /// Marks the chunks as dirty whose ISR changes cannot wait for others.
-    pub(super) fn review_isr_changes(&mut self, cx: &Context<'_>) {
+    /// Marks the chunks as dirty whose ISR changes or handovers wait no longer.
+    pub(super) fn review_waits(&mut self, cx: &Context<'_>) {
+        self.dirty.extend(self.handovers.review(cx));
         self.dirty.extend(self.expansions.take_due(cx, |at| {
             Some(&self.requests.get(&at)?.isr_change.as_ref()?.change)
         }));
@@ -207,6 +247,7 @@ impl Elections {
     /// Withdraws an operator's election or reassignment.
     pub(super) fn cancel(&mut self, at: PartitionId) {
         self.log_comparisons.remove(&at);
+        self.handovers.cancel(at);
         if let Some(requests) = self.requests.get_mut(&at) {
             (requests.election, requests.target) = (None, None);
         }

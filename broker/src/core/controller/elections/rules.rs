@@ -144,6 +144,10 @@ pub(super) struct PartitionInputs<'a> {
     /// The last leader, if it was deposed as [unreadable](super::unreadable).
     pub(super) unreadable: Option<u32>,
     pub(super) displaced: &'a [DisplacedReplica],
+    /// The target has a replica that was [just removed](super::removals).
+    pub(super) readmits: bool,
+    /// Leaves out the elections that can wait for a [planned handover](super::handovers).
+    pub(super) keeps_leader: bool,
 }
 
 impl PartitionInputs<'_> {
@@ -220,17 +224,23 @@ pub(super) fn next_record(
     if let Some(target) = inputs.target {
         begin_reassignment(&mut next, target);
     }
-    let finished = finish_reassignment(&mut next);
+    if !inputs.keeps_leader {
+        finish_reassignment(&mut next);
+    }
+    let readmits = inputs.readmits && !Mutant::ReadmissionKeepsEpoch.is_on();
     // In a new epoch, a follower whose claim is refused tries to read from the leader again.
-    let needs_new_epoch = finished || is_refused || needs_epoch_bump(&next, at, brokers);
+    let needs_new_epoch = readmits || is_refused || needs_epoch_bump(&next, at, brokers);
     let among_voters = next.has_voters().then(|| next.clone());
-    choose_leader(&mut next, at, brokers, inputs.requested, min_isr, needs_new_epoch);
+    choose_leader(&mut next, at, brokers, inputs, min_isr, needs_new_epoch);
     let yields = matches!(of_leader, Some(IsrRequest::Yield(_))) && next.leader == record.leader;
+    if yields {
+        replace_yielding_leader(&mut next, at, brokers, min_isr);
+    }
     relieve_leader(
         &mut next,
         at,
         brokers,
-        (yields, withdrawal.map(|it| it.from)),
+        (inputs.keeps_leader, withdrawal.map(|it| it.from)),
         min_isr,
     );
     if let Some(before) = among_voters {
@@ -238,7 +248,7 @@ pub(super) fn next_record(
     }
     remove_stopping_followers(&mut next, brokers, min_isr);
     slow_brokers::evict(&mut next, at, brokers, min_isr);
-    if matches!(of_leader, Some(IsrRequest::BeginQuorum(_))) {
+    if matches!(of_leader, Some(IsrRequest::BeginQuorum(_))) && !inputs.keeps_leader {
         quorum::begin(record, &mut next, brokers, min_isr);
     }
     for replica in inputs.displaced {
@@ -280,19 +290,16 @@ fn apply_verdict(record: &mut PartitionRecord, verdict: &Verdict, min_isr: u32) 
     }
 }
 
-/// Replaces a leader that could stay, but should not: it `yields`, or its broker is drained, exhausted, slow or unreached.
+/// Replaces a leader that could stay, but should not: its broker is drained, exhausted, slow or unreached.
 /// `withdrawing` is a follower that asks to leave the ISR.
 fn relieve_leader(
     record: &mut PartitionRecord,
     at: PartitionId,
     brokers: &Brokers,
-    (yields, withdrawing): (bool, Option<u32>),
+    (keeps_drained, withdrawing): (bool, Option<u32>),
     min_isr: u32,
 ) {
-    if yields {
-        replace_yielding_leader(record, at, brokers, min_isr);
-    }
-    if record.leader.is_some_and(|leader| brokers.is_drained(leader)) {
+    if !keeps_drained && record.leader.is_some_and(|leader| brokers.is_drained(leader)) {
         elect_any(record, at, |node| brokers.may_relieve(node, at), min_isr);
     }
     super::exhaustion::demote_exhausted(record, at, brokers, withdrawing, min_isr);
@@ -487,13 +494,13 @@ pub fn begin_reassignment(record: &mut PartitionRecord, target: &[u32]) {
     (record.replicas, record.adding, record.removing) = (replicas, adding, removing);
 }
 
-/// Removes the old replicas once all target replicas are in the ISR. Returns whether the reassignment finished.
-fn finish_reassignment(record: &mut PartitionRecord) -> bool {
+/// Removes the old replicas once all target replicas are in the ISR.
+fn finish_reassignment(record: &mut PartitionRecord) {
     let target = target_of(record);
     let is_caught_up = target.iter().all(|node| record.isr.contains(node));
     // An old replica may be the only voter with every committed record.
     if !record.is_moving() || !is_caught_up || record.has_voters() {
-        return false;
+        return;
     }
     record.adding.clear();
     record.before.clear();
@@ -503,7 +510,6 @@ fn finish_reassignment(record: &mut PartitionRecord) -> bool {
     record.isr.retain(|node| target.contains(node));
     record.eligible.retain(|node| target.contains(node));
     record.replicas = target;
-    true
 }
 
 /// The replicas that remain when the reassignment finishes.
@@ -519,10 +525,11 @@ fn choose_leader(
     record: &mut PartitionRecord,
     at: PartitionId,
     brokers: &Brokers,
-    requested: Option<RequestedElection>,
+    inputs: &PartitionInputs<'_>,
     min_isr: u32,
     needs_new_epoch: bool,
 ) {
+    let requested = inputs.requested.filter(|_| !inputs.keeps_leader);
     // A clean election among voters will be undone.
     let awaits_comparison = record.leader.is_none() && record.has_voters();
     let retained = record
@@ -537,7 +544,7 @@ fn choose_leader(
     match (retained, preferred.filter(|node| brokers.may_relieve(*node, at))) {
         (Some(leader), Some(node)) if leader != node => start_epoch(record, Some(node)),
         (Some(leader), _)
-            if !brokers.is_shutting_down(leader)
+            if (inputs.keeps_leader || !brokers.is_shutting_down(leader))
                 && (is_sole_replica || brokers.is_replica_online(leader, at)) =>
         {
             if needs_new_epoch {

@@ -7,6 +7,7 @@ use ringfence_engine::types::{Offset, ShardId};
 use super::*;
 use crate::core::metadata::MetadataStore;
 use crate::core::metadata::copy::MetadataCopy;
+use crate::core::metadata::handovers::{HandoverId, PlannedHandover};
 use crate::core::metadata::memory::Memory;
 use crate::core::metadata::records::{CONTROLLER_EPOCH, ControllerEpochRecord, fetch};
 use crate::core::security::registry::{Edit, Mirror};
@@ -39,6 +40,9 @@ pub(super) struct FakeBroker {
     known: u64,
     pub(super) topics: BTreeMap<TopicId, Topic>,
     pub(super) wanted: Vec<IsrChange>,
+    /// `None` plays a release without planned handovers.
+    pub(super) ready_handovers: Option<std::collections::BTreeSet<HandoverId>>,
+    pub(super) handovers: Vec<PlannedHandover>,
     pub(super) dropped: Vec<PartitionsDropped>,
     logs: Vec<LogReport>,
     /// The end offset that it reports for all its logs in a comparison.
@@ -290,6 +294,9 @@ impl Rig {
         if page.begins_full_update {
             fake.topics.clear();
         }
+        if page.is_last {
+            fake.handovers = page.handovers;
+        }
         (fake.epoch, fake.known) = (page.controller_epoch, page.revision);
         for state in page.topics {
             let known = fake.topics.get(&state.id).cloned();
@@ -348,6 +355,8 @@ impl Rig {
         let fake = self.brokers.get_mut(&node).unwrap();
         let mut request = Heartbeat {
             reach: None,
+            keeps_spares: false,
+            ready_handovers: fake.ready_handovers.as_mut().map(std::mem::take),
             broker: BrokerInfo {
                 node: NodeId(node),
                 generation: fake.generation,

@@ -1,4 +1,6 @@
-//! When a leader asks to be replaced, because clients cannot get on with it.
+//! When a leader asks to be replaced, because clients cannot get on with it, and when it is ready for a planned handover.
+
+use ringfence_engine::types::Offset;
 
 use super::{FollowerIdentity, Leader};
 use crate::core::metadata::records::PartitionRecord;
@@ -12,6 +14,8 @@ pub(super) struct Handover {
     /// A successor that is cut off as well never gets this, so leadership does not go round.
     has_had_min_isr: bool,
     due_at: Option<u64>,
+    /// The epoch has begun with a planned handover, whose held writes are on their way here.
+    expects_writes: bool,
 }
 
 impl Handover {
@@ -21,6 +25,20 @@ impl Handover {
 }
 
 impl Leader {
+    /// Whether any member of the ISR could lead without losing the records below `end`, even those written with `acks=1`.
+    pub(crate) fn is_on_whole_isr(&self, end: Offset) -> bool {
+        let is_committed = self.high_watermark >= end || !self.has_min_isr();
+        is_committed && self.isr.iter().all(|node| self.has_synced(*node, end))
+    }
+
+    pub(crate) fn expect_writes(&mut self) {
+        self.handover.expects_writes = true;
+    }
+
+    pub(crate) fn expects_writes(&self) -> bool {
+        self.handover.expects_writes
+    }
+
     /// Whether the leader is alone below `min.insync.replicas`, although replicas with all committed records are live: they
     /// cannot reach it. For `heard_at` see [`Leader::record_idle_sessions`].
     pub(crate) fn is_isolated(

@@ -1,6 +1,6 @@
 //! Lets a follower reach the high watermark of a busy partition, so that it can join the ISR.
 //!
-//! ISR members are sent each record at once. A follower that has to ask for it, or is farther away, always trails them, and would
+//! ISR members are sent each record at once. A follower that is farther away, or has to ask for it, always trails them, and would
 //! stay out for as long as the writes go on. So the high watermark waits for one that keeps up, as in Kafka. That only delays commits.
 
 use ringfence_engine::types::Offset;
@@ -12,12 +12,16 @@ use crate::canary::Mutant;
 const MAX_LAG_NS: u64 = 500_000_000;
 /// On most partitions, a pause between two writes lets it join sooner than this.
 const PATIENCE_NS: u64 = 500_000_000;
+/// Commits wait for a follower that is still being sent its backlog only after this long, because they would wait for all of it.
+const BACKLOG_PATIENCE_NS: u64 = 5_000_000_000;
 
 /// The follower outside the ISR that keeps up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Joiner {
     node: u32,
     since: u64,
+    /// When it last had committed records yet to be sent.
+    backlog_at: u64,
     is_awaited: bool,
 }
 
@@ -35,16 +39,32 @@ impl Leader {
         let new = |node| Joiner {
             node,
             since: now,
+            backlog_at: now,
             is_awaited: false,
         };
         let joiner = self.joiner.filter(|it| keeps_up(it.node));
         let joiner = joiner.or_else(|| self.replicas.iter().copied().find(|it| keeps_up(*it)).map(new));
         let was_awaited = self.awaited_joiner().is_some();
-        self.joiner = joiner.map(|it| Joiner {
-            is_awaited: now >= it.since + PATIENCE_NS && !Mutant::JoinerIsNeverAwaited.is_on(),
-            ..it
+        self.joiner = joiner.map(|it| {
+            let backlog_at = if self.has_unsent_backlog(it.node) {
+                now
+            } else {
+                it.backlog_at
+            };
+            let due_at = (backlog_at + PATIENCE_NS).min(it.since + BACKLOG_PATIENCE_NS);
+            Joiner {
+                backlog_at,
+                is_awaited: now >= due_at && !Mutant::JoinerIsNeverAwaited.is_on(),
+                ..it
+            }
         });
         was_awaited && self.advance()
+    }
+
+    /// A follower that has to ask for each record always has one, so it does not count there.
+    fn has_unsent_backlog(&self, node: u32) -> bool {
+        let progress = self.followers.get(&node);
+        progress.is_some_and(|it| it.takes_catch_up_pushes && it.matched < self.high_watermark)
     }
 
     #[inline]

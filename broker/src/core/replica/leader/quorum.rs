@@ -84,6 +84,12 @@ impl Leader {
         self.should_have_quorum() == self.quorum.is_off() || self.quorum.requested.is_some()
     }
 
+    /// Whether the quorum should end, and the leader has not asked for that yet. Commits may be waiting.
+    #[inline]
+    pub(crate) fn has_quorum_to_end(&self) -> bool {
+        self.has_voters() && !self.should_have_quorum() && self.quorum.requested.is_none()
+    }
+
     /// The request that begins or ends the quorum, if one is due.
     pub(crate) fn propose_quorum(&mut self, now: u64) -> Option<IsrRequest> {
         if !self.may_change_quorum() || !self.proposals.is_empty() || now < self.quorum.next_request_at {

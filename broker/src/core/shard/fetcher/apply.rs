@@ -55,14 +55,26 @@ impl Fetcher {
         from: u32,
         part: &FetchedPartition<BufSlice>,
     ) {
+        self.on_part(cx, key, from, part, false);
+    }
+
+    /// `is_pushed_as_awaited` means that the leader's commits may wait for its records.
+    pub(super) fn on_part(
+        &mut self,
+        cx: &mut Context<'_>,
+        key: impl Key,
+        from: u32,
+        part: &FetchedPartition<BufSlice>,
+        is_pushed_as_awaited: bool,
+    ) {
         let Some(state) = cx.partitions.get(key) else {
             return;
         };
         let (Some(log), Some(follower)) = (state.log(), state.follower()) else {
             return;
         };
-        let is_awaited = follower.leader() == Some(from) && matches!(follower.stage(), Stage::Asking(_));
-        let Some(view) = cx.store.view_at(log).filter(|_| is_awaited) else {
+        let is_expected = follower.leader() == Some(from) && matches!(follower.stage(), Stage::Asking(_));
+        let Some(view) = cx.store.view_at(log).filter(|_| is_expected) else {
             return;
         };
         let id = part.partition;
@@ -83,7 +95,11 @@ impl Fetcher {
                 return;
             }
         };
+        // A follower hears that it is in the ISR only after the leader has begun to wait for it.
+        let may_be_joining = is_pushed_as_awaited || part.high_watermark <= Some(view.log_end);
         let fetched = Fetched {
+            is_awaited: follower.is_in_sync()
+                || (may_be_joining && !Mutant::JoinerPacesAwaitedRecords.is_on()),
             part,
             slot: state.slot(),
             log,
@@ -217,11 +233,9 @@ impl Fetcher {
             Step::Take => {
                 follower.on_leader_high_watermark(part.high_watermark.unwrap_or(Offset(0)), view.log_end);
                 follower.enter(Stage::Busy);
-                // Acknowledgements wait for in-sync replicas only.
-                let is_awaited = follower.is_in_sync();
                 state.on_successful_fetch();
                 cx.publish_follower_watermark(slot);
-                self.append_fetched(cx, fetched, is_awaited);
+                self.append_fetched(cx, fetched);
             }
             Step::Cut(offset) => self.truncate_diverged(cx, from, offset, fetched),
             Step::StartAt(offset) => self.restart_log(cx, from, offset, fetched),
@@ -373,8 +387,14 @@ impl Fetcher {
 
     /// Appends a response's batches. The log start moves first, so that no unverified records remain below the
     /// leader's.
-    fn append_fetched(&mut self, cx: &mut Context<'_>, fetched: &Fetched<'_>, is_awaited: bool) {
-        let Fetched { part, slot, log, .. } = *fetched;
+    fn append_fetched(&mut self, cx: &mut Context<'_>, fetched: &Fetched<'_>) {
+        let Fetched {
+            part,
+            slot,
+            log,
+            is_awaited,
+            ..
+        } = *fetched;
         let next = self.follow_log_start(cx, fetched);
         self.accept_epoch(cx, fetched);
         let mut taken = part.records.is_empty();
@@ -437,6 +457,9 @@ impl Fetcher {
     ) {
         if let Some(state) = cx.partitions.get_mut(&id) {
             state.pending -= 1;
+            if state.pending == 0 {
+                self.links.settle(state);
+            }
             let slot = state.slot();
             self.on_copied(cx, slot, result);
             self.fetch_when_idle(cx, slot);
@@ -486,6 +509,9 @@ impl Fetcher {
             return;
         };
         state.pending -= 1;
+        if state.pending == 0 {
+            self.links.settle(state);
+        }
         if *result == Err(CommandError::NoSpace) {
             let in_sync = state.follower().filter(|follower| follower.is_in_sync());
             cx.out

@@ -11,6 +11,10 @@ const URGENT_CREDIT_BYTES: usize = 256 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Feedback {
     credit: usize,
+    /// `None` if nothing is to be sent. The first request of a connection announces its window.
+    catch_up_credit: Option<usize>,
+    /// The bytes of records in discarded parts, for the metrics.
+    dropped_bytes: usize,
     /// They name no epoch, so they must be sent before any later fetch.
     reports: Vec<Ack>,
 }
@@ -18,14 +22,31 @@ pub(super) struct Feedback {
 impl Feedback {
     #[inline]
     pub(super) fn on_applied(&mut self, part: &PushedPart) {
-        if !Mutant::CreditIsKept.is_on() {
+        if part.header.is_catch_up {
+            self.return_catch_up_credit(part.credit());
+        } else if !Mutant::CreditIsKept.is_on() {
             self.credit += part.credit();
         }
+    }
+
+    pub(super) fn return_catch_up_credit(&mut self, bytes: usize) {
+        *self.catch_up_credit.get_or_insert(0) += bytes;
+    }
+
+    #[inline]
+    pub(super) fn take_catch_up_credit(&mut self) -> Option<usize> {
+        self.catch_up_credit.take()
+    }
+
+    #[inline]
+    pub(super) fn take_dropped_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.dropped_bytes)
     }
 
     #[cold]
     pub(super) fn on_dropped(&mut self, part: &PushedPart) {
         self.on_applied(part);
+        self.dropped_bytes += part.record_bytes();
         let ack = FollowerAck::Dropped(part.header.registration).encode(part.fetched.partition);
         if self.reports.last() != Some(&ack) {
             self.report(ack);

@@ -19,6 +19,7 @@ use crate::core::shard::peer_reads::{PeerRead, PeerReads};
 use crate::core::tuning::{Threshold, Tuning};
 use crate::core::wire::replication::{BATCHED_READS, Capability, FollowerAck, MAX_BATCHED_READS};
 use crate::protocol::Protocol;
+use crate::protocol::native::catch_up::{self, CatchUpCredit};
 use crate::protocol::native::push::Registration;
 use crate::protocol::native::{
     self, Ack, Api, FetchAck, FetchRequest, Frame, HelloRequest, NodeId, Request, Response,
@@ -26,6 +27,8 @@ use crate::protocol::native::{
 
 /// Maximum fetches in flight per link.
 pub(super) const MAX_IN_FLIGHT: usize = 3;
+/// A planned handover allows so many more. Its partitions arrive one by one, and writes wait for their fetches.
+const HANDOVER_FETCHES: usize = 16;
 /// The maximum wait of a fetch, and how much longer a response may take before the connection counts as dead.
 pub(super) const WAIT_MS: u64 = 500;
 const REQUEST_TIMEOUT_MS: u64 = 5_000;
@@ -69,7 +72,8 @@ struct InFlightRequest {
 #[derive(Debug)]
 pub(super) enum Call {
     Hello,
-    Ping,
+    /// With the monotonic time at which it was sent.
+    Ping(u64),
     Fetch,
     Reads(Vec<PeerRead>),
 }
@@ -99,6 +103,19 @@ pub(super) struct Link {
     /// Brokers before 0.4.0 take one per request.
     max_reads: usize,
     wants_ping: bool,
+    /// A planned handover is about to need it.
+    is_expected: bool,
+    /// How many fetches may still exceed the limit of those in flight.
+    extra_fetches: usize,
+    /// What it lets the leader push to replicas outside the ISR.
+    catch_up_window: usize,
+}
+
+/// What a connection announces to its leader, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Windows {
+    pub(super) awaited: usize,
+    pub(super) catch_up: usize,
 }
 
 impl Link {
@@ -121,6 +138,9 @@ impl Link {
             has_queued_reads: false,
             max_reads: 1,
             wants_ping: false,
+            is_expected: false,
+            extra_fetches: 0,
+            catch_up_window: 0,
         }
     }
 
@@ -155,7 +175,8 @@ impl Link {
     fn deadline(&self) -> Option<u64> {
         match self.state {
             LinkState::Down(at) => {
-                (!self.ready.is_empty() || self.has_queued_reads || self.wants_ping).then_some(at)
+                (!self.ready.is_empty() || self.has_queued_reads || self.wants_ping || self.is_expected)
+                    .then_some(at)
             }
             _ => self
                 .in_flight
@@ -183,7 +204,7 @@ impl Link {
                 return Some(conn).filter(|_| self.wants_ping || self.id.lane != LinkId::PING_LANE);
             }
             LinkState::Down(_) if is_due => {
-                self.state = LinkState::Dialing;
+                (self.state, self.is_expected) = (LinkState::Dialing, false);
                 out.send_event(ShardEvent::Dial { node, shard });
             }
             LinkState::Greeting(conn) | LinkState::Open(conn) if is_due => {
@@ -231,8 +252,16 @@ impl Link {
     }
 
     /// Sends Hello on the newly adopted connection.
-    pub(super) fn greet(&mut self, now: Now, conn: ConnId, me: &NodeInfo, window: usize, out: &mut Outbox) {
+    pub(super) fn greet(
+        &mut self,
+        now: Now,
+        conn: ConnId,
+        me: &NodeInfo,
+        windows: Windows,
+        out: &mut Outbox,
+    ) {
         self.feedback = Feedback::default();
+        self.catch_up_window = windows.catch_up;
         self.state = LinkState::Greeting(conn);
         let hello = Request::Hello(HelloRequest {
             role: native::Role::Broker,
@@ -252,9 +281,27 @@ impl Link {
             bufs.push(self.ack_frame(me, Capability::KeepsSpans.encode()));
         }
         if self.id.replicates() && !Mutant::FetchNeverStaysOpen.is_on() {
-            bufs.push(self.ack_frame(me, vec![FollowerAck::Window(window).encode_for_link()]));
+            bufs.push(self.ack_frame(me, vec![FollowerAck::Window(windows.awaited).encode_for_link()]));
         }
         out.net.push(NetOp::Send { conn, bufs });
+    }
+
+    /// Connects unless it is connected. Returns whether it is.
+    pub(super) fn prepare(&mut self) -> bool {
+        self.is_expected = matches!(self.state, LinkState::Down(_));
+        self.extra_fetches = HANDOVER_FETCHES;
+        self.conn().is_some()
+    }
+
+    /// The request that returns the credit for catching up, if there is any.
+    #[inline]
+    pub(super) fn catch_up_credit_frame(&mut self) -> Option<Vec<BufSlice>> {
+        let credit = CatchUpCredit {
+            window: self.catch_up_window,
+            returned: self.feedback.take_catch_up_credit()?,
+        };
+        self.correlation += 1;
+        Some(credit.encode(self.correlation))
     }
 
     /// Returns the reads that were in flight.
@@ -273,7 +320,8 @@ impl Link {
 
     #[inline]
     pub(super) fn wants_fetch(&self) -> bool {
-        let may_fetch = !self.ready.is_empty() && self.in_flight.len() < MAX_IN_FLIGHT;
+        let may_fetch =
+            !self.ready.is_empty() && (self.in_flight.len() < MAX_IN_FLIGHT || self.extra_fetches > 0);
         may_fetch || (self.registered > 0 && self.in_flight.is_empty())
     }
 
@@ -298,6 +346,9 @@ impl Link {
     }
 
     pub(super) fn fetch_frame(&mut self, now: Now, request: FetchRequest) -> BufSlice {
+        if self.in_flight.len() >= MAX_IN_FLIGHT {
+            self.extra_fetches = self.extra_fetches.saturating_sub(1);
+        }
         self.call(
             &Request::Fetch(request),
             now.after_ms(WAIT_MS + REQUEST_TIMEOUT_MS),
@@ -333,7 +384,7 @@ impl Link {
             self.call(
                 &Request::Fetch(request),
                 now.after_ms(WAIT_MS + REQUEST_TIMEOUT_MS),
-                Call::Ping,
+                Call::Ping(now.mono),
             )
         })
     }
@@ -397,6 +448,9 @@ impl Link {
                     return None;
                 };
                 self.state = LinkState::Open(conn);
+                if self.id.replicates() && hello.apis.contains(&catch_up::API) {
+                    self.feedback.return_catch_up_credit(0);
+                }
                 self.max_partitions =
                     ((hello.max_frame as usize).saturating_sub(REQUEST_BYTES) / PART_BYTES).max(1);
                 self.max_reads = match hello.apis.contains(&BATCHED_READS) {

@@ -3,10 +3,10 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use ringfence_engine::io::{ConnId, NetOp, Socket};
-use ringfence_engine::types::{Now, Offset, ShardId};
+use ringfence_engine::types::{Now, Offset, PartitionId, ShardId};
 
 use super::LinkId;
-use super::link::Link;
+use super::link::{Link, Windows};
 use super::open_fetch::OpenFetch;
 use super::probe::Probing;
 use crate::core::event::Outbox;
@@ -33,6 +33,8 @@ pub(in crate::core::shard) struct Attachment {
     registration: Option<Registration>,
     pub(super) open: Option<OpenFetch>,
     is_unacked: bool,
+    /// For catching up. It returns once the store has taken the parts, which bounds what waits there.
+    pub(super) owed_credit: usize,
     pub(super) probing: Probing,
 }
 
@@ -40,6 +42,11 @@ impl Attachment {
     /// Whether the partition is replicated on an open connection.
     pub(in crate::core::shard) fn is_fetching(&self) -> bool {
         self.probing.has_passed()
+    }
+
+    /// Spares the first connection of an epoch its fork check.
+    pub(in crate::core::shard) fn skip_fork_check(&mut self) {
+        self.probing.skip();
     }
 
     /// Whether a part that was pushed on this link is of the current fetch.
@@ -111,9 +118,34 @@ impl Links {
 
     /// The link to the leader of a followed partition.
     fn id_for(&self, metadata: &MetadataCache, state: &Partition) -> Option<LinkId> {
-        let node = state.follower()?.leader()?;
+        self.id_to(metadata, state.id(), state.follower()?.leader()?)
+    }
+
+    fn id_to(&self, metadata: &MetadataCache, partition: PartitionId, node: u32) -> Option<LinkId> {
         let shards = metadata.brokers().get(&node)?.shards.max(1);
-        Some(LinkId::of(state.id(), node, shards, self.lanes))
+        Some(LinkId::of(partition, node, shards, self.lanes))
+    }
+
+    /// Connects the link that a partition will need once `node` leads it. Returns whether that is done.
+    pub(super) fn prepare(&mut self, metadata: &MetadataCache, partition: PartitionId, node: u32) -> bool {
+        let no = self.id_to(metadata, partition, node).map(|id| self.open(id));
+        no.is_some_and(|no| self.get(no).prepare())
+    }
+
+    /// How many links replicate if every other broker leads something, and has as many shards as this one.
+    pub(super) fn expected(&self, metadata: &MetadataCache) -> usize {
+        metadata.brokers().len().saturating_sub(1).max(1) * usize::from(self.lanes)
+    }
+
+    /// Returns the credit that a partition owes.
+    #[inline]
+    pub(super) fn settle(&mut self, state: &mut Partition) {
+        if let (Some(no), bytes @ 1..) = (
+            state.attachment.link,
+            std::mem::take(&mut state.attachment.owed_credit),
+        ) {
+            self.get(no).feedback.return_catch_up_credit(bytes);
+        }
     }
 
     /// Returns the partition's link. It keeps that link until it is detached.
@@ -140,6 +172,7 @@ impl Links {
     pub(super) fn detach(&mut self, state: &mut Partition, reads: &mut PeerReads) {
         self.reset_probing(state, reads);
         self.end_open_fetch(state);
+        self.settle(state);
         let attachment = std::mem::take(&mut state.attachment);
         let Some(no) = attachment.link else { return };
         let link = self.get(no);
@@ -296,6 +329,7 @@ impl Links {
     ) -> bool {
         if state.attachment.link == Some(no) {
             self.reset_probing(state, reads);
+            state.attachment.owed_credit = 0;
         }
         self.unregister(no, state)
     }
@@ -348,13 +382,13 @@ impl Links {
         }
     }
 
-    pub(in crate::core::shard) fn on_adopted(
+    pub(super) fn on_adopted(
         &mut self,
         now: Now,
         conn: ConnId,
         id: LinkId,
         me: &NodeInfo,
-        window: usize,
+        windows: Windows,
         out: &mut Outbox,
     ) {
         match self
@@ -365,7 +399,7 @@ impl Links {
         {
             Some(no) => {
                 self.conns.insert(conn, no);
-                self.get(no).greet(now, conn, me, window, out);
+                self.get(no).greet(now, conn, me, windows, out);
             }
             None => out.net.push(NetOp::Close { conn, abort: true }),
         }

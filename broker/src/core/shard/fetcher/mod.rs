@@ -7,7 +7,7 @@
 //! and one fetch is always kept in flight so that the leader can respond. Synced offsets are acknowledged between
 //! fetches. [Other reads](super::peer_reads) use separate links, so that they delay no partition.
 //!
-//! The leader keeps the fetch of an in-sync replica open, and [`pushes`] its records.
+//! The leader keeps most fetches open, and [`pushes`] their records.
 //!
 //! Invariant: a partition is fetched only after the store has completed all its earlier operations. The leader's
 //! divergence check therefore covers the whole log, and with it everything that the follower acknowledges later.
@@ -61,7 +61,7 @@ use crate::protocol::timeline::TruncationCause;
 use crate::settings::Limits;
 use diverged_tails::DivergedTails;
 use fork_check::ForkCheck;
-use link::{Call, MAX_RESPONSE_BYTES, WAIT_MS};
+use link::{Call, MAX_RESPONSE_BYTES, WAIT_MS, Windows};
 use links::{LinkNo, Links};
 use probe::Probing;
 
@@ -73,6 +73,8 @@ pub(super) const FETCHES_PER_LAG: u64 = 4;
 const FETCH_BYTES: u32 = 8 << 20;
 const MIN_PARTITION_BYTES: u32 = 1 << 20;
 const MAX_PARTITION_BYTES: u32 = 4 << 20;
+/// What the links of a shard may have on their way to replicas outside the ISR. The store lets twice as much wait.
+const CATCH_UP_BYTES: usize = 32 << 20;
 /// Backoff after the store rejected a replicated batch or a truncation.
 const STORE_ERROR_BACKOFF_MS: u64 = 100;
 
@@ -205,13 +207,9 @@ impl Fetcher {
         match event {
             NetEvent::Adopted { conn, tag } => {
                 if let Some(id) = LinkId::of_tag(tag) {
-                    let window = cx
-                        .metadata
-                        .tuning()
-                        .limit(Threshold::WindowBytes)
-                        .min(cx.limits.max_shard_bytes / 4);
+                    let windows = self.windows(cx);
                     self.links
-                        .on_adopted(cx.now, conn, id, cx.metadata.node(), window, cx.out);
+                        .on_adopted(cx.now, conn, id, cx.metadata.node(), windows, cx.out);
                 }
             }
             NetEvent::Received { conn, data: [] } => cx.out.net.push(NetOp::Close { conn, abort: true }),
@@ -220,6 +218,18 @@ impl Fetcher {
             NetEvent::Closed { conn } => self.on_link_closed(cx, conn),
             _ => {}
         }
+    }
+
+    fn windows(&self, cx: &Context<'_>) -> Windows {
+        let most = cx.metadata.tuning().limit(Threshold::WindowBytes);
+        let awaited = most.min(cx.limits.max_shard_bytes / 4);
+        let catch_up = awaited.min(CATCH_UP_BYTES / self.links.expected(cx.metadata));
+        Windows { awaited, catch_up }
+    }
+
+    /// Connects to a partition's next leader. Returns whether that is done.
+    pub(super) fn prepare_link(&mut self, metadata: &MetadataCache, id: PartitionId, leader: NodeId) -> bool {
+        self.links.prepare(metadata, id, leader.0)
     }
 
     pub(super) fn on_dialed(
@@ -396,8 +406,11 @@ impl Fetcher {
 
     /// Sends all that is due on a link in one write.
     fn send_requests(&mut self, cx: &mut Context<'_>, no: LinkNo, conn: ConnId) {
-        let mut bufs = Vec::new();
         let link = self.links.get(no);
+        let mut bufs = link.catch_up_credit_frame().unwrap_or_default();
+        if let bytes @ 1.. = link.feedback.take_dropped_bytes() {
+            cx.stats.dropped_push_bytes.add(bytes as u64);
+        }
         while let Some(reports) = link.feedback.take_reports(link.max_partitions) {
             bufs.push(link.ack_frame(cx.metadata.node(), reports));
         }
@@ -614,7 +627,7 @@ impl Fetcher {
         match link.on_frame(&frame) {
             None => return false,
             Some((Call::Hello, _)) => {}
-            Some((Call::Ping, _)) => cx.latency_probe.pings.on_pong(cx.now.mono, node),
+            Some((Call::Ping(sent_at), _)) => cx.latency_probe.pings.on_pong(cx.now.mono, node, sent_at),
             Some((Call::Reads(reads), parts)) => reads
                 .into_iter()
                 .zip(parts)

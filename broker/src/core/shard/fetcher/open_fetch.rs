@@ -6,8 +6,8 @@ use ringfence_engine::types::Now;
 
 use crate::protocol::native::push::{PartHeader, PushedPart};
 
-/// How long parts wait for a log that takes none. They hold credit that the link's other partitions may need.
-const MAX_HOLD_MS: u64 = 100;
+/// How long awaited parts wait for a log that takes none. They hold credit that the link's other partitions may need.
+const MAX_HOLD_MS: u64 = 1_000;
 
 /// A fetch of which a part has been applied, and that the leader continues.
 #[derive(Debug, Default)]
@@ -17,6 +17,8 @@ pub(super) struct OpenFetch {
     /// The parts that have arrived while the store was busy with it.
     held: VecDeque<PushedPart>,
     held_until: Option<u64>,
+    /// A commit may wait for one of them, and so for all before it.
+    holds_awaited: bool,
 }
 
 impl OpenFetch {
@@ -31,7 +33,12 @@ impl OpenFetch {
     }
 
     pub(super) fn hold(&mut self, part: PushedPart) {
+        self.holds_awaited |= !part.header.is_catch_up && part.record_bytes() > 0;
         self.held.push_back(part);
+    }
+
+    pub(super) fn holds_awaited(&self) -> bool {
+        self.holds_awaited
     }
 
     pub(super) fn next_held(&mut self) -> Option<PushedPart> {
@@ -39,13 +46,14 @@ impl OpenFetch {
         let part = self.held.pop_front();
         if self.held.is_empty() {
             self.held.shrink_to_fit();
+            self.holds_awaited = false;
         }
         part
     }
 
-    /// Gives the held parts a deadline and returns it, unless they have one.
+    /// Gives the held parts a deadline and returns it, unless they have one or only catch up.
     pub(super) fn begin_waiting(&mut self, now: Now) -> Option<u64> {
-        (!self.held.is_empty() && self.held_until.is_none())
+        (self.holds_awaited && self.held_until.is_none())
             .then(|| *self.held_until.insert(now.after_ms(MAX_HOLD_MS)))
     }
 

@@ -107,6 +107,10 @@ impl Probing {
         !self.has_passed
     }
 
+    pub(super) fn skip(&mut self) {
+        self.has_passed = true;
+    }
+
     pub(super) fn has_passed(&self) -> bool {
         self.has_passed
     }

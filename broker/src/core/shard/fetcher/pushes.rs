@@ -3,7 +3,9 @@
 //! Anything but a plain append ends the open fetch. The follower then fetches again, so that the leader checks its whole log.
 
 use super::links::LinkNo;
+use super::open_fetch::OpenFetch;
 use super::{Context, Fetcher, tiered};
+use crate::canary::Mutant;
 use crate::core::replica::follower::{Follower, Stage};
 use crate::core::shard::partitions::Slot;
 use crate::core::wire::replication::FollowerAck;
@@ -23,7 +25,14 @@ impl Fetcher {
         let (slot, stage) = (state.slot(), state.follower().map(Follower::stage));
         match &mut state.attachment.open {
             Some(open) if stage == Some(Stage::Busy) => {
+                let was_awaited = open.holds_awaited();
                 open.hold(part);
+                if !was_awaited && open.holds_awaited() && !Mutant::JoinerPacesAwaitedRecords.is_on() {
+                    state
+                        .log()
+                        .into_iter()
+                        .for_each(|log| cx.store.expedite_copies(log));
+                }
                 self.links.watch_held(cx.now, state);
             }
             _ => self.apply_pushed(cx, no, slot, &part),
@@ -41,7 +50,16 @@ impl Fetcher {
             self.links.unregister(no, state);
             return self.refetch(cx, slot);
         }
-        link.feedback.on_applied(part);
+        let is_awaited = !part.header.is_catch_up
+            || state
+                .attachment
+                .open
+                .as_ref()
+                .is_some_and(OpenFetch::holds_awaited);
+        match part.header.is_catch_up {
+            true => state.attachment.owed_credit += part.credit(),
+            false => link.feedback.on_applied(part),
+        }
         match part.header.is_last {
             true => _ = self.links.unregister(no, state),
             false => state
@@ -50,7 +68,10 @@ impl Fetcher {
                 .get_or_insert_default()
                 .on_applying(part.header),
         }
-        self.on_fetched(cx, slot, node, &part.fetched);
+        self.on_part(cx, slot, node, &part.fetched, is_awaited);
+        if let Some(state) = cx.partitions.get_mut(slot).filter(|it| it.pending == 0) {
+            self.links.settle(state);
+        }
     }
 
     /// Applies the parts that have waited for the store, until it is busy again.

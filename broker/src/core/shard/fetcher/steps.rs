@@ -29,6 +29,8 @@ pub(super) struct Fetched<'a> {
     pub(super) first: Option<BatchHeader>,
     /// The leader has reported which records are in the bucket.
     pub(super) has_span: bool,
+    /// A commit may wait for the records, so the store must not pace them.
+    pub(super) is_awaited: bool,
 }
 
 /// The step that the two logs call for. `own_end` is the local end of the last epoch that both have, if they diverge.

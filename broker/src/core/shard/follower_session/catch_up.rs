@@ -1,9 +1,8 @@
-//! How much a replica outside the ISR gets per round trip while producers are active.
+//! How much a replica outside the ISR gets in a response while producers are active. Since 0.6.0, followers take pushes instead.
 //!
 //! New records queue behind a piece, on the connection and at the follower, so pieces are small. But each takes a round
 //! trip, so with a fixed size a distant replica would never overtake its producers.
 
-use crate::canary::Mutant;
 use crate::core::shard::partitions::Slot;
 
 /// 40 MB/s. On a link of 1 Gbit/s, such a piece delays new records by a third of a round trip.
@@ -40,9 +39,6 @@ impl CatchUpPace {
 
     /// The size of the next piece. `least` is what the device prefers.
     pub(super) fn piece(&self, least: usize, produced: u64) -> usize {
-        if Mutant::CatchUpIgnoresDistance.is_on() {
-            return least;
-        }
         let new = self.produced.map_or(0, |before| produced.saturating_sub(before));
         let bytes = (self.round_trip_ns.unwrap_or(0) / NS_PER_BYTE).max(new + new / 2);
         least.max(usize::try_from(bytes).unwrap_or(usize::MAX))

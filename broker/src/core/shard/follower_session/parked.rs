@@ -81,6 +81,21 @@ impl ParkedFetch {
         !matches!(self.state, FetchState::Reading(_) | FetchState::Ready)
     }
 
+    /// Whether it waits for a request, only to tell the follower that there are no records.
+    #[inline]
+    pub(super) fn is_empty_response(&self) -> bool {
+        (self.state, self.delivery) == (FetchState::Ready, Delivery::Response)
+            && self.part.records.is_empty()
+            && self.part.error.is_none()
+    }
+
+    /// Takes it out of the next response.
+    #[cold]
+    pub(super) fn withdraw(&mut self, session: &mut Session) {
+        session.ready.retain(|other| *other != self.key.1);
+        self.state = FetchState::Parked;
+    }
+
     pub(super) fn is_registered_as(&self, registration: Registration) -> bool {
         self.registration == Some(registration)
     }

@@ -15,31 +15,33 @@ use crate::core::shard::partitions::Slot;
 const MAX_PENDING_REQUESTS: usize = 2;
 /// The approximate size of a push and of one read for it. The follower writes one while it receives the next.
 pub(super) const PUSH_BYTES: usize = 512 << 10;
+/// A partition with no more new bytes than this may use the reserve of a window.
+const LIGHT_BYTES: usize = 32 << 10;
 
 /// Bytes that reads have returned or reserved.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct BufferedBytes {
     pub(super) all: usize,
-    /// The share of replicas outside the ISR.
-    pub(super) outside_isr: usize,
+    /// The share of replicas that are catching up.
+    pub(super) catch_up: usize,
 }
 
 impl BufferedBytes {
-    pub(super) fn of(bytes: usize, outside_isr: bool) -> BufferedBytes {
+    pub(super) fn of(bytes: usize, is_catch_up: bool) -> BufferedBytes {
         BufferedBytes {
             all: bytes,
-            outside_isr: if outside_isr { bytes } else { 0 },
+            catch_up: if is_catch_up { bytes } else { 0 },
         }
     }
 
     pub(super) fn add(&mut self, other: BufferedBytes) {
         self.all += other.all;
-        self.outside_isr += other.outside_isr;
+        self.catch_up += other.catch_up;
     }
 
     pub(super) fn sub(&mut self, other: BufferedBytes) {
         self.all -= other.all;
-        self.outside_isr -= other.outside_isr;
+        self.catch_up -= other.catch_up;
     }
 }
 
@@ -53,6 +55,8 @@ pub(super) struct Session {
     pub(super) ready_to_push: VecDeque<Slot>,
     /// Followers before 0.5.0 announce none.
     pub(super) window: Option<Window>,
+    /// Followers before 0.6.0 announce none, and fetch each piece of a backlog.
+    pub(super) catch_up_window: Option<Window>,
     /// Fetches whose divergence check waits for old epochs, with the token of the store call.
     pub(super) comparing: BTreeMap<PartitionId, u64>,
     /// Fetches that are not parked because they get an error or a divergence.
@@ -80,6 +84,7 @@ impl Session {
             ready: VecDeque::new(),
             ready_to_push: VecDeque::new(),
             window: None,
+            catch_up_window: None,
             refused: Vec::new(),
             no_room: Vec::new(),
             buffered: BufferedBytes::default(),
@@ -103,20 +108,32 @@ impl Session {
         let left = max_bytes.saturating_sub(self.buffered.all);
         let left = match catch_up {
             None => left,
-            Some(piece) if self.buffered.outside_isr >= piece / 2 => 0,
+            Some(piece) if self.buffered.catch_up >= piece / 2 => 0,
             Some(piece) => left
                 .min(piece)
-                .min((max_bytes / 2).saturating_sub(self.buffered.outside_isr)),
+                .min((max_bytes / 2).saturating_sub(self.buffered.catch_up)),
         };
         (left > 0).then_some(left)
     }
 
-    /// The same for a push.
+    /// The same for a push. `unsent` estimates the bytes that the partition has for this follower.
     #[inline]
-    pub(super) fn room_to_push(&self) -> Option<usize> {
-        let reserved = self.buffered.all - self.buffered.outside_isr;
-        let left = self.window.as_ref()?.room().saturating_sub(reserved);
+    pub(super) fn room_to_push(&self, unsent: impl FnOnce() -> u64) -> Option<usize> {
+        let (window, reserved) = (self.window.as_ref()?, self.buffered.all - self.buffered.catch_up);
+        let left = match window.room().saturating_sub(reserved) {
+            0 if unsent() <= LIGHT_BYTES as u64 => window
+                .room_with_reserve()
+                .saturating_sub(reserved)
+                .min(LIGHT_BYTES),
+            left => left,
+        };
         (left > 0).then_some(left.min(PUSH_BYTES))
+    }
+
+    /// The same for a push of committed records to a replica outside the ISR.
+    pub(super) fn room_to_catch_up(&self, preferred: Option<usize>) -> Option<usize> {
+        let window = self.catch_up_window.as_ref()?;
+        Some(window.catch_up_room(self.buffered.catch_up, preferred)).filter(|left| *left > 0)
     }
 
     /// Whether the oldest request must get its response.

@@ -13,7 +13,7 @@ use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::parked::{FetchKey, FetchState, ParkedFetch, ParkedFetches, Queues};
 use super::session::{BufferedBytes, PUSH_BYTES, Session};
-use super::shipment::{len_of, must_send_starts, ship, ship_open, span_before};
+use super::shipment::{len_of, may_stream, must_send_starts, ship, ship_open, span_before};
 use super::unclean_copies::{UncleanCopies, purgeable};
 use super::window::Window;
 use super::{Context, PendingRequest};
@@ -43,6 +43,8 @@ pub(in crate::core::shard) struct FollowerRead {
     key: FetchKey,
     max_bytes: usize,
     outside_isr: bool,
+    /// No commit waits for these records.
+    is_catch_up: bool,
     is_throttled: bool,
     /// The log's `Horizon::purged` when the read began.
     purged: Offset,
@@ -190,16 +192,40 @@ impl FollowerSessions {
 
     fn resize_windows(&mut self) {
         let count = self.sessions.iter().filter(|it| it.window.is_some()).count();
-        for window in self.sessions.iter_mut().filter_map(|it| it.window.as_mut()) {
-            window.resize(count);
+        for session in &mut self.sessions {
+            let windows = session.window.iter_mut().chain(&mut session.catch_up_window);
+            windows.for_each(|window| window.resize(count));
         }
     }
 
-    pub(super) fn on_credit(&mut self, id: u64, bytes: usize) {
+    /// The first credit of a session opens its window for catching up.
+    pub(super) fn on_catch_up_credit(
+        &mut self,
+        now: Now,
+        id: u64,
+        bytes: usize,
+        window: impl FnOnce() -> Window,
+    ) {
+        let Some(session) = find(&mut self.sessions, id).filter(|it| it.window.is_some()) else {
+            return;
+        };
+        match &mut session.catch_up_window {
+            Some(window) => {
+                window.on_credit(now.mono, bytes);
+                self.parked.make_room(session, &mut self.queues);
+            }
+            None => {
+                session.catch_up_window = Some(window());
+                self.resize_windows();
+            }
+        }
+    }
+
+    pub(super) fn on_credit(&mut self, now: Now, id: u64, bytes: usize) {
         if let Some(session) = find(&mut self.sessions, id)
             && let Some(window) = &mut session.window
         {
-            window.on_credit(bytes);
+            window.on_credit(now.mono, bytes);
             self.parked.make_room(session, &mut self.queues);
         }
     }
@@ -340,6 +366,9 @@ impl FollowerSessions {
         let (Some(fetch), Some(session)) = (self.parked.get_mut(key), find(&mut self.sessions, key.0)) else {
             return;
         };
+        if fetch.is_empty_response() && has_first_records(cx, key.1, session.follower_id, fetch.part.next) {
+            fetch.withdraw(session);
+        }
         if !fetch.begin_check() {
             return;
         }
@@ -354,13 +383,14 @@ impl FollowerSessions {
             true => leader.replicated_end(),
             false => leader.high_watermark(),
         };
-        let is_pushed = fetch.choose_delivery(|| leader.may_stream(follower_id));
+        let (next, outside_isr) = (fetch.part.next, !leader.holds_commits(follower_id.node));
+        let may_stream = || may_stream(leader, follower_id, next);
+        let is_pushed = fetch.choose_delivery(may_stream);
         if limit <= fetch.part.next {
             let state = state_at_end(cx, (leader, log), session, fetch);
             return fetch.enter(state, session, queues);
         }
-        let outside_isr = !leader.holds_commits(follower_id.node);
-        if is_pushed && outside_isr {
+        if is_pushed && outside_isr && !may_stream() {
             // The last part needs no credit. The follower catches up with ordinary fetches.
             return fetch.enter(FetchState::Ready, session, queues);
         }
@@ -369,8 +399,11 @@ impl FollowerSessions {
         {
             return fetch.enter(FetchState::Throttled, session, queues);
         }
+        // A follower that has been sent all that is committed may be proposed for the ISR at any time.
+        let is_catch_up = outside_isr && (!is_pushed || next < leader.high_watermark());
         let room = match is_pushed {
-            true => session.room_to_push(),
+            true if is_catch_up => session.room_to_catch_up(cx.store.background_bytes()),
+            true => session.room_to_push(|| cx.store.bytes_between(fetch.part.partition, next, limit)),
             false => session.room(outside_isr.then(|| catch_up_piece(cx, session))),
         };
         let Some(mut room) = room else {
@@ -389,6 +422,7 @@ impl FollowerSessions {
             key,
             max_bytes: room.min(fetch.part.max_bytes).max(1),
             outside_isr,
+            is_catch_up,
             is_throttled,
             purged: horizon.purged,
             purgeable: purgeable(horizon),
@@ -423,7 +457,7 @@ impl FollowerSessions {
         let (Some(fetch), Some(session)) = (fetch, find(&mut self.sessions, read.key.0)) else {
             return;
         };
-        fetch.set_buffered(BufferedBytes::of(bytes, read.outside_isr), session);
+        fetch.set_buffered(BufferedBytes::of(bytes, read.is_catch_up), session);
         let horizon = cx.store.horizon(fetch.part.partition);
         let leader = cx.partitions.get(read.key.1).and_then(Partition::leader);
         let state = match result {
@@ -481,7 +515,7 @@ impl FollowerSessions {
                 let buffered = fetch.set_buffered(BufferedBytes::default(), session);
                 bytes += buffered.all;
                 let part = ship(cx, session, slot, &mut fetch.part);
-                if buffered.outside_isr > 0 {
+                if buffered.catch_up > 0 {
                     let has_more = part.log_end > Some(fetch.part.next);
                     let produced = has_more.then(|| cx.stats.produced_bytes.get());
                     session.catch_up.on_sent(cx.now.mono, slot, produced);
@@ -504,16 +538,17 @@ impl FollowerSessions {
     /// Builds a push of the open fetches that are ready, and returns it with its connection.
     pub(super) fn next_push(&mut self, cx: &mut Context<'_>) -> Option<(ConnId, Vec<BufSlice>)> {
         let session = self.sessions.iter_mut().find(|it| !it.ready_to_push.is_empty())?;
-        let mut bytes = 0;
-        while bytes < PUSH_BYTES
+        let mut bytes = BufferedBytes::default();
+        while bytes.all < PUSH_BYTES
             && let Some(slot) = session.ready_to_push.pop_front()
         {
             let key = (session.id(), slot);
             let Some(fetch) = self.parked.get_mut(key) else {
                 continue;
             };
-            fetch.set_buffered(BufferedBytes::default(), session);
-            let part = ship_open(cx, session, slot, fetch, &mut self.queues);
+            let buffered = fetch.set_buffered(BufferedBytes::default(), session);
+            let mut part = ship_open(cx, session, slot, fetch, &mut self.queues);
+            part.header.is_catch_up = buffered.catch_up > 0;
             if part.header.is_last {
                 self.parked.remove(key);
             }
@@ -525,15 +560,18 @@ impl FollowerSessions {
                     fetched,
                 });
             }
-            bytes += part.credit();
+            bytes.add(BufferedBytes::of(part.credit(), part.header.is_catch_up));
             self.pushed.push(part);
         }
         let window = session
             .window
             .as_mut()
             .expect("a fetch stays open only with a window");
-        window.on_pushed(bytes);
+        window.on_pushed(cx.now.mono, bytes.all - bytes.catch_up);
         let conn = window.conn();
+        if let Some(window) = session.catch_up_window.as_mut().filter(|_| bytes.catch_up > 0) {
+            window.on_backlog_pushed(cx.now.mono, bytes.catch_up, cx.stats.produced_bytes.get());
+        }
         if session.ready_to_push.is_empty() {
             self.parked.make_room(session, &mut self.queues);
         }
@@ -601,14 +639,27 @@ fn record_fetch(
         false => Acceptance::Durable,
     };
     let synced = requested.durable_end.unwrap_or(Offset(0));
-    (is_valid || canary::has(Canary::UnmatchedAck))
+    let has_advanced = (is_valid || canary::has(Canary::UnmatchedAck))
         && leader.fetched_with(
             now.mono,
             session.follower_id,
             requested.offset,
             synced,
             acceptance,
-        )
+        );
+    leader.set_catch_up_pushes(session.follower_id, session.catch_up_window.is_some());
+    has_advanced
+}
+
+/// Whether writes have followed a handover. A response without them would cost their commit a round trip.
+fn has_first_records(cx: &Context<'_>, slot: Slot, follower_id: FollowerIdentity, next: Offset) -> bool {
+    let leader = cx.partitions.get(slot).and_then(Partition::leader);
+    leader.is_some_and(|it| {
+        it.expects_writes()
+            && it.has_replica(follower_id)
+            && !it.has_accepted(follower_id)
+            && next < it.replicated_end()
+    })
 }
 
 /// The next state of a fetch that has no records to read.
@@ -623,7 +674,8 @@ fn state_at_end(
     match state {
         _ if must_send_starts(cx, leader, session, fetch, start) => FetchState::Ready,
         _ if !leader.needs_response(follower_id) => FetchState::Parked,
-        _ if !leader.has_accepted(follower_id) => FetchState::Ready,
+        // The first record of an epoch spares the follower a round trip for accepting it.
+        _ if !leader.has_accepted(follower_id) && !leader.expects_writes() => FetchState::Ready,
         FetchState::Lingering(_) => state,
         _ => FetchState::Lingering(cx.now.after_ms(WATERMARK_LINGER_MS)),
     }
@@ -655,7 +707,7 @@ fn read_records(
 ) -> (usize, FetchState) {
     let Some(records) = cx.store.read_cached(log, fetch.part.next..limit, read.max_bytes) else {
         let (bytes, state) = begin_read(cx, &fetch.part, limit, read);
-        fetch.set_buffered(BufferedBytes::of(bytes, read.outside_isr), session);
+        fetch.set_buffered(BufferedBytes::of(bytes, read.is_catch_up), session);
         return (bytes, state);
     };
     let bytes = len_of(&records.batches);
@@ -669,7 +721,7 @@ fn read_records(
     } else {
         bytes
     };
-    fetch.set_buffered(BufferedBytes::of(share, read.outside_isr), session);
+    fetch.set_buffered(BufferedBytes::of(share, read.is_catch_up), session);
     let horizon = unclean_copies.horizon_for(cx.store, session.follower_id.node, &fetch.part, horizon);
     (bytes, take_records(fetch, records, horizon))
 }
@@ -694,7 +746,7 @@ fn begin_read(
         limit,
         max_bytes: read.max_bytes,
     };
-    let class = if read.outside_isr {
+    let class = if read.is_catch_up {
         IoClass::CatchUp
     } else {
         IoClass::Journal

@@ -9,7 +9,7 @@ use super::Context;
 use super::parked::{FetchState, ParkedFetch, Queues};
 use super::session::Session;
 use crate::canary::Mutant;
-use crate::core::replica::leader::Leader;
+use crate::core::replica::leader::{FollowerIdentity, Leader};
 use crate::core::replica::log_start::is_copied_whole;
 use crate::core::shard::fetch::FetchPart;
 use crate::core::shard::partition::Partition;
@@ -18,6 +18,13 @@ use crate::core::wire::replication::{FetchOutcome, SpanUpdate};
 use crate::protocol::error::WireError;
 use crate::protocol::native::FetchedPartition;
 use crate::protocol::native::push::PushedPart;
+
+/// Whether a follower's fetch may stay open at the offset `next`.
+#[inline]
+pub(super) fn may_stream(leader: &Leader, follower_id: FollowerIdentity, next: Offset) -> bool {
+    leader.may_stream(follower_id)
+        || (!leader.holds_commits(follower_id.node) && leader.may_stream_backlog(follower_id, next))
+}
 
 /// Whether the follower is not known to have the leader's log `start` or span, and has answered the last part that had them.
 #[inline]
@@ -128,7 +135,7 @@ pub(super) fn ship_open(
     let mut header = fetch.advance();
     let fetched = ship(cx, session, slot, &mut fetch.part);
     let leader = cx.partitions.get(slot).and_then(Partition::leader);
-    match leader.filter(|it| fetched.error.is_none() && it.may_stream(session.follower_id)) {
+    match leader.filter(|it| fetched.error.is_none() && may_stream(it, session.follower_id, header.next)) {
         None => header.is_last = true,
         Some(leader) => {
             header.wants_position =

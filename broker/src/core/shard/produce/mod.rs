@@ -24,6 +24,7 @@ use ringfence_engine::store::{self, AppendRequest, Appended, LogHandle, Store};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 use ringfence_engine::validation::{Checked, Outcome, Rules, Validated, Validator};
 
+use super::parking::{Need, Outlook, Parking, Request};
 use super::partition::Partition;
 use super::partitions::{Partitions, Slot, not_hosted};
 use super::repair::Repairs;
@@ -76,6 +77,8 @@ impl ProduceTask {
 /// What produce borrows from its shard.
 pub(super) struct Context<'a> {
     pub(super) now: Now,
+    /// `None` unless a leader may be changing.
+    pub(super) parking: Option<(&'a mut Parking, Outlook<'a>)>,
     pub(super) store: &'a mut Store,
     pub(super) disk: &'a mut store::Outbox,
     pub(super) calls: &'a mut Table<StoreCall>,
@@ -109,6 +112,29 @@ pub(super) struct Intake {
     acks: Acks,
     /// Those of the previous batch. A request lists its batches by topic.
     rules: Option<(TopicId, Rules)>,
+    /// Its batch has already waited for a change of leader.
+    was_parked: bool,
+}
+
+impl Intake {
+    /// A coordinator's batch never waits, because a gate relies on its marker's place in the log.
+    fn may_be_parked(&self) -> bool {
+        !self.was_parked && matches!(self.writer, Writer::Client | Writer::Transaction(_))
+    }
+
+    /// Splits off the batch that was taken last.
+    fn parked(&mut self, part: PartRef, batch: ProduceBatch<BufSlice>) -> Intake {
+        let inspection = self.inspections.iter_mut().nth_back(self.batches.len());
+        Intake {
+            batches: vec![(0, batch)].into_iter(),
+            inspections: inspection.map(Option::take).into_iter().collect(),
+            part,
+            writer: self.writer.clone(),
+            acks: self.acks,
+            rules: None,
+            was_parked: true,
+        }
+    }
 }
 
 /// A batch that the leader has admitted, on its way to the log.
@@ -120,6 +146,12 @@ pub(super) struct Append {
     /// The leader epoch at admission.
     epoch: LeaderEpoch,
     bytes: usize,
+}
+
+impl Append {
+    pub(super) fn slot(&self) -> Slot {
+        self.slot
+    }
 }
 
 /// How far a batch got that was not refused.
@@ -197,6 +229,7 @@ impl Produces {
             part: self.purgatory.insert(task, &batches),
             batches: batches.into_iter(),
             rules: None,
+            was_parked: false,
         }
     }
 
@@ -258,6 +291,13 @@ impl Produces {
         let Some(state) = partitions.get_mut(&at) else {
             return Err(refusal::plain(at, not_hosted(cx.metadata, at)));
         };
+        if let Some((parking, outlook)) = &mut cx.parking
+            && intake.may_be_parked()
+            && parking.must_wait(*outlook, state, Need::Write)
+        {
+            parking.park(at, Need::Write, Request::Batch(intake.parked(part, batch)));
+            return Ok(Progress::Waits);
+        }
         let append = admit(cx, state, intake.acks, part, &batch)?;
         let producer = batch::peek_producer(&batch.records);
         if let Some((id, _)) = producer

@@ -10,6 +10,7 @@ mod follower_sessions;
 mod forks;
 mod frugality;
 mod give_up;
+mod handovers;
 mod kafka;
 mod leaders;
 mod meter;
@@ -784,16 +785,14 @@ fn nothing_is_served_before_the_leader_epoch_is_durable() {
     let request = produce(Acks::All, vec![(at(id, 0), batch(10))]);
     rig.send(client, &request);
     rig.run(MS);
-    assert_eq!(
-        produced(rig.response(client))[0].0,
-        Some(WireError::LeaderNotAvailable)
-    );
+    assert!(rig.responses(client).is_empty());
+    assert_eq!(rig.stats(0).produced_batches.get(), 0);
     rig.run(20 * MS);
     assert!(matches!(
         rig.events[..],
         [(0, ShardEvent::CommandDone { token: 99, .. })]
     ));
-    assert_eq!(produced(rig.call(client, &request))[0], (None, Some(0)));
+    assert_eq!(produced(rig.response(client))[0], (None, Some(0)));
 }
 
 #[test]

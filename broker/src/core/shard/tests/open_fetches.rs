@@ -4,7 +4,6 @@ use ringfence_engine::types::Offset;
 
 use super::replicas::{Nodes, partition};
 use super::rig::MS;
-use crate::core::tuning::{Threshold, Tuning};
 use crate::core::work::{WorkKind, WorkResult};
 use crate::protocol::native::RecordDeletion;
 
@@ -57,8 +56,8 @@ fn sent_unasked(nodes: &mut Nodes) -> usize {
 }
 
 #[test]
-fn a_stalled_follower_is_sent_one_window_and_later_the_rest() {
-    let (mut nodes, window) = (in_sync(&[]), Tuning::default().limit(Threshold::WindowBytes));
+fn a_stalled_follower_is_sent_one_burst_and_later_the_rest() {
+    let (mut nodes, window) = (in_sync(&[]), 3 << 20);
     let batches = window / BATCH + 20;
     nodes.stalled = Some(2);
     nodes.write(1, batches, BATCH);
@@ -78,17 +77,38 @@ fn a_stalled_follower_is_sent_one_window_and_later_the_rest() {
 }
 
 #[test]
-fn only_an_in_sync_follower_is_sent_records_unasked() {
+fn a_follower_is_sent_records_unasked_in_and_outside_the_isr() {
     let mut nodes = in_sync(&[]);
     assert_eq!(sent_unasked(&mut nodes), 5);
     nodes.lead(1, 1, &[1], &[1, 2]);
-    assert_eq!(sent_unasked(&mut nodes), 1);
+    assert_eq!(sent_unasked(&mut nodes), 5);
     for epoch in [1, 2] {
         nodes.lead(1, epoch, &[1, 2], &[1, 2]);
         nodes.run(50 * MS);
         assert_eq!(sent_unasked(&mut nodes), 5);
     }
     nodes.compare();
+}
+
+#[test]
+fn a_backlog_waits_at_the_leader_while_the_followers_disk_stalls() {
+    let mut nodes = in_sync(&[("segment.bytes", "1073741824")]);
+    nodes.lead(1, 1, &[1], &[1, 2]);
+    nodes.stalled = Some(2);
+    nodes.write(1, 800, BATCH);
+    stall_followers_journal(&mut nodes, 3_000);
+    nodes.stalled = None;
+    nodes.run(2_500 * MS);
+    let taken = (nodes.log_end(2).0 - 5) * BATCH as u64;
+    let waiting = nodes.stats(1).fetched_bytes.get() - taken;
+    assert!(taken < 30_000_000 && waiting < 8_000_000, "{taken}, {waiting}");
+    nodes.run(2_000 * MS);
+    assert_eq!(nodes.log_end(2), Offset(805));
+    assert_eq!(
+        nodes.stats(1).fetched_bytes.get() as usize / (BATCH + 60),
+        800,
+        "each batch is sent once"
+    );
 }
 
 #[test]
@@ -120,13 +140,15 @@ fn a_busy_follower_whose_disk_keeps_up_is_sent_each_batch_once() {
 #[test]
 fn a_blocked_log_gives_up_its_parts_and_fetches_again() {
     let mut nodes = in_sync(&[]);
-    stall_followers_journal(&mut nodes, 600);
+    stall_followers_journal(&mut nodes, 1_600);
     begin_trim(&mut nodes);
     nodes.write(1, 3, BATCH);
-    nodes.run(150 * MS);
+    nodes.run(1_050 * MS);
+    assert!(nodes.response().is_some(), "the trim times out");
     assert_eq!(sent_unasked(&mut nodes), 0);
-    nodes.run(600 * MS);
-    assert_trimmed(&mut nodes);
+    assert_eq!(nodes.stats(2).dropped_push_bytes.get() as usize / BATCH, 3);
+    nodes.run(700 * MS);
+    assert_eq!(nodes.store(2).view(partition()).unwrap().log_start, Offset(3));
     assert_eq!(committed(&mut nodes), [13, 13]);
     assert_eq!(sent_unasked(&mut nodes), 5);
     nodes.compare();
@@ -175,6 +197,6 @@ mod canaries {
     #[should_panic(expected = "the rest is missing")]
     fn kept_credit_is_caught() {
         Mutant::set(Some(Mutant::CreditIsKept));
-        super::a_stalled_follower_is_sent_one_window_and_later_the_rest();
+        super::a_stalled_follower_is_sent_one_burst_and_later_the_rest();
     }
 }

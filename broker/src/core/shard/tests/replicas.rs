@@ -19,6 +19,7 @@ use crate::core::call::CallRef;
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::event::{Event, Outbox};
 use crate::core::message::{Message, Peer};
+use crate::core::metadata::handovers::HandoverId;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::shard::NodeResources;
@@ -66,6 +67,7 @@ pub(super) struct Nodes {
     /// The number of partitions, which share `record`.
     pub(super) partitions: usize,
     results: Vec<WorkResult>,
+    pub(super) ready_handovers: Vec<HandoverId>,
     /// Packets for this node wait.
     pub(super) stalled: Option<u32>,
 }
@@ -101,6 +103,7 @@ impl Nodes {
             ],
             partitions: 1,
             results: Vec::new(),
+            ready_handovers: Vec::new(),
             stalled: None,
         };
         all.catch_up();
@@ -270,6 +273,7 @@ impl Nodes {
                     };
                     self.command(node, command);
                 }
+                Message::ShardEvent(ShardEvent::ReadyToHandOver(ids)) => self.ready_handovers.extend(ids),
                 Message::WorkDone(done) => self.results.push(done.result),
                 _ => {}
             }
