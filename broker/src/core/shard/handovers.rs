@@ -135,7 +135,7 @@ impl Handovers {
             if it.stage == Stage::Announced && it.handover.phase != Phase::Announced {
                 match it.announced_at + NOTICE_NS {
                     at if at <= cx.now || (cx.connect)(*id, it.handover.successor) => {
-                        it.stage = Stage::Holding
+                        it.stage = Stage::Holding;
                     }
                     at => wake_at = wake_at.min(at),
                 }

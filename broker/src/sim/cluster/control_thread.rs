@@ -141,7 +141,10 @@ impl Cluster {
     /// Sends the heartbeats that are due.
     pub(super) fn send_heartbeat(&mut self, node: u32) {
         self.reach_peers(node);
-        while let Some((from, heartbeat)) = self.next_heartbeat(node) {
+        while let Some((from, mut heartbeat)) = self.next_heartbeat(node) {
+            heartbeat
+                .ready_handovers
+                .take_if(|_| !self.plan.prepares_handovers());
             if !self.isolated.contains(&node) && !self.is_lost(20) {
                 let (delay, heartbeat) = (self.jitter.between(50_000, 12 * MS), Box::new(heartbeat));
                 let delay = super::operations::control_delay(&self.plan, node).unwrap_or(delay);

@@ -331,6 +331,11 @@ impl Plan {
             )
     }
 
+    /// Otherwise the leaders are replaced at once, like those of earlier releases. A rolling upgrade has both kinds.
+    pub(super) fn prepares_handovers(&self) -> bool {
+        self.scenario != Some(Scenario::ElectedInBackoff)
+    }
+
     /// A canary is there to test the judges, so by default no invariant ends its run before they see the effect.
     pub(super) fn checks_invariants(&self) -> bool {
         #[cfg(feature = "canary")]

@@ -18,9 +18,10 @@ impl Cluster {
         let [old, first, second] = self.await_replicas(at)?;
         self.network.fail_link(old, second);
         self.run_for(100 * MS)?;
-        self.stall_journal(first, 400 * MS);
+        // It parks them for a second before that.
+        self.stall_journal(first, SECOND + 400 * MS);
         self.elect(at, [first, second, old])?;
-        self.run_for(50 * MS)?;
+        self.run_for(SECOND + 50 * MS)?;
         self.isolated.insert(first);
         self.stall_journal(second, 700 * MS);
         let epoch = self.elect(at, [second, first, old])?;

@@ -35,6 +35,7 @@ const GROUP: &str = "billing";
 const TRANSACTION: &str = "payments";
 const TRANSACTION_API: u8 = 66;
 const SHARE_STATE_API: u8 = 71;
+const CATCH_UP_CREDIT_API: u8 = 73;
 const DENIED: &str = "TopicAuthorizationFailed";
 const BEFORE_LOGIN: [ApiKey; 3] = [
     ApiKey::ApiVersions,
@@ -136,8 +137,8 @@ fn native_and_control_ports() {
     let advertised = native(broker, broker.setup.identity()).hello.apis;
     assert_eq!(
         advertised.len(),
-        Api::ALL.len() + json_rows::APIS.len() + 5,
-        "only the envelope, PartitionReport, Transaction and ShareState, which other tests authorize, and the flag for batched reads have no row"
+        Api::ALL.len() + json_rows::APIS.len() + 6,
+        "only the envelope, PartitionReport, Transaction, ShareState and CatchUpCredit, which other tests authorize, and the flag for batched reads have no row"
     );
     let send = |identity: &Identity, request: &NativeRequest| {
         format!("{:?}", native(broker, identity).call(request))
@@ -155,7 +156,7 @@ fn native_and_control_ports() {
         format!("{:?}", alice.call(request))
     });
     check_json_apis(&ca, broker);
-    for api in [TRANSACTION_API, SHARE_STATE_API] {
+    for api in [TRANSACTION_API, SHARE_STATE_API, CATCH_UP_CREDIT_API] {
         let response = json_rows::send(
             &mut native(broker, broker.setup.identity()),
             &(api, Default::default()),
