@@ -187,6 +187,12 @@ pub enum Mutant {
     RetentionCutsBelowLimit,
     /// A stand-in gets its segment's name although it lacks records, and so replaces the file that has returned.
     StandInReplacesReturnedFile,
+    /// The library appends a batch at another offset than the expected one.
+    ExpectedOffsetIsIgnored,
+    /// The library truncates inside a batch without first saving the records that stay.
+    RewriteIsNotSaved,
+    /// A log's value does not wait for the earlier appends.
+    ValueOvertakesAppends,
 }
 
 #[cfg(any(test, feature = "canary"))]

@@ -23,8 +23,18 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! To run your own event loop, use [`store::Store`]. It is sans-IO: it takes events and leaves operations in an
-//! [`store::Outbox`], for the ring ([`io::uring`]) or the seeded simulator ([`io::sim`]) to execute.
+//! A program needs only these types:
+//!
+//! | Type | Purpose |
+//! |---|---|
+//! | [`Engine`], [`Options`] | Open a directory of logs |
+//! | [`LogHandle`] | Append, read, truncate and trim one log, and keep a value beside it |
+//! | [`Batch`], [`Fetched`] | Records to append, and records that were read |
+//! | [`Pending`], [`EngineError`] | The result of a call |
+//! | [`LogStatus`], [`EngineStats`] | Offsets, sizes and counters |
+//!
+//! The modules below are what the broker is built from. To run your own event loop, use [`store::Store`]. It is sans-IO: it takes events
+//! and leaves operations in an [`store::Outbox`], for the ring ([`io::uring`]) or the seeded simulator ([`io::sim`]) to execute.
 
 pub mod canary;
 pub mod clock;
@@ -47,6 +57,8 @@ mod stats;
 pub mod store;
 pub mod types;
 
-pub use embedded::{Batch, Engine, EngineError, Fetched, LogHandle, LogStatus, Options, Pending};
+pub use embedded::{
+    Batch, Engine, EngineError, EngineStats, Fetched, LogHandle, LogStatus, Options, Pending,
+};
 pub use paths::*;
 pub use types::{LeaderEpoch, Offset};

@@ -101,19 +101,8 @@ impl DiskSpace {
         Some((number, self.drives.get(usize::from(number))?))
     }
 
-    /// Whether the last sample found plenty of space for a shard's segments.
-    pub(crate) fn is_ample(&self, shard: ShardId) -> bool {
-        self.usage_of(shard)
-            .is_some_and(|(_, free)| free >= 4 * AMPLE_BYTES)
-    }
-
-    /// Whether it found the disk nearly full. A shard that nothing writes to would not notice that by itself.
-    pub(crate) fn is_scarce(&self, shard: ShardId) -> bool {
-        self.usage_of(shard)
-            .is_some_and(|(total, free)| free < AMPLE_BYTES.min(total / 10))
-    }
-
-    fn usage_of(&self, shard: ShardId) -> Option<(u64, u64)> {
+    /// The last sample of the total and free bytes for a shard's segments.
+    pub(crate) fn usage_of(&self, shard: ShardId) -> Option<(u64, u64)> {
         self.drive_of(shard)
             .map_or(&self.segments, |(_, drive)| &drive.usage)
             .get()

@@ -1,14 +1,17 @@
-//! The engine's thread: owns the directory's lock, the ring and the sequencer.
+//! The engine's thread: owns the directory's lock, the ring and the logs.
 
 use std::fs::{self, File, TryLockError};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::{fmt, io};
 
+use super::backlog::Backlog;
 use super::handle::Reply;
-use super::sequencer::{Operation, Sequencer};
-use super::{EngineError, Options, Pending};
+use super::logs::{Call, Logs};
+use super::operation::Part;
+use super::sequencer::Sequencer;
+use super::{EngineError, EngineStats, Options, Pending};
 use crate::config::StoreConfig;
 use crate::formats::meta::JournalSet;
 use crate::io::fault::Fault;
@@ -16,12 +19,16 @@ use crate::io::mailbox::{Endpoint, Waker, mesh};
 use crate::io::uring::{Injector, IoEvent, Reactor, RingConfig, now};
 use crate::io::{Disk, blocks};
 use crate::recovery::{JOURNAL_SET, open_set};
-use crate::store::Store;
+use crate::store::{Store, upkeep};
 use crate::types::Now;
 
+/// How often the free space is sampled while the thread is awake.
+const SPACE_MS: u64 = 1_000;
+
 pub(super) enum Command {
-    Log(u32, Operation),
+    Log(u32, Call),
     List(Reply<Vec<u32>>),
+    Stats(Reply<EngineStats>),
     SetFaults(Vec<Fault>, Reply<()>),
     Close,
 }
@@ -31,6 +38,8 @@ pub(super) enum Command {
 pub(super) struct Commands {
     sender: Sender<Command>,
     waker: Waker,
+    pub(super) backlog: Backlog,
+    pub(super) max_batch_bytes: usize,
 }
 
 impl fmt::Debug for Commands {
@@ -40,6 +49,17 @@ impl fmt::Debug for Commands {
 }
 
 impl Commands {
+    pub(super) fn new(waker: Waker, options: &Options, logs: &mut Logs) -> (Commands, Receiver<Command>) {
+        let (sender, receiver) = channel();
+        let commands = Commands {
+            sender,
+            waker,
+            backlog: Backlog::new(options.backlog_bytes()),
+            max_batch_bytes: logs.sequencer().store().max_batch_bytes(),
+        };
+        (commands, receiver)
+    }
+
     /// After the close the command is dropped, which fails its [`Pending`].
     pub(super) fn send(&self, command: Command) {
         if self.sender.send(command).is_ok() {
@@ -61,11 +81,6 @@ pub(super) fn spawn(
 ) -> Result<(Commands, JoinHandle<Result<(), EngineError>>), EngineError> {
     let lock = lock(dir)?;
     let endpoint: Endpoint<()> = mesh(1, 1).map_err(open_error(dir))?.remove(0);
-    let (sender, receiver) = channel();
-    let commands = Commands {
-        sender,
-        waker: endpoint.waker(),
-    };
     let (opened, is_open) = channel();
     let ring = RingConfig {
         recv_buffers: 1,
@@ -75,15 +90,17 @@ pub(super) fn spawn(
         let _lock = lock;
         let mut driver = Driver::open(&ring, &options)?;
         driver.reactor.attach(&endpoint);
-        opened.send(()).map_err(|_| EngineError::Closed)?;
-        driver.run(receiver)
+        let (commands, receiver) = Commands::new(endpoint.waker(), &options, &mut driver.logs);
+        let backlog = commands.backlog.clone();
+        opened.send(commands).map_err(|_| EngineError::Closed)?;
+        driver.run(receiver, &backlog)
     };
     let thread = thread::Builder::new()
         .name("ringfence".into())
         .spawn(body)
         .map_err(open_error(dir))?;
     match is_open.recv() {
-        Ok(()) => Ok((commands, thread)),
+        Ok(commands) => Ok((commands, thread)),
         Err(_) => Err(thread
             .join()
             .ok()
@@ -99,7 +116,18 @@ fn open_error(dir: &Path) -> impl Fn(io::Error) -> EngineError {
     }
 }
 
-fn lock(dir: &Path) -> Result<File, EngineError> {
+pub(super) struct Lock(pub(super) File);
+
+impl Drop for Lock {
+    /// Closing the file is not enough: a child that another thread has just forked still shares it.
+    fn drop(&mut self) {
+        if let Err(error) = self.0.unlock() {
+            tracing::warn!(%error, "cannot unlock the directory");
+        }
+    }
+}
+
+pub(super) fn lock(dir: &Path) -> Result<Lock, EngineError> {
     if dir.join("node.meta").try_exists().map_err(open_error(dir))? {
         return Err(EngineError::BrokerDirectory(dir.to_owned()));
     }
@@ -107,7 +135,7 @@ fn lock(dir: &Path) -> Result<File, EngineError> {
         create_durably(dir).and_then(|()| File::options().append(true).create(true).open(dir.join("lock")));
     let file = file.map_err(open_error(dir))?;
     match file.try_lock() {
-        Ok(()) => Ok(file),
+        Ok(()) => Ok(Lock(file)),
         Err(TryLockError::WouldBlock) => Err(EngineError::InUse(dir.to_owned())),
         Err(TryLockError::Error(error)) => Err(open_error(dir)(error)),
     }
@@ -123,10 +151,11 @@ fn create_durably(dir: &Path) -> io::Result<()> {
         .try_for_each(|parent| File::open(parent)?.sync_all())
 }
 
-pub(super) fn recover(disk: &mut dyn Disk, options: &Options, now: Now) -> Result<Sequencer, EngineError> {
+pub(super) fn recover(disk: &mut dyn Disk, options: &Options, now: Now) -> Result<Logs, EngineError> {
     let config = options.store_config();
+    let open_files = config.open_files;
     let set = open_set(disk, &config, 1, now)?;
-    let (store, report) = Store::recover(
+    let (mut store, report) = Store::recover(
         disk,
         StoreConfig {
             generation: set.generation,
@@ -136,7 +165,13 @@ pub(super) fn recover(disk: &mut dyn Disk, options: &Options, now: Now) -> Resul
         now,
     )?;
     tracing::info!(?report, "engine recovered");
-    Ok(Sequencer::new(store, options.log_settings()))
+    upkeep::begin(&mut store);
+    store.wait_for_descriptors();
+    Ok(Logs::new(Sequencer::new(
+        store,
+        options.log_settings(),
+        open_files,
+    )))
 }
 
 fn set_faults(reactor: &mut Reactor, faults: Vec<Fault>) -> Result<(), EngineError> {
@@ -152,9 +187,20 @@ fn set_faults(reactor: &mut Reactor, faults: Vec<Fault>) -> Result<(), EngineErr
     Ok(())
 }
 
+/// The total and free bytes of the directory's volume.
+fn usage(dir: &Path) -> Option<(u64, u64)> {
+    let volume = rustix::fs::statvfs(dir).ok()?;
+    Some((
+        volume.f_blocks * volume.f_frsize,
+        volume.f_bavail * volume.f_frsize,
+    ))
+}
+
 struct Driver {
     reactor: Reactor,
-    sequencer: Sequencer,
+    logs: Logs,
+    dir: PathBuf,
+    samples_space_at: u64,
 }
 
 impl Driver {
@@ -177,35 +223,37 @@ impl Driver {
                 );
             }
         }
-        let sequencer = recover(&mut reactor, options, now())?;
-        Ok(Driver { reactor, sequencer })
+        Ok(Driver {
+            logs: recover(&mut reactor, options, now())?,
+            reactor,
+            dir: ring.data_dir.clone(),
+            samples_space_at: 0,
+        })
     }
 
-    fn run(&mut self, commands: Receiver<Command>) -> Result<(), EngineError> {
-        while commands.try_iter().all(|command| self.execute(command)) {
+    fn run(&mut self, commands: Receiver<Command>, backlog: &Backlog) -> Result<(), EngineError> {
+        while commands.try_iter().all(|command| self.execute(command, backlog)) {
             self.submit();
-            self.wait(self.sequencer.next_wake())?;
+            self.wait(self.logs.next_wake())?;
         }
         drop(commands);
         loop {
             self.submit();
-            if let Some(outcome) = self.sequencer.close() {
+            if let Some(outcome) = self.logs.close() {
                 return outcome;
             }
             self.wait(Some(
-                self.sequencer
-                    .next_wake()
-                    .unwrap_or(u64::MAX)
-                    .min(now().after_ms(1)),
+                self.logs.next_wake().unwrap_or(u64::MAX).min(now().after_ms(1)),
             ))?;
         }
     }
 
     /// Returns false for `Command::Close`.
-    fn execute(&mut self, command: Command) -> bool {
+    fn execute(&mut self, command: Command, backlog: &Backlog) -> bool {
         match command {
-            Command::Log(log, operation) => self.sequencer.submit(log, operation),
-            Command::List(reply) => reply.send(Ok(self.sequencer.logs())),
+            Command::Log(log, call) => self.logs.submit(log, call),
+            Command::List(reply) => reply.send(Ok(self.logs.sequencer().logs_with(Part::Records))),
+            Command::Stats(reply) => reply.send(Ok(EngineStats::of(self.logs.sequencer().store(), backlog))),
             Command::SetFaults(faults, reply) => reply.send(set_faults(&mut self.reactor, faults)),
             Command::Close => return false,
         }
@@ -213,7 +261,12 @@ impl Driver {
     }
 
     fn submit(&mut self) {
-        for (id, op) in self.sequencer.turn_end(now()) {
+        let now = now();
+        if now.mono >= self.samples_space_at {
+            self.samples_space_at = now.after_ms(SPACE_MS);
+            upkeep::report_space(self.logs.sequencer().store(), usage(&self.dir));
+        }
+        for (id, op) in self.logs.turn_end(now) {
             self.reactor.submit_disk(id, op);
         }
     }
@@ -221,7 +274,7 @@ impl Driver {
     fn wait(&mut self, until: Option<u64>) -> Result<(), EngineError> {
         Ok(self.reactor.turn(until, &mut |event| {
             if let IoEvent::Disk(completion) = event {
-                self.sequencer.complete(now(), completion);
+                self.logs.sequencer().complete(now(), completion);
             }
         })?)
     }

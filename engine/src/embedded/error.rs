@@ -1,11 +1,13 @@
 //! Errors of the embedded engine.
 
+use std::io;
 use std::path::PathBuf;
 
 use thiserror::Error;
 
 use crate::error::{AppendError, CommandError, FenceReason, ReadError};
 use crate::formats::batch::BatchError;
+use crate::io::DiskError;
 use crate::io::fault::FaultError;
 use crate::io::uring::RingError;
 use crate::recovery::RecoverError;
@@ -25,8 +27,8 @@ pub enum EngineError {
     Options(&'static str),
     #[error(transparent)]
     Fault(#[from] FaultError),
-    #[error(transparent)]
-    Ring(#[from] RingError),
+    #[error("{0}{hint}", hint = ring_hint(.0))]
+    Ring(RingError),
     #[error(transparent)]
     Recover(#[from] RecoverError),
     #[error(transparent)]
@@ -36,19 +38,131 @@ pub enum EngineError {
     #[error("an epoch must be below 2^31")]
     EpochTooLarge,
     /// Nothing was appended.
-    #[error(transparent)]
-    Append(#[from] AppendError),
-    #[error(transparent)]
-    Read(#[from] ReadError),
-    #[error(transparent)]
-    Command(#[from] CommandError),
+    #[error("{}", explain_append(.0))]
+    Append(AppendError),
+    #[error("{}", explain_read(.0))]
+    Read(ReadError),
+    #[error("{}", explain_command(.0))]
+    Command(CommandError),
+    /// No call returns this since 0.6.0, which truncates inside a batch.
     #[error("offset {offset} is inside the batch that starts at {base}; truncate between batches")]
     InsideBatch { offset: Offset, base: Offset },
     /// The operation may or may not have become durable.
-    #[error("{0}; open the directory again to see what is durable")]
-    Fenced(#[from] FenceReason),
+    #[error("{}", explain_fence(*.0))]
+    Fenced(FenceReason),
     #[error("log {0} was deleted; `Engine::log` creates an empty one")]
     Deleted(u32),
     #[error("the engine is closed")]
     Closed,
+    #[error("a log must start below offset 2^62")]
+    OffsetTooLarge,
+}
+
+/// Unlike `#[from]`, this does not make the store's error the source, because that has the broker's words.
+macro_rules! wraps {
+    ($($variant:ident($error:ty)),*) => {$(
+        impl From<$error> for EngineError {
+            fn from(error: $error) -> EngineError {
+                EngineError::$variant(error)
+            }
+        }
+    )*};
+}
+
+wraps!(
+    Ring(RingError),
+    Append(AppendError),
+    Read(ReadError),
+    Command(CommandError),
+    Fenced(FenceReason)
+);
+
+impl From<EngineError> for io::Error {
+    fn from(error: EngineError) -> io::Error {
+        let kind = match &error {
+            EngineError::Open { source, .. } => source.kind(),
+            EngineError::InUse(_) => io::ErrorKind::ResourceBusy,
+            EngineError::Append(AppendError::NoSpace) | EngineError::Command(CommandError::NoSpace) => {
+                io::ErrorKind::StorageFull
+            }
+            EngineError::Read(ReadError::Damaged { .. }) => io::ErrorKind::InvalidData,
+            EngineError::Deleted(_) => io::ErrorKind::NotFound,
+            _ => io::ErrorKind::Other,
+        };
+        io::Error::new(kind, error)
+    }
+}
+
+const DISK_FULL: &str = "the disk is full; trim or delete a log, or free other space, and retry";
+
+fn ring_hint(error: &RingError) -> &'static str {
+    match error {
+        RingError::Setup { .. } | RingError::Unsupported { .. } => {
+            "; `Options::driver(Driver::Portable)` works without io_uring"
+        }
+        _ => "",
+    }
+}
+
+fn explain_fence(reason: FenceReason) -> String {
+    let cause = match reason {
+        FenceReason::JournalFailed => "a write to the journal failed",
+        FenceReason::SegmentFailed => "a write to this log's file failed",
+        FenceReason::SyncFailed => "a sync of the file system failed",
+        FenceReason::Damaged => {
+            return "durable records of this log are damaged; restore or delete it".to_owned();
+        }
+        FenceReason::FilesMissing => {
+            return "files of this log are missing; put them back and open the directory again, or delete the log".to_owned();
+        }
+    };
+    format!("{cause}; open the directory again to see what is durable")
+}
+
+fn explain_append(error: &AppendError) -> String {
+    match error {
+        AppendError::Fenced(reason) => explain_fence(*reason),
+        AppendError::TooLarge { size, max } => {
+            format!(
+                "the batch has {size} bytes, and the limit is {max}; split it, or raise `Options::journal_bytes`"
+            )
+        }
+        AppendError::NotNext { base, log_end } => {
+            format!(
+                "the batch was to begin at {base}, but the log ends at {log_end}; an earlier append may have failed"
+            )
+        }
+        AppendError::NoSpace => DISK_FULL.to_owned(),
+        AppendError::Place(DiskError::TooManyFiles) => {
+            "the process has too many open files; raise its limit, or lower `Options::open_files`".to_owned()
+        }
+        other => other.to_string(),
+    }
+}
+
+fn explain_read(error: &ReadError) -> String {
+    match error {
+        ReadError::OutOfRange { log_start, log_end } => {
+            format!("the offset is outside the log, which starts at {log_start} and ends at {log_end}")
+        }
+        ReadError::Damaged { from, to } => {
+            format!("the records at {from}..{to} are damaged; continue at {to}, or truncate at {from}")
+        }
+        other => other.to_string(),
+    }
+}
+
+fn explain_command(error: &CommandError) -> String {
+    match error {
+        CommandError::Fenced(reason) => explain_fence(*reason),
+        CommandError::StaleEpoch { asked, current } => {
+            format!("epoch {asked} is below the log's epoch {current}")
+        }
+        CommandError::NoSpace => DISK_FULL.to_owned(),
+        CommandError::Busy => "the journal is full for the moment; retry".to_owned(),
+        CommandError::Unreadable(error) => {
+            format!("cannot find the place to truncate at: {}", explain_read(error))
+        }
+        other => other.to_string(),
+    }
 }

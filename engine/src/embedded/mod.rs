@@ -1,13 +1,20 @@
 //! The engine as a library: a store, its ring and its thread behind handles.
 
+mod backlog;
 mod batches;
 mod driver;
 mod error;
 mod handle;
+mod logs;
+mod operation;
 mod options;
+mod rewrite;
 mod sequencer;
+mod stats;
+mod steps;
 #[cfg(test)]
 mod tests;
+mod value;
 
 use std::path::Path;
 use std::thread::JoinHandle;
@@ -16,9 +23,11 @@ pub use batches::{Batch, Fetched};
 use driver::{Command, Commands};
 pub use error::EngineError;
 pub use handle::{LogHandle, LogStatus, Pending};
+use logs::Call;
 pub use options::Options;
-use sequencer::Operation;
+pub use stats::EngineStats;
 
+use crate::io::buf::MemoryShare;
 use crate::io::fault::Fault;
 
 /// An open directory of logs. Dropping it closes it.
@@ -26,6 +35,8 @@ use crate::io::fault::Fault;
 pub struct Engine {
     commands: Commands,
     thread: Option<JoinHandle<Result<(), EngineError>>>,
+    /// Dropped after the thread has ended, and has returned its buffers.
+    _memory: MemoryShare,
 }
 
 impl Engine {
@@ -43,27 +54,30 @@ impl Engine {
     /// When the directory is in use, belongs to a broker or cannot be recovered, or the kernel refuses io_uring.
     pub fn open_with(dir: impl AsRef<Path>, options: Options) -> Result<Engine, EngineError> {
         options.check()?;
+        let memory = MemoryShare::new(options.buffer_bytes());
         let (commands, thread) = driver::spawn(dir.as_ref(), options)?;
         Ok(Engine {
             commands,
             thread: Some(thread),
+            _memory: memory,
         })
     }
 
     /// The log with this number. A new one is empty and in epoch 0.
     pub fn log(&self, number: u32) -> Pending<LogHandle> {
         let handle = LogHandle::new(number, self.commands.clone());
-        self.commands.call(|reply| {
-            Command::Log(
-                number,
-                Operation::Open(Box::new(move |result| reply.send(result.map(|()| handle)))),
-            )
-        })
+        self.commands
+            .call(|reply| Command::Log(number, Call::Open(handle, reply)))
     }
 
     /// The numbers of the logs that exist, ascending.
     pub fn logs(&self) -> Pending<Vec<u32>> {
         self.commands.call(Command::List)
+    }
+
+    /// The engine's counters and sizes.
+    pub fn stats(&self) -> Pending<EngineStats> {
+        self.commands.call(Command::Stats)
     }
 
     /// Replaces the fault plan; see [`Options::faults`]. Fails unless the engine was opened with a plan, which may be empty.

@@ -3,12 +3,15 @@
 use super::EngineError;
 use crate::config::StoreConfig;
 use crate::io::fault::Fault;
+use crate::io::probe::descriptor_limit;
 use crate::io::uring::Driver;
 use crate::limits::{MAX_BATCH_BYTES, MAX_SEGMENT_BYTES};
 use crate::partition::settings::LogSettings;
 use crate::types::ShardId;
 
 const MIB: u64 = 1 << 20;
+/// The journal takes up to 16 of them.
+const MIN_OPEN_FILES: usize = 32;
 
 /// Settings of an [`Engine`](super::Engine). All can change between opens.
 #[derive(Debug, Clone)]
@@ -17,6 +20,7 @@ pub struct Options {
     journal_bytes: u64,
     memory_bytes: u64,
     segment_bytes: u64,
+    open_files: Option<usize>,
     pub(super) driver: Option<Driver>,
     pub(super) faults: Option<(u64, Vec<Fault>)>,
 }
@@ -27,6 +31,7 @@ impl Default for Options {
             journal_bytes: 128 * MIB,
             memory_bytes: 256 * MIB,
             segment_bytes: 256 * MIB,
+            open_files: None,
             driver: None,
             faults: None,
         }
@@ -51,6 +56,14 @@ impl Options {
     pub fn segment_bytes(self, segment_bytes: u64) -> Options {
         Options {
             segment_bytes,
+            ..self
+        }
+    }
+
+    /// About how many files stay open; half of the process's limit by default. Beyond that, logs take turns, which slows their appends.
+    pub fn open_files(self, open_files: usize) -> Options {
+        Options {
+            open_files: Some(open_files),
             ..self
         }
     }
@@ -82,10 +95,23 @@ impl Options {
                 (4096..=MAX_SEGMENT_BYTES).contains(&self.segment_bytes),
                 "segment_bytes must be at least 4 KiB and below 2 GiB",
             ),
+            (
+                self.open_files.is_none_or(|files| files >= MIN_OPEN_FILES),
+                "open_files must be at least 32",
+            ),
         ];
         rules
             .into_iter()
             .try_for_each(|(holds, rule)| holds.then_some(()).ok_or(EngineError::Options(rule)))
+    }
+
+    /// The engine's share of the process's buffers.
+    pub(super) fn buffer_bytes(&self) -> usize {
+        usize::try_from(self.store_config().buffer_bytes()).unwrap_or(usize::MAX)
+    }
+
+    pub(super) fn backlog_bytes(&self) -> usize {
+        usize::try_from(self.memory_bytes / 4).unwrap_or(usize::MAX)
     }
 
     pub(super) fn store_config(&self) -> StoreConfig {
@@ -100,6 +126,9 @@ impl Options {
             memory_bytes: self.memory_bytes,
             dirty_bytes,
             burst_bytes: (dirty_bytes / 4 * 3).min(self.journal_bytes / 2),
+            open_files: self
+                .open_files
+                .unwrap_or_else(|| (descriptor_limit() / 2).max(MIN_OPEN_FILES)),
             // There is no other replica to fail over to, so appends wait for a stalled disk.
             stall_ns: 0,
             delete_delay_ms: 0,

@@ -2,70 +2,40 @@
 //!
 //! Appends and queries of a log overlap. Any other change waits for those before it and holds back those after it.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use foldhash::HashMap;
 
 use super::handle::Reply;
-use super::{Batch, EngineError, Fetched, LogStatus};
+use super::operation::{Append, Change, Key, Operation, Part, Query, Scope, Span};
+use super::{EngineError, Fetched, LogStatus};
 use crate::canary::Mutant;
-use crate::error::{CommandError, FenceReason, ReadError};
+use crate::error::{AppendError, CommandError, FenceReason, ReadError};
 use crate::formats::epochs::EpochOf;
 use crate::io::{Completion, DiskOp, OpId};
+use crate::limits::BLOCK;
 use crate::partition::log::PartitionView;
 use crate::partition::requests::{AppendRequest, ReadBytes, ReadRequest};
 use crate::partition::settings::LogSettings;
 use crate::store::{Outbox, Store, StoreEvent};
-use crate::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
+use crate::types::{Now, Offset, PartitionId};
 
-/// Part of the stored data: every log is a partition of this topic.
-const TOPIC: TopicId = TopicId(*b"ringfence-embed\0");
 /// These keep the store from refusing anything as busy, which would reorder appends.
 const MAX_UNACCEPTED_BYTES: usize = 16 << 20;
 const MAX_CALLS: usize = 128;
 /// Append bytes per turn, so that the device gets work while more appends arrive.
 const TURN_BYTES: usize = 512 << 10;
-
-pub(super) type OnDone = Box<dyn FnOnce(Result<(), EngineError>) + Send>;
-
-pub(super) enum Operation {
-    Open(OnDone),
-    Append(Batch, Reply<Offset>),
-    Query(Query),
-    Change(Change, OnDone),
-}
-
-pub(super) enum Query {
-    Read(Offset, usize, Reply<Fetched>),
-    Status(Reply<LogStatus>),
-    WaitFor(Offset, Reply<()>),
-    EpochEnd(LeaderEpoch, Reply<Option<(LeaderEpoch, Offset)>>),
-}
-
-#[derive(Clone, Copy)]
-pub(super) enum Change {
-    StartEpoch(LeaderEpoch),
-    Truncate(Offset),
-    Trim(Offset),
-    Delete,
-}
-
-impl Operation {
-    fn fail(self, error: EngineError) {
-        match self {
-            Operation::Open(done) | Operation::Change(_, done) => done(Err(error)),
-            Operation::Append(_, reply) => reply.send(Err(error)),
-            Operation::Query(Query::Read(.., reply)) => reply.send(Err(error)),
-            Operation::Query(Query::Status(reply)) => reply.send(Err(error)),
-            Operation::Query(Query::WaitFor(_, reply)) => reply.send(Err(error)),
-            Operation::Query(Query::EpochEnd(_, reply)) => reply.send(Err(error)),
-        }
-    }
-}
+/// Of the partitions that hold only a few current records.
+const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
 
 #[derive(Default)]
 struct Queue {
     waiting: VecDeque<Operation>,
     /// Operations that are in `calls`.
     calls: usize,
+    /// The appends among them.
+    unaccepted: usize,
     is_changing: bool,
     is_listed: bool,
     /// Accepted appends with their base and end.
@@ -76,8 +46,11 @@ struct Queue {
 
 impl Queue {
     fn pop_runnable(&mut self) -> Option<Operation> {
-        let is_change = matches!(self.waiting.front()?, Operation::Open(_) | Operation::Change(..));
-        if self.is_changing || (is_change && (self.calls > 0 || !self.unsynced.is_empty())) {
+        let next = self.waiting.front()?;
+        let waits = self.is_changing
+            || (next.is_change() && (self.calls > 0 || !self.unsynced.is_empty()))
+            || (self.unaccepted > 0 && next.needs_log_end());
+        if waits {
             return None;
         }
         self.waiting.pop_front()
@@ -101,43 +74,56 @@ pub(super) struct Sequencer {
     store: Store,
     out: Outbox,
     settings: LogSettings,
-    queues: HashMap<u32, Queue>,
+    queues: HashMap<Key, Queue>,
     /// Logs whose next operation may be able to run.
-    runnable: VecDeque<u32>,
+    runnable: VecDeque<Key>,
     /// Operations that wait for an event of the store, by token.
     calls: HashMap<u64, Operation>,
+    max_calls: usize,
     last_token: u64,
     unaccepted_bytes: usize,
 }
 
-fn partition(index: u32) -> PartitionId {
-    PartitionId { topic: TOPIC, index }
+fn key(id: PartitionId) -> Key {
+    Key::of(id).expect("only the sequencer's partitions have calls")
 }
 
 impl Sequencer {
-    pub(super) fn new(store: Store, settings: LogSettings) -> Sequencer {
+    pub(super) fn new(store: Store, settings: LogSettings, open_files: usize) -> Sequencer {
         Sequencer {
             store,
             out: Outbox::default(),
             settings,
-            queues: HashMap::new(),
+            queues: HashMap::default(),
             runnable: VecDeque::new(),
-            calls: HashMap::new(),
+            calls: HashMap::default(),
+            // Each call may open a file beyond the limit.
+            max_calls: MAX_CALLS.min(open_files / 4),
             last_token: 0,
             unaccepted_bytes: 0,
         }
     }
 
-    pub(super) fn logs(&self) -> Vec<u32> {
-        let ours = self.store.partitions().filter(|(id, _)| id.topic == TOPIC);
-        let mut numbers: Vec<u32> = ours.map(|(id, _)| id.index).collect();
+    /// The numbers of the logs that have this part, ascending.
+    pub(super) fn logs_with(&self, part: Part) -> Vec<u32> {
+        let keys = self.store.partitions().filter_map(|(id, _)| Key::of(id));
+        let mut numbers: Vec<u32> = keys.filter(|it| it.part == part).map(|it| it.log).collect();
         numbers.sort_unstable();
         numbers
     }
 
-    pub(super) fn submit(&mut self, log: u32, operation: Operation) {
-        self.queue(log).waiting.push_back(operation);
-        self.wake(log);
+    /// Whether the partition exists, opened or not.
+    pub(super) fn has(&self, key: Key) -> bool {
+        self.store.has_partition(key.partition())
+    }
+
+    pub(super) fn store(&mut self) -> &mut Store {
+        &mut self.store
+    }
+
+    pub(super) fn submit(&mut self, key: Key, operation: Operation) {
+        self.queue(key).waiting.push_back(operation);
+        self.wake(key);
     }
 
     pub(super) fn complete(&mut self, now: Now, completion: Completion) {
@@ -173,38 +159,38 @@ impl Sequencer {
             .then(|| self.store.fenced().map_or(Ok(()), |reason| Err(reason.into())))
     }
 
-    fn queue(&mut self, log: u32) -> &mut Queue {
-        self.queues.entry(log).or_default()
+    fn queue(&mut self, key: Key) -> &mut Queue {
+        self.queues.entry(key).or_default()
     }
 
-    fn wake(&mut self, log: u32) {
-        let queue = self.queue(log);
+    fn wake(&mut self, key: Key) {
+        let queue = self.queue(key);
         if !queue.waiting.is_empty() && !std::mem::replace(&mut queue.is_listed, true) {
-            self.runnable.push_back(log);
+            self.runnable.push_back(key);
         }
     }
 
     fn has_room(&self) -> bool {
-        self.unaccepted_bytes < MAX_UNACCEPTED_BYTES && self.calls.len() < MAX_CALLS
+        self.unaccepted_bytes < MAX_UNACCEPTED_BYTES && self.calls.len() < self.max_calls
     }
 
     fn dispatch(&mut self, now: Now) {
         let mut bytes = 0;
         while bytes < TURN_BYTES
             && self.has_room()
-            && let Some(log) = self.runnable.pop_front()
+            && let Some(key) = self.runnable.pop_front()
         {
-            let queue = self.queue(log);
+            let queue = self.queue(key);
             queue.is_listed = false;
             let Some(operation) = queue.pop_runnable() else {
                 continue;
             };
-            if let Operation::Append(batch, _) = &operation {
-                bytes += batch.size();
+            if let Operation::Append(append) = &operation {
+                bytes += append.batch.size();
             }
-            self.start(now, partition(log), operation);
+            self.start(now, key.partition(), operation);
             self.handle_events(now);
-            self.wake(log);
+            self.wake(key);
         }
     }
 
@@ -216,9 +202,10 @@ impl Sequencer {
 
     /// Keeps an operation until the event with the returned token.
     fn park(&mut self, id: PartitionId, operation: Operation) -> u64 {
-        let queue = self.queue(id.index);
+        let queue = self.queue(key(id));
         queue.calls += 1;
-        queue.is_changing = matches!(operation, Operation::Open(_) | Operation::Change(..));
+        queue.unaccepted += usize::from(matches!(operation, Operation::Append(_)));
+        queue.is_changing = operation.is_change();
         self.last_token += 1;
         self.calls.insert(self.last_token, operation);
         self.last_token
@@ -226,60 +213,109 @@ impl Sequencer {
 
     fn unpark(&mut self, id: PartitionId, token: u64) -> Option<Operation> {
         let operation = self.calls.remove(&token)?;
-        let queue = self.queue(id.index);
+        let queue = self.queue(key(id));
         queue.calls -= 1;
+        queue.unaccepted -= usize::from(matches!(operation, Operation::Append(_)));
         queue.is_changing = false;
-        self.wake(id.index);
+        self.wake(key(id));
         Some(operation)
     }
 
     fn start(&mut self, now: Now, id: PartitionId, operation: Operation) {
         match operation {
-            Operation::Open(done) => {
-                self.store.create(id, "log", self.settings.clone());
-                self.ensure_epoch(now, id, done);
+            Operation::Open(reply) => {
+                self.create(id);
+                self.ensure_epoch(now, id, reply);
+            }
+            // A part that recovery has found is deleted without being opened.
+            Operation::Change(Change::Delete, reply) if self.has(key(id)) => {
+                self.change(now, id, Change::Delete, reply);
             }
             _ if self.store.view(id).is_none() => operation.fail(EngineError::Deleted(id.index)),
-            Operation::Query(Query::WaitFor(offset, reply)) => self.wait_for(id, offset, reply),
-            Operation::Append(ref batch, _) => {
-                self.unaccepted_bytes += batch.size();
-                let request = AppendRequest {
-                    batch: batch.0.clone(),
-                    token: self.park(id, operation),
-                    partition: id,
-                    epoch: self.view(id).epoch,
-                    begins_anywhere: false,
-                    is_awaited: true,
+            Operation::Append(append) => self.append(now, id, append),
+            Operation::Query(query) => self.query(now, id, query),
+            Operation::Change(Change::StartEpoch(epoch), reply) if i32::try_from(epoch.0).is_err() => {
+                reply.send(Err(EngineError::EpochTooLarge));
+            }
+            // The store would round down to the start of the batch, and so remove records that the caller keeps.
+            Operation::Change(Change::Truncate(offset), _) => {
+                let offsets = offset..self.view(id).durable_end;
+                self.read(now, id, offsets, 1, operation);
+            }
+            Operation::Change(change, reply) => self.change(now, id, change, reply),
+        }
+    }
+
+    fn create(&mut self, id: PartitionId) {
+        let mut settings = self.settings.clone();
+        if key(id).part != Part::Records {
+            settings.segment_bytes = settings.segment_bytes.min(SMALL_SEGMENT_BYTES);
+        }
+        self.store.create(id, "log", settings);
+        // The handles check the callers' batches. A rewrite must succeed even if the journal has become smaller.
+        self.store.lift_batch_limit(id);
+    }
+
+    fn append(&mut self, now: Now, id: PartitionId, append: Append) {
+        let PartitionView { log_end, epoch, .. } = self.view(id);
+        if let Some(base) = append.expected.filter(|base| *base != log_end)
+            && !Mutant::ExpectedOffsetIsIgnored.is_on()
+        {
+            return append
+                .reply
+                .send(Err(AppendError::NotNext { base, log_end }.into()));
+        }
+        self.unaccepted_bytes += append.batch.size();
+        let request = AppendRequest {
+            batch: append.batch.0.clone(),
+            token: self.park(id, Operation::Append(append)),
+            partition: id,
+            epoch,
+            begins_anywhere: false,
+            is_awaited: true,
+        };
+        self.store.append(now, request, &mut self.out);
+    }
+
+    fn query(&mut self, now: Now, id: PartitionId, query: Query) {
+        let view = self.view(id);
+        let end = |scope| match scope {
+            Scope::Durable => view.durable_end,
+            Scope::Pending => view.log_end,
+        };
+        match query {
+            Query::WaitFor(offset, reply) => self.wait_for(id, offset, reply),
+            Query::Accepted(reply) => reply.send(Ok(())),
+            Query::Read(
+                Span {
+                    ref offsets,
+                    max_bytes,
+                    scope,
+                },
+                _,
+            ) => {
+                // The store serves no batch that crosses its limit, so only the size keeps a read near its range.
+                let (from, to) = (offsets.start, offsets.end.max(offsets.start));
+                let max_bytes = match to < end(scope) {
+                    true => max_bytes.min(2 * self.store.bytes_between(id, from, to) as usize + BLOCK),
+                    false => max_bytes,
                 };
-                self.store.append(now, request, &mut self.out);
+                self.read(now, id, from..end(scope), max_bytes, Operation::Query(query));
             }
-            Operation::Query(Query::Read(offset, max_bytes, _)) => {
-                self.read(now, id, offset, max_bytes, operation);
-            }
-            Operation::Query(Query::Status(reply)) => {
-                let view = self.view(id);
-                reply.send(Ok(LogStatus {
-                    start: view.log_start,
-                    end: view.durable_end,
-                    epoch: view.epoch,
-                }));
-            }
-            Operation::Query(Query::EpochEnd(epoch, reply)) => match self.store.end_offset_for(id, epoch) {
-                Ok(found) => reply.send(Ok(
-                    found.map(|(epoch, end)| (epoch, end.min(self.view(id).durable_end)))
-                )),
+            Query::Status(scope, reply) => reply.send(Ok(LogStatus {
+                start: view.log_start,
+                end: end(scope),
+                epoch: view.epoch,
+                bytes: self.store.bytes_between(id, view.log_start, end(scope)),
+            })),
+            Query::EpochEnd(epoch, reply) => match self.store.end_offset_for(id, epoch) {
+                Ok(found) => reply.send(Ok(found.map(|(epoch, end)| (epoch, end.min(view.durable_end))))),
                 Err(_) => {
                     let token = self.park(id, Operation::Query(Query::EpochEnd(epoch, reply)));
                     self.store
                         .read_epochs(now, token, id, EpochOf::End(epoch), &mut self.out);
                 }
             },
-            Operation::Change(Change::StartEpoch(epoch), done) if i32::try_from(epoch.0).is_err() => {
-                done(Err(EngineError::EpochTooLarge));
-            }
-            // The store would round down to the start of the batch, and so remove records that the caller keeps.
-            Operation::Change(Change::Truncate(offset), _) => self.read(now, id, offset, 1, operation),
-            Operation::Change(change, done) => self.change(now, id, change, done),
         }
     }
 
@@ -291,46 +327,59 @@ impl Sequencer {
         if let Some(reason) = view.fenced.or(self.store.fenced()) {
             return reply.send(Err(reason.into()));
         }
-        let waiters = &mut self.queue(id.index).waiters;
+        let waiters = &mut self.queue(key(id)).waiters;
         if waiters.len() == waiters.capacity() {
             waiters.retain(|(_, reply)| !reply.is_abandoned());
         }
         waiters.push((offset, reply));
     }
 
-    fn read(&mut self, now: Now, id: PartitionId, offset: Offset, max_bytes: usize, operation: Operation) {
+    fn read(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        offsets: Range<Offset>,
+        max_bytes: usize,
+        operation: Operation,
+    ) {
         let request = ReadRequest {
             token: self.park(id, operation),
             partition: id,
-            offset,
-            limit: self.view(id).durable_end,
+            offset: offsets.start,
+            limit: offsets.end,
             max_bytes,
         };
         self.store.read(now, request, &mut self.out);
     }
 
-    fn change(&mut self, now: Now, id: PartitionId, change: Change, done: OnDone) {
-        let token = self.park(id, Operation::Change(change, done));
+    fn change(&mut self, now: Now, id: PartitionId, change: Change, reply: Reply<()>) {
+        let token = self.park(id, Operation::Change(change, reply));
+        let (store, out) = (&mut self.store, &mut self.out);
         match change {
-            Change::StartEpoch(epoch) => self.store.begin_epoch(now, token, id, epoch, &mut self.out),
-            Change::Truncate(offset) => self.store.truncate(now, token, id, offset, &mut self.out),
-            Change::Delete => self.store.drop_partition(now, token, id, &mut self.out),
+            Change::StartEpoch(epoch) => store.begin_epoch(now, token, id, epoch, out),
+            Change::Truncate(offset) => store.truncate(now, token, id, offset, out),
+            Change::Delete => store.drop_partition(now, token, id, out),
             Change::Trim(offset) => {
-                self.store.set_high_watermark(id, offset);
-                self.store.set_log_start(now, token, id, offset, &mut self.out);
+                store.set_high_watermark(id, offset);
+                store.set_log_start(now, token, id, offset, out);
             }
+            Change::Restart(offset) if store.view(id).is_some_and(|it| it.log_start == offset) => {
+                store.clear(now, token, id, out);
+            }
+            Change::Restart(offset) => store.start_at(now, token, id, offset, out),
+            Change::Flush => self.was_changed(now, id, token, Ok(())),
         }
     }
 
     /// A new log has no current epoch, nor has one that was truncated below the epochs in memory.
-    fn ensure_epoch(&mut self, now: Now, id: PartitionId, done: OnDone) {
+    fn ensure_epoch(&mut self, now: Now, id: PartitionId, reply: Reply<()>) {
         if self.store.find(id).is_ok_and(|log| !log.epochs.is_empty()) {
-            return done(Ok(()));
+            return reply.send(Ok(()));
         }
         match self.store.last_record_epoch(id) {
-            Ok(last) => self.change(now, id, Change::StartEpoch(last.unwrap_or_default()), done),
+            Ok(last) => self.change(now, id, Change::StartEpoch(last.unwrap_or_default()), reply),
             Err(_) => {
-                let token = self.park(id, Operation::Open(done));
+                let token = self.park(id, Operation::Open(reply));
                 self.store
                     .read_epochs(now, token, id, EpochOf::LastRecord, &mut self.out);
             }
@@ -350,30 +399,31 @@ impl Sequencer {
                 partition,
                 result,
             } => {
-                let Some(Operation::Append(batch, reply)) = self.unpark(partition, token) else {
+                let Some(Operation::Append(Append { batch, reply, .. })) = self.unpark(partition, token)
+                else {
                     return;
                 };
                 self.unaccepted_bytes -= batch.size();
                 match result {
                     Ok(at) if Mutant::EmbeddedAckBeforeSync.is_on() => reply.send(Ok(at.base)),
                     Ok(at) => self
-                        .queue(partition.index)
+                        .queue(key(partition))
                         .unsynced
                         .push_back((at.base, at.end, reply)),
                     Err(error) => reply.send(Err(error.into())),
                 }
             }
             StoreEvent::Durable { partition, end } => {
-                let unsynced = &mut self.queue(partition.index).unsynced;
+                let unsynced = &mut self.queue(key(partition)).unsynced;
                 let count = unsynced.partition_point(|append| append.1 <= end);
                 unsynced
                     .drain(..count)
                     .for_each(|(base, _, reply)| reply.send(Ok(base)));
-                let waiters = &mut self.queue(partition.index).waiters;
+                let waiters = &mut self.queue(key(partition)).waiters;
                 waiters
                     .extract_if(.., |(offset, _)| *offset < end)
                     .for_each(|(_, reply)| reply.send(Ok(())));
-                self.wake(partition.index);
+                self.wake(key(partition));
             }
             StoreEvent::Read {
                 token,
@@ -385,10 +435,7 @@ impl Sequencer {
                 partition,
                 result,
             } => match (self.unpark(partition, token), result) {
-                (Some(Operation::Query(Query::EpochEnd(_, reply))), Err(error)) => {
-                    reply.send(Err(error.into()));
-                }
-                (Some(Operation::Open(done)), Err(error)) => done(Err(error.into())),
+                (Some(operation), Err(error)) => operation.fail(error.into()),
                 (Some(operation), _) => self.start(now, partition, operation),
                 (None, _) => {}
             },
@@ -397,29 +444,40 @@ impl Sequencer {
                 partition,
                 result,
             } => self.was_changed(now, partition, token, result),
-            StoreEvent::PartitionFenced { partition, reason } => self.fail(partition.index, reason),
+            StoreEvent::PartitionFenced { partition, reason } => {
+                Key::of(partition)
+                    .into_iter()
+                    .for_each(|key| self.fail(key, reason));
+            }
             StoreEvent::ShardFenced { reason } => {
-                self.logs().into_iter().for_each(|log| self.fail(log, reason));
+                let keys = Vec::from_iter(self.queues.keys().copied());
+                keys.into_iter().for_each(|key| self.fail(key, reason));
             }
             _ => {}
         }
     }
 
-    fn fail(&mut self, log: u32, reason: FenceReason) {
-        self.queue(log).fail(reason);
-        self.wake(log);
+    fn fail(&mut self, key: Key, reason: FenceReason) {
+        self.queue(key).fail(reason);
+        self.wake(key);
     }
 
     fn was_read(&mut self, now: Now, id: PartitionId, token: u64, result: Result<ReadBytes, ReadError>) {
         match self.unpark(id, token) {
-            Some(Operation::Query(Query::Read(offset, _, reply))) => {
-                reply.send(result.map(|read| Fetched::new(offset, read)).map_err(Into::into));
+            Some(Operation::Query(Query::Read(span, reply))) => {
+                reply.send(
+                    result
+                        .map(|read| Fetched::new(span.offsets, read))
+                        .map_err(Into::into),
+                );
             }
-            Some(Operation::Change(change @ Change::Truncate(offset), done)) => {
-                match result.map(|read| Fetched::new(offset, read).base()) {
-                    Ok(Some(base)) if base < offset => done(Err(EngineError::InsideBatch { offset, base })),
-                    Ok(_) | Err(ReadError::Damaged { .. }) => self.change(now, id, change, done),
-                    Err(error) => done(Err(error.into())),
+            Some(Operation::Change(change @ Change::Truncate(offset), reply)) => {
+                match result.map(|read| Fetched::new(offset..read.next, read).base()) {
+                    Ok(Some(base)) if base < offset => {
+                        reply.send(Err(EngineError::InsideBatch { offset, base }));
+                    }
+                    Ok(_) | Err(ReadError::Damaged { .. }) => self.change(now, id, change, reply),
+                    Err(error) => reply.send(Err(error.into())),
                 }
             }
             _ => {}
@@ -427,16 +485,18 @@ impl Sequencer {
     }
 
     fn was_changed(&mut self, now: Now, id: PartitionId, token: u64, result: Result<(), CommandError>) {
-        match (self.unpark(id, token), result) {
-            (Some(Operation::Change(Change::Truncate(_), done)), Ok(())) => self.ensure_epoch(now, id, done),
-            (Some(Operation::Change(Change::Delete, done)), Ok(())) => {
-                self.queue(id.index)
+        let Some(Operation::Change(change, reply)) = self.unpark(id, token) else {
+            return;
+        };
+        match (change, result) {
+            (Change::Truncate(_) | Change::Restart(_), Ok(())) => self.ensure_epoch(now, id, reply),
+            (Change::Delete, Ok(())) => {
+                self.queue(key(id))
                     .fail_waiters(|| EngineError::Deleted(id.index));
-                done(Ok(()));
+                reply.send(Ok(()));
             }
-            (Some(Operation::Change(_, done)), Err(CommandError::Fenced(reason))) => done(Err(reason.into())),
-            (Some(Operation::Change(_, done)), result) => done(result.map_err(Into::into)),
-            _ => {}
+            (_, Err(CommandError::Fenced(reason))) => reply.send(Err(reason.into())),
+            (_, result) => reply.send(result.map_err(Into::into)),
         }
     }
 }

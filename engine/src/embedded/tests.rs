@@ -1,13 +1,15 @@
-//! Tests of the embedded engine.
+//! Tests of the embedded engine on real files.
+
+mod crashes;
+mod simulated;
 
 use std::pin::Pin;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Waker};
 
-use super::sequencer::{Change, Query, Sequencer};
 use super::*;
-use crate::canary::Mutant;
-use crate::io::sim::{Crash, SimConfig, SimDisk};
-use crate::types::{LeaderEpoch, Now, Offset};
+use crate::error::AppendError;
+use crate::formats::batch::NewRecord;
+use crate::types::{LeaderEpoch, Offset};
 
 fn small() -> Options {
     Options::default()
@@ -20,6 +22,15 @@ fn open(dir: &tempfile::TempDir) -> (Engine, LogHandle) {
     let engine = Engine::open_with(dir, small()).unwrap();
     let log = engine.log(7).wait().unwrap();
     (engine, log)
+}
+
+fn batch(values: &[&str]) -> Batch {
+    Batch::of_values(values.iter().map(|it| it.as_bytes())).unwrap()
+}
+
+fn offsets(read: Pending<Fetched>) -> Vec<u64> {
+    let read = read.wait().unwrap();
+    read.records().map(|it| it.unwrap().offset.0).collect()
 }
 
 fn values(log: &LogHandle) -> Vec<Vec<u8>> {
@@ -113,11 +124,12 @@ fn bad_calls_are_refused_and_change_nothing() {
         .wait()
         .unwrap();
     assert!(matches!(
-        log.truncate(Offset(1)).wait(),
-        Err(EngineError::InsideBatch { .. })
+        log.append_at(Offset(1), batch(&["c"])).wait(),
+        Err(EngineError::Append(AppendError::NotNext { .. }))
     ));
     assert!(log.truncate(Offset(3)).wait().is_err());
-    assert!(log.trim(Offset(3)).wait().is_err());
+    assert!(log.trim(Offset(u64::MAX)).wait().is_err());
+    assert!(log.set_value(vec![0; 1 << 20]).wait().is_err());
     assert!(log.read(Offset(3), 1).wait().is_err());
     assert!(log.start_epoch(LeaderEpoch(u32::MAX)).wait().is_err());
     assert!(log.append(vec![0; 1 << 20]).wait().is_err());
@@ -165,89 +177,107 @@ fn a_deleted_log_refuses_calls_and_its_number_starts_afresh() {
     assert_eq!(values(&open(&dir).1), [b"new"]);
 }
 
-struct Simulated(SimDisk, Sequencer);
+#[test]
+fn a_truncation_inside_a_batch_keeps_the_earlier_records_as_they_were() {
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, log) = open(&dir);
+    let record = |timestamp| NewRecord {
+        timestamp,
+        key: Some(b"key"),
+        value: None,
+        headers: &[(b"trace", Some(b"1"))],
+    };
+    log.start_epoch(LeaderEpoch(3)).wait().unwrap();
+    log.append_batch(Batch::new([9, 5, 7, 8].map(record)).unwrap())
+        .wait()
+        .unwrap();
+    log.start_epoch(LeaderEpoch(4)).wait().unwrap();
+    let before = log.read_range(Offset(1)..Offset(3), 1).wait().unwrap();
+    drop((log.trim(Offset(1)), log.truncate(Offset(3)), engine));
+    let (_engine, log) = open(&dir);
+    let after = log.read(Offset(1), usize::MAX).wait().unwrap();
+    assert!(
+        after
+            .records()
+            .map(Result::unwrap)
+            .eq(before.records().map(Result::unwrap))
+    );
+    assert_eq!(offsets(log.read(Offset(1), 1)), [1, 2]);
+    assert_eq!(log.status().wait().unwrap().epoch, LeaderEpoch(3));
+}
 
-impl Simulated {
-    fn open(mut disk: SimDisk) -> Simulated {
-        let now = Now {
-            mono: disk.now(),
-            wall_ms: 0,
-        };
-        let mut sequencer = driver::recover(&mut disk, &small(), now).unwrap();
-        sequencer.submit(0, Operation::Open(Box::new(Result::unwrap)));
-        Simulated(disk, sequencer)
-    }
+#[test]
+fn a_log_continues_at_any_offset_in_its_epoch() {
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, log) = open(&dir);
+    drop((
+        log.start_epoch(LeaderEpoch(2)),
+        log.append("gone"),
+        log.trim(Offset(1000)),
+    ));
+    assert_eq!(log.append("gone too").wait().unwrap(), Offset(1000));
+    drop((log.reset(Offset(5)), log.append("kept"), engine));
+    let (engine, log) = open(&dir);
+    let status = log.status().wait().unwrap();
+    assert_eq!(
+        (status.start, status.end, status.epoch),
+        (Offset(5), Offset(6), LeaderEpoch(2))
+    );
+    assert_eq!(values(&log), [b"kept"]);
+    assert_eq!(engine.logs().wait().unwrap(), [7]);
+}
 
-    fn append(&mut self) -> Pending<Offset> {
-        let (reply, pending) = Pending::new();
-        self.1.submit(
-            0,
-            Operation::Append(Batch::of_values([&[1; 900][..]]).unwrap(), reply),
+#[test]
+fn a_range_ends_inside_a_batch() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut engine, mut log) = open(&dir);
+    (0..3).for_each(|_| _ = log.append_batch(batch(&["a", "b", "c"])).wait().unwrap());
+    // From memory, and then from disk.
+    for _ in 0..2 {
+        let read = |from, to| log.read_range(Offset(from)..Offset(to), usize::MAX);
+        assert_eq!(offsets(read(1, 5)), [1, 2, 3, 4]);
+        assert_eq!(read(1, 5).wait().unwrap().next_offset(), Offset(5));
+        assert_eq!(offsets(read(7, 99)), [7, 8]);
+        assert!(
+            [(5, 5), (5, 2), (9, 10)]
+                .iter()
+                .all(|it| read(it.0, it.1).wait().unwrap().is_empty())
         );
-        pending
+        assert!((0..9).all(|at| offsets(log.read_one(Offset(at))) == [at]));
+        drop(engine);
+        (engine, log) = open(&dir);
     }
-
-    fn wait<T>(&mut self, mut pending: Pending<T>) -> T {
-        let Simulated(disk, sequencer) = self;
-        loop {
-            let now = Now {
-                mono: disk.now(),
-                wall_ms: 0,
-            };
-            sequencer.turn_end(now).for_each(|(id, op)| disk.submit(id, op));
-            if let Poll::Ready(result) = Pin::new(&mut pending).poll(&mut Context::from_waker(Waker::noop()))
-            {
-                return result.unwrap();
-            }
-            if let Some(completion) = disk.step(now.after_ms(1)) {
-                sequencer.complete(now, completion);
-            }
-        }
-    }
-}
-
-fn survives_power_cut(seed: u64) -> bool {
-    let mut node = Simulated::open(SimDisk::new(seed, SimConfig::default()));
-    let mut acknowledged = Offset(0);
-    for _ in 0..=seed {
-        let (first, _second) = (node.append(), node.append());
-        acknowledged = node.wait(first);
-    }
-    let mut node = Simulated::open(node.0.crash(Crash::Power, seed));
-    let (reply, status) = Pending::new();
-    node.1.submit(0, Operation::Query(Query::Status(reply)));
-    node.wait(status).end > acknowledged
 }
 
 #[test]
-fn acknowledged_appends_survive_power_cuts_and_the_canary_does_not() {
-    assert!((0..20).all(survives_power_cut));
-    Mutant::set(Some(Mutant::EmbeddedAckBeforeSync));
-    assert!(!(0..20).all(survives_power_cut));
+fn the_value_outlives_everything_but_its_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, log) = open(&dir);
+    assert_eq!(log.value().wait().unwrap(), None);
+    (0..40u8).for_each(|vote| drop(log.set_value([vote])));
+    drop((log.reset(Offset(9)), engine));
+    let (engine, log) = open(&dir);
+    assert_eq!(log.value().wait().unwrap(), Some(vec![39]));
+    log.delete().wait().unwrap();
+    assert!(matches!(log.set_value("x").wait(), Err(EngineError::Deleted(7))));
+    assert_eq!(engine.log(7).wait().unwrap().value().wait().unwrap(), None);
 }
 
 #[test]
-fn concurrent_appends_share_a_sync() {
-    let mut node = Simulated::open(SimDisk::new(1, SimConfig::default()));
-    let before = node.0.boundaries();
-    let mut pending: Vec<_> = (0..1000).map(|_| node.append()).collect();
-    node.wait(pending.pop().unwrap());
-    assert!(node.0.boundaries() - before < 200);
+fn errors_name_the_librarys_options() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_engine, log) = open(&dir);
+    let error = std::io::Error::from(log.append(vec![0; 1 << 20]).wait().unwrap_err());
+    assert!(error.to_string().contains("Options::journal_bytes"), "{error}");
+    let error = EngineError::from(crate::error::FenceReason::SyncFailed);
+    assert!(!error.to_string().contains("broker") && std::error::Error::source(&error).is_none());
 }
 
 #[test]
-fn an_acknowledged_deletion_survives_power_cuts() {
-    for seed in 0..20 {
-        let mut node = Simulated::open(SimDisk::new(seed, SimConfig::default()));
-        let append = node.append();
-        node.wait(append);
-        let (reply, deletion) = Pending::new();
-        node.1.submit(
-            0,
-            Operation::Change(Change::Delete, Box::new(|result| reply.send(result))),
-        );
-        node.wait(deletion);
-        let node = Simulated::open(node.0.crash(Crash::Power, seed));
-        assert!(node.1.logs().is_empty(), "seed {seed}");
-    }
+fn a_close_unlocks_the_directory_although_a_child_shares_the_lock() {
+    let dir = tempfile::tempdir().unwrap();
+    let lock = driver::lock(dir.path()).unwrap();
+    let _inherited = lock.0.try_clone().unwrap();
+    drop(lock);
+    driver::lock(dir.path()).unwrap();
 }

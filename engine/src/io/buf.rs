@@ -14,6 +14,7 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 
 use crate::limits::BLOCK;
+pub(crate) use pool::MemoryShare;
 #[doc(hidden)]
 pub use pool::THREAD_CACHE_BYTES;
 pub use pool::{limit_memory, mapped_bytes};

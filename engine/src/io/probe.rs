@@ -12,6 +12,7 @@ mod storage;
 use std::path::Path;
 
 #[doc(hidden)]
+pub(crate) use kernel::descriptor_limit;
 pub use kernel::examine_limits;
 pub(super) use kernel::page_size;
 pub use kernel::{raise_descriptor_limit, release};

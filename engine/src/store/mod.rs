@@ -29,6 +29,7 @@ pub(crate) mod checkpoint;
 pub(crate) mod compaction;
 mod damage;
 mod deletion;
+mod descriptors;
 pub(crate) mod extent;
 mod files;
 mod first_writes;
@@ -47,6 +48,8 @@ pub(crate) mod small_files;
 pub(crate) mod stall;
 mod time;
 pub(crate) mod truncate;
+#[doc(hidden)]
+pub mod upkeep;
 pub(crate) mod validation;
 pub(crate) mod view;
 mod watermarks;
@@ -192,6 +195,8 @@ pub struct Store {
     allocator: Allocator,
     indexes: index_cache::IndexCache,
     first_writes: first_writes::FirstWrites,
+    /// `None` if a log that lacks a descriptor refuses its appends.
+    descriptors: Option<descriptors::DescriptorQueue>,
     /// How the log names this shard. That of the configuration counts the shards of one drive.
     logged_shard: u16,
     watermarks: WatermarkWriter,
@@ -251,6 +256,7 @@ impl Store {
             allocator: Allocator::default(),
             indexes: index_cache::IndexCache::new(cfg.memory_bytes),
             first_writes: first_writes::FirstWrites::default(),
+            descriptors: None,
             logged_shard: cfg.shard.0,
             watermarks: WatermarkWriter::default(),
             cfg,
@@ -357,6 +363,11 @@ impl Store {
     #[doc(hidden)]
     pub fn set_ample_space(&mut self, is_ample: bool) {
         self.first_writes.set_enabled(is_ample);
+    }
+
+    /// Makes appends wait at the limit of open files, while other logs close theirs.
+    pub(crate) fn wait_for_descriptors(&mut self) {
+        self.descriptors.get_or_insert_default();
     }
 
     /// Names the shard in log messages by its number on a broker with several drives.
@@ -824,6 +835,9 @@ impl Store {
         if !self.first_writes.is_idle() {
             self.allocate_first_writes(now, out);
         }
+        if self.descriptors.is_some() {
+            self.pass_descriptors(now, out);
+        }
         // A checkpoint determines what must be written back, so it runs before write-back.
         self.pump_checkpoint(now, out);
         self.pump_stop(now, out);
@@ -920,6 +934,9 @@ impl Store {
             self.io.catch_up_due().filter(|_| !self.admission.is_empty()),
             self.stop.next_wake(),
             self.write_back_due(),
+            self.descriptors
+                .as_ref()
+                .and_then(descriptors::DescriptorQueue::next_wake),
         ];
         earliest(wakes)
     }

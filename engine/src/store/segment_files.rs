@@ -11,6 +11,8 @@ use crate::limits::BLOCK;
 use crate::partition::log::{DirState, Listing, Log, LogState};
 use crate::partition::segment::{FileState, SegmentState};
 use crate::store::allocation::{self, Need};
+use crate::store::checkpoint::Phase;
+use crate::store::descriptors::DescriptorQueue;
 use crate::store::first_writes::Spare;
 use crate::store::shutdown::ShutdownPhase;
 use crate::store::small_files::SmallKind;
@@ -70,7 +72,8 @@ impl Store {
         if self.fenced.is_some() || (self.stop.is_finishing() && base == log.active().base) {
             return;
         }
-        let may_open = self.ops.files.in_use() < self.cfg.open_files;
+        let may_open = self.ops.files.in_use() < self.cfg.open_files
+            || self.descriptors.as_ref().is_some_and(|it| it.is_exempt(no));
         match allocation::need(log, base, may_open, self.shortages.is_probing(no)) {
             // The directory is still that of a deleted log of this partition.
             Need::Directory if self.removal.is_renaming(&log.dir()) => {}
@@ -80,7 +83,10 @@ impl Store {
                 out.ops.push((op, DiskOp::MakeDir { path: log.dir() }));
             }
             Need::Listing => self.files().list_segments(no, out),
-            Need::Descriptor => self.allocation_failed(now, no, DiskError::TooManyFiles, out),
+            Need::Descriptor => match &mut self.descriptors {
+                Some(queue) => queue.push(no),
+                None => self.allocation_failed(now, no, DiskError::TooManyFiles, out),
+            },
             Need::File { create } => self.files().open_segment(no, base, create, out),
             Need::Room { from, to } => {
                 if let Some(op) = allocation::extend(now, log, base, from, to) {
@@ -444,28 +450,83 @@ impl Store {
         self.refuse_waiting(no, &AppendError::of_allocation(error), out);
     }
 
-    /// The next append or disk read opens it again. A checkpoint's `syncfs` covers closed files too.
     pub(super) fn close_idle_file(&mut self, time: WallTime, no: LogNo, out: &mut Outbox) {
         let is_crowded = self.files().is_crowded();
-        let is_idle = |log: &Log| {
+        let idle_ms = if is_crowded { CROWDED_IDLE_MS } else { IDLE_MS };
+        let is_idle = |log: &Log| time.age(log.active().last_append_ms) >= idle_ms;
+        if self.log(no).is_some_and(is_idle) && self.close_unused_file(no, out) && is_crowded {
+            self.request_checkpoint();
+        }
+    }
+
+    /// The next append or disk read opens it again. A checkpoint's `syncfs` covers closed files too. Returns whether only unwritten
+    /// bytes keep it open.
+    fn close_unused_file(&mut self, no: LogNo, out: &mut Outbox) -> bool {
+        let is_unused = |log: &Log| {
             matches!(log.active().file, FileState::Open(_))
-                && time.age(log.active().last_append_ms) >= if is_crowded { CROWDED_IDLE_MS } else { IDLE_MS }
                 && log.state == LogState::Open
                 && log.fenced.is_none()
                 && log.waiting.is_empty()
                 && log.held.is_empty()
                 && !(log.is_busy_on_disk() || log.has_losses() || self.reads.is_reading(no))
         };
-        let Some(log) = self.logs[no.0 as usize].as_deref_mut().filter(|log| is_idle(log)) else {
-            return;
+        let Some(log) = self.logs[no.0 as usize]
+            .as_deref_mut()
+            .filter(|log| is_unused(log))
+        else {
+            return false;
         };
         // Write-back must never lack a descriptor.
-        if log.is_written()
-            && let Some(file) = log.active_mut().take_file()
-        {
+        let is_written = log.is_written();
+        if is_written && let Some(file) = log.active_mut().take_file() {
             self.files().close_file(file, out);
-        } else if is_crowded {
-            self.request_checkpoint();
+        }
+        !is_written
+    }
+
+    /// Serves the logs that wait for a descriptor. At the limit, it closes all files that nothing uses.
+    pub(super) fn pass_descriptors(&mut self, now: Now, out: &mut Outbox) {
+        while self.ops.files.in_use() < self.cfg.open_files || self.fenced.is_some() {
+            let Some(no) = self.descriptors.as_mut().and_then(DescriptorQueue::pop) else {
+                return;
+            };
+            self.advance_open_segments(now, no, out);
+            self.queue_write_back(no);
+        }
+        let count = self.logs.len();
+        if self
+            .descriptors
+            .as_mut()
+            .is_some_and(|it| it.begin_sweep(now, count))
+        {
+            self.sweep_files(now, out);
+        }
+    }
+
+    #[cold]
+    fn sweep_files(&mut self, now: Now, out: &mut Outbox) {
+        let before = out.ops.len();
+        self.files().close_sealed_beyond(0, out);
+        let mut has_unwritten = false;
+        for no in 0..self.logs.len() {
+            has_unwritten |= self.close_unused_file(LogNo(no as u32), out);
+        }
+        let waiting = || self.descriptors.iter().flat_map(DescriptorQueue::waiting);
+        if waiting().next().is_none() || out.ops.len() > before {
+            return;
+        }
+        let is_stuck = self.checkpoint.phase() == Phase::Draining && self.write_back.in_flight() == 0;
+        let pinned = waiting().find(|no| self.log(*no).is_some_and(|log| log.pin.is_some()));
+        match pinned {
+            None if has_unwritten || !self.checkpoint.sealed.is_empty() => self.request_checkpoint(),
+            // The open files got their bytes after it began, so only a new one has those written.
+            Some(_) if is_stuck && has_unwritten => self.checkpoint.restart(&mut self.logs),
+            // All open files wait for the checkpoint, and that waits for this log.
+            Some(no) if is_stuck => {
+                self.descriptors.iter_mut().for_each(|it| it.exempt(no));
+                self.advance_open_segments(now, no, out);
+            }
+            _ => {}
         }
     }
 

@@ -30,7 +30,7 @@ use ringfence_engine::io::Socket;
 use ringfence_engine::io::mailbox::Endpoint;
 use ringfence_engine::io::uring::{Injector, IoEvent, Reactor, RingError, now};
 use ringfence_engine::recovery::RecoveryReport;
-use ringfence_engine::store::Store;
+use ringfence_engine::store::{Store, upkeep};
 use ringfence_engine::types::ShardId;
 use std::io;
 use std::net::SocketAddr;
@@ -124,8 +124,7 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
     let logs_changed = setup.last_shutdown.has_changed(&store, id, node.shards);
     if let Some(store) = store.recovered() {
         store.log_as(id);
-        store.check_files();
-        store.watch_for_returned_files();
+        upkeep::begin(store);
         store.share_device(setup.drive.queue.clone());
     }
     let shards = setup.endpoint.endpoints() - 1;
@@ -332,9 +331,7 @@ impl Driver {
         if self.drive.set.is_some() {
             self.stats.io_window_bytes.set(self.drive.queue.window_bytes());
         }
-        let store = self.shard.store_mut();
-        store.set_ample_space(self.space.is_ample(self.id));
-        store.reclaim_space(self.space.is_scarce(self.id));
+        upkeep::report_space(self.shard.store_mut(), self.space.usage_of(self.id));
         if self.id.0 < self.space.drive_count() {
             self.stats.file_system_syncs.set(self.drive.ring.syncs.count());
         }

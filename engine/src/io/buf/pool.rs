@@ -56,8 +56,51 @@ pub const THREAD_CACHE_BYTES: u64 = 44 << 20;
 ///
 /// The first call starts a thread that touches new memory before buffers need it.
 pub fn limit_memory(bytes: usize) {
-    LIMIT.store(bytes, Ordering::Relaxed);
+    budget(|it| it.explicit = (bytes < usize::MAX).then_some(bytes));
     reserve::start();
+}
+
+/// What [`LIMIT`] follows from.
+struct Budget {
+    explicit: Option<usize>,
+    /// The sum of all [`MemoryShare`]s.
+    shares: usize,
+}
+
+fn budget(change: impl FnOnce(&mut Budget)) {
+    static BUDGET: Mutex<Budget> = Mutex::new(Budget {
+        explicit: None,
+        shares: 0,
+    });
+    let mut budget = BUDGET.lock().unwrap_or_else(PoisonError::into_inner);
+    let before = budget.shares;
+    change(&mut budget);
+    let limit = budget.explicit.unwrap_or(budget.shares);
+    if budget.shares < before {
+        LIMIT.store(limit, Ordering::Relaxed);
+        give_shared(0, std::iter::empty());
+    }
+    let is_limited = budget.explicit.is_some() || budget.shares > 0;
+    LIMIT.store(if is_limited { limit } else { usize::MAX }, Ordering::Relaxed);
+}
+
+/// Unless [`limit_memory`] was called, the limit is the sum of these. Dropping one returns its free memory to the kernel.
+#[derive(Debug)]
+pub(crate) struct MemoryShare(usize);
+
+impl MemoryShare {
+    pub(crate) fn new(bytes: usize) -> MemoryShare {
+        // The sum must not overflow.
+        let bytes = bytes.min(usize::MAX >> 16);
+        budget(|it| it.shares += bytes);
+        MemoryShare(bytes)
+    }
+}
+
+impl Drop for MemoryShare {
+    fn drop(&mut self) {
+        budget(|it| it.shares -= self.0);
+    }
 }
 
 /// Bytes of address space that all buffers of this process, in use or free, have mapped.

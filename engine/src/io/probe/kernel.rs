@@ -224,6 +224,11 @@ fn limit(resource: libc::__rlimit_resource_t) -> u64 {
     limit.rlim_cur
 }
 
+/// How many files this process may have open.
+pub(crate) fn descriptor_limit() -> usize {
+    usize::try_from(limit(libc::RLIMIT_NOFILE)).unwrap_or(usize::MAX)
+}
+
 /// Raises the soft limit of open files to the hard limit, which needs no privilege. Returns the new limit.
 ///
 /// # Errors
