@@ -174,7 +174,7 @@ impl LogHandle {
         self.call(|reply| Call::Direct(Operation::Change(Change::StartEpoch(epoch), reply)))
     }
 
-    /// Removes the records and epochs from `offset` on, durably. The offset must lie between the log's start and end.
+    /// Removes the records and epochs from `offset` on, durably. If that is below the start, the log continues there in epoch 0.
     ///
     /// Inside a batch that takes several syncs, and space for a copy of the records that stay. If it fails after making that copy,
     /// the next call on the log completes it first.

@@ -106,11 +106,15 @@ pub(super) async fn resume(log: &Steps) -> Result<(), Unfinished> {
 }
 
 pub(super) async fn truncate(log: &Steps, offset: Offset) -> Result<(), EngineError> {
+    let start = log.settle().await?.start;
+    if offset < start {
+        return log.change(Change::Restart(offset)).await;
+    }
     let base = match log.change(Change::Truncate(offset)).await {
         Err(EngineError::InsideBatch { base, .. }) => base,
         other => return other,
     };
-    let from = base.max(log.status().await?.start);
+    let from = base.max(start);
     let batch = log.read_batch(from).await?;
     let kept = batch.records().take((offset.0 - from.0) as usize);
     let rewrite = Rewrite {

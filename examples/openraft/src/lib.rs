@@ -171,7 +171,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for LogStore<C> {
     async fn truncate_after(&mut self, last: Option<LogIdOf<C>>) -> io::Result<()> {
         let status = self.log.status().await?;
         let from = Offset(last.map_or(0, |id| id.index + 1));
-        Ok(self.log.truncate(from.clamp(status.start, status.end)).await?)
+        Ok(self.log.truncate(from.min(status.end)).await?)
     }
 
     async fn purge(&mut self, last: LogIdOf<C>) -> io::Result<()> {

@@ -98,9 +98,11 @@ impl Script {
                 outcome(append)
             }
             5 | 6 => {
-                state.records.truncate((within - state.start) as usize);
+                let offset = within.saturating_sub(self.rng.below(2));
+                state.start = state.start.min(offset);
+                state.records.truncate((offset - state.start) as usize);
                 state.epoch = None;
-                outcome(log.truncate(Offset(within)))
+                outcome(log.truncate(Offset(offset)))
             }
             7 => {
                 state.trim(within);
