@@ -45,6 +45,8 @@ pub(super) struct OwnLog {
     pub(super) led: Option<LeaderEpoch>,
     /// The previous check has waited in vain for its last batches, so this one does not wait again.
     pub(super) has_unreadable_tail: bool,
+    /// The same for one offset, which readable batches may follow.
+    pub(super) unreadable_at: Option<Offset>,
 }
 
 /// The first offset from which the logs may differ.
@@ -205,6 +207,8 @@ pub(in crate::core::shard) struct ForkCheck {
     skipped_from: Option<Offset>,
     /// Whose I/O errors caused any of those skips. The leader's count for more.
     unread: Option<Side>,
+    /// The first local offset that it has given up on.
+    unreadable_at: Option<Offset>,
     failures: ReadFailures,
     fork: Option<Fork>,
     piece: Piece,
@@ -232,6 +236,7 @@ impl ForkCheck {
             both_committed,
             skipped_from: None,
             unread: None,
+            unreadable_at: None,
             failures: ReadFailures::default(),
             // By the next fetch, the leader could have filled these offsets again.
             fork: probe
@@ -275,6 +280,10 @@ impl ForkCheck {
     /// Whose lasting I/O errors have made the check skip its last offsets.
     pub(super) fn unread(&self) -> Option<Side> {
         self.unread
+    }
+
+    pub(super) fn unreadable_at(&self) -> Option<Offset> {
+        self.unreadable_at
     }
 
     /// A fork may begin in the unreadable offsets before it, unless they are committed.
@@ -409,14 +418,18 @@ impl ForkCheck {
 
     /// Unlike damaged batches, which a repair replaces, these may become readable again.
     fn on_io_error(&mut self, now: Now, side: Side) -> bool {
-        let is_known =
-            side == Side::Own && self.own.has_unreadable_tail && !Mutant::ForkCheckForgetsErrors.is_on();
+        let at = self.unchecked.start;
+        let was_awaited = self.own.has_unreadable_tail || self.own.unreadable_at == Some(at);
+        let is_known = side == Side::Own && was_awaited && !Mutant::ForkCheckForgetsErrors.is_on();
         if is_known {
             self.skip_some();
         }
         let gives_up = is_known || self.on_failure(now, side);
         if gives_up && self.unread != Some(Side::Leader) {
             self.unread = Some(side);
+        }
+        if gives_up && side == Side::Own {
+            self.unreadable_at.get_or_insert(at);
         }
         gives_up
     }
@@ -570,6 +583,7 @@ mod tests {
             accepted: Some(view.epoch),
             led: None,
             has_unreadable_tail: false,
+            unreadable_at: None,
         };
         let mut check = ForkCheck::new(own, probe);
         check.on_probed(probe);
@@ -627,6 +641,16 @@ mod tests {
         for (probe, is_rolled_back) in [(probe(1, 10), true), (probe(1, 12), false), (probe(2, 10), false)] {
             let conflicts = check(12, 1, &probe).conflicts(&batch(0, 8), &batch(2, 7));
             assert_eq!(conflicts, is_rolled_back, "{probe:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_offset_that_was_awaited_in_vain_is_skipped_at_once() {
+        for (awaited, skips) in [(10, true), (9, false)] {
+            let mut check = check(10, 1, &probe(2, 50));
+            check.own.unreadable_at = Some(Offset(awaited));
+            assert_eq!(check.on_io_error(Now::default(), Side::Own), skips);
+            assert_eq!(check.unreadable_at(), skips.then_some(Offset(10)));
         }
     }
 

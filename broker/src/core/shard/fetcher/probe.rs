@@ -33,7 +33,7 @@ pub(super) struct Context<'a> {
 }
 
 impl Context<'_> {
-    fn own_log(&self, has_unreadable_tail: bool) -> Option<OwnLog> {
+    fn own_log(&self, has_unreadable_tail: bool, unreadable_at: Option<Offset>) -> Option<OwnLog> {
         // After a stop, the leader may have committed its side of the fork.
         let doubted = u64::from(self.store.has_stopped(self.id));
         Some(OwnLog {
@@ -45,6 +45,7 @@ impl Context<'_> {
             accepted: self.store.accepted_epoch(self.id),
             led: self.led_epoch,
             has_unreadable_tail,
+            unreadable_at,
         })
     }
 
@@ -94,6 +95,8 @@ pub(super) struct Probing {
     outstanding: usize,
     /// Whose I/O errors the previous check has waited out. A retry, and each step of a truncation, follows a new check.
     awaited: Option<Side>,
+    /// The local offset that it has given up on, even if it could compare later ones.
+    unreadable_at: Option<Offset>,
 }
 
 impl Probing {
@@ -130,7 +133,7 @@ impl Probing {
         cx: &mut Context<'_>,
         probe: &FetchedPartition<BufSlice>,
     ) -> Option<Probed> {
-        let own = cx.own_log(self.awaited == Some(Side::Own))?;
+        let own = cx.own_log(self.awaited == Some(Side::Own), self.unreadable_at)?;
         if probe.epoch.is_some_and(|epoch| epoch != cx.follower.epoch()) {
             return None;
         }
@@ -153,7 +156,9 @@ impl Probing {
     }
 
     fn end_check(&mut self) {
-        self.awaited = self.check.take().and_then(|check| check.unread());
+        let check = self.check.take();
+        self.awaited = check.as_ref().and_then(|it| it.unread());
+        self.unreadable_at = check.and_then(|it| it.unreadable_at());
     }
 
     fn resolve(
