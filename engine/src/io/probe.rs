@@ -11,8 +11,8 @@ mod storage;
 
 use std::path::Path;
 
-#[doc(hidden)]
 pub(crate) use kernel::descriptor_limit;
+#[doc(hidden)]
 pub use kernel::examine_limits;
 pub(super) use kernel::page_size;
 pub use kernel::{raise_descriptor_limit, release};
