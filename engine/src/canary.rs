@@ -1,7 +1,7 @@
 //! Canaries: deliberate bugs, each of which breaks one rule of the store, to test that the tests notice.
 //!
 //! They exist only with the cargo feature `canary`, which is off by default and prevents a release build of the broker. Without
-//! it every hook is a constant `false`. `docs/internals/fault-coverage.md` says how to run them
+//! it every hook is a constant `false`. `tests/README.md` says how to run them
 //! and how to add one.
 
 use std::fmt;
@@ -193,6 +193,10 @@ pub enum Mutant {
     RewriteIsNotSaved,
     /// A log's value does not wait for the earlier appends.
     ValueOvertakesAppends,
+    /// A read of one record does not check its batch's piece table against the index.
+    PieceTableIsTrusted,
+    /// A trimmed segment's file that was kept for reuse, and not taken, is never removed.
+    SpareKeepsSpace,
 }
 
 #[cfg(any(test, feature = "canary"))]

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use crate::limits::BLOCK;
+/// About the memory of a call and its result, without the batch.
+const CALL_BYTES: usize = 256;
 
 #[derive(Debug, Clone)]
 pub(super) struct Backlog {
@@ -27,8 +28,7 @@ impl Backlog {
     }
 
     pub(super) fn charge(&self, batch_bytes: usize) -> Charge {
-        // A batch's buffer has at least one block.
-        let bytes = batch_bytes.max(BLOCK);
+        let bytes = batch_bytes + CALL_BYTES;
         self.bytes.fetch_add(bytes, Relaxed);
         Charge {
             total: Arc::clone(&self.bytes),

@@ -4,14 +4,14 @@ use std::ops::Range;
 use std::sync::OnceLock;
 
 use super::EngineError;
-use crate::formats::batch::{self, BatchBuilder, NewRecord, Record};
-use crate::io::buf::BufSlice;
+use crate::formats::batch::pieces::{self, Encoded};
+use crate::formats::batch::{self, NewRecord, Record};
 use crate::partition::requests::ReadBytes;
 use crate::types::{LeaderEpoch, Offset};
 
 /// Records that are appended together: after a crash the log has all of them or none. Clones share the bytes.
 #[derive(Debug, Clone)]
-pub struct Batch(pub(super) BufSlice);
+pub struct Batch(pub(super) Encoded);
 
 impl Batch {
     /// A batch of records with keys, headers or timestamps.
@@ -19,11 +19,7 @@ impl Batch {
     /// # Errors
     /// When there is no record, or they are too large.
     pub fn new<'a>(records: impl IntoIterator<Item = NewRecord<'a>>) -> Result<Batch, EngineError> {
-        let mut builder = BatchBuilder::new();
-        records.into_iter().try_for_each(|record| builder.push(record))?;
-        Ok(Batch(BufSlice::copy_of(
-            &builder.finish().ok_or(EngineError::EmptyBatch)?,
-        )))
+        pieces::encode(records)?.map(Batch).ok_or(EngineError::EmptyBatch)
     }
 
     /// A batch of values, stamped with the current time.
@@ -31,7 +27,7 @@ impl Batch {
     /// # Errors
     /// As for [`Batch::new`].
     pub fn of_values<'a>(values: impl IntoIterator<Item = &'a [u8]>) -> Result<Batch, EngineError> {
-        let timestamp = crate::io::uring::now().wall_ms;
+        let timestamp = crate::io::uring::wall_ms();
         Batch::new(values.into_iter().map(|value| NewRecord {
             timestamp,
             value: Some(value),
@@ -57,7 +53,7 @@ impl Batch {
     /// Its size on disk, in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
-        self.0.len()
+        self.0.bytes.len()
     }
 }
 

@@ -2,15 +2,19 @@
 
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::AcqRel};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::{fmt, io};
 
 use super::backlog::Backlog;
-use super::handle::Reply;
+use super::gather::Gather;
 use super::logs::{Call, Logs};
-use super::operation::Part;
+use super::operation::{Operation, Part};
+use super::pending::Reply;
 use super::sequencer::Sequencer;
+use super::waiter::{Waiter, wake_all};
 use super::{EngineError, EngineStats, Options, Pending};
 use crate::config::StoreConfig;
 use crate::formats::meta::JournalSet;
@@ -18,12 +22,15 @@ use crate::io::fault::Fault;
 use crate::io::mailbox::{Endpoint, Waker, mesh};
 use crate::io::uring::{Injector, IoEvent, Reactor, RingConfig, now};
 use crate::io::{Disk, blocks};
+use crate::limits::BLOCK;
 use crate::recovery::{JOURNAL_SET, open_set};
 use crate::store::{Store, upkeep};
 use crate::types::Now;
 
 /// How often the free space is sampled while the thread is awake.
 const SPACE_MS: u64 = 1_000;
+/// Waking this many callers takes long enough that the next journal write should be under way first.
+const MANY_CALLERS: usize = 4;
 
 pub(super) enum Command {
     Log(u32, Call),
@@ -33,11 +40,19 @@ pub(super) enum Command {
     Close,
 }
 
+impl Command {
+    fn is_small_append(&self) -> bool {
+        matches!(self, Command::Log(_, Call::Direct(Operation::Append(it))) if it.batch.size() <= BLOCK)
+    }
+}
+
 /// Sends commands to the engine's thread.
 #[derive(Clone)]
 pub(super) struct Commands {
     sender: Sender<Command>,
     waker: Waker,
+    /// The engine's thread will wake up by itself before it could write another small append.
+    is_syncing: Arc<AtomicBool>,
     pub(super) backlog: Backlog,
     pub(super) max_batch_bytes: usize,
 }
@@ -54,6 +69,7 @@ impl Commands {
         let commands = Commands {
             sender,
             waker,
+            is_syncing: Arc::default(),
             backlog: Backlog::new(options.backlog_bytes()),
             max_batch_bytes: logs.sequencer().store().max_batch_bytes(),
         };
@@ -62,7 +78,12 @@ impl Commands {
 
     /// After the close the command is dropped, which fails its [`Pending`].
     pub(super) fn send(&self, command: Command) {
-        if self.sender.send(command).is_ok() {
+        let may_wait = command.is_small_append();
+        if self.sender.send(command).is_err() {
+            return;
+        }
+        // Either this sees the end of the sync, or the engine's thread sees the command after it.
+        if !may_wait || !self.is_syncing.fetch_or(false, AcqRel) {
             self.waker.wake();
         }
     }
@@ -92,6 +113,7 @@ pub(super) fn spawn(
         driver.reactor.attach(&endpoint);
         let (commands, receiver) = Commands::new(endpoint.waker(), &options, &mut driver.logs);
         let backlog = commands.backlog.clone();
+        driver.is_syncing = Arc::clone(&commands.is_syncing);
         opened.send(commands).map_err(|_| EngineError::Closed)?;
         driver.run(receiver, &backlog)
     };
@@ -167,6 +189,8 @@ pub(super) fn recover(disk: &mut dyn Disk, options: &Options, now: Now) -> Resul
     tracing::info!(?report, "engine recovered");
     upkeep::begin(&mut store);
     store.wait_for_descriptors();
+    store.reuse_files();
+    store.commit.balance_frames();
     Ok(Logs::new(Sequencer::new(
         store,
         options.log_settings(),
@@ -201,6 +225,9 @@ struct Driver {
     logs: Logs,
     dir: PathBuf,
     samples_space_at: u64,
+    /// Their appends are acknowledged, and they are still to be woken.
+    callers: Vec<Waiter>,
+    is_syncing: Arc<AtomicBool>,
 }
 
 impl Driver {
@@ -228,17 +255,16 @@ impl Driver {
             reactor,
             dir: ring.data_dir.clone(),
             samples_space_at: 0,
+            callers: Vec::new(),
+            is_syncing: Arc::default(),
         })
     }
 
     fn run(&mut self, commands: Receiver<Command>, backlog: &Backlog) -> Result<(), EngineError> {
-        while commands.try_iter().all(|command| self.execute(command, backlog)) {
-            self.submit();
-            self.wait(self.logs.next_wake())?;
-        }
+        self.serve(&commands, backlog)?;
         drop(commands);
         loop {
-            self.submit();
+            self.submit(now());
             if let Some(outcome) = self.logs.close() {
                 return outcome;
             }
@@ -246,6 +272,52 @@ impl Driver {
                 self.logs.next_wake().unwrap_or(u64::MAX).min(now().after_ms(1)),
             ))?;
         }
+    }
+
+    /// Runs until `Command::Close`.
+    fn serve(&mut self, commands: &Receiver<Command>, backlog: &Backlog) -> Result<(), EngineError> {
+        let mut gather = Gather::default();
+        while let Some(count) = self.receive(commands, backlog) {
+            let now = now();
+            if gather.waits(now.mono, count) {
+                match count {
+                    0 => thread::yield_now(),
+                    _ => self.logs.sequencer().dispatch(now),
+                }
+                continue;
+            }
+            self.submit(now);
+            self.wait_and_wake()?;
+            let now = self.reactor.now();
+            let acknowledged = self.logs.sequencer().acknowledge(now, &mut self.callers);
+            if self.callers.len() < MANY_CALLERS {
+                wake_all(&mut self.callers);
+                gather.begin(now.mono, acknowledged);
+            }
+        }
+        wake_all(&mut self.callers);
+        Ok(())
+    }
+
+    /// Callers that are still to be woken are woken as soon as the turn's operations are under way.
+    fn wait_and_wake(&mut self) -> Result<(), EngineError> {
+        let until = if self.callers.is_empty() {
+            self.logs.next_wake()
+        } else {
+            Some(0)
+        };
+        self.is_syncing
+            .swap(self.logs.sequencer().store().commit.is_saturated(), AcqRel);
+        let waited = self.wait(until);
+        wake_all(&mut self.callers);
+        self.is_syncing.swap(false, AcqRel);
+        waited
+    }
+
+    /// Executes the commands that have arrived, and returns their number; `None` after `Command::Close`.
+    fn receive(&mut self, commands: &Receiver<Command>, backlog: &Backlog) -> Option<usize> {
+        let execute = |count, command| self.execute(command, backlog).then_some(count + 1);
+        commands.try_iter().try_fold(0, execute)
     }
 
     /// Returns false for `Command::Close`.
@@ -260,8 +332,7 @@ impl Driver {
         true
     }
 
-    fn submit(&mut self) {
-        let now = now();
+    fn submit(&mut self, now: Now) {
         if now.mono >= self.samples_space_at {
             self.samples_space_at = now.after_ms(SPACE_MS);
             upkeep::report_space(self.logs.sequencer().store(), usage(&self.dir));

@@ -1,66 +1,14 @@
-//! The handles that callers hold: for a log, and for the result of an operation.
+//! The handle of a log.
 
 use std::ops::Range;
-use std::pin::Pin;
-use std::task::{Context, Poll};
-
-use futures_channel::oneshot;
 
 use super::driver::{Command, Commands};
 use super::logs::Call;
 use super::operation::{Append, Change, Operation, Query, Scope, Span};
+use super::pending::{Pending, Reply};
 use super::{Batch, EngineError, Fetched};
 use crate::error::AppendError;
 use crate::types::{LeaderEpoch, Offset};
-
-/// The result of an operation that is already submitted. Dropping it does not cancel the operation.
-#[derive(Debug)]
-#[must_use = "wait for it, or await it, to learn whether the operation succeeded"]
-pub struct Pending<T>(oneshot::Receiver<Result<T, EngineError>>);
-
-impl<T> Pending<T> {
-    pub(super) fn new() -> (Reply<T>, Pending<T>) {
-        let (sender, receiver) = oneshot::channel();
-        (Reply(sender), Pending(receiver))
-    }
-
-    fn of(result: Result<T, EngineError>) -> Pending<T> {
-        let (reply, pending) = Pending::new();
-        reply.send(result);
-        pending
-    }
-
-    /// Blocks this thread until the operation completes.
-    ///
-    /// # Errors
-    /// The operation's error.
-    pub fn wait(self) -> Result<T, EngineError> {
-        pollster::block_on(self)
-    }
-}
-
-impl<T> Future for Pending<T> {
-    type Output = Result<T, EngineError>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0)
-            .poll(context)
-            .map(|result| result.unwrap_or(Err(EngineError::Closed)))
-    }
-}
-
-pub(super) struct Reply<T>(oneshot::Sender<Result<T, EngineError>>);
-
-impl<T> Reply<T> {
-    pub(super) fn send(self, result: Result<T, EngineError>) {
-        // The caller may have dropped its end.
-        let _ = self.0.send(result);
-    }
-
-    pub(super) fn is_abandoned(&self) -> bool {
-        self.0.is_canceled()
-    }
-}
 
 /// The offsets, epoch and size of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -213,7 +161,7 @@ impl LogHandle {
     }
 
     fn checked(&self, batch: Batch) -> Result<Batch, EngineError> {
-        let (size, max) = (batch.size(), self.commands.max_batch_bytes);
+        let (size, max) = (batch.0.size_without_table, self.commands.max_batch_bytes);
         match size <= max {
             true => Ok(batch),
             false => Err(AppendError::TooLarge { size, max }.into()),

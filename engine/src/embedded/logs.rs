@@ -9,8 +9,8 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use foldhash::{HashMap, HashSet};
 
-use super::handle::Reply;
 use super::operation::{Change, Key, Operation, Part};
+use super::pending::Reply;
 use super::rewrite::{self, Unfinished};
 use super::sequencer::Sequencer;
 use super::steps::{Steps, Submitted};

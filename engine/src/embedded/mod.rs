@@ -4,10 +4,12 @@ mod backlog;
 mod batches;
 mod driver;
 mod error;
+mod gather;
 mod handle;
 mod logs;
 mod operation;
 mod options;
+mod pending;
 mod rewrite;
 mod sequencer;
 mod stats;
@@ -15,6 +17,7 @@ mod steps;
 #[cfg(test)]
 mod tests;
 mod value;
+mod waiter;
 
 use std::path::Path;
 use std::thread::JoinHandle;
@@ -22,9 +25,10 @@ use std::thread::JoinHandle;
 pub use batches::{Batch, Fetched};
 use driver::{Command, Commands};
 pub use error::EngineError;
-pub use handle::{LogHandle, LogStatus, Pending};
+pub use handle::{LogHandle, LogStatus};
 use logs::Call;
 pub use options::Options;
+pub use pending::Pending;
 pub use stats::EngineStats;
 
 use crate::io::buf::MemoryShare;

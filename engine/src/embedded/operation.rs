@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::backlog::Charge;
-use super::handle::Reply;
+use super::pending::Reply;
 use super::{Batch, EngineError, Fetched, LogStatus};
 use crate::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
@@ -87,6 +87,12 @@ pub(super) struct Span {
     pub(super) offsets: Range<Offset>,
     pub(super) max_bytes: usize,
     pub(super) scope: Scope,
+}
+
+impl Span {
+    pub(super) fn is_one_record(&self) -> bool {
+        self.offsets.end.0.checked_sub(self.offsets.start.0) == Some(1)
+    }
 }
 
 #[derive(Debug, Clone, Copy)]

@@ -131,6 +131,9 @@ impl Options {
                 .unwrap_or_else(|| (descriptor_limit() / 2).max(MIN_OPEN_FILES)),
             // There is no other replica to fail over to, so appends wait for a stalled disk.
             stall_ns: 0,
+            // Small pieces shield a broker's many clients from each other. Here each would cost the one writer another sync.
+            calm_bytes: 2 * MIB,
+            write_back_bytes: 2 * MIB,
             delete_delay_ms: 0,
             ..defaults
         }

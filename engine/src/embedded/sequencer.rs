@@ -4,20 +4,24 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::task::Poll;
 
 use foldhash::HashMap;
 
-use super::handle::Reply;
 use super::operation::{Append, Change, Key, Operation, Part, Query, Scope, Span};
+use super::pending::Reply;
+use super::waiter::{Waiter, wake_all};
 use super::{EngineError, Fetched, LogStatus};
 use crate::canary::Mutant;
 use crate::error::{AppendError, CommandError, FenceReason, ReadError};
+use crate::formats::batch;
 use crate::formats::epochs::EpochOf;
 use crate::io::{Completion, DiskOp, OpId};
 use crate::limits::BLOCK;
 use crate::partition::log::PartitionView;
-use crate::partition::requests::{AppendRequest, ReadBytes, ReadRequest};
+use crate::partition::requests::{AppendRequest, Appended, ReadBytes, ReadRequest};
 use crate::partition::settings::LogSettings;
+use crate::store::validation::Checked;
 use crate::store::{Outbox, Store, StoreEvent};
 use crate::types::{Now, Offset, PartitionId};
 
@@ -82,6 +86,10 @@ pub(super) struct Sequencer {
     max_calls: usize,
     last_token: u64,
     unaccepted_bytes: usize,
+    /// Appends that were acknowledged since [`Sequencer::acknowledge`].
+    acknowledged: usize,
+    /// Their callers, until all events are handled.
+    callers: Vec<Waiter>,
 }
 
 fn key(id: PartitionId) -> Key {
@@ -101,6 +109,8 @@ impl Sequencer {
             max_calls: MAX_CALLS.min(open_files / 4),
             last_token: 0,
             unaccepted_bytes: 0,
+            acknowledged: 0,
+            callers: Vec::new(),
         }
     }
 
@@ -132,13 +142,20 @@ impl Sequencer {
 
     /// Ends a turn of the loop, and returns the disk operations to submit.
     pub(super) fn turn_end(&mut self, now: Now) -> std::vec::Drain<'_, (OpId, DiskOp)> {
-        self.handle_events(now);
         self.dispatch(now);
         if self.store.next_wake().is_some_and(|due| due <= now.mono) {
             self.store.tick(now, &mut self.out);
         }
         self.store.turn_end(now, &mut self.out);
         self.out.ops.drain(..)
+    }
+
+    /// Replies to what has completed. Returns how many appends were acknowledged since the last call, and leaves it to the caller
+    /// to wake those who wait for them.
+    pub(super) fn acknowledge(&mut self, now: Now, callers: &mut Vec<Waiter>) -> usize {
+        self.handle_events(now);
+        callers.append(&mut self.callers);
+        std::mem::take(&mut self.acknowledged)
     }
 
     pub(super) fn next_wake(&self) -> Option<u64> {
@@ -174,8 +191,10 @@ impl Sequencer {
         self.unaccepted_bytes < MAX_UNACCEPTED_BYTES && self.calls.len() < self.max_calls
     }
 
-    fn dispatch(&mut self, now: Now) {
+    /// Passes runnable operations to the store. Their journal write waits for the end of the turn.
+    pub(super) fn dispatch(&mut self, now: Now) {
         let mut bytes = 0;
+        self.handle_events(now);
         while bytes < TURN_BYTES
             && self.has_room()
             && let Some(key) = self.runnable.pop_front()
@@ -192,6 +211,7 @@ impl Sequencer {
             self.handle_events(now);
             self.wake(key);
         }
+        wake_all(&mut self.callers);
     }
 
     fn view(&self, id: PartitionId) -> PartitionView {
@@ -227,12 +247,12 @@ impl Sequencer {
                 self.create(id);
                 self.ensure_epoch(now, id, reply);
             }
+            Operation::Append(append) => self.append(now, id, append),
             // A part that recovery has found is deleted without being opened.
             Operation::Change(Change::Delete, reply) if self.has(key(id)) => {
                 self.change(now, id, Change::Delete, reply);
             }
             _ if self.store.view(id).is_none() => operation.fail(EngineError::Deleted(id.index)),
-            Operation::Append(append) => self.append(now, id, append),
             Operation::Query(query) => self.query(now, id, query),
             Operation::Change(Change::StartEpoch(epoch), reply) if i32::try_from(epoch.0).is_err() => {
                 reply.send(Err(EngineError::EpochTooLarge));
@@ -257,7 +277,14 @@ impl Sequencer {
     }
 
     fn append(&mut self, now: Now, id: PartitionId, append: Append) {
-        let PartitionView { log_end, epoch, .. } = self.view(id);
+        let found = self
+            .store
+            .handle_of(id)
+            .and_then(|it| Some((it, self.store.served(it)?)));
+        let Some((handle, log)) = found else {
+            return append.reply.send(Err(EngineError::Deleted(id.index)));
+        };
+        let log_end = log.log_end();
         if let Some(base) = append.expected.filter(|base| *base != log_end)
             && !Mutant::ExpectedOffsetIsIgnored.is_on()
         {
@@ -265,16 +292,39 @@ impl Sequencer {
                 .reply
                 .send(Err(AppendError::NotNext { base, log_end }.into()));
         }
-        self.unaccepted_bytes += append.batch.size();
+        assert!(
+            self.out.events.is_empty(),
+            "an earlier append would lose its place"
+        );
         let request = AppendRequest {
-            batch: append.batch.0.clone(),
-            token: self.park(id, Operation::Append(append)),
+            batch: append.batch.0.bytes.clone(),
+            token: self.last_token + 1,
             partition: id,
-            epoch,
+            epoch: log.epoch(),
             begins_anywhere: false,
             is_awaited: true,
         };
-        self.store.append(now, request, &mut self.out);
+        // A `Batch` is valid by construction, so its records are not read again.
+        let header = batch::peek(&request.batch).expect("a batch has a header");
+        match self
+            .store
+            .append_at(now, handle, &Checked::new(&request, header), &mut self.out)
+        {
+            Poll::Ready(result) => self.was_appended(id, append.reply, result),
+            Poll::Pending => {
+                self.unaccepted_bytes += append.batch.size();
+                let token = self.park(id, Operation::Append(append));
+                assert_eq!(token, request.token);
+            }
+        }
+    }
+
+    fn was_appended(&mut self, id: PartitionId, reply: Reply<Offset>, result: Result<Appended, AppendError>) {
+        match result {
+            Ok(at) if Mutant::EmbeddedAckBeforeSync.is_on() => reply.send(Ok(at.base)),
+            Ok(at) => self.queue(key(id)).unsynced.push_back((at.base, at.end, reply)),
+            Err(error) => reply.send(Err(error.into())),
+        }
     }
 
     fn query(&mut self, now: Now, id: PartitionId, query: Query) {
@@ -342,6 +392,7 @@ impl Sequencer {
         max_bytes: usize,
         operation: Operation,
     ) {
+        let is_one = matches!(&operation, Operation::Query(Query::Read(span, _)) if span.is_one_record());
         let request = ReadRequest {
             token: self.park(id, operation),
             partition: id,
@@ -349,7 +400,10 @@ impl Sequencer {
             limit: offsets.end,
             max_bytes,
         };
-        self.store.read(now, request, &mut self.out);
+        match is_one {
+            true => self.store.read_record(now, request, &mut self.out),
+            false => self.store.read(now, request, &mut self.out),
+        }
     }
 
     fn change(&mut self, now: Now, id: PartitionId, change: Change, reply: Reply<()>) {
@@ -387,8 +441,10 @@ impl Sequencer {
     }
 
     fn handle_events(&mut self, now: Now) {
-        for event in std::mem::take(&mut self.out.events) {
-            self.handle(now, event);
+        while !self.out.events.is_empty() {
+            for event in std::mem::take(&mut self.out.events) {
+                self.handle(now, event);
+            }
         }
     }
 
@@ -404,21 +460,15 @@ impl Sequencer {
                     return;
                 };
                 self.unaccepted_bytes -= batch.size();
-                match result {
-                    Ok(at) if Mutant::EmbeddedAckBeforeSync.is_on() => reply.send(Ok(at.base)),
-                    Ok(at) => self
-                        .queue(key(partition))
-                        .unsynced
-                        .push_back((at.base, at.end, reply)),
-                    Err(error) => reply.send(Err(error.into())),
-                }
+                self.was_appended(partition, reply, result);
             }
             StoreEvent::Durable { partition, end } => {
-                let unsynced = &mut self.queue(key(partition)).unsynced;
+                let unsynced = &mut self.queues.entry(key(partition)).or_default().unsynced;
                 let count = unsynced.partition_point(|append| append.1 <= end);
-                unsynced
-                    .drain(..count)
-                    .for_each(|(base, _, reply)| reply.send(Ok(base)));
+                let durable = unsynced.drain(..count);
+                self.callers
+                    .extend(durable.filter_map(|(base, _, reply)| reply.store(Ok(base))));
+                self.acknowledged += count;
                 let waiters = &mut self.queue(key(partition)).waiters;
                 waiters
                     .extract_if(.., |(offset, _)| *offset < end)

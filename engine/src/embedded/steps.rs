@@ -3,8 +3,8 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use super::handle::Reply;
 use super::operation::{Append, Change, Key, Operation, Part, Query, Scope, Span};
+use super::pending::Reply;
 use super::{Batch, EngineError, Fetched, LogStatus, Pending};
 use crate::types::Offset;
 

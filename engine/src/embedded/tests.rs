@@ -1,6 +1,7 @@
 //! Tests of the embedded engine on real files.
 
 mod crashes;
+mod files;
 mod simulated;
 
 use std::pin::Pin;
@@ -280,4 +281,40 @@ fn a_close_unlocks_the_directory_although_a_child_shares_the_lock() {
     let _inherited = lock.0.try_clone().unwrap();
     drop(lock);
     driver::lock(dir.path()).unwrap();
+}
+
+#[test]
+fn a_backups_link_to_a_trimmed_file_is_never_overwritten() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_engine, log) = open(&dir);
+    let write = |count| {
+        for _ in 0..count {
+            let offset = log.append([1; 40_000]).wait().unwrap();
+            log.trim(Offset(offset.0.saturating_sub(60))).wait().unwrap();
+        }
+    };
+    write(60);
+    let files = std::fs::read_dir(dir.path().join("logs"))
+        .unwrap()
+        .next()
+        .unwrap()
+        .unwrap()
+        .path();
+    let backup = dir.path().join("backup");
+    std::fs::hard_link(files.join(format!("{:020}.log", 0)), &backup).unwrap();
+    write(300);
+    let first = crate::formats::batch::peek(&std::fs::read(&backup).unwrap()).unwrap();
+    assert_eq!(first.base_offset, Offset(0));
+}
+
+#[test]
+fn threads_that_append_at_once_are_all_woken() {
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, log) = open(&dir);
+    std::thread::scope(|scope| {
+        for _ in 0..32 {
+            scope.spawn(|| (0..200).for_each(|_| _ = log.append("x").wait().unwrap()));
+        }
+    });
+    assert_eq!(engine.stats().wait().unwrap().appended_batches, 32 * 200);
 }

@@ -19,6 +19,7 @@ pub(crate) mod empty;
 mod encoder;
 pub(crate) mod filter;
 pub(crate) mod marker;
+pub(crate) mod pieces;
 pub(crate) mod recompress;
 mod records;
 pub(crate) mod scheduler;

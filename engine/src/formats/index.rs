@@ -69,9 +69,11 @@ impl SegmentKey {
     /// Whether `bytes` are exactly those of `interval` in this segment.
     #[must_use]
     pub fn verify(self, interval: &Interval, bytes: &[u8]) -> bool {
-        if bytes.len() as u64 != interval.len() {
-            return false;
-        }
+        bytes.len() as u64 == interval.len() && self.verify_with_label(interval, bytes, &[])
+    }
+
+    /// Whether `interval` consists of the batches in `bytes`, and then of one with `label` unless that is empty.
+    pub(crate) fn verify_with_label(self, interval: &Interval, bytes: &[u8], label: &[u8]) -> bool {
         let mut crc = self.hasher(interval.pos);
         for batch in batch::batches(bytes) {
             let Ok((header, batch)) = batch else { return false };
@@ -80,6 +82,7 @@ impl SegmentKey {
             }
             crc.update(batch::label(batch));
         }
+        crc.update(label);
         crc.finalize() == interval.crc
     }
 }

@@ -8,6 +8,7 @@
 
 mod pool;
 
+use std::cell::Cell;
 use std::fmt;
 use std::ops::{Deref, Range};
 use std::ptr::NonNull;
@@ -20,6 +21,8 @@ pub use pool::THREAD_CACHE_BYTES;
 pub use pool::{limit_memory, mapped_bytes};
 
 pub(crate) const CACHE_LINE: usize = 64;
+/// A buffer that small slices share. Any one of them keeps all of it alive.
+const SHARED_BYTES: usize = 16 << 10;
 
 /// A block-aligned allocation from the pool.
 struct Memory {
@@ -256,6 +259,25 @@ impl BufSlice {
         let mut buf = AppendBuf::with_capacity(bytes.len());
         buf.append(bytes);
         buf.freeze()
+    }
+
+    /// A view of `len` new bytes, all of which `fill` must write. Small ones share a buffer with the thread's earlier ones.
+    pub(crate) fn filled(len: usize, fill: impl FnOnce(&mut [u8])) -> BufSlice {
+        thread_local!(static SHARED: Cell<Option<AppendBuf>> = const { Cell::new(None) });
+        let is_small = len <= BLOCK / 2;
+        // The thread-local is unavailable only while its thread exits.
+        let shared = is_small.then(|| SHARED.try_with(Cell::take).ok()?).flatten();
+        let mut buf = shared
+            .filter(|buf| len <= buf.remaining())
+            .unwrap_or_else(|| AppendBuf::with_capacity(if is_small { SHARED_BYTES } else { len }));
+        let start = buf.len();
+        fill(&mut buf.spare()[..len]);
+        buf.advance(len);
+        let view = buf.slice(start..start + len);
+        if is_small {
+            let _ = SHARED.try_with(|shared| shared.set(Some(buf)));
+        }
+        view
     }
 
     /// The offset of the first byte within its block of memory.

@@ -160,6 +160,7 @@ pub struct Commit {
     /// One for each record in flight, then one for each record of the group.
     effects: VecDeque<Effect>,
     group_since: u64,
+    balances_frames: bool,
     device: DeviceQueue,
     /// When the device's budget allows the next small frame, once that has been reserved.
     slot: Option<u64>,
@@ -213,6 +214,7 @@ impl Commit {
             group: Group::default(),
             effects: VecDeque::new(),
             group_since: 0,
+            balances_frames: false,
             device: DeviceQueue::default(),
             slot: None,
             delayed_frames: 0,
@@ -461,7 +463,26 @@ impl Commit {
         }
         let lingered = now.mono >= self.group_since.saturating_add(self.cfg.linger_ns);
         let worth = self.group.room() >= WORTH_BYTES;
-        worth || (lingered && self.flight.len() < EAGER_FRAMES)
+        worth || (lingered && self.takes_small_frame())
+    }
+
+    fn takes_small_frame(&self) -> bool {
+        let is_balanced = || {
+            let in_flight: usize = self.flight.iter().map(|frame| frame.records).sum();
+            self.effects.len() >= 2 * in_flight
+        };
+        !self.is_saturated() && (!self.balances_frames || is_balanced())
+    }
+
+    /// Whether a small frame would have to wait for a write in flight.
+    pub(crate) fn is_saturated(&self) -> bool {
+        self.flight.len() >= EAGER_FRAMES
+    }
+
+    /// Lets a small frame join another in flight only if it has as many records. Callers that wait for their appends then form
+    /// two groups that take turns, instead of many that each cost a flush.
+    pub(crate) fn balance_frames(&mut self) {
+        self.balances_frames = true;
     }
 
     fn is_within_budget(&mut self, now: Now) -> bool {
@@ -489,7 +510,7 @@ impl Commit {
         if self.failed || self.stalled {
             return None;
         }
-        if !self.group.is_empty() && self.flight.len() < EAGER_FRAMES {
+        if !self.group.is_empty() && self.takes_small_frame() {
             return Some(self.group_since.saturating_add(self.cfg.linger_ns)).max(self.slot);
         }
         (self.is_idle() && self.needs_mark()).then(|| {

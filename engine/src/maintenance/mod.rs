@@ -8,6 +8,7 @@ pub mod removal;
 pub mod retention;
 pub(crate) mod returns;
 pub mod scrub;
+pub(crate) mod spares;
 
 mod context;
 

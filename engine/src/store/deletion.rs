@@ -8,7 +8,7 @@ use crate::canary::Mutant;
 use crate::error::{FenceReason, ReadError};
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, Done};
-use crate::maintenance::removal::{Checkpoints, Need, Next, Rename};
+use crate::maintenance::removal::{Checkpoints, Need, Next, Rename, Renaming};
 use crate::names::SegmentName;
 use crate::partition::log::LogState;
 use crate::partition::segment::{FileState, Segment};
@@ -51,7 +51,7 @@ impl Store {
         result: Result<Done, DiskError>,
         out: &mut Outbox,
     ) {
-        let (waiters, path, is_dir) = self.removal.end_rename(rename);
+        let (Renaming { waiters, reuse }, path, is_dir) = self.removal.end_rename(rename);
         if let Some(log) = self.log_mut(no) {
             log.renaming -= 1;
         }
@@ -63,13 +63,10 @@ impl Store {
             // Under its old name, the file could be mistaken for a live segment once a later segment exists.
             Err(_) => self.fence_partition(no, FenceReason::SegmentFailed, out),
         }
-        self.files().list_again(no, out);
-        if self.log(no).is_some_and(|log| log.renaming == 0) {
-            self.files().write_seals(no, out);
-        }
-        self.advance_open_segments(now, no, out);
+        self.resume_after_rename(now, no, out);
         if result.is_ok() {
-            self.queue_removal(path, is_dir, now.after_ms(self.cfg.delete_delay_ms));
+            let (not_before, begun) = (now.after_ms(self.cfg.delete_delay_ms), self.checkpoint.begun());
+            self.removal.queue_removal(path, is_dir, not_before, begun, reuse);
         }
         for (_, partition) in &waiters {
             // It was created again meanwhile, and may wait for its directory.
@@ -92,10 +89,18 @@ impl Store {
         }
     }
 
+    pub(super) fn resume_after_rename(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        self.files().list_again(no, out);
+        if self.log(no).is_some_and(|log| log.renaming == 0) {
+            self.files().write_seals(no, out);
+        }
+        self.advance_open_segments(now, no, out);
+    }
+
     /// Queues a `-delete` name for removal.
     pub(crate) fn queue_removal(&mut self, path: String, is_dir: bool, not_before: u64) {
         self.removal
-            .queue_removal(path, is_dir, not_before, self.checkpoint.begun());
+            .queue_removal(path, is_dir, not_before, self.checkpoint.begun(), None);
     }
 
     pub(crate) fn pump_removal(&mut self, now: Now, out: &mut Outbox) {
@@ -106,7 +111,11 @@ impl Store {
             completed: self.checkpoint.completed(),
             are_blocked: self.checkpoint.is_blocked(),
         };
-        match self.removal.poll(now, checkpoints, &mut self.ops.files) {
+        let has_space = self.reuses_files && self.first_writes.is_enabled() && !self.is_disk_full();
+        match self
+            .removal
+            .poll(now, checkpoints, has_space, &mut self.ops.files)
+        {
             Some(Need::Disk(op)) => self.schedule(IoClass::Deletion, Pending::Remove, op, out),
             Some(Need::Checkpoint) if self.checkpoint.phase() == Phase::Idle => self.request_checkpoint(),
             Some(Need::Checkpoint) | None => {}

@@ -65,6 +65,20 @@ impl LogFiles<'_> {
             .push((op, allocation::open(log, base, path, file, create)));
     }
 
+    /// Opens a segment whose file need not exist. An empty one gets its log's spare file, if there is one.
+    pub(super) fn create_segment(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
+        let Some(log) = log_in(self.logs, no) else { return };
+        let is_empty = log.active().base == base && log.active().end() == Pos(0) && !log.has_stand_in(base);
+        let Some(path) = is_empty.then(|| self.removal.take_spare(log.id, base)).flatten() else {
+            return self.open_segment(no, base, true, out);
+        };
+        log.renaming += 1;
+        log.active_mut().file = FileState::Opening;
+        let (from, to) = (path.clone(), log.path(base, "log"));
+        let op = self.ops.id(Pending::TakeSpare { log: no, base, path });
+        out.ops.push((op, DiskOp::Rename { from, to }));
+    }
+
     /// Opens the stand-in of an unsealed segment whose own file is missing or incomplete. Returns whether it may have one.
     pub(super) fn open_stand_in(&mut self, no: LogNo, base: Offset, out: &mut Outbox) -> bool {
         // The directory may be missing too, and must not be recreated.

@@ -195,6 +195,7 @@ pub struct Store {
     allocator: Allocator,
     indexes: index_cache::IndexCache,
     first_writes: first_writes::FirstWrites,
+    reuses_files: bool,
     /// `None` if a log that lacks a descriptor refuses its appends.
     descriptors: Option<descriptors::DescriptorQueue>,
     /// How the log names this shard. That of the configuration counts the shards of one drive.
@@ -256,6 +257,7 @@ impl Store {
             allocator: Allocator::default(),
             indexes: index_cache::IndexCache::new(cfg.memory_bytes),
             first_writes: first_writes::FirstWrites::default(),
+            reuses_files: false,
             descriptors: None,
             logged_shard: cfg.shard.0,
             watermarks: WatermarkWriter::default(),
@@ -363,6 +365,12 @@ impl Store {
     #[doc(hidden)]
     pub fn set_ample_space(&mut self, is_ample: bool) {
         self.first_writes.set_enabled(is_ample);
+    }
+
+    /// Lets a busy log's new segment overwrite the file of one that was just trimmed, while the disk has ample space.
+    #[doc(hidden)]
+    pub fn reuse_files(&mut self) {
+        self.reuses_files = true;
     }
 
     /// Makes appends wait at the limit of open files, while other logs close theirs.
@@ -681,6 +689,7 @@ impl Store {
             Pending::OpenSegment { log, base, file } => {
                 self.segment_opened(now, log, base, file, result, out);
             }
+            Pending::TakeSpare { log, base, path } => self.spare_taken(now, (log, base), path, &result, out),
             Pending::StandIn {
                 log,
                 base,

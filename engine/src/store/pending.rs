@@ -21,6 +21,8 @@ pub(crate) enum Pending {
     UnmakeDir { log: LogNo },
     /// Opening a segment file.
     OpenSegment { log: LogNo, base: Offset, file: FileId },
+    /// Renaming the spare file at `path` to a new segment, before that is opened.
+    TakeSpare { log: LogNo, base: Offset, path: String },
     /// Allocating a segment's space up to `to`.
     Allocate { log: LogNo, base: Offset, to: Pos },
     /// Write-back of a piece, followed by a sync if `then_sync`.
@@ -70,6 +72,7 @@ impl Pending {
         match self {
             Pending::MakeDir { log }
             | Pending::OpenSegment { log, .. }
+            | Pending::TakeSpare { log, .. }
             | Pending::UnmakeDir { log }
             | Pending::StandIn { log, .. }
             | Pending::Allocate { log, .. }

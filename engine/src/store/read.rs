@@ -8,6 +8,7 @@ mod ahead;
 mod jobs;
 pub(crate) mod open_files;
 mod plan;
+mod record;
 mod search;
 mod shared;
 mod times;
@@ -39,6 +40,8 @@ const B: u64 = BLOCK as u64;
 #[derive(Debug, Clone)]
 pub(super) enum JobKind {
     Bytes(ReadRequest),
+    /// As few bytes as hold the record at the request's offset.
+    Record(ReadRequest),
     /// Read-ahead for a sequential reader.
     Ahead(ReadRequest),
     /// Whole batches, also below the log start, for a rebuild of the producer table.
@@ -64,9 +67,11 @@ impl JobKind {
     /// The request of a job whose result is batches.
     fn request(&self) -> Option<&ReadRequest> {
         match self {
-            JobKind::Bytes(it) | JobKind::Ahead(it) | JobKind::Batches(it) | JobKind::Cleaner(_, it) => {
-                Some(it)
-            }
+            JobKind::Bytes(it)
+            | JobKind::Record(it)
+            | JobKind::Ahead(it)
+            | JobKind::Batches(it)
+            | JobKind::Cleaner(_, it) => Some(it),
             JobKind::Time { .. } | JobKind::Epochs { .. } | JobKind::Truncation { .. } => None,
         }
     }
@@ -201,6 +206,17 @@ impl Store {
         if !no.is_some_and(|no| self.reads.take_over(no, &request)) {
             self.start_job(now, class, partition, JobKind::Bytes(request), out);
         }
+    }
+
+    /// Like [`Store::read`], for one record. It reads nothing ahead, and may return only a part of the record's batch.
+    pub(crate) fn read_record(&mut self, now: Now, request: ReadRequest, out: &mut Outbox) {
+        self.start_job(
+            now,
+            IoClass::Read,
+            request.partition,
+            JobKind::Record(request),
+            out,
+        );
     }
 
     /// Finds the first record below `limit` whose timestamp is at or after `timestamp`. The result is a
@@ -407,7 +423,7 @@ impl Store {
         out: &mut Outbox,
     ) {
         match kind {
-            JobKind::Bytes(request) => {
+            JobKind::Bytes(request) | JobKind::Record(request) => {
                 let Some(result) = outcome.into_bytes() else {
                     return;
                 };

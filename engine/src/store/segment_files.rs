@@ -87,6 +87,7 @@ impl Store {
                 Some(queue) => queue.push(no),
                 None => self.allocation_failed(now, no, DiskError::TooManyFiles, out),
             },
+            Need::File { create: true } if self.reuses_files => self.files().create_segment(no, base, out),
             Need::File { create } => self.files().open_segment(no, base, create, out),
             Need::Room { from, to } => {
                 if let Some(op) = allocation::extend(now, log, base, from, to) {
@@ -185,6 +186,26 @@ impl Store {
         for base in bases {
             self.advance_allocation(now, no, base, out);
         }
+    }
+
+    /// Without the spare, the file is created as usual.
+    pub(crate) fn spare_taken(
+        &mut self,
+        now: Now,
+        (no, base): (LogNo, Offset),
+        path: String,
+        result: &Result<Done, DiskError>,
+        out: &mut Outbox,
+    ) {
+        if result.is_err() {
+            self.queue_removal(path, false, now.mono);
+        }
+        let Some(log) = self.log_mut(no) else { return };
+        log.renaming -= 1;
+        if log.segment(base).is_some() {
+            self.files().open_segment(no, base, true, out);
+        }
+        self.resume_after_rename(now, no, out);
     }
 
     pub(crate) fn segment_opened(

@@ -601,6 +601,7 @@ impl Runner {
                         node.call_all(|store, _, _| {
                             store.share_device(device.clone());
                             store.set_ample_space(true);
+                            store.reuse_files();
                         });
                     }
                     if self.plan.is_spread() {

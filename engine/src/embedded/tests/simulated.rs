@@ -110,10 +110,11 @@ impl Node {
         self.result(pending).unwrap()
     }
 
-    fn run_for(&mut self, ms: u64) {
+    pub(super) fn run_for(&mut self, ms: u64) {
         let end = now(&self.disk).after_ms(ms);
         while self.disk.now() < end {
-            self.step();
+            self.turn();
+            self.sleep(self.logs.next_wake().map_or(end, |wake| wake.min(end)));
         }
     }
 
@@ -124,6 +125,14 @@ impl Node {
             self.sleep(now(&self.disk).after_ms(1));
             assert!(self.disk.now() < end, "the close hangs");
         }
+    }
+
+    pub(super) fn read_bytes(&mut self) -> u64 {
+        self.logs.sequencer().store().stats().read_bytes
+    }
+
+    pub(super) fn max_batch_bytes(&self) -> usize {
+        self.commands.max_batch_bytes
     }
 
     fn files_in_use(&mut self) -> usize {

@@ -16,17 +16,125 @@ pub struct NewRecord<'a> {
     pub headers: &'a [(&'a [u8], Option<&'a [u8]>)],
 }
 
-/// Collects records into one batch. Records are encoded as they are added; the header is written last.
-///
-/// Invariant: `bytes` = room for the header, then `count` encoded records; never above [`MAX_BATCH_BYTES`].
-#[derive(Debug, Clone)]
-pub struct BatchBuilder {
-    bytes: Vec<u8>,
-    count: u32,
+/// Where encoded records go.
+pub(super) trait Sink {
+    fn put(&mut self, bytes: &[u8]);
+}
+
+impl Sink for Vec<u8> {
+    #[inline(always)]
+    fn put(&mut self, bytes: &[u8]) {
+        self.extend_from_slice(bytes);
+    }
+}
+
+impl Sink for &mut [u8] {
+    #[inline(always)]
+    fn put(&mut self, bytes: &[u8]) {
+        let place = self.split_off_mut(..bytes.len());
+        place.expect("the size was computed").copy_from_slice(bytes);
+    }
+}
+
+/// What the header says about the records so far, and what the encoding of the next one depends on.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Summary {
+    pub(super) count: u32,
     base_timestamp: i64,
     max_timestamp: i64,
     producer: (i64, i16, i32),
     attributes: u16,
+}
+
+impl Summary {
+    pub(super) const EMPTY: Summary = Summary {
+        count: 0,
+        base_timestamp: -1,
+        max_timestamp: -1,
+        producer: (-1, -1, -1),
+        attributes: 0,
+    };
+
+    /// Wraps as the reader does: the sum is right for every pair of timestamps.
+    fn timestamp_delta(&self, record: &NewRecord<'_>) -> i64 {
+        match self.count {
+            0 => 0,
+            _ => record.timestamp.max(-1).wrapping_sub(self.base_timestamp),
+        }
+    }
+
+    /// The size of a batch of `size` bytes once it has the next record.
+    #[inline]
+    pub(super) fn size_with(&self, size: usize, record: &NewRecord<'_>) -> Result<usize, BatchError> {
+        let body = body_size(record, self.timestamp_delta(record), self.count);
+        let size = (size as u64)
+            .saturating_add(body)
+            .saturating_add(varint_size(body as i64) as u64);
+        let size = usize::try_from(size).unwrap_or(usize::MAX);
+        match size <= MAX_BATCH_BYTES {
+            true => Ok(size),
+            false => Err(BatchError::TooLarge { size }),
+        }
+    }
+
+    #[inline]
+    pub(super) fn add(&mut self, record: &NewRecord<'_>) {
+        let timestamp = record.timestamp.max(-1);
+        if self.count == 0 {
+            self.base_timestamp = timestamp;
+        }
+        self.max_timestamp = self.max_timestamp.max(timestamp);
+        self.count += 1;
+    }
+
+    /// Encodes the next record, and adds it.
+    #[inline]
+    pub(super) fn encode(&mut self, record: &NewRecord<'_>, out: &mut impl Sink) {
+        let delta = self.timestamp_delta(record);
+        put_varint(out, body_size(record, delta, self.count) as i64);
+        out.put(&[0]);
+        put_varint(out, delta);
+        put_varint(out, i64::from(self.count));
+        put_field(out, record.key);
+        put_field(out, record.value);
+        put_varint(out, record.headers.len() as i64);
+        for (key, value) in record.headers {
+            put_field(out, Some(key));
+            put_field(out, *value);
+        }
+        self.add(record);
+    }
+
+    /// The header of a batch of `size` bytes, without its CRC. `None` without records: there is no empty batch.
+    pub(super) fn header(&self, size: usize) -> Option<[u8; HEADER_BYTES]> {
+        let last = self.count.checked_sub(1)?;
+        let (id, epoch, sequence) = self.producer;
+        // The size is within MAX_BATCH_BYTES and so within an i32.
+        let length = (size - LENGTH_OVERHEAD) as u32;
+        let mut header = [0; HEADER_BYTES];
+        let bytes = &mut header;
+        put(bytes, field::BATCH_LENGTH, length.to_be_bytes());
+        put(bytes, field::LEADER_EPOCH, (-1i32).to_be_bytes());
+        put(bytes, field::MAGIC, [MAGIC]);
+        put(bytes, field::ATTRIBUTES, self.attributes.to_be_bytes());
+        put(bytes, field::LAST_OFFSET_DELTA, last.to_be_bytes());
+        put(bytes, field::BASE_TIMESTAMP, self.base_timestamp.to_be_bytes());
+        put(bytes, field::MAX_TIMESTAMP, self.max_timestamp.to_be_bytes());
+        put(bytes, field::PRODUCER_ID, id.to_be_bytes());
+        put(bytes, field::PRODUCER_EPOCH, epoch.to_be_bytes());
+        put(bytes, field::BASE_SEQUENCE, sequence.to_be_bytes());
+        put(bytes, field::RECORD_COUNT, self.count.to_be_bytes());
+        Some(header)
+    }
+}
+
+/// Collects records into one batch. Records are encoded as they are added; the header is written last.
+///
+/// Invariant: `bytes` = room for the header, then the encoded records; never above [`MAX_BATCH_BYTES`].
+#[derive(Debug, Clone)]
+pub struct BatchBuilder {
+    bytes: Vec<u8>,
+    summary: Summary,
 }
 
 impl Default for BatchBuilder {
@@ -41,23 +149,19 @@ impl BatchBuilder {
     pub fn new() -> BatchBuilder {
         BatchBuilder {
             bytes: vec![0; HEADER_BYTES],
-            count: 0,
-            base_timestamp: -1,
-            max_timestamp: -1,
-            producer: (-1, -1, -1),
-            attributes: 0,
+            summary: Summary::EMPTY,
         }
     }
 
     /// Sets producer id, its epoch, and the sequence of the first record (all at least 0).
     pub fn producer(&mut self, id: i64, epoch: i16, base_sequence: i32) -> &mut BatchBuilder {
-        self.producer = (id, epoch, base_sequence);
+        self.summary.producer = (id, epoch, base_sequence);
         self
     }
 
     /// Makes the batch a part of its producer's transaction.
     pub fn transactional(&mut self) -> &mut BatchBuilder {
-        self.attributes = super::attribute::TRANSACTIONAL;
+        self.summary.attributes = super::attribute::TRANSACTIONAL;
         self
     }
 
@@ -66,45 +170,15 @@ impl BatchBuilder {
     /// # Errors
     /// [`BatchError::TooLarge`] when the batch would exceed [`MAX_BATCH_BYTES`]; nothing is added.
     pub fn push(&mut self, record: NewRecord<'_>) -> Result<(), BatchError> {
-        let timestamp = record.timestamp.max(-1);
-        let base = if self.count == 0 {
-            timestamp
-        } else {
-            self.base_timestamp
-        };
-        // Wraps as the reader does: the sum is right for every pair of timestamps.
-        let delta = timestamp.wrapping_sub(base);
-        let body = body_size(&record, delta, self.count);
-        let size = (self.bytes.len() as u64)
-            .saturating_add(body)
-            .saturating_add(varint_size(body as i64) as u64);
-        if size > MAX_BATCH_BYTES as u64 {
-            return Err(BatchError::TooLarge {
-                size: usize::try_from(size).unwrap_or(usize::MAX),
-            });
-        }
-        let out = &mut self.bytes;
-        put_varint(out, body as i64);
-        out.push(0);
-        put_varint(out, delta);
-        put_varint(out, i64::from(self.count));
-        put_field(out, record.key);
-        put_field(out, record.value);
-        put_varint(out, record.headers.len() as i64);
-        for (key, value) in record.headers {
-            put_field(out, Some(key));
-            put_field(out, *value);
-        }
-        self.base_timestamp = base;
-        self.max_timestamp = self.max_timestamp.max(timestamp);
-        self.count += 1;
+        self.summary.size_with(self.bytes.len(), &record)?;
+        self.summary.encode(&record, &mut self.bytes);
         Ok(())
     }
 
     /// Records so far.
     #[must_use]
     pub fn count(&self) -> u32 {
-        self.count
+        self.summary.count
     }
 
     /// Bytes of the batch if it were finished now.
@@ -117,29 +191,16 @@ impl BatchBuilder {
     /// there is no empty batch.
     #[must_use]
     pub fn finish(mut self) -> Option<Vec<u8>> {
-        let last = self.count.checked_sub(1)?;
-        let (id, epoch, sequence) = self.producer;
-        // push keeps the size within MAX_BATCH_BYTES and so within an i32
-        let length = (self.bytes.len() - LENGTH_OVERHEAD) as u32;
-        let bytes = &mut self.bytes;
-        put(bytes, field::BATCH_LENGTH, length.to_be_bytes());
-        put(bytes, field::LEADER_EPOCH, (-1i32).to_be_bytes());
-        put(bytes, field::MAGIC, [MAGIC]);
-        put(bytes, field::ATTRIBUTES, self.attributes.to_be_bytes());
-        put(bytes, field::LAST_OFFSET_DELTA, last.to_be_bytes());
-        put(bytes, field::BASE_TIMESTAMP, self.base_timestamp.to_be_bytes());
-        put(bytes, field::MAX_TIMESTAMP, self.max_timestamp.to_be_bytes());
-        put(bytes, field::PRODUCER_ID, id.to_be_bytes());
-        put(bytes, field::PRODUCER_EPOCH, epoch.to_be_bytes());
-        put(bytes, field::BASE_SEQUENCE, sequence.to_be_bytes());
-        put(bytes, field::RECORD_COUNT, self.count.to_be_bytes());
-        let crc = batch_crc(bytes);
-        put(bytes, field::CRC, crc.to_be_bytes());
+        let header = self.summary.header(self.bytes.len())?;
+        put(&mut self.bytes, 0, header);
+        let crc = batch_crc(&self.bytes);
+        put(&mut self.bytes, field::CRC, crc.to_be_bytes());
         Some(self.bytes)
     }
 }
 
 /// Bytes of a record after its length.
+#[inline]
 fn body_size(record: &NewRecord<'_>, timestamp_delta: i64, index: u32) -> u64 {
     let fixed = 1
         + varint_size(timestamp_delta)
@@ -153,6 +214,7 @@ fn body_size(record: &NewRecord<'_>, timestamp_delta: i64, index: u32) -> u64 {
     fixed as u64 + field_size(record.key) + field_size(record.value) + headers
 }
 
+#[inline]
 fn field_size(value: Option<&[u8]>) -> u64 {
     match value {
         None => 1,
@@ -160,12 +222,12 @@ fn field_size(value: Option<&[u8]>) -> u64 {
     }
 }
 
-fn put_field(out: &mut Vec<u8>, value: Option<&[u8]>) {
+fn put_field(out: &mut impl Sink, value: Option<&[u8]>) {
     match value {
         None => put_varint(out, -1),
         Some(value) => {
             put_varint(out, value.len() as i64);
-            out.extend_from_slice(value);
+            out.put(value);
         }
     }
 }
@@ -174,16 +236,17 @@ fn zigzag(value: i64) -> u64 {
     ((value << 1) ^ (value >> 63)) as u64
 }
 
+#[inline]
 fn varint_size(value: i64) -> usize {
     let bits = 64 - (zigzag(value) | 1).leading_zeros() as usize;
     bits.div_ceil(7)
 }
 
-pub(super) fn put_varint(out: &mut Vec<u8>, value: i64) {
+pub(super) fn put_varint(out: &mut impl Sink, value: i64) {
     let mut rest = zigzag(value);
     while rest >= 0x80 {
-        out.push(rest as u8 | 0x80);
+        out.put(&[rest as u8 | 0x80]);
         rest >>= 7;
     }
-    out.push(rest as u8);
+    out.put(&[rest as u8]);
 }

@@ -7,16 +7,20 @@ use crate::types::Now;
 #[must_use]
 pub fn now() -> Now {
     let mono = read(libc::CLOCK_BOOTTIME);
-    let wall = read(libc::CLOCK_REALTIME);
     Now {
         mono: (mono.tv_sec as u64)
             .saturating_mul(1_000_000_000)
             .saturating_add(mono.tv_nsec as u64),
-        wall_ms: wall
-            .tv_sec
-            .saturating_mul(1000)
-            .saturating_add(wall.tv_nsec / 1_000_000),
+        wall_ms: wall_ms(),
     }
+}
+
+#[inline]
+pub(crate) fn wall_ms() -> i64 {
+    let wall = read(libc::CLOCK_REALTIME);
+    wall.tv_sec
+        .saturating_mul(1000)
+        .saturating_add(wall.tv_nsec / 1_000_000)
 }
 
 /// The nanoseconds of CPU time that the calling thread has used.

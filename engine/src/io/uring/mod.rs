@@ -41,6 +41,7 @@ use thiserror::Error;
 
 #[doc(hidden)]
 pub use block_queue::BlockQueue;
+pub(crate) use clock::wall_ms;
 pub use clock::{now, thread_cpu_ns};
 pub(super) use helper::eventfd;
 pub use inject::{CLASS_ROWS, FiredCounts, Injector};

@@ -2,6 +2,7 @@
 //! because offsets and segments may have changed. The store carries out the [`Step`]s.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::task::Poll;
 
 use foldhash::HashMap;
@@ -12,6 +13,7 @@ use super::plan::{
     Span, copy_range, disk_bytes, memory_bytes, next_for_bytes, next_for_epochs, next_for_offset, not_found,
     refuse, truncation_point,
 };
+use super::record::{Progress, RecordRead};
 use super::search::{Hit, Search};
 use super::shared::SharedReads;
 use super::times::{Target, next_for_time};
@@ -77,12 +79,21 @@ struct Job {
     narrow: bool,
     /// For a truncation: the bytes of the first block that precede the requested range.
     lead: Vec<u8>,
+    shortcut: Shortcut,
+}
+
+/// Whether a job reads only a piece of a batch.
+#[derive(Debug)]
+enum Shortcut {
+    Possible,
+    Taken(Box<RecordRead>),
+    Impossible,
 }
 
 impl Job {
     /// Returns the read size for a request of `bytes`.
     fn wanted(&self, bytes: usize) -> ReadSize {
-        if self.narrow {
+        if self.narrow || matches!(self.kind, JobKind::Record(_)) {
             ReadSize::Interval
         } else {
             ReadSize::About((bytes as u64).clamp(READ_AHEAD, MAX_READ))
@@ -98,6 +109,43 @@ impl Job {
     fn reindex(&mut self, segment: Offset) -> Step {
         self.reindexed = true;
         Step::DropIndex(segment)
+    }
+
+    /// The part of its interval that a read of one record needs next, if that is not all of it.
+    fn plan_shortcut(&mut self, log: &Log, segment: Offset) -> Option<Range<Pos>> {
+        let (JobKind::Record(request), Shortcut::Possible | Shortcut::Taken(_)) =
+            (&self.kind, &self.shortcut)
+        else {
+            return None;
+        };
+        let earlier = std::mem::replace(&mut self.shortcut, Shortcut::Possible);
+        let read = match (earlier, RecordRead::begin(log, segment, request)?) {
+            (Shortcut::Taken(earlier), read) if earlier.is_like(&read) => earlier,
+            (_, read) => Box::new(read),
+        };
+        let wanted = read.wanted();
+        self.shortcut = Shortcut::Taken(read);
+        Some(wanted)
+    }
+
+    /// Continues with the bytes that [`Job::plan_shortcut`] asked for. `None` if it asked for none.
+    fn take_shortcut(&mut self, log: &Log, segment: Offset, bytes: &BufSlice) -> Option<Step> {
+        let Shortcut::Taken(read) = std::mem::replace(&mut self.shortcut, Shortcut::Impossible) else {
+            return None;
+        };
+        let request = self.kind.request()?;
+        if !RecordRead::begin(log, segment, request).is_some_and(|now| now.is_like(&read)) {
+            return Some(Step::Advance);
+        }
+        Some(match read.advance(bytes) {
+            Progress::Continues(read) => {
+                self.shortcut = Shortcut::Taken(Box::new(read));
+                Step::Advance
+            }
+            Progress::Found(bytes) => Step::Finish(JobResult::Bytes(bytes)),
+            Progress::InLead(bytes) => Step::Finish(disk_bytes(log, request, &bytes)),
+            Progress::Failed => Step::Advance,
+        })
     }
 
     /// Locates a read without loading the segment's evicted index, if an excerpt of it is enough.
@@ -125,7 +173,10 @@ impl Job {
             {
                 next_for_offset(log, request.offset, self.wanted(request.max_bytes))
             }
-            JobKind::Bytes(request) | JobKind::Ahead(request) | JobKind::Cleaner(_, request) => {
+            JobKind::Bytes(request)
+            | JobKind::Record(request)
+            | JobKind::Ahead(request)
+            | JobKind::Cleaner(_, request) => {
                 next_for_bytes(log, request.into(), self.wanted(request.max_bytes))
             }
             JobKind::Batches(request) => match log.given_up_at(request.offset) {
@@ -256,6 +307,7 @@ impl Reads {
             reindexed: false,
             narrow: false,
             lead: Vec::new(),
+            shortcut: Shortcut::Possible,
         };
         self.next += 1;
         self.by_log.entry(log).or_default().push(self.next);
@@ -293,7 +345,8 @@ impl Reads {
             .map(|it| &it.tail)
             .filter(|tail| from >= tail.start())
         else {
-            return self.read_from_disk(id, log, segment, from, to);
+            let range = job.plan_shortcut(log, segment).unwrap_or(from..to);
+            return self.read_from_disk(id, log, segment, range.start, range.end);
         };
         stats.memory_reads += 1;
         let Some(span) = job.kind.request().map(Span::from) else {
@@ -404,7 +457,10 @@ impl Reads {
         stats.read_bytes += bytes.len() as u64;
         let bytes = log.and_then(|log| log.segment(segment)?.complete_range(from, to, &bytes));
         match log.zip(bytes) {
-            Some((log, bytes)) => self.bytes_arrived(id, log, segment, from, &bytes),
+            Some((log, bytes)) => match job.take_shortcut(log, segment, &bytes) {
+                Some(step) => step,
+                None => self.bytes_arrived(id, log, segment, from, &bytes),
+            },
             // The segment changed meanwhile: start over.
             None => Step::Advance,
         }
@@ -443,6 +499,7 @@ impl Reads {
             .on_verified((job.log, segment, from), &bytes, self.ahead_bytes);
         let result = match &mut job.kind {
             JobKind::Bytes(request)
+            | JobKind::Record(request)
             | JobKind::Ahead(request)
             | JobKind::Batches(request)
             | JobKind::Cleaner(_, request) => disk_bytes(log, request, &bytes),
