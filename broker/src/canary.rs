@@ -1,7 +1,7 @@
 //! Canaries: deliberate bugs, each of which breaks one rule of replication, to test that the cluster simulator notices.
 //!
 //! They exist only with the cargo feature `canary`, which also enables the engine's canaries and prevents a release build of
-//! `ringfence`. Without it every hook is a constant `false`. `docs/internals/fault-coverage.md` says how to run them
+//! `ringfence`. Without it every hook is a constant `false`. `tests/README.md` says how to run them
 //! and how to add one.
 
 use std::fmt;
