@@ -135,7 +135,10 @@ perform() {
         shellcheck -x .ci/run packaging/debian/p* packaging/healthcheck tests/clients/groups/member.sh tests/clients/cleaned/read.sh \
             tests/clients/transactions/copier.sh tests/clients/shares/worker.sh tests/scripts/check.sh tests/hosts/*.sh
         ;;
-    fmt) need_component rustfmt rustfmt && cargo fmt --all --check && cargo fmt --check --manifest-path examples/openraft/Cargo.toml ;;
+    fmt)
+        need_component rustfmt rustfmt && cargo fmt --all --check && cargo fmt --check --manifest-path examples/openraft/Cargo.toml &&
+            cargo fmt --check --manifest-path bench/library/Cargo.toml
+        ;;
     clippy)
         # --all-targets leaves out a target with `test = false`, even if it is named.
         need_component cargo-clippy clippy && cargo clippy "${test_build[@]}" --all-targets -- -D warnings &&

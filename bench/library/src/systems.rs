@@ -1,0 +1,237 @@
+//! The logs under test, behind one blocking interface. Every append returns only after a sync.
+
+use std::collections::VecDeque;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Condvar, Mutex, OnceLock};
+use std::time::Instant;
+
+use protobuf::well_known_types::BytesValue;
+use raft_engine::{LogBatch, MessageExt, ReadableSize};
+use ringfence_engine::{Batch, Engine, LogHandle, Offset};
+
+/// Logs besides log 0.
+pub const LOGS: usize = 1000;
+pub const IN_FLIGHT: usize = 64;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Name {
+    Ringfence,
+    RaftEngine,
+}
+
+impl Name {
+    /// With `is_trimmed`, the peer gets prefilled files to recycle, as its manual advises. Ringfence always has its defaults.
+    pub fn open(self, dir: &Path, is_trimmed: bool) -> Box<dyn System> {
+        match self {
+            Name::Ringfence => Box::new(Ringfence::open(dir)),
+            Name::RaftEngine => Box::new(RaftEngine::open(dir, is_trimmed)),
+        }
+    }
+}
+
+pub trait System: Sync {
+    fn append(&self, log: usize, records: &[&[u8]]);
+    /// Appends to log 0, while other threads do the same.
+    fn append_shared(&self, record: &[u8]);
+    /// Keeps [`IN_FLIGHT`] records in flight, and returns how many it has written.
+    fn pipeline(&self, record: &[u8], until: Instant) -> usize;
+    /// Removes all but the last record of log 0.
+    fn trim(&self);
+    /// Returns the bytes of all records of log 0.
+    fn replay(&self) -> usize;
+    /// Returns the size of a record of log 0.
+    fn get(&self, index: u64) -> usize;
+}
+
+struct Ringfence {
+    engine: Engine,
+    logs: Vec<OnceLock<LogHandle>>,
+}
+
+impl Ringfence {
+    fn open(dir: &Path) -> Ringfence {
+        Ringfence {
+            engine: Engine::open(dir).unwrap(),
+            logs: vec![OnceLock::new(); LOGS + 1],
+        }
+    }
+
+    fn log(&self, number: usize) -> &LogHandle {
+        self.logs[number].get_or_init(|| self.engine.log(number as u32).wait().unwrap())
+    }
+}
+
+impl System for Ringfence {
+    fn append(&self, log: usize, records: &[&[u8]]) {
+        let batch = Batch::of_values(records.iter().copied()).unwrap();
+        self.log(log).append_batch(batch).wait().unwrap();
+    }
+
+    fn append_shared(&self, record: &[u8]) {
+        self.append(0, &[record]);
+    }
+
+    fn pipeline(&self, record: &[u8], until: Instant) -> usize {
+        let (log, mut count) = (self.log(0), 0);
+        let mut window = VecDeque::from_iter((0..IN_FLIGHT).map(|_| log.append(record)));
+        while let Some(oldest) = window.pop_front() {
+            oldest.wait().unwrap();
+            count += 1;
+            if Instant::now() < until {
+                window.push_back(log.append(record));
+            }
+        }
+        count
+    }
+
+    fn trim(&self) {
+        let end = self.log(0).status().wait().unwrap().end;
+        self.log(0).trim(Offset(end.0 - 1)).wait().unwrap();
+    }
+
+    fn replay(&self) -> usize {
+        let (mut at, mut bytes) = (Offset(0), 0);
+        loop {
+            let read = self.log(0).read(at, 1 << 20).wait().unwrap();
+            if read.is_empty() {
+                return bytes;
+            }
+            bytes += read
+                .records()
+                .map(|it| it.unwrap().value.unwrap().len())
+                .sum::<usize>();
+            at = read.next_offset();
+        }
+    }
+
+    fn get(&self, index: u64) -> usize {
+        let read = self.log(0).read_one(Offset(index)).wait().unwrap();
+        let record = read.records().next().unwrap().unwrap();
+        assert_eq!(record.offset, Offset(index));
+        record.value.unwrap().len()
+    }
+}
+
+/// An entry begins with its index.
+struct Indexed;
+
+impl MessageExt for Indexed {
+    type Entry = BytesValue;
+
+    fn index(entry: &BytesValue) -> u64 {
+        u64::from_le_bytes(*entry.value.first_chunk().unwrap())
+    }
+}
+
+/// A Raft group may have only one writer at a time, so one of its callers writes for all who wait.
+#[derive(Default)]
+struct Group {
+    records: Vec<Vec<u8>>,
+    begun: u64,
+    written: u64,
+}
+
+struct RaftEngine {
+    engine: raft_engine::Engine,
+    next_index: Vec<AtomicU64>,
+    group: Mutex<Group>,
+    was_written: Condvar,
+}
+
+impl RaftEngine {
+    fn open(dir: &Path, is_trimmed: bool) -> RaftEngine {
+        let mut config = raft_engine::Config {
+            dir: dir.to_str().unwrap().into(),
+            batch_compression_threshold: ReadableSize(0),
+            ..raft_engine::Config::default()
+        };
+        if is_trimmed {
+            config.target_file_size = ReadableSize::mb(32);
+            config.purge_threshold = ReadableSize::mb(128);
+            config.prefill_for_recycle = true;
+            config.prefill_limit = Some(ReadableSize::mb(192));
+        }
+        let engine = raft_engine::Engine::open(config).unwrap();
+        let next = |log: usize| AtomicU64::new(engine.last_index(log as u64).map_or(1, |last| last + 1));
+        RaftEngine {
+            next_index: (0..=LOGS).map(next).collect(),
+            engine,
+            group: Mutex::default(),
+            was_written: Condvar::new(),
+        }
+    }
+
+    fn write(&self, log: usize, records: Vec<Vec<u8>>) {
+        let first = self.next_index[log].fetch_add(records.len() as u64, Relaxed);
+        let entries = Vec::from_iter(records.into_iter().zip(first..).map(|(mut value, index)| {
+            value[..8].copy_from_slice(&index.to_le_bytes());
+            BytesValue {
+                value,
+                ..BytesValue::default()
+            }
+        }));
+        let mut batch = LogBatch::default();
+        batch.add_entries::<Indexed>(log as u64, &entries).unwrap();
+        self.engine.write(&mut batch, true).unwrap();
+    }
+}
+
+impl System for RaftEngine {
+    fn append(&self, log: usize, records: &[&[u8]]) {
+        self.write(log, records.iter().map(|it| it.to_vec()).collect());
+    }
+
+    fn append_shared(&self, record: &[u8]) {
+        let mut group = self.group.lock().unwrap();
+        group.records.push(record.to_vec());
+        let mine = group.begun + 1;
+        while group.written < mine {
+            if group.written < group.begun {
+                group = self.was_written.wait(group).unwrap();
+                continue;
+            }
+            group.begun += 1;
+            let records = std::mem::take(&mut group.records);
+            drop(group);
+            self.write(0, records);
+            group = self.group.lock().unwrap();
+            group.written = group.begun;
+            self.was_written.notify_all();
+        }
+    }
+
+    /// Its writes block, so it gets the records as one batch.
+    fn pipeline(&self, record: &[u8], until: Instant) -> usize {
+        let mut count = 0;
+        while Instant::now() < until {
+            self.append(0, &[record; IN_FLIGHT]);
+            count += IN_FLIGHT;
+        }
+        count
+    }
+
+    fn trim(&self) {
+        self.engine.compact_to(0, self.engine.last_index(0).unwrap());
+        self.engine.purge_expired_files().unwrap();
+    }
+
+    fn replay(&self) -> usize {
+        let (mut at, end) = (1, self.next_index[0].load(Relaxed));
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        while at < end {
+            let to = end.min(at + 1024);
+            at += self
+                .engine
+                .fetch_entries_to::<Indexed>(0, at, to, None, &mut entries)
+                .unwrap() as u64;
+            bytes += entries.drain(..).map(|it| it.value.len()).sum::<usize>();
+        }
+        bytes
+    }
+
+    fn get(&self, index: u64) -> usize {
+        let entry = self.engine.get_entry::<Indexed>(0, index + 1).unwrap();
+        entry.unwrap().value.len()
+    }
+}

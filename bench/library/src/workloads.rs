@@ -1,0 +1,251 @@
+//! The workloads. Each runs in a process of its own, which ends without closing its log.
+
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rustix::fs::{Advice, fadvise, syncfs};
+
+use crate::systems::{LOGS, Name, System};
+
+const THREADS: usize = 64;
+const SMALL_BYTES: usize = 256;
+/// Large records are trimmed after this many bytes.
+const TRIM_BYTES: usize = 32 << 20;
+/// More than either system absorbs before its steady state.
+const WARM_UP_BYTES: usize = 768 << 20;
+const FILL_RECORDS: usize = 1 << 20;
+const FILL_RECORD_BYTES: usize = 1 << 10;
+const FILL_BATCH: usize = 128;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Workload {
+    New,
+    Lone,
+    Threads,
+    Pipeline,
+    Logs,
+    Large,
+    Fill,
+    /// Opens what `Fill` has left.
+    Read,
+}
+
+pub struct Run<'a> {
+    pub name: Name,
+    pub dir: &'a Path,
+    pub duration: Duration,
+}
+
+impl Run<'_> {
+    pub fn run(&self, workload: Workload) {
+        match workload {
+            Workload::New => self.new_engine(),
+            Workload::Lone => self.lone(self.warmed_up()),
+            Workload::Threads => self.threads(self.warmed_up()),
+            Workload::Pipeline => self.pipeline(self.warmed_up()),
+            Workload::Logs => self.logs(self.warmed_up()),
+            Workload::Large => self.large(self.warmed_up()),
+            Workload::Fill => self.fill(),
+            Workload::Read => self.read(),
+        }
+    }
+
+    fn open(&self, is_trimmed: bool) -> &'static dyn System {
+        Box::leak(self.name.open(self.dir, is_trimmed))
+    }
+
+    fn warmed_up(&self) -> &'static dyn System {
+        let system = self.open(true);
+        syncfs(File::open(self.dir).unwrap()).unwrap();
+        let record = noise(1 << 20);
+        for _ in 0..WARM_UP_BYTES / TRIM_BYTES {
+            (0..TRIM_BYTES / record.len()).for_each(|_| system.append(0, &[&record]));
+            system.trim();
+        }
+        system
+    }
+
+    /// Calls `step` with 0, 1, 2 and so on for the duration. Returns the time of each call, ascending.
+    fn repeat(&self, mut step: impl FnMut(usize)) -> Vec<Duration> {
+        let (until, mut times) = (Instant::now() + self.duration, Vec::new());
+        while Instant::now() < until {
+            times.push(timed(|| step(times.len())).1);
+        }
+        times.sort_unstable();
+        times
+    }
+
+    /// The calls per second of all threads.
+    fn rate_of_threads(&self, step: impl Fn(usize, usize) + Sync) -> f64 {
+        let (calls, time) = timed(|| on_threads(|thread| self.repeat(|turn| step(thread, turn)).len()));
+        calls as f64 / time.as_secs_f64()
+    }
+
+    fn new_engine(&self) {
+        let ((), time) = timed(|| self.open(false).append(0, &[&noise(SMALL_BYTES)]));
+        report(
+            "A new engine with one record: time (ms)",
+            time.as_secs_f64() * 1e3,
+        );
+        let blocks: u64 = files(self.dir)
+            .iter()
+            .map(|it| it.metadata().unwrap().blocks())
+            .sum();
+        report("A new engine with one record: disk (MB)", blocks as f64 * 512e-6);
+    }
+
+    fn lone(&self, system: &dyn System) {
+        let record = noise(SMALL_BYTES);
+        let cpu_before = cpu_micros();
+        let times = self.repeat(|_| system.append(0, &[&record]));
+        report(
+            "One writer, 256 B: p50 (µs)",
+            times[times.len() / 2].as_secs_f64() * 1e6,
+        );
+        report(
+            "One writer, 256 B: CPU per append (µs)",
+            (cpu_micros() - cpu_before) / times.len() as f64,
+        );
+    }
+
+    fn threads(&self, system: &dyn System) {
+        let record = noise(SMALL_BYTES);
+        let rate = self.rate_of_threads(|_, _| system.append_shared(&record));
+        report("64 threads on one log (records/s)", rate);
+    }
+
+    fn pipeline(&self, system: &dyn System) {
+        let record = noise(SMALL_BYTES);
+        let (count, time) = timed(|| system.pipeline(&record, Instant::now() + self.duration));
+        report(
+            "One thread, 64 in flight (records/s)",
+            count as f64 / time.as_secs_f64(),
+        );
+    }
+
+    fn logs(&self, system: &dyn System) {
+        let record = noise(SMALL_BYTES);
+        let logs_of = |thread: usize| (1 + thread..=LOGS).step_by(THREADS);
+        let create = |thread| {
+            logs_of(thread)
+                .inspect(|log| system.append(*log, &[&record]))
+                .count()
+        };
+        report(
+            "Creating 1,000 logs (ms)",
+            timed(|| on_threads(create)).1.as_secs_f64() * 1e3,
+        );
+        let log_of = |thread: usize, turn| 1 + thread + THREADS * (turn % (LOGS - thread).div_ceil(THREADS));
+        let rate = self.rate_of_threads(|thread, turn| system.append(log_of(thread, turn), &[&record]));
+        report("64 threads on 1,000 logs (records/s)", rate);
+    }
+
+    fn large(&self, system: &dyn System) {
+        for (label, bytes) in [
+            ("One writer, 64 KB (MB/s)", 64 << 10),
+            ("One writer, 1 MB (MB/s)", 1 << 20),
+        ] {
+            let record = noise(bytes);
+            let step = |turn: usize| {
+                system.append(0, &[&record]);
+                if (turn + 1).is_multiple_of(TRIM_BYTES / bytes) {
+                    system.trim();
+                }
+            };
+            let (times, time) = timed(|| self.repeat(step));
+            report(label, (times.len() * bytes) as f64 / 1e6 / time.as_secs_f64());
+        }
+    }
+
+    fn fill(&self) {
+        let (system, bytes) = (self.open(false), noise(FILL_BATCH * FILL_RECORD_BYTES));
+        let batch = Vec::from_iter(bytes.chunks(FILL_RECORD_BYTES));
+        (0..FILL_RECORDS / FILL_BATCH).for_each(|_| system.append(0, &batch));
+    }
+
+    fn read(&self) {
+        evict(self.dir);
+        let (system, time) = timed(|| self.open(false));
+        report("Reopening 1 GB after a kill (ms)", time.as_secs_f64() * 1e3);
+        evict(self.dir);
+        let (bytes, time) = timed(|| system.replay());
+        assert_eq!(bytes, FILL_RECORDS * FILL_RECORD_BYTES);
+        report("Replay from disk (MB/s)", bytes as f64 / 1e6 / time.as_secs_f64());
+        evict(self.dir);
+        let (before, mut state) = (bytes_from_disk(), SEED);
+        // So few that they rarely find a batch in the page cache.
+        let indexes = Vec::from_iter((0..500).map(|_| random(&mut state) % FILL_RECORDS as u64));
+        let get = |index: &u64| assert_eq!(system.get(*index), FILL_RECORD_BYTES);
+        let ((), time) = timed(|| indexes.iter().for_each(get));
+        let reads = indexes.len() as f64;
+        report(
+            "One random record: read from disk (KB)",
+            (bytes_from_disk() - before) / 1e3 / reads,
+        );
+        report("One random record: time (µs)", time.as_secs_f64() * 1e6 / reads);
+    }
+}
+
+fn report(label: &str, value: f64) {
+    println!("{label}\t{value}");
+}
+
+fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
+    let start = Instant::now();
+    (work(), start.elapsed())
+}
+
+/// Returns the sum of the threads' results.
+fn on_threads(work: impl Fn(usize) -> usize + Sync) -> usize {
+    thread::scope(|scope| {
+        let work = &work;
+        let threads = Vec::from_iter((0..THREADS).map(|thread| scope.spawn(move || work(thread))));
+        threads.into_iter().map(|it| it.join().unwrap()).sum()
+    })
+}
+
+const SEED: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// Marsaglia's xorshift.
+fn random(state: &mut u64) -> u64 {
+    *state ^= *state << 13;
+    *state ^= *state >> 7;
+    *state ^= *state << 17;
+    *state
+}
+
+fn noise(bytes: usize) -> Vec<u8> {
+    let mut state = SEED;
+    std::iter::repeat_with(|| random(&mut state) as u8)
+        .take(bytes)
+        .collect()
+}
+
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir).unwrap().map(|it| it.unwrap().path());
+    paths
+        .flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] })
+        .collect()
+}
+
+/// Takes the files of `dir` out of the page cache. One may have been renamed or removed meanwhile.
+fn evict(dir: &Path) {
+    for file in files(dir).iter().filter_map(|path| File::open(path).ok()) {
+        file.sync_data().unwrap();
+        fadvise(&file, 0, None, Advice::DontNeed).unwrap();
+    }
+}
+
+fn bytes_from_disk() -> f64 {
+    let text = fs::read_to_string("/proc/self/io").unwrap();
+    let bytes = text.lines().find_map(|line| line.strip_prefix("read_bytes: "));
+    bytes.unwrap().parse().unwrap()
+}
+
+fn cpu_micros() -> f64 {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+    time.tv_sec as f64 * 1e6 + time.tv_nsec as f64 / 1e3
+}
