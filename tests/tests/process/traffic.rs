@@ -146,3 +146,29 @@ fn request_time_is_throttled() {
     });
     assert!(f.broker.metric("ringfence_quota_throttles_total") > 0.0);
 }
+
+#[test]
+fn an_altered_quota_names_its_client_id_before_its_user() {
+    use kafka_protocol::messages::AlterClientQuotasRequest;
+    use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
+
+    let f = broker_with_topic();
+    let part = |kind| {
+        EntityData::default()
+            .with_entity_type(kafka::text(kind))
+            .with_entity_name(Some(kafka::text("a")))
+    };
+    let rate = OpData::default()
+        .with_key(kafka::text("producer_byte_rate"))
+        .with_value(1024.0);
+    let entry = EntryData::default()
+        .with_entity(vec![part("user"), part("client-id")])
+        .with_ops(vec![rate]);
+    let request = AlterClientQuotasRequest::default().with_entries(vec![entry]);
+    let response = connect(&f).call(1, &request).expect("a response");
+    let kinds = response.entries[0]
+        .entity
+        .iter()
+        .map(|it| it.entity_type.as_str());
+    assert_eq!(Vec::from_iter(kinds), ["client-id", "user"]);
+}

@@ -202,7 +202,8 @@ pub(super) fn alter(
         QuotaAltered {
             error,
             message,
-            entity: entry.entity.clone(),
+            // In Kafka's order, on which some clients rely.
+            entity: from_wire(&entry.entity).map_or_else(|_| entry.entity.clone(), |it| to_wire(&it)),
         }
     });
     AlterQuotasResponse {
