@@ -54,7 +54,7 @@ fn failed(address: &str, error: &io::Error) -> ClientError {
     };
     ClientError::refused(
         WireError::TopicAuthorizationFailed,
-        &format!("cannot authenticate with {address}: {cause}"),
+        &format!("{} {address}: {cause}", super::error::LOGIN_FAILED),
     )
 }
 

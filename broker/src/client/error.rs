@@ -29,7 +29,7 @@ pub enum ClientError {
     #[error("{address} does not speak this native protocol: {cause}; check address, port and versions")]
     Protocol { address: String, cause: String },
     /// The broker refused the request.
-    #[error("{}: {message}", error.name())]
+    #[error("{}: {message}", refusal_name(*error, message))]
     Refused { error: WireError, message: String },
     /// The topic does not exist.
     #[error("topic '{0}' does not exist; `ringfence topics create {0}` creates it")]
@@ -72,6 +72,16 @@ pub enum ClientError {
     /// A batch failed but may have been stored. After any other delivery error the batch is not stored.
     #[error("{0}; the batch may be stored, because a response is missing")]
     InDoubt(Box<ClientError>),
+}
+
+pub(super) const LOGIN_FAILED: &str = "cannot authenticate with";
+
+/// The protocol has one code for failed logins and for denials, which programs match on.
+fn refusal_name(error: WireError, message: &str) -> &'static str {
+    match error {
+        WireError::TopicAuthorizationFailed if message.starts_with(LOGIN_FAILED) => "AUTHENTICATION_FAILED",
+        _ => error.name(),
+    }
 }
 
 impl ClientError {

@@ -65,7 +65,7 @@ pub(super) struct Produce {
     /// Write a key, value or header value that equals this text as null; in a compacted topic a null value deletes its key
     #[arg(long, value_name = "S")]
     null_marker: Option<String>,
-    /// Remove a byte order mark from the start of the input, and a carriage return from the end of each line
+    /// Remove a byte order mark from the start of the input, and a carriage return from the end of each line; also accept lines that end in CR alone
     #[arg(long)]
     strip: bool,
     /// What an acknowledgement means: synced on all in-sync replicas, synced on the leader, or none is awaited
@@ -338,10 +338,10 @@ struct Summary {
 
 impl<'a> Job<'a> {
     async fn send_all(&mut self) -> Result<(), String> {
-        let mut chunks = read_stdin(match self.options.input {
-            Input::Text => MAX_BATCH_BYTES,
-            Input::Json => MAX_JSON_LINE_BYTES,
-        });
+        let mut chunks = match self.options.input {
+            Input::Text => read_stdin(MAX_BATCH_BYTES, self.options.strip),
+            Input::Json => read_stdin(MAX_JSON_LINE_BYTES, true),
+        };
         if std::io::stdin().is_terminal() {
             self.options.note("type one record per line, and end with Ctrl-D");
         }
@@ -525,10 +525,13 @@ fn progress() -> ProgressBar {
 }
 
 /// Reads stdin on a thread of its own (reads of a terminal or pipe block); each chunk holds whole lines.
-fn read_stdin(max_line_bytes: usize) -> mpsc::Receiver<Result<Vec<u8>, String>> {
+fn read_stdin(max_line_bytes: usize, accepts_cr: bool) -> mpsc::Receiver<Result<Vec<u8>, String>> {
     let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
     std::thread::spawn(move || {
-        let mut lines = Lines::default();
+        let mut lines = Lines {
+            accepts_cr,
+            ..Lines::default()
+        };
         let mut input = std::io::stdin().lock();
         loop {
             let chunk = match lines.read(&mut input, max_line_bytes) {
@@ -550,14 +553,39 @@ fn read_stdin(max_line_bytes: usize) -> mpsc::Receiver<Result<Vec<u8>, String>> 
 #[derive(Default)]
 struct Lines {
     partial: Vec<u8>,
+    accepts_cr: bool,
+    /// The byte that ends a line, once the input has shown it.
+    ending: Option<u8>,
 }
 
 impl Lines {
+    /// Tells whether an input without a newline so far is text whose lines end in CR. Binary data stays as it is.
+    fn has_cr_lines(&self) -> bool {
+        let is_text = |byte: &u8| *byte >= b' ' || matches!(byte, b'\r' | b'\t');
+        let inner = self.partial.split_last().map_or(&[][..], |(_, inner)| inner);
+        self.ending.is_none() && inner.contains(&b'\r') && self.partial.iter().all(is_text)
+    }
+
+    fn adopt_cr(&mut self) -> Result<(), String> {
+        if !self.accepts_cr {
+            return Err("ends in CR alone, and the input has no newline; add --strip to read each such line as a record".to_owned());
+        }
+        self.ending = Some(b'\r');
+        Ok(())
+    }
+
+    fn translate(&mut self, from: usize) {
+        if self.ending == Some(b'\r') {
+            let ends = self.partial[from..].iter_mut().filter(|byte| **byte == b'\r');
+            ends.for_each(|byte| *byte = b'\n');
+        }
+    }
+
     /// The next piece; the last one may lack its newline. `None` at the end.
     fn read(&mut self, input: &mut impl Read, max_line_bytes: usize) -> Result<Option<Vec<u8>>, String> {
         loop {
-            let filled = self.partial.len();
-            if filled > max_line_bytes {
+            let mut filled = self.partial.len();
+            if filled > max_line_bytes && !self.has_cr_lines() {
                 return Err(format!(
                     "is longer than {max_line_bytes} bytes, the most a record batch can hold"
                 ));
@@ -572,10 +600,17 @@ impl Lines {
                 Err(error) => return Err(format!("cannot be read from stdin: {error}")),
             };
             self.partial.truncate(filled + count);
+            // A first line may have a CR inside, so only the end of the input or of the limit decides.
+            if (count == 0 || filled > max_line_bytes) && self.has_cr_lines() {
+                self.adopt_cr()?;
+                filled = 0;
+            }
+            self.translate(filled);
             if count == 0 {
                 return Ok(Some(std::mem::take(&mut self.partial)).filter(|rest| !rest.is_empty()));
             }
             if let Some(end) = self.partial[filled..].iter().rposition(|byte| *byte == b'\n') {
+                self.ending.get_or_insert(b'\n');
                 let rest = self.partial.split_off(filled + end + 1);
                 return Ok(Some(std::mem::replace(&mut self.partial, rest)));
             }
@@ -688,6 +723,29 @@ mod tests {
         check_lines(&[b"one\n\n", b"\ntwo"], &["one", "", "", "two"]);
         check_lines(&[b"\n"], &[""]);
         check_lines(&[], &[]);
+    }
+
+    #[test]
+    fn lines_that_end_in_cr_are_split_or_refused() {
+        let read = |accepts_cr, limit, pieces: &[&'static [u8]]| {
+            let (mut input, mut all) = (Pieces(pieces.to_vec()), Vec::new());
+            let mut lines = Lines {
+                accepts_cr,
+                ..Lines::default()
+            };
+            while let Some(chunk) = lines.read(&mut input, limit)? {
+                all.extend(split(&chunk).map(<[u8]>::to_vec));
+            }
+            Ok::<_, String>(all)
+        };
+        for limit in [3, 100] {
+            let pieces: [&[u8]; 3] = [b"a\rb\r", b"c\rd", b"\r"];
+            assert_eq!(read(true, limit, &pieces).unwrap(), [b"a", b"b", b"c", b"d"]);
+            assert!(read(false, limit, &pieces).unwrap_err().contains("--strip"));
+        }
+        check_lines(&[b"a\rb", b"\nc\rd"], &["a\rb", "c\rd"]);
+        check_lines(&[b"a\r"], &["a\r"]);
+        check_lines(&[b"\0\r\0"], &["\0\r\0"]);
     }
 
     #[test]

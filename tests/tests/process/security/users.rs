@@ -52,6 +52,7 @@ fn users_and_acls_survive_a_restart() {
     run(broker, "users delete alice");
     broker.kill_and_restart();
     fails(broker, &alice, "topics list", "wrong user name or password");
+    fails(broker, &alice, "topics list", "AUTHENTICATION_FAILED");
     assert!(!run(broker, "acls list").contains("orders-"));
 }
 
