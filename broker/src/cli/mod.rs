@@ -138,7 +138,7 @@ struct Remote {
 impl Remote {
     async fn connect(&self) -> Result<Client, ClientError> {
         Client::connect_with(
-            ClientConfig::new(&self.bootstrap),
+            ClientConfig::of(crate::protocol::native::scenario::COMMANDS, &self.bootstrap),
             self.command_config.clone().unwrap_or_default(),
         )
         .await

@@ -12,7 +12,7 @@ use crate::client::executor::spawn_local;
 use crate::protocol::native::balance::{BalanceRequest, BalanceStatus};
 use crate::protocol::native::cause::RefusalCause;
 use crate::protocol::native::json::JsonRequest;
-use crate::protocol::native::scenario::{LocalRequest, ScenarioReport, ScenarioRequest};
+use crate::protocol::native::scenario::{ScenarioReport, ScenarioRequest};
 use crate::protocol::native::traffic::{Traffic, TrafficRequest};
 use crate::protocol::native::{BrokerInfo, DEFAULT_MAX_FRAME, MetadataRequest, Request, Response, Scope};
 
@@ -75,13 +75,11 @@ impl Client {
     pub(crate) async fn scenarios_of(
         &self,
         broker: &BrokerInfo,
+        request: &ScenarioRequest,
         timeout: Duration,
     ) -> Result<ScenarioReport, ClientError> {
-        let (address, request) = (
-            address(&broker.host, broker.port.into()),
-            ScenarioRequest::Local(LocalRequest::List),
-        );
-        call((&address, None), &self.inner.credentials, &request, timeout).await
+        let address = address(&broker.host, broker.port.into());
+        call((&address, None), &self.inner.credentials, request, timeout).await
     }
 
     /// The live brokers.

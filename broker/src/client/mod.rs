@@ -85,6 +85,14 @@ pub struct ClientConfig {
 }
 
 impl ClientConfig {
+    /// The defaults, for a part of Ringfence itself.
+    pub(crate) fn of(name: &str, bootstrap: &str) -> ClientConfig {
+        ClientConfig {
+            software: format!("{name}/{}", env!("CARGO_PKG_VERSION")),
+            ..ClientConfig::new(bootstrap)
+        }
+    }
+
     /// The defaults, for bootstrap addresses separated by commas.
     #[must_use]
     pub fn new(bootstrap: &str) -> ClientConfig {

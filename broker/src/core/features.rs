@@ -30,12 +30,16 @@ impl FeatureLevel {
     pub(crate) const TIERING: FeatureLevel = FeatureLevel(6);
     /// The broker enforces `max.decompressed.message.bytes`. An older one would discard all settings of a topic that has it.
     pub(crate) const RECORD_LIMIT: FeatureLevel = FeatureLevel(7);
-    const CURRENT: FeatureLevel = FeatureLevel::RECORD_LIMIT;
+    /// The broker caps the minimum ISR at a partition's replicas. An older leader would commit nothing.
+    pub(crate) const CAPPED_MIN_ISR: FeatureLevel = FeatureLevel(8);
+    const CURRENT: FeatureLevel = FeatureLevel::CAPPED_MIN_ISR;
 
     pub(crate) fn of(incarnation: u64) -> FeatureLevel {
         FeatureLevel(incarnation >> RANDOM_BITS)
     }
 }
+
+pub(crate) const CAPPED_MIN_ISR: &str = "min.insync.replicas above the replication factor";
 
 /// Why a feature cannot be used yet.
 pub(crate) fn lacking(node: u32, feature: &str) -> String {

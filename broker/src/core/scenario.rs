@@ -1,9 +1,10 @@
 //! Fault scenarios: their validation, and the state that the threads of a broker share while they are armed.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use ringfence_engine::io::fault::CERTAIN;
 use ringfence_engine::io::rng::Rng;
@@ -12,11 +13,34 @@ use ringfence_engine::types::{PartitionId, TopicId};
 use super::fault::{DEFAULT_SEED, MAX_STALL_MS, RuleError, per_million};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::{Api, error_names};
-use crate::protocol::native::scenario::{Kind, Moment, Scenario, Started};
+use crate::protocol::native::scenario::{BROKER, COMMANDS, Kind, Moment, Scenario, Started};
 
 /// How long a broker runs between two pauses.
 const RUN_NS: u64 = 900_000_000;
 const APIS_WITH_TOPICS: [Api; 4] = [Api::Produce, Api::Fetch, Api::ListOffsets, Api::OffsetCommit];
+const APIS_WITH_GROUPS: [Api; 21] = [
+    Api::FindCoordinator,
+    Api::JoinGroup,
+    Api::SyncGroup,
+    Api::Heartbeat,
+    Api::LeaveGroup,
+    Api::ConsumerGroupHeartbeat,
+    Api::OffsetCommit,
+    Api::OffsetFetch,
+    Api::OffsetDelete,
+    Api::DescribeGroups,
+    Api::ConsumerGroupDescribe,
+    Api::DeleteGroups,
+    Api::ShareGroupHeartbeat,
+    Api::ShareGroupDescribe,
+    Api::ShareFetch,
+    Api::ShareAcknowledge,
+    Api::DescribeShareGroupOffsets,
+    Api::AlterShareGroupOffsets,
+    Api::DeleteShareGroupOffsets,
+    Api::AddOffsetsToTxn,
+    Api::TxnOffsetCommit,
+];
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ScenarioError {
@@ -42,6 +66,12 @@ pub(crate) enum ScenarioError {
     Code(String),
     #[error("only {APIS_WITH_TOPICS:?} can be limited to a topic; leave it out")]
     ApiWithoutTopics,
+    #[error(
+        "{0:?} names no group; choose an API that does, such as OffsetCommit or JoinGroup, or use the client id"
+    )]
+    ApiWithoutGroups(Api),
+    #[error("the duration must be at least 1 ms")]
+    Duration,
 }
 
 fn is_named(name: &str, text: &str) -> bool {
@@ -81,6 +111,7 @@ fn error_code(scenario: &Scenario) -> Result<i16, ScenarioError> {
 fn delays(kind: Kind) -> Option<(u32, u32)> {
     match kind {
         Kind::SlowBucket | Kind::SlowDisk => Some((1_000, MAX_STALL_MS)),
+        Kind::DelayResponse => Some((1_000, u32::MAX)),
         Kind::SlowNetwork => Some((50, 1_000)),
         Kind::PauseBroker => Some((100, 4_000)),
         _ => None,
@@ -92,6 +123,9 @@ fn check(scenario: &Scenario) -> Result<(), ScenarioError> {
     let max_delay = delays(kind).map_or(0, |(_, max)| max);
     let options = [
         ("api", scenario.api.is_some(), kind.hits_requests()),
+        ("client id", scenario.client_id.is_some(), kind.hits_requests()),
+        ("group", scenario.group.is_some(), kind.hits_requests()),
+        ("duration", scenario.duration_ms.is_some(), kind != Kind::Handover),
         ("count", scenario.count.is_some(), kind.hits_requests()),
         ("after", scenario.after.is_some(), kind.hits_requests()),
         (
@@ -117,6 +151,7 @@ fn check(scenario: &Scenario) -> Result<(), ScenarioError> {
         Some((name, ..)) => Err(ScenarioError::Inapplicable(kind, name)),
         None if scenario.partition.is_some() && scenario.topic.is_none() => Err(ScenarioError::NoTopic),
         None if scenario.count == Some(0) => Err(ScenarioError::Count),
+        None if scenario.duration_ms == Some(0) => Err(ScenarioError::Duration),
         None if scenario.seed.is_some() && scenario.probability.is_none() => {
             Err(ScenarioError::NoProbability)
         }
@@ -125,6 +160,9 @@ fn check(scenario: &Scenario) -> Result<(), ScenarioError> {
         }
         None if !APIS_WITH_TOPICS.contains(&api(scenario)?) && scenario.topic.is_some() => {
             Err(ScenarioError::ApiWithoutTopics)
+        }
+        None if !APIS_WITH_GROUPS.contains(&api(scenario)?) && scenario.group.is_some() => {
+            Err(ScenarioError::ApiWithoutGroups(api(scenario)?))
         }
         None => error_code(scenario).map(drop),
     }
@@ -158,12 +196,51 @@ pub(crate) fn complete(mut scenario: Scenario) -> Result<Scenario, ScenarioError
     Ok(scenario)
 }
 
-/// A seeded stream of decisions. Each follows from its position alone, whichever shard asks for it.
+/// Who has sent a request.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Sender<'a> {
+    /// With its client id.
+    Kafka(&'a [u8]),
+    /// With the `name/version` of its Hello.
+    Native(&'a str),
+}
+
+impl Sender<'_> {
+    fn is(self, client_id: &str) -> bool {
+        match self {
+            Sender::Kafka(own) => own == client_id.as_bytes(),
+            Sender::Native(software) => {
+                software == client_id || software.split('/').next() == Some(client_id)
+            }
+        }
+    }
+
+    fn is_observer(self) -> bool {
+        matches!(self, Sender::Native(_)) && (self.is(COMMANDS) || self.is(BROKER))
+    }
+}
+
+/// What the filters of a scenario see of a request.
+#[derive(Debug)]
+pub(crate) struct RequestFacts<'a> {
+    pub(crate) api: Api,
+    pub(crate) sender: Sender<'a>,
+    /// Each with its topic's name.
+    pub(crate) partitions: Vec<(PartitionId, &'a str)>,
+    pub(crate) groups: Vec<&'a str>,
+    pub(crate) is_in_cluster: bool,
+}
+
+/// Seeded streams of decisions. Each follows from its stream and position alone, whichever shard asks for it.
+///
+/// A single broker has one stream. In a cluster, each partition and group has its own, so that the hits do not depend on who leads it.
 #[derive(Debug)]
 struct Chance {
     per_million: u32,
     key: u64,
     draws: AtomicU64,
+    /// The positions of the streams of partitions and groups.
+    positions: Mutex<BTreeMap<u64, u64>>,
 }
 
 impl Chance {
@@ -175,11 +252,25 @@ impl Chance {
             per_million: per_million(probability)?,
             key: Rng::new(seed).bits(),
             draws: started.draws.unwrap_or(0).into(),
+            positions: Mutex::default(),
         }))
     }
 
-    fn draw(&self) -> bool {
-        let position = self.draws.fetch_add(1, SeqCst);
+    /// Topic ids are random, so a stream follows from the name.
+    fn stream(name: &str, index: u32) -> u64 {
+        name.bytes().fold(Rng::new(index.into()).bits(), |key, byte| {
+            Rng::new(key ^ u64::from(byte)).bits()
+        })
+    }
+
+    fn draw(&self, stream: Option<u64>) -> bool {
+        let mut position = self.draws.fetch_add(1, SeqCst);
+        if let Some(stream) = stream {
+            let mut positions = self.positions.lock().unwrap_or_else(PoisonError::into_inner);
+            let next = positions.entry(stream).or_default();
+            position = stream ^ *next;
+            *next += 1;
+        }
         Rng::new(self.key ^ position).odds(self.per_million.into(), CERTAIN.into())
     }
 }
@@ -195,6 +286,7 @@ pub(crate) struct Armed {
     fired: AtomicU64,
     /// The request that fired it has its response.
     is_answered: AtomicBool,
+    has_ended: AtomicBool,
 }
 
 impl Armed {
@@ -208,6 +300,7 @@ impl Armed {
             seen: started.seen.unwrap_or(0).into(),
             fired: started.fired.into(),
             is_answered: false.into(),
+            has_ended: started.ended.into(),
             started,
         })
     }
@@ -237,8 +330,49 @@ impl Armed {
             fired: self.fired(),
             seen: self.kind().hits_requests().then(|| self.seen.load(SeqCst)),
             draws: self.chance.as_ref().map(|it| it.draws.load(SeqCst)),
+            ended: self.has_ended(),
             ..self.started.clone()
         }
+    }
+
+    /// Whether its duration is over.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended.load(SeqCst)
+    }
+
+    pub(crate) fn end(&self) {
+        self.has_ended.store(true, SeqCst);
+    }
+
+    /// Whether it had fired before this process replaced another.
+    pub(crate) fn has_fired_earlier(&self) -> bool {
+        self.started.fired > 0
+    }
+
+    /// Whether it fails the disk for one topic only.
+    pub(crate) fn fails_topic(&self) -> bool {
+        matches!(self.kind(), Kind::DiskFull | Kind::DiskFailure) && self.topic.is_some()
+    }
+
+    /// Crashes are about a record, whoever writes it.
+    fn applies_to(&self, sender: Sender<'_>) -> bool {
+        match &self.scenario().client_id {
+            Some(client_id) => sender.is(client_id),
+            None => self.kind().is_crash() || !sender.is_observer(),
+        }
+    }
+
+    fn matches(&self, request: &RequestFacts<'_>) -> bool {
+        let group = self.scenario().group.as_deref();
+        (self.topic.is_none() || request.partitions.iter().any(|(at, _)| self.covers(*at)))
+            && group.is_none_or(|group| request.groups.contains(&group))
+    }
+
+    fn stream(&self, request: &RequestFacts<'_>) -> Option<u64> {
+        let partition = request.partitions.iter().find(|(at, _)| self.covers(*at));
+        let group = request.groups.first().map(|group| (*group, u32::MAX));
+        let (name, index) = group.or(partition.map(|(at, topic)| (*topic, at.index)))?;
+        request.is_in_cluster.then(|| Chance::stream(name, index))
     }
 
     pub(crate) fn covers(&self, at: PartitionId) -> bool {
@@ -260,11 +394,14 @@ impl Armed {
         self.seen.fetch_add(1, SeqCst) >= self.scenario().after.unwrap_or(0)
     }
 
-    /// Decides on a request that is past those to skip. `lose-response` fires only with the response.
-    fn takes_request(&self) -> bool {
+    /// Decides on a request that is past those to skip.
+    fn takes_request(&self, request: &RequestFacts<'_>) -> bool {
         self.fired() < self.limit()
-            && self.chance.as_ref().is_none_or(Chance::draw)
-            && (self.kind() == Kind::LoseResponse || self.fire())
+            && self
+                .chance
+                .as_ref()
+                .is_none_or(|it| it.draw(self.stream(request)))
+            && (self.kind().hits_response() || self.fire())
     }
 
     /// Takes one of the requests that it may hit, if any is left.
@@ -298,10 +435,14 @@ impl Armed {
         self.is_answered.load(SeqCst)
     }
 
-    /// Returns whether the response is lost.
+    /// Returns whether it hits the response.
     pub(crate) fn on_response(&self, has_error: bool) -> bool {
         self.is_answered.store(true, SeqCst);
-        self.kind() == Kind::LoseResponse && !has_error && self.fire()
+        match self.kind() {
+            Kind::LoseResponse => !has_error && self.fire(),
+            Kind::DelayResponse => self.fire(),
+            _ => false,
+        }
     }
 }
 
@@ -311,29 +452,50 @@ pub(crate) struct ArmedScenarios {
     pub(crate) all: Vec<Arc<Armed>>,
     /// The broker serves nothing but requests about scenarios.
     pub(crate) is_down: bool,
+    /// The broker belongs to `ringfence dev`.
+    pub(crate) is_disposable: bool,
 }
 
 impl ArmedScenarios {
-    fn watching(&self, api: Api) -> impl Iterator<Item = &Arc<Armed>> {
-        (self.all.iter())
-            .filter(move |it| (it.kind().hits_requests() || it.kind().is_crash()) && it.api == api)
+    fn watching(&self, api: Api, sender: Sender<'_>) -> impl Iterator<Item = &Arc<Armed>> {
+        let watchers = self
+            .all
+            .iter()
+            .filter(|it| it.kind().hits_requests() || it.kind().is_crash());
+        watchers.filter(move |it| it.api == api && it.applies_to(sender))
     }
 
-    pub(crate) fn waiting_for(&self, api: Api) -> impl Iterator<Item = &Arc<Armed>> {
-        self.watching(api).filter(|it| it.fired() < it.limit())
+    pub(crate) fn wait_for(&self, api: Api, sender: Sender<'_>) -> bool {
+        self.watching(api, sender).any(|it| it.fired() < it.limit())
     }
 
-    /// The first scenario that hits a request about these partitions.
+    pub(crate) fn has(&self, armed: &Arc<Armed>) -> bool {
+        self.all.iter().any(|it| Arc::ptr_eq(it, armed))
+    }
+
+    /// Whether any slowness of the broker is the host's doing, on which a test must not depend.
+    pub(crate) fn excuse_slowness(&self) -> bool {
+        let slows = |it: &Arc<Armed>| match it.kind() {
+            Kind::SlowDisk => it.topic.is_none(),
+            kind => matches!(
+                kind,
+                Kind::SlowNetwork | Kind::PartitionNetwork | Kind::PauseBroker
+            ),
+        };
+        self.is_disposable && !self.all.iter().any(slows)
+    }
+
+    /// The first scenario that hits a request.
     ///
     /// The later ones count the request too, so that each hits its own Nth. They do not draw for it: with the same
     /// seed, they would only ever choose requests that are taken.
-    pub(crate) fn hit(&self, api: Api, partitions: &[PartitionId]) -> Option<Arc<Armed>> {
+    pub(crate) fn hit(&self, request: &RequestFacts<'_>) -> Option<Arc<Armed>> {
         let matching = self
-            .watching(api)
-            .filter(|it| it.topic.is_none() || partitions.iter().any(|at| it.covers(*at)));
+            .watching(request.api, request.sender)
+            .filter(|it| it.matches(request));
         let mut hit = None;
         for armed in matching {
-            if armed.count_request() && hit.is_none() && armed.takes_request() {
+            if armed.count_request() && hit.is_none() && armed.takes_request(request) {
                 hit = Some(Arc::clone(armed));
             }
         }
@@ -364,14 +526,71 @@ mod tests {
                 .into_iter()
                 .map(|it| Arc::new(Armed::new(it).unwrap()))
                 .collect(),
-            is_down: false,
+            ..ArmedScenarios::default()
+        }
+    }
+
+    fn produce(partition: Option<(&str, u32)>) -> RequestFacts<'_> {
+        let named = |(name, index)| {
+            (
+                PartitionId {
+                    topic: TopicId::default(),
+                    index,
+                },
+                name,
+            )
+        };
+        RequestFacts {
+            api: Api::Produce,
+            sender: Sender::Kafka(b"app"),
+            partitions: Vec::from_iter(partition.map(named)),
+            groups: Vec::new(),
+            is_in_cluster: partition.is_some(),
+        }
+    }
+
+    #[test]
+    fn in_a_cluster_each_partition_has_its_own_hits_wherever_it_is_led() {
+        let broker = || arm([started(json!({"probability": 0.3}))]);
+        let ask = |broker: &ArmedScenarios, index| broker.hit(&produce(Some(("t", index)))).is_some();
+        let (apart, together) = ([broker(), broker()], broker());
+        let mut differences = 0;
+        for _ in 0..100 {
+            let hits = [ask(&apart[0], 0), ask(&apart[1], 1)];
+            assert_eq!([ask(&together, 0), ask(&together, 1)], hits);
+            differences += u32::from(hits[0] != hits[1]);
+        }
+        assert!((25..60).contains(&differences), "{differences}");
+    }
+
+    #[test]
+    fn observers_are_hit_only_by_name() {
+        for (client_id, sender, is_hit) in [
+            (None, Sender::Native("ringfence/0.6.0"), true),
+            (None, Sender::Native("ringfence-cli/0.6.0"), false),
+            (None, Sender::Native("ringfence-broker/0.6.0"), false),
+            (None, Sender::Kafka(b"ringfence-cli"), true),
+            (Some("ringfence-cli"), Sender::Native("ringfence-cli/0.6.0"), true),
+            (Some("app"), Sender::Kafka(b"app"), true),
+            (Some("app"), Sender::Kafka(b"app/2"), false),
+        ] {
+            let scenarios = arm([started(json!({"client_id": client_id}))]);
+            let request = RequestFacts {
+                sender,
+                ..produce(None)
+            };
+            assert_eq!(
+                scenarios.hit(&request).is_some(),
+                is_hit,
+                "{client_id:?} {sender:?}"
+            );
         }
     }
 
     /// Which of so many requests are hit, counted from 1.
     fn hits(scenarios: &ArmedScenarios, requests: u32) -> Vec<u32> {
         (1..=requests)
-            .filter(|_| scenarios.hit(Api::Produce, &[]).is_some())
+            .filter(|_| scenarios.hit(&produce(None)).is_some())
             .collect()
     }
 
@@ -436,6 +655,10 @@ mod tests {
         assert_eq!(
             sent(json!({"probability": 0.5}))["arm_selective"]["probability"],
             0.5
+        );
+        assert_eq!(
+            sent(json!({"duration_ms": 5, "after": 2}))["arm_narrowed"]["duration_ms"],
+            5
         );
         let plain = json!(complete(started(json!({})).scenario).unwrap());
         assert!(

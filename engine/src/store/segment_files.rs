@@ -464,7 +464,7 @@ impl Store {
             return;
         };
         self.allocator.back_off(now, no, log, error);
-        if error == DiskError::NoSpace && allocation::has_unwritten(log) {
+        if error == DiskError::NoSpace && allocation::has_unwritten(log) && !self.shortages.is_excused(no) {
             self.write_back.set_full(true);
         }
         self.checkpoint.carry_displaced(no, &mut self.logs);

@@ -61,6 +61,8 @@ pub(crate) struct ShortageWatch {
     current: Option<Shortage>,
     /// Logs that have not allocated since they failed.
     failed: BTreeSet<LogNo>,
+    /// Logs whose failures are injected for them alone.
+    excused: BTreeSet<LogNo>,
     probing: Option<LogNo>,
     probe_at: u64,
     free_at: u64,
@@ -86,9 +88,16 @@ impl ShortageWatch {
 
     /// A log could not get its directory, a file or space.
     pub(crate) fn log_failed(&mut self, now: u64, no: LogNo, error: DiskError) {
+        if self.is_excused(no) {
+            return;
+        }
         self.failed.insert(no);
         (self.probing, self.probe_at) = (None, now + PROBE_NS);
         self.note(now, Shortage::of(error));
+    }
+
+    pub(crate) fn is_excused(&self, no: LogNo) -> bool {
+        self.excused.contains(&no)
     }
 
     /// A log has allocated space, or needs none any more.
@@ -156,6 +165,12 @@ impl Store {
         if self.watches_shortages() {
             self.shortages = ShortageWatch::default();
         }
+    }
+
+    /// Until [`Store::forget_shortage`], the partition's failures to get space say nothing about the disk.
+    #[doc(hidden)]
+    pub fn excuse_failures(&mut self, partition: crate::types::PartitionId) {
+        self.shortages.excused.extend(self.find_no(partition));
     }
 
     pub(super) fn watches_shortages(&self) -> bool {

@@ -43,7 +43,7 @@ func TestLeaderCrash(t *testing.T) {
 
 		must(t, publish(deadline(t), newClient(t, cluster, options...), order))
 
-		wantFired(t, cluster, "kill-leader")
+		cluster.Wait("kill-leader", 1)
 		return storedOrders(t, cluster)
 	}
 	t.Run("bug: acks=1 loses the order", func(t *testing.T) {

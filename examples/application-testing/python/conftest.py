@@ -22,6 +22,7 @@ class Cluster:
         """Starts a scenario, with options such as `topic="orders"`.
 
         `after=2` hits the third request, and `probability=0.3, seed=7` the same random ones in each run.
+        `client_id` and `group` narrow it to one client, and `duration_ms` ends it.
         """
         self._request("POST", json.dumps({"scenario": scenario, **options}))
 
@@ -30,14 +31,18 @@ class Cluster:
         scenarios = self._request("GET")["scenarios"]
         return sum(entry["fired"] for entry in scenarios if entry["scenario"] == scenario)
 
+    def wait(self, scenario: str, fired: int = 1) -> None:
+        """Returns once the scenario has fired that often, and fails after 30 s."""
+        self._request("GET", query=f"?wait={scenario}&fired={fired}")
+
     def clear(self) -> None:
         """Ends all scenarios, and waits for crashed brokers to restart."""
         self._request("DELETE")
         self._request("GET")
 
-    def _request(self, method: str, body: str | None = None) -> Any:
+    def _request(self, method: str, body: str | None = None, query: str = "") -> Any:
         with closing(HTTPConnection(self.admin, timeout=60)) as connection:
-            connection.request(method, "/api/v1/faults", body, {"Content-Type": "application/json"})
+            connection.request(method, f"/api/v1/faults{query}", body, {"Content-Type": "application/json"})
             response = connection.getresponse()
             if response.status != HTTPStatus.OK:
                 raise RuntimeError(f"{method} faults: {response.status} {response.read().decode()}")

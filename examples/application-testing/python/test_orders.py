@@ -73,6 +73,7 @@ def test_leader_crash(ringfence: StartCluster, acks: str, copies: int) -> None:
 
     assert publish(new_producer(cluster, {"acks": acks}), b"order-1")
 
+    cluster.wait("kill-leader")
     assert cluster.fired("kill-leader") == 1
     assert stored_orders(cluster) == [b"order-1"] * copies
 

@@ -129,7 +129,7 @@ def budgets():
 
 def refusals():
     with dev() as (clients, cli):
-        clients.fail("create @ 1 min.insync.replicas=2")
+        clients.fail("create @ 1 min.insync.replicas=0")
         clients.do("create @ 1 flush.messages=1 segment.bytes=65536", "producer", "send @ 10")
         cli(f"fault scenario fail-requests --api DeleteTopics --error TOPIC_AUTHORIZATION_FAILED --count {len(PROBES)}")
         clients.fail("delete missing")

@@ -42,6 +42,7 @@ mod networks;
 mod pair;
 mod probes;
 mod returning;
+mod scenario_filters;
 mod scenarios;
 mod security;
 mod setting_effects;

@@ -204,7 +204,8 @@ fn after_hits_the_nth_matching_request_of_all_shards() {
     for scenario in ["lose-response", "disconnect", "fail-requests"] {
         sandbox.fault(&format!("scenario {scenario} --topic t --after 4 --count 2"));
         assert_eq!(sandbox.produce(("other", 0), "uncounted", ALL).ok(), Some(0));
-        sandbox.append("the native port counts too");
+        sandbox.append("a command does not count");
+        assert_eq!(failures(&sandbox, 1..=1), [0; 0]);
         let listing = sandbox.run("fault list", "");
         assert!(
             listing.contains("after=4") && listing.contains("it has seen 1 matching"),

@@ -40,6 +40,7 @@ enum Action {
     Scenario(Box<scenario::Start>),
     Add(Box<Add>),
     List(List),
+    Wait(scenario::Await),
     Clear(Clear),
 }
 
@@ -140,6 +141,7 @@ impl Fault {
             Action::Scenario(start) => start.run().await,
             Action::Add(add) => add.run().await,
             Action::List(list) => list.run().await,
+            Action::Wait(wait) => wait.run().await,
             Action::Clear(clear) => clear.run().await,
         }
     }

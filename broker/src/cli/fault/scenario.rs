@@ -10,6 +10,7 @@ use crate::client::scenarios::ScenarioClient;
 use crate::client::{Client, ClientConfig, ClientError};
 use crate::protocol::native::cause::RefusalCause;
 use crate::protocol::native::scenario::{LocalRequest, Scenario, ScenarioReport, ScenarioRequest};
+use crate::server::scenarios::wait::{Unmet, Wait};
 
 /// A broker that a scenario has just taken down refuses connections for a moment.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -23,6 +24,9 @@ const PATIENCE: Duration = Duration::from_secs(5);
   ringfence fault scenario lose-response
   ringfence fault scenario kill-leader --topic orders --partition 1
   ringfence fault scenario fail-requests --api OffsetCommit --error NOT_COORDINATOR --count 3
+  ringfence fault scenario delay-response --api OffsetCommit --group billing --delay-ms 40s
+  ringfence fault scenario hang-requests --client-id checkout
+  ringfence fault scenario kill-leader --broker 2 --duration-ms 5s
   ringfence fault scenario lose-response --after 2
   ringfence fault scenario disconnect --api Fetch --probability 0.1 --seed 42
 
@@ -38,7 +42,37 @@ impl Start {
     pub(super) async fn run(self) -> Result<(), CliError> {
         let scenario = crate::core::scenario::complete(self.scenario)
             .map_err(|error| CliError::Usage(error.to_string()))?;
-        let report = call(&self.remote, ScenarioRequest::Start(scenario)).await?;
+        let report = call(&self.remote, ScenarioRequest::Start(scenario.into())).await?;
+        if self.remote.json {
+            output::json(&report)
+        } else {
+            print(&report)
+        }
+    }
+}
+
+/// Wait until a scenario has fired
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  ringfence fault wait lose-response
+  ringfence fault wait fail-requests --fired 3 --timeout-ms 10s")]
+pub(super) struct Await {
+    #[command(flatten)]
+    wait: Wait,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+impl From<Unmet> for CliError {
+    fn from(unmet: Unmet) -> CliError {
+        CliError::failed(unmet.to_string())
+    }
+}
+
+impl Await {
+    pub(super) async fn run(self) -> Result<(), CliError> {
+        let list = async || Ok::<_, CliError>(request(&self.remote, &ScenarioRequest::List).await?);
+        let report = self.wait.run(list).await?;
         if self.remote.json {
             output::json(&report)
         } else {
@@ -115,7 +149,7 @@ pub(super) fn print(report: &ScenarioReport) -> Result<(), CliError> {
         table.row(vec![
             started.scenario.kind.to_string(),
             started.fired.to_string(),
-            started.scenario.options(),
+            started.scenario.options() + if started.ended { " (ended)" } else { "" },
         ]);
     }
     if !table.is_empty() {

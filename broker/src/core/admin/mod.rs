@@ -8,6 +8,7 @@ mod relay;
 mod report;
 mod requests;
 mod single_node;
+mod thin_topics;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -114,6 +115,7 @@ pub(crate) struct AdminService<S> {
     /// This broker's problems, as figures of its report.
     problems: Vec<MetricValue>,
     held: held::HeldTopics,
+    thin: thin_topics::ThinTopics,
     /// Deleted replicas that the controller must be told of.
     dropped: Vec<PartitionsDropped>,
     suspects: FailedReplicas,
@@ -161,6 +163,7 @@ impl<S: MetadataStore> AdminService<S> {
             copy: MetadataCopy::default(),
             problems: Vec::new(),
             held: held::HeldTopics::default(),
+            thin: thin_topics::ThinTopics::default(),
             dropped: Vec::new(),
             suspects: FailedReplicas::default(),
             is_verified: false,
@@ -294,6 +297,7 @@ impl<S: MetadataStore> AdminService<S> {
 
     fn send_topics(&mut self, job: Job, topics: Vec<Arc<Topic>>, commands: &mut Commands) {
         self.held.on_changed(&topics);
+        self.thin.on_changed(&topics);
         let token = self.open(job);
         let epoch = self.epoch;
         commands.extend(self.shards().map(|shard| {
@@ -328,6 +332,11 @@ impl<S: MetadataStore> AdminService<S> {
     /// The topics' held changes, if they have changed since the last call.
     pub(crate) fn take_held(&mut self) -> Option<Vec<crate::core::health::Held>> {
         self.held.take_if_changed()
+    }
+
+    /// The warnings of topics with fewer replicas than their minimum ISR, if they have changed since the last call.
+    pub(crate) fn take_thin_topics(&mut self) -> Option<Vec<String>> {
+        self.thin.take_if_changed()
     }
 
     pub(crate) fn set_problems(&mut self, figures: Vec<MetricValue>) {
@@ -453,6 +462,8 @@ impl<S: MetadataStore> AdminService<S> {
         Self::note_settings(&mut self.catalog, &update.topics);
         self.held.on_changed(&update.topics);
         self.held.retain(|id| records.topic(id).is_some());
+        self.thin.on_changed(&update.topics);
+        self.thin.retain(|id| records.topic(id).is_some());
         if !self.is_verified && records.are_replicas_verified(self.node.node.0) {
             self.catalog.mark_verified()?;
             self.is_verified = true;

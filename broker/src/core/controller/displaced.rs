@@ -118,7 +118,7 @@ impl Displaced {
         let is_settled = |node| next.eligible.contains(&node) && brokers.may_serve(node, at);
         entries.retain(|it| it.applies_to(next, settings) && !is_settled(it.node));
         // After the minimum was lowered, commits may have passed the eligible replicas.
-        let trusts_eligible = record.has_voters() || (record.isr.len() as u32) < settings.min_insync_replicas;
+        let trusts_eligible = record.has_voters() || (record.isr.len() as u32) < record.min_isr(settings);
         let complete = candidates(record).filter(|node| trusts_eligible || record.isr.contains(node));
         for node in complete.filter(|node| candidates(next).all(|other| other != *node)) {
             let entry = brokers

@@ -91,7 +91,7 @@ impl Controller {
         ensure(
             record.eligible.is_empty()
                 || record.has_voters()
-                || (record.isr.len() as u32) < settings.min_insync_replicas,
+                || (record.isr.len() as u32) < record.min_isr(settings),
             "replicas are eligible only while the ISR is below its minimum",
         )?;
         if record.leader.is_some() {

@@ -141,6 +141,9 @@ impl Controller {
         if level < FeatureLevel::RECORD_LIMIT && self.topics().any(|it| it.config.has_record_limit()) {
             return Some(crate::settings::RECORD_LIMIT);
         }
+        if level < FeatureLevel::CAPPED_MIN_ISR && self.topics().any(Topic::lacks_replicas_for_min_isr) {
+            return Some(crate::core::features::CAPPED_MIN_ISR);
+        }
         if level < FeatureLevel::DRIVES && self.brokers.have_several_drives() {
             return Some("several log.dirs");
         }

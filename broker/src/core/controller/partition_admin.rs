@@ -101,9 +101,11 @@ impl Controller {
             least = most;
             config.derive_min_isr(least);
         }
-        indexes
-            .iter()
-            .try_for_each(|index| check_count(counts[*index as usize].into(), least))?;
+        for index in indexes.iter().map(|index| *index as usize) {
+            // A partition that has fewer already may keep them.
+            let least = least.min(topic.partitions[index].full_replica_count().into());
+            check_count(counts[index].into(), least)?;
+        }
         if moves.iter().any(reduces) {
             // Otherwise the replicas would be added again.
             config.goal = shortfall::overruled(topic);

@@ -3,7 +3,7 @@
 //! Only an outlier against *all* other brokers is slow, so load that slows several moves nothing. The verdict only triggers
 //! ordinary elections and ISR changes, and is not stored.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::PartitionId;
 
@@ -53,6 +53,8 @@ pub(super) struct SlowBrokers {
     /// By [`SlowPart`].
     overloads: [Overload; 2],
     ignores_losses_until: u64,
+    /// It outlasts their reports, because a starved broker sends none.
+    spared: BTreeSet<u32>,
 }
 
 impl SlowBrokers {
@@ -70,6 +72,10 @@ impl SlowBrokers {
             (self.overloads, self.ignores_losses_until) = (Default::default(), now + LOSS_MEMORY_NS);
             self.suspects.retain(|(it, _)| it.node != node);
         }
+        match latencies.is_spared {
+            true => self.spared.insert(node),
+            false => self.spared.remove(&node),
+        };
         if now < self.ignores_losses_until {
             latencies.lossy_peers.clear();
         }
@@ -79,6 +85,8 @@ impl SlowBrokers {
     /// Returns the verdict. `may_be_slow` selects the brokers that it can apply to.
     pub(super) fn review(&mut self, now: u64, may_be_slow: impl Fn(u32) -> bool) -> Option<SlowBroker> {
         self.reports.retain(|_, (at, _)| now < *at + REPORT_LIFETIME_NS);
+        let spared = self.spared.clone();
+        let may_be_slow = |node| may_be_slow(node) && !spared.contains(&node);
         if let Some(ended) = self.verdict.take_if(|it| !may_be_slow(it.node)) {
             self.overloads[ended.part as usize].forget_last();
         }

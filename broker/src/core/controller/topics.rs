@@ -189,7 +189,8 @@ impl Controller {
         }
         let settings = config.over(self.defaults.agreed());
         self.settings.limits.check_settings(&config).map_err(refused)?;
-        check_replicas(&settings, factor, self.size()).map_err(refused)?;
+        check_replicas(factor, self.size()).map_err(refused)?;
+        self.check_min_isr(settings.min_insync_replicas, factor)?;
         let restored = config
             .begin_tier(&request.name, &settings, self.tier_support())
             .map_err(|error| refused(error.into()))?;
@@ -259,6 +260,17 @@ impl Controller {
         self.brokers.first_below(level).map_or(Ok(()), |node| {
             Err(Refusal::because(error, features::lacking(node, feature)))
         })
+    }
+
+    fn check_min_isr(&self, min_isr: u32, factor: u16) -> Result<()> {
+        match min_isr > u32::from(factor) {
+            true => self.require(
+                FeatureLevel::CAPPED_MIN_ISR,
+                features::CAPPED_MIN_ISR,
+                WireError::InvalidConfig,
+            ),
+            false => Ok(()),
+        }
     }
 
     fn tier_support(&self) -> TierSupport {
@@ -408,7 +420,7 @@ impl Controller {
             return Err(Refusal::because(WireError::InvalidRequest, message));
         }
         let (added, factor) = (request.total - present, stored.topic.max_replica_count());
-        check_replicas(&stored.topic.settings, factor, self.size())
+        check_replicas(factor, self.size())
             .and_then(|()| check_added(&request.assignment, added, factor, &self.assignable()))
             .and_then(|()| {
                 check_drives(
@@ -469,7 +481,7 @@ impl Controller {
             .limits
             .check_change(&stored.topic.config, &topic.config)
             .map_err(refused)?;
-        check_replicas(&topic.settings, factor, u16::MAX).map_err(refused)?;
+        self.check_min_isr(topic.settings.min_insync_replicas, factor)?;
         self.check_memory(Some(TopicShape::of(&stored.topic)), TopicShape::of(topic))?;
         Ok(self.store_change(call, request, changed.topic, out))
     }

@@ -25,6 +25,7 @@ mod share_io;
 mod submission;
 #[cfg(test)]
 mod tests;
+mod withheld;
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -44,6 +45,7 @@ use crate::core::listener::{ConnectionQuota, Incoming, Removed};
 use crate::core::message::{Handover, LoginCall, Message, SecurityEvent};
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::replica::leader::FollowerIdentity as Replica;
+use crate::core::scenario::ArmedScenarios;
 use crate::core::security::{Access, Authorizer, LogBudget};
 use crate::core::share::{ShareIo, ShareIoResult, ShareMessage, ShareResult};
 use crate::core::stats::ShardStats;
@@ -73,6 +75,7 @@ use operation::{NativeCall, Operation, OperationResult, ReplyTo};
 use router::Router;
 use sessions::Session;
 use std::collections::BTreeMap;
+use withheld::Withheld;
 
 /// The index of the Kafka listener in a shard's reactor. The native listener comes first.
 pub const KAFKA_LISTENER: u16 = 1;
@@ -137,6 +140,7 @@ pub(crate) struct Frontend {
     follower_fetches: Table<NativeCall>,
     json_calls: JsonCalls,
     scenarios: NativeScenarios,
+    withheld: Withheld,
     metering: Metering,
     dense: DenseFetches,
     actions: VecDeque<Action>,
@@ -166,6 +170,7 @@ impl Frontend {
             follower_fetches: Table::default(),
             json_calls: JsonCalls::default(),
             scenarios: NativeScenarios::default(),
+            withheld: Withheld::default(),
             metering: Metering::new(stats),
             dense: DenseFetches::default(),
             actions: VecDeque::new(),
@@ -216,6 +221,7 @@ impl Frontend {
             .next_deadline()
             .into_iter()
             .chain(self.kafka.next_deadline())
+            .chain(self.withheld.next_wake())
             .chain(self.has_work_for_next_turn().then_some(0))
             .min()
     }
@@ -230,9 +236,14 @@ impl Frontend {
         self.router.send_deferred(cx.out);
         self.listener.tick(cx.now, &mut cx.out.net);
         self.kafka.tick(cx, &mut self.listener);
+        self.withheld.tick(cx, &mut self.listener);
         for (call, response) in self.dense.turn(cx.metadata.tuning()) {
             self.respond(cx, call, response);
         }
+    }
+
+    pub(crate) fn on_scenarios(&mut self, scenarios: &ArmedScenarios) {
+        self.withheld.keep_only(scenarios);
     }
 
     pub(crate) fn turn_end(&mut self, out: &mut Outbox) {
@@ -244,6 +255,7 @@ impl Frontend {
     pub(crate) fn begin_stop(&mut self, out: &mut Outbox) {
         self.is_stopping = true;
         self.listener.stop_accepting();
+        self.withheld.keep_only(&ArmedScenarios::default());
         // The owners are stopping too.
         while self.router.has_deferred() {
             self.router.send_deferred(out);
@@ -589,6 +601,13 @@ impl Frontend {
         match output {
             kafka::Output::Submit(operation, reply_to) => self.submit(cx, operation, reply_to),
             kafka::Output::Respond(conn, seq, frame) => self.respond_kafka(cx, conn, seq, frame),
+            // Scenarios hit no envelopes, so the frame is complete.
+            kafka::Output::Delay(conn, seq, frame, scenario) => {
+                self.withheld.delay(cx, (conn, seq), frame, scenario);
+            }
+            kafka::Output::Hang(conn, seq, scenario) => {
+                self.withheld.hang(cx, &mut self.listener, (conn, seq), scenario);
+            }
             kafka::Output::Security(call) => cx.out.send_to_control(Message::SecurityAdmin(call)),
             kafka::Output::Close(conn) => self.listener.close(conn, false, &mut cx.out.net),
             kafka::Output::Hurry(conn) => self.router.hurry_fetches(Some(conn), cx.out),
@@ -600,6 +619,9 @@ impl Frontend {
         let Incoming {
             conn, seq, protocol, ..
         } = incoming;
+        if self.withheld.is_hung(conn) {
+            return self.listener.skip(cx.now, conn, seq, &mut cx.out.net);
+        }
         if cx.metadata.security().is_none()
             && !self.listener.caller(conn).is_some_and(|caller| caller.is_broker)
         {

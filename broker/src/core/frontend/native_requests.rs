@@ -255,17 +255,23 @@ impl Frontend {
             self.screens
                 .insert((conn, seq), Screen::request(access, cx.metadata, &mut request)?);
         }
-        let dispatch = native::dispatch(cx.metadata, self.listener.replica(conn), request)?;
-        if let (Some(scenarios), Dispatch::Submit(operation)) = (cx.metadata.scenarios(), &dispatch)
-            && let Some(interception) = self.scenarios.intercept(scenarios, call, operation)
+        if cx.metadata.scenarios().is_some_and(|it| !it.all.is_empty())
+            && let Some(state) = self.listener.state(conn)
+            && let Some(interception) =
+                self.scenarios
+                    .intercept(cx.metadata, (call, &state.software), &mut request)
         {
-            if let Interception::Refuse(refusal) = interception {
-                return Err(refusal);
-            }
             self.screens.remove(&(conn, seq));
-            self.listener.close(conn, false, &mut cx.out.net);
+            match interception {
+                Interception::Refuse(refusal) => return Err(refusal),
+                Interception::Hang(scenario) => {
+                    self.withheld.hang(cx, &mut self.listener, (conn, seq), scenario);
+                }
+                Interception::Close => self.listener.close(conn, false, &mut cx.out.net),
+            }
             return Ok(());
         }
+        let dispatch = native::dispatch(cx.metadata, self.listener.replica(conn), request)?;
         match dispatch {
             Dispatch::Respond(response) => self.respond(cx, call, response),
             Dispatch::Submit(Operation::Produce(request)) if request.acks == Acks::None => {

@@ -4,69 +4,111 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfence_engine::io::ConnId;
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::PartitionId;
 
-use super::operation::{NativeCall, Operation};
+use super::native::response::insert_failed;
+use super::operation::NativeCall;
 use crate::core::call::Seq;
-use crate::core::scenario::{Armed, ArmedScenarios};
+use crate::core::metadata_cache::MetadataCache;
+use crate::core::scenario::{Armed, RequestFacts, Sender};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::Api;
 use crate::protocol::native::scenario::Kind;
-use crate::protocol::native::{Acks, Refusal};
+use crate::protocol::native::{Acks, Refusal, Request, Response};
 
 pub(super) enum Interception {
     Close,
+    Hang(Arc<Armed>),
     Refuse(Refusal),
+}
+
+#[derive(Debug)]
+struct Hit {
+    scenario: Arc<Armed>,
+    /// The items that were taken out of the request, with their positions.
+    failed: Vec<(usize, PartitionId, WireError)>,
 }
 
 /// The requests in progress that a scenario has hit.
 #[derive(Debug, Default)]
-pub(super) struct NativeScenarios(BTreeMap<(ConnId, Seq), Arc<Armed>>);
+pub(super) struct NativeScenarios(BTreeMap<(ConnId, Seq), Hit>);
 
 impl NativeScenarios {
     #[cold]
     pub(super) fn intercept(
         &mut self,
-        scenarios: &ArmedScenarios,
-        call: NativeCall,
-        operation: &Operation,
+        metadata: &MetadataCache,
+        (call, software): (NativeCall, &str),
+        request: &mut Request<BufSlice>,
     ) -> Option<Interception> {
-        let (api, partitions, has_response): (_, Vec<_>, _) = match operation {
-            Operation::Produce(request) => (
+        let (api, partitions, has_response): (_, Vec<_>, _) = match &*request {
+            Request::Produce(request) => (
                 Api::Produce,
-                request.batches.iter().map(|(_, it)| it.partition).collect(),
+                request.batches.iter().map(|it| it.partition).collect(),
                 request.acks != Acks::None,
             ),
-            Operation::Fetch(request) => (
+            Request::Fetch(request) if request.replica.is_none() => (
                 Api::Fetch,
                 request.partitions.iter().map(|it| it.partition).collect(),
                 true,
             ),
             _ => return None,
         };
-        let armed = scenarios.hit(api, &partitions)?;
-        match armed.kind() {
-            Kind::FailRequests if has_response => {
-                let error = WireError::from_code(armed.error()).unwrap_or(WireError::UnknownServerError);
-                Some(Interception::Refuse(Refusal::because(
-                    error,
-                    "injected by the scenario fail-requests",
-                )))
+        let named = |at: &PartitionId| (*at, metadata.topic(at.topic).map_or("", |it| &it.name));
+        let scenario = metadata.scenarios()?.hit(&RequestFacts {
+            api,
+            sender: Sender::Native(software),
+            partitions: partitions.iter().map(named).collect(),
+            groups: Vec::new(),
+            is_in_cluster: !metadata.brokers().is_empty(),
+        })?;
+        let error = WireError::from_code(scenario.error()).unwrap_or(WireError::UnknownServerError);
+        let mut failed = Vec::new();
+        match scenario.kind() {
+            Kind::FailRequests if !has_response => return Some(Interception::Close),
+            Kind::FailRequests if partitions.iter().all(|at| scenario.covers(*at)) => {
+                let refusal = Refusal::because(error, "injected by the scenario fail-requests");
+                return Some(Interception::Refuse(refusal));
             }
-            Kind::FailRequests | Kind::Disconnect => Some(Interception::Close),
-            _ => {
-                self.0
-                    .extend(has_response.then_some(((call.conn, call.seq), armed)));
-                None
+            Kind::FailRequests => {
+                let covered = partitions
+                    .iter()
+                    .enumerate()
+                    .filter(|(_, at)| scenario.covers(**at));
+                failed.extend(covered.map(|(position, at)| (position, *at, error)));
+                remove_covered(request, &scenario);
             }
+            Kind::Disconnect => return Some(Interception::Close),
+            Kind::HangRequests => return Some(Interception::Hang(scenario)),
+            _ => {}
         }
+        self.0
+            .extend(has_response.then_some(((call.conn, call.seq), Hit { scenario, failed })));
+        None
     }
 
+    /// Adds the failed items to a response, and returns the scenario that has hit its request.
     #[inline]
-    pub(super) fn loses_response(&mut self, call: NativeCall, has_error: bool) -> bool {
-        !self.0.is_empty()
-            && self
-                .0
-                .remove(&(call.conn, call.seq))
-                .is_some_and(|armed| armed.on_response(has_error))
+    pub(super) fn complete(
+        &mut self,
+        call: NativeCall,
+        response: &mut Response<BufSlice>,
+    ) -> Option<Arc<Armed>> {
+        let Hit { scenario, failed } = self.0.remove(&(call.conn, call.seq))?;
+        insert_failed(response, failed);
+        Some(scenario)
+    }
+}
+
+fn remove_covered(request: &mut Request<BufSlice>, scenario: &Armed) {
+    match request {
+        Request::Produce(request) => request.batches.retain(|it| !scenario.covers(it.partition)),
+        Request::Fetch(request) => {
+            request.partitions.retain(|it| !scenario.covers(it.partition));
+            // Errors are reported without waiting.
+            request.max_wait_ms = 0;
+        }
+        _ => unreachable!("only produce and fetch requests are hit"),
     }
 }

@@ -159,19 +159,28 @@ impl Frontend {
         call: NativeCall,
         mut response: Response<BufSlice>,
     ) {
+        let scenario = self.scenarios.complete(call, &mut response);
         if let Some(screen) = self.screens.remove(&(call.conn, call.seq)) {
             screen.response(&mut response);
         }
         let errors = native::response::errors(&response);
-        if self.scenarios.loses_response(call, !errors.is_empty()) {
+        let scenario = scenario.filter(|it| it.on_response(!errors.is_empty()));
+        if scenario
+            .as_ref()
+            .is_some_and(|it| it.kind() == super::Kind::LoseResponse)
+        {
             return self.listener.close(call.conn, false, &mut cx.out.net);
         }
         let frame = response.encode(call.api, call.correlation).into_response();
         self.metering
             .on_native_response(cx, &mut self.listener, call, (&frame, !errors.is_empty()));
         self.count_errors(errors);
-        self.listener
-            .answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
+        match scenario {
+            Some(scenario) => self.withheld.delay(cx, (call.conn, call.seq), frame, scenario),
+            None => self
+                .listener
+                .answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net),
+        }
     }
 
     fn count_errors(&self, errors: Vec<WireError>) {

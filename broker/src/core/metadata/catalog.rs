@@ -177,7 +177,7 @@ impl<S: MetadataStore> Catalog<S> {
         self.limits.check_new(new.name, new.partitions)?;
         let settings = self.resolve(new.name, &mut new.config.clone());
         self.limits.check_settings(&new.config)?;
-        check_replicas(&settings, new.replication_factor, NODES)?;
+        check_replicas(new.replication_factor, NODES)?;
         let key = topic_key(new.name);
         if self.store.read(&key)?.is_some() {
             return Err(TopicError::Exists(new.name.to_owned()));
@@ -294,7 +294,6 @@ impl<S: MetadataStore> Catalog<S> {
                 .change_tier((id, name), &stored, &settings, self.tier_support)?;
         }
         let topic = self.assemble(name, record.clone())?;
-        check_replicas(&topic.settings, topic.replication_factor(), NODES)?;
         let shape = TopicShape::of(&topic);
         self.check_memory(Some(shape.with_config(&stored)), shape)?;
         self.note_settings(&record.settings)?;
@@ -667,7 +666,6 @@ mod tests {
             catalog.create(new("..", 2, 1), 0, false),
             catalog.create(new("b", 2, 0), 0, false),
             catalog.create(new("b", 2, 20_001), 0, false),
-            catalog.create(min_two, 0, false),
             catalog.create(wide, 0, false),
             catalog.create(heavy, 0, false),
             catalog.delete("b", None, 0),
@@ -685,7 +683,7 @@ mod tests {
         for (at, result) in refused.iter().enumerate() {
             assert!(result.is_err(), "command {at}");
         }
-        catalog.create(new("b", 2, 1), 0, true).unwrap();
+        catalog.create(min_two, 0, true).unwrap();
         assert_eq!(catalog.topics().unwrap(), before);
         assert_eq!(deletions(&catalog), []);
     }

@@ -314,6 +314,19 @@ impl PartitionRecord {
         self.replicas.len().saturating_sub(self.removing.len()) as u16
     }
 
+    /// The most replicas that it has before or after its reassignment.
+    pub(crate) fn full_replica_count(&self) -> u16 {
+        let before = self.replicas.len().saturating_sub(self.adding.len()) as u16;
+        before.max(self.target_replica_count()).max(1)
+    }
+
+    /// The smallest ISR that commits. As in Kafka, a partition with fewer replicas than the setting needs all of them.
+    ///
+    /// The end of a reassignment can lower it, but only to the number of replicas. No commit can then pass an eligible one.
+    pub(crate) fn min_isr(&self, settings: &crate::settings::TopicSettings) -> u32 {
+        settings.min_insync_replicas.min(self.full_replica_count().into())
+    }
+
     /// Whether a reassignment is in progress.
     pub(crate) fn is_moving(&self) -> bool {
         !self.adding.is_empty() || !self.removing.is_empty()

@@ -147,6 +147,8 @@ pub(crate) struct Latencies {
     pub(crate) verdict: Option<SlowBroker>,
     /// A fault scenario has just been cleared, so its past does not count.
     pub(crate) is_cleared: bool,
+    /// It is a disposable broker that no injected fault slows, so it is never evicted.
+    pub(crate) is_spared: bool,
 }
 
 impl Latencies {
@@ -163,8 +165,11 @@ impl Latencies {
         };
         let slowest = Drives::of_shards(drives, slow.map(|(shard, _)| ShardId(shard)));
         let lacks_cpu = shards.iter().any(|it| it.lacks_cpu && it.disk == Some(worst));
+        // A rule may be for one shard only.
+        let is_spared = !shards.is_empty() && shards.iter().all(|it| it.is_spared);
         shards.into_iter().fold(
             Latencies {
+                is_spared,
                 lacks_cpu,
                 slowest,
                 ..Latencies::default()

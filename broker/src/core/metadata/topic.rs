@@ -27,6 +27,12 @@ impl Topic {
         self.replica_counts().min().unwrap_or(0)
     }
 
+    /// Whether the topic has chosen a `min.insync.replicas` above its replication factor.
+    pub(crate) fn lacks_replicas_for_min_isr(&self) -> bool {
+        self.config.is_chosen(crate::settings::goal::MIN_ISR)
+            && self.settings.min_insync_replicas > self.replication_factor().into()
+    }
+
     /// The replica count for added partitions: the largest of any partition. Otherwise a partition added while the
     /// replication factor is being raised would keep the old factor.
     #[must_use]

@@ -91,19 +91,13 @@ pub(crate) fn check_stored_name(name: &str) -> Result<(), TopicNameError> {
     }
 }
 
-/// Checks that `nodes` brokers can hold `factor` replicas, and that these satisfy `min.insync.replicas`.
-pub(crate) fn check_replicas(settings: &TopicSettings, factor: u16, nodes: u16) -> Result<(), TopicError> {
+/// Checks that `nodes` brokers can hold `factor` replicas.
+pub(crate) fn check_replicas(factor: u16, nodes: u16) -> Result<(), TopicError> {
     if nodes == 0 {
         return Err(TopicError::NoBroker);
     }
     if !(1..=nodes).contains(&factor) {
         return Err(TopicError::ReplicationFactor { asked: factor, nodes });
-    }
-    if settings.min_insync_replicas > u32::from(factor) {
-        return Err(TopicError::MinInsync {
-            min: settings.min_insync_replicas,
-            factor,
-        });
     }
     Ok(())
 }
@@ -147,6 +141,7 @@ pub enum TopicError {
         "no broker can take partitions now: each is starting, stopping or failed; `ringfence cluster` shows them"
     )]
     NoBroker,
+    /// Only earlier releases return it.
     #[error("min.insync.replicas {min} is above the replication factor {factor}")]
     MinInsync { min: u32, factor: u16 },
     #[error("{0}")]

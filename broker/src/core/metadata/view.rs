@@ -225,10 +225,11 @@ impl Records {
     #[must_use]
     pub(crate) fn is_shutdown_complete(&self, node: u32) -> bool {
         !self.topics().any(|topic| {
-            let min_isr = topic.settings.min_insync_replicas as usize;
             topic.partitions.iter().any(|record| match record.leader {
                 Some(leader) if leader == node => record.isr.iter().any(|other| *other != node),
-                Some(_) => record.isr.contains(&node) && record.isr.len() > min_isr,
+                Some(_) => {
+                    record.isr.contains(&node) && record.isr.len() as u32 > record.min_isr(&topic.settings)
+                }
                 None => false,
             })
         })

@@ -71,6 +71,8 @@ pub struct Leader {
     proposed_at: u64,
     durability: Durability,
     min_insync: u32,
+    /// See [`PartitionRecord::min_isr`].
+    full_replicas: u16,
     accepted_end: Offset,
     durable_end: Offset,
     high_watermark: Offset,
@@ -107,6 +109,7 @@ impl Leader {
             proposed_at: 0,
             durability: settings.durability,
             min_insync: settings.min_insync_replicas,
+            full_replicas: 1,
             accepted_end: log_end,
             durable_end: durable_end.min(log_end),
             high_watermark: durable_end.min(log_end),
@@ -140,6 +143,7 @@ impl Leader {
         self.me = me;
         self.partition_epoch = record.partition_epoch;
         self.replicas.clone_from(&record.replicas);
+        self.full_replicas = record.full_replica_count();
         self.isr.clone_from(&record.isr);
         self.quorum.update(now, record);
         self.confirmations.restart(now);
@@ -265,7 +269,11 @@ impl Leader {
     /// Whether the ISR has at least `min.insync.replicas` members.
     #[must_use]
     pub(crate) fn has_min_isr(&self) -> bool {
-        self.isr.len() as u32 >= self.min_insync
+        self.isr.len() as u32 >= self.min_isr()
+    }
+
+    fn min_isr(&self) -> u32 {
+        self.min_insync.min(self.full_replicas.into())
     }
 
     /// The exclusive end of the records that may be acknowledged with `acks`.

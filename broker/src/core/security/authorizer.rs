@@ -135,11 +135,19 @@ impl Patterns {
     }
 }
 
+/// What an injected error applies to.
+#[derive(Debug, Clone)]
+pub(crate) enum Denied {
+    Everything,
+    Resource(ResourceType, String),
+    /// Its topic's name, and its index.
+    Partition(String, u32),
+}
+
 /// A denial that stands for an injected error.
 #[derive(Debug, Clone)]
 struct InjectedDenial {
-    /// `None` denies everything.
-    topic: Option<String>,
+    denied: Denied,
     /// Decides the rest.
     real: Option<Arc<Authorizer>>,
 }
@@ -186,10 +194,13 @@ impl Authorizer {
         kind: ResourceType,
         (pattern, name): (i8, &str),
     ) -> bool {
-        if let Some(InjectedDenial { topic, real }) = &self.injected {
-            return topic
-                .as_ref()
-                .is_some_and(|topic| kind != ResourceType::Topic || topic != name)
+        if let Some(InjectedDenial { denied, real }) = &self.injected {
+            let is_spared = match denied {
+                Denied::Everything => false,
+                Denied::Resource(own_kind, own_name) => *own_kind != kind || own_name != name,
+                Denied::Partition(..) => true,
+            };
+            return is_spared
                 && real
                     .as_ref()
                     .is_none_or(|real| real.decide(caller, operation, kind, (pattern, name)));
@@ -244,10 +255,17 @@ impl Access {
         Access::new(authorizer, &self.caller, self.now)
     }
 
-    /// Also denies a topic, or everything.
-    pub(crate) fn denying(&self, topic: Option<String>) -> Access {
+    /// ACLs know no partitions, so only an injected denial can single one out.
+    #[inline]
+    pub(crate) fn denies_partition(&self, topic: &str, index: i32) -> bool {
+        let injected = self.authorizer.as_ref().and_then(|it| it.injected.as_ref());
+        injected.is_some_and(|it| matches!(&it.denied, Denied::Partition(name, at) if name == topic && at.cast_signed() == index))
+    }
+
+    /// Adds a denial to the real ones.
+    pub(crate) fn denying(&self, denied: Denied) -> Access {
         let injected = Some(InjectedDenial {
-            topic,
+            denied,
             real: self.authorizer.clone(),
         });
         Access::new(

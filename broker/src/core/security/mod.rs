@@ -14,7 +14,7 @@ pub(crate) mod state;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use authorizer::{Access, Authorizer, Caller};
+pub(crate) use authorizer::{Access, Authorizer, Caller, Denied};
 pub(crate) use state::SecurityState;
 
 pub(crate) const UNPROVEN_BROKER: &str = "only a broker may do this, with a certificate that has the name urn:ringfence:broker:ID for its own node id (with security.cluster.name, urn:ringfence:broker:NAME:ID)";

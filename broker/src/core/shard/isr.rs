@@ -90,6 +90,24 @@ impl Shard {
         self.latency_probe.clear(now.mono);
     }
 
+    /// Whether a test's host, and no injected fault, would be the cause if this broker were slow.
+    fn is_spared(&self) -> bool {
+        self.metadata.scenarios().is_some_and(|it| it.excuse_slowness()) && self.stats.fault_rules.get() == 0
+    }
+
+    /// The leader epoch of a partition that is led here, and whether another replica is in sync.
+    pub(crate) fn leadership(&self, at: PartitionId) -> Option<(u32, bool)> {
+        let me = self.metadata.node().node.0;
+        let record = self.metadata.partition(at).filter(|it| it.leader == Some(me))?;
+        Some((record.leader_epoch, record.isr.len() > 1))
+    }
+
+    /// Asks the controller for other leaders of these partitions, until the next call.
+    pub(crate) fn set_yielding(&mut self, partitions: std::collections::BTreeSet<PartitionId>) {
+        self.unstable_isrs.extend(&partitions);
+        self.yielding = partitions;
+    }
+
     /// Notes how much the lack of a CPU may add to a write.
     pub(crate) fn set_cpu_delay(&mut self, nanos: u64) {
         self.latency_probe.cpu_delay = nanos;
@@ -97,10 +115,10 @@ impl Shard {
 
     /// Publishes the shard's latencies for the next heartbeats, and pings its peers.
     pub(super) fn measure_latencies(&mut self, now: Now) {
-        let probe = &mut self.latency_probe;
-        if !probe.begin_interval(now.mono) {
+        if !self.latency_probe.begin_interval(now.mono) {
             return;
         }
+        let (is_spared, probe) = (self.is_spared(), &mut self.latency_probe);
         let is_on = self.metadata.settings().evicts_slow_brokers && self.run_state == RunState::Running;
         let (journal, files) = (self.store.commit_stats(), self.store.stats());
         let written = journal.bytes + files.extent_bytes + files.written_back_bytes;
@@ -119,6 +137,7 @@ impl Shard {
             is_catching_up: probe.backlog.is_catching_up(),
             verdict: self.metadata.slow_broker(),
             is_cleared: probe.is_cleared(now.mono),
+            is_spared,
             ..Latencies::default()
         });
         let brokers = self.metadata.brokers();
@@ -130,6 +149,7 @@ impl Shard {
 
     pub(super) fn check_isr(&mut self, now: Now, id: PartitionId, out: &mut Outbox) {
         let lag = self.limits.replica_lag_ms.saturating_mul(1_000_000);
+        let may_be_isolated = self.metadata.settings().evicts_slow_brokers && !self.is_spared();
         let state = self
             .partitions
             .get_mut(&id)
@@ -148,7 +168,8 @@ impl Shard {
             self.follower_sessions.wake(slot);
         }
         let mut has_advanced = leader.want_quorum(topic.config.wants_quorum(&self.topic_defaults));
-        leader.kept_out = kept_out(&self.metadata, id, record, topic.settings.min_insync_replicas);
+        let min_isr = record.min_isr(&topic.settings);
+        leader.kept_out = kept_out(&self.metadata, id, record, min_isr);
         leader.record_idle_sessions(|follower_id| self.follower_sessions.heard_at(follower_id));
         leader.review_confirmations(now.mono, record, |node| patience(&self.metadata, node, id, lag));
         // Judge liveness by the session, because the throttle can delay a single partition for a long time.
@@ -164,16 +185,16 @@ impl Shard {
             leader.log_starts.require(view.log_start);
         }
         has_advanced |= leader.review_joiner(now.mono);
-        let is_isolated = self.metadata.settings().evicts_slow_brokers
+        let is_isolated = may_be_isolated
             && leader.is_isolated(now.mono, record, is_up, |it| self.follower_sessions.heard_at(it));
-        let blocks_isr = (record.isr.len() as u32) < topic.settings.min_insync_replicas
-            && self.repairs.wants_successor(&self.store, id, record);
+        let blocks_isr =
+            (record.isr.len() as u32) < min_isr && self.repairs.wants_successor(&self.store, id, record);
         if let Some(event) = next_request(
             now,
             lag,
             id,
             leader,
-            is_isolated || strands_consumers || blocks_isr,
+            is_isolated || strands_consumers || blocks_isr || self.yielding.contains(&id),
         ) {
             out.send_event(event);
         }

@@ -145,6 +145,8 @@ pub(crate) struct Shard {
     /// When the next check of all partitions and of repairs is due, and the partitions whose ISR is checked sooner.
     full_isr_check_at: u64,
     unstable_isrs: BTreeSet<PartitionId>,
+    /// The partitions that a scenario makes it hand over.
+    yielding: BTreeSet<PartitionId>,
     commands: PendingCommands,
     topic_updates: topic_updates::TopicUpdates,
     sweeps: sweeps::Sweeps,
@@ -255,6 +257,7 @@ impl Shard {
             isr_check_at: 0,
             full_isr_check_at: 0,
             unstable_isrs: BTreeSet::new(),
+            yielding: BTreeSet::new(),
             commands: PendingCommands::default(),
             topic_updates: topic_updates::TopicUpdates::default(),
             sweeps: sweeps::Sweeps::default(),
@@ -311,6 +314,7 @@ impl Shard {
     }
 
     pub(crate) fn set_scenarios(&mut self, scenarios: Arc<crate::core::scenario::ArmedScenarios>) {
+        self.frontend.on_scenarios(&scenarios);
         self.metadata.set_scenarios(scenarios);
     }
 

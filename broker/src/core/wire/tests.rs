@@ -121,6 +121,7 @@ fn a_heartbeat_keeps_its_reserved_values() {
         lacks_cpu: false,
         verdict: verdict(),
         is_cleared: true,
+        is_spared: false,
     };
     assert_eq!(heartbeat.latencies, latencies);
     assert_eq!(

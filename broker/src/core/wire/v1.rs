@@ -37,6 +37,7 @@ const DISK_LATENCY: Tag = *b"disktime";
 const SLOWEST_DRIVES: Tag = *b"slowdisk";
 const SLOW_PEER: Tag = *b"slowpeer";
 const FAULT_CLEARED: Tag = *b"faultend";
+const SPARED: Tag = *b"testhost";
 const VERDICT: Tag = *b"slownode";
 const LOG_START: Tag = *b"logstart";
 const FENCED_IN: Tag = *b"fencedin";
@@ -222,6 +223,7 @@ fn decode_ends(ends: Vec<ReplicaEnd>, heartbeat: &mut Heartbeat) {
             (SLOW_PEER, node) => _ = latencies.slow_peers.insert(node as u32),
             (VERDICT, number) => latencies.verdict = Some(decode_verdict(number, index)),
             (FAULT_CLEARED, _) => latencies.is_cleared = true,
+            (SPARED, _) => latencies.is_spared = true,
             (DRIVE, id) => drives.push(DriveId(id)),
             (COUNT, incarnation) => heartbeat.counts.insert(incarnation, index),
             (STAMP, term) => {
@@ -272,6 +274,7 @@ fn encode_latencies(latencies: &Latencies) -> impl Iterator<Item = (TopicId, u32
     )
     .chain(latencies.verdict.map(encode_verdict))
     .chain(latencies.is_cleared.then(|| (reserved(FAULT_CLEARED, 0), 0)))
+    .chain(latencies.is_spared.then(|| (reserved(SPARED, 0), 0)))
 }
 
 fn encode_verdict(slow: SlowBroker) -> (TopicId, u32) {

@@ -10,6 +10,10 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::ApiVersions;
 use super::json::JsonRequest;
 
+/// The commands and a broker's own clients give these names in their Hello, so that they use up no scenario.
+pub(crate) const COMMANDS: &str = "ringfence-cli";
+pub(crate) const BROKER: &str = "ringfence-broker";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Kind {
@@ -41,6 +45,12 @@ pub(crate) enum Kind {
     SlowBucket,
     /// Requests to the bucket of tiered storage fail
     FailingBucket,
+    /// A request succeeds, but its response comes --delay-ms late
+    DelayResponse,
+    /// A request has no effect, and its connection stays open without another response
+    HangRequests,
+    /// A leader hands over to another in-sync replica, as before a planned restart
+    Handover,
 }
 
 impl Kind {
@@ -61,7 +71,17 @@ impl Kind {
     }
 
     pub(crate) fn hits_requests(self) -> bool {
-        matches!(self, Kind::LoseResponse | Kind::Disconnect | Kind::FailRequests)
+        self.hits_response() || matches!(self, Kind::Disconnect | Kind::FailRequests | Kind::HangRequests)
+    }
+
+    /// Whether it lets the request take effect, and fires only with the response.
+    pub(crate) fn hits_response(self) -> bool {
+        matches!(self, Kind::LoseResponse | Kind::DelayResponse)
+    }
+
+    /// Whether `--topic` stands for the leader of one partition.
+    pub(crate) fn hits_leader(self) -> bool {
+        self.is_crash() || self == Kind::Handover
     }
 }
 
@@ -91,7 +111,7 @@ pub(crate) struct Scenario {
     #[arg(value_name = "NAME")]
     #[serde(rename = "scenario")]
     pub(crate) kind: Kind,
-    /// Only this broker [default: all; for kill-leader and power-cut with --topic, the leader]
+    /// Only this broker [default: all; for kill-leader, power-cut and handover with --topic, the leader]
     #[arg(long, value_name = "ID")]
     pub(crate) broker: Option<u32>,
     /// Only this drive of a broker with several log.dirs, counted from 0
@@ -101,13 +121,21 @@ pub(crate) struct Scenario {
     /// Only this topic
     #[arg(long, value_name = "NAME")]
     pub(crate) topic: Option<String>,
-    /// Only this partition of the topic [default: all; for kill-leader and power-cut, 0]
+    /// Only this partition of the topic [default: all; for kill-leader, power-cut and handover, 0]
     #[arg(long, value_name = "N")]
     pub(crate) partition: Option<u32>,
     /// The Kafka API whose requests are hit [default: Produce]
     #[arg(long, value_name = "NAME")]
     #[serde(default, deserialize_with = "name_or_number")]
     pub(crate) api: Option<String>,
+    /// Only requests with this client.id; ringfence-cli stands for the commands, which are otherwise spared
+    #[arg(long, value_name = "ID")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) client_id: Option<String>,
+    /// Only requests about this group
+    #[arg(long, value_name = "NAME")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) group: Option<String>,
     /// Each broker skips this many matching requests first, so 2 hits the third [default: 0]
     #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = natural)]
     #[serde(default, deserialize_with = "after", skip_serializing_if = "Option::is_none")]
@@ -132,18 +160,27 @@ pub(crate) struct Scenario {
     #[arg(long, value_name = "ERROR", allow_negative_numbers = true)]
     #[serde(default, deserialize_with = "name_or_number")]
     pub(crate) error: Option<String>,
-    /// The delay [default: 1000 for slow-disk and slow-bucket, 50 for slow-network, 100 for pause-broker]
+    /// The delay [default: 1000 for slow-disk, slow-bucket and delay-response, 50 for slow-network, 100 for pause-broker]
     #[arg(long, value_name = "MS", value_parser = delay_ms)]
     pub(crate) delay_ms: Option<u32>,
     /// When the broker goes down [default: now for kill-leader, next-record for power-cut]
     #[arg(long)]
     pub(crate) when: Option<Moment>,
+    /// End it this long after its start [default: with `ringfence fault clear`]
+    #[arg(long, value_name = "MS", value_parser = delay_ms)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) duration_ms: Option<u32>,
 }
 
 impl Scenario {
     /// Whether it lets some matching requests pass before its count is used up.
     pub(crate) fn is_selective(&self) -> bool {
         self.after.is_some() || self.probability.is_some()
+    }
+
+    /// Whether it has an option that release 0.5.0 lacks.
+    fn is_narrowed(&self) -> bool {
+        self.client_id.is_some() || self.group.is_some() || self.duration_ms.is_some()
     }
 
     /// Those that are set, as `key=value`.
@@ -161,7 +198,7 @@ impl Scenario {
     }
 }
 
-fn delay_ms(text: &str) -> Result<u32, &'static str> {
+pub(crate) fn delay_ms(text: &str) -> Result<u32, &'static str> {
     let with_unit = || u32::try_from(humantime::parse_duration(text).ok()?.as_millis()).ok();
     (text.parse().ok().or_else(with_unit)).ok_or("expected milliseconds, or a duration such as 500ms or 2s")
 }
@@ -209,7 +246,7 @@ fn name_or_number<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>,
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ScenarioRequest {
-    Start(Scenario),
+    Start(Box<Scenario>),
     List,
     /// With `restart`, also restarts brokers that a rule has fenced.
     Clear {
@@ -227,6 +264,8 @@ pub(crate) enum LocalRequest {
     Arm(Box<Started>),
     /// A release without `after` and `probability` refuses this. In `Arm` it would ignore them, and hit the next request.
     ArmSelective(Box<Started>),
+    /// The same for a release without `client_id`, `group` and `duration_ms`.
+    ArmNarrowed(Box<Started>),
     List,
     Clear {
         restart: bool,
@@ -236,9 +275,10 @@ pub(crate) enum LocalRequest {
 
 impl LocalRequest {
     pub(crate) fn arm(started: Started) -> LocalRequest {
-        match started.scenario.is_selective() {
-            true => LocalRequest::ArmSelective(started.into()),
-            false => LocalRequest::Arm(started.into()),
+        match &started.scenario {
+            it if it.is_narrowed() => LocalRequest::ArmNarrowed(started.into()),
+            it if it.is_selective() => LocalRequest::ArmSelective(started.into()),
+            _ => LocalRequest::Arm(started.into()),
         }
     }
 }
@@ -276,6 +316,12 @@ pub(crate) struct Started {
     /// How far it is in its random stream, if it has a probability.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) draws: Option<u64>,
+    /// When its duration is over, by the wall clock of the broker that reports it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ends_at_ms: Option<i64>,
+    /// Its duration is over. It stays listed for its counts.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) ended: bool,
 }
 
 impl Started {
@@ -285,6 +331,7 @@ impl Started {
         self.fired += other.fired;
         self.seen = sum(self.seen, other.seen);
         self.draws = sum(self.draws, other.draws);
+        self.ended &= other.ended;
     }
 
     pub(crate) fn topic(&self) -> Option<TopicId> {
@@ -311,7 +358,13 @@ impl ScenarioReport {
     pub(crate) fn has_crashed(&self) -> bool {
         self.scenarios
             .iter()
-            .any(|it| it.scenario.kind.is_crash() && it.fired > 0)
+            .any(|it| it.scenario.kind.is_crash() && it.fired > 0 && !it.ended)
+    }
+
+    /// How often the scenarios of a kind have fired; `None` if there is none.
+    pub(crate) fn fired(&self, kind: Kind) -> Option<u64> {
+        let named = self.scenarios.iter().filter(|it| it.scenario.kind == kind);
+        named.map(|it| it.fired).reduce(u64::saturating_add)
     }
 
     pub(crate) fn merge(&mut self, other: ScenarioReport) {

@@ -221,7 +221,7 @@ impl Cluster {
         let config = ClientConfig {
             connect_timeout: REQUEST_TIMEOUT,
             retry_deadline: REQUEST_TIMEOUT,
-            ..ClientConfig::new(&self.broker.address)
+            ..ClientConfig::of(crate::protocol::native::scenario::BROKER, &self.broker.address)
         };
         Ok(Client::connect_with(config, (self.broker.credentials)()).await?)
     }

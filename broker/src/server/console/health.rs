@@ -93,7 +93,11 @@ pub(super) async fn get(cluster: &Cluster, request: &ApiRequest) -> Value {
     problems.extend(of_lists(NodeId(node), request, snapshot.as_deref().ok()));
     match &snapshot {
         Ok(snapshot) => {
-            problems.extend(of_brokers(snapshot));
+            let crashed = super::operations::with_crashes(snapshot)
+                .await
+                .unwrap_or_default()
+                .down;
+            problems.extend(of_brokers(snapshot, &crashed));
             problems.extend(of_partitions(snapshot, &request.access));
             problems.extend(of_moves(snapshot, &request.access));
             problems.extend(of_shards(snapshot));
@@ -149,10 +153,17 @@ fn of_lists(own: NodeId, request: &ApiRequest, snapshot: Option<&Snapshot>) -> V
     listed.into_iter().filter_map(describe).collect()
 }
 
-fn of_brokers(snapshot: &Snapshot) -> impl Iterator<Item = Problem> {
+fn of_brokers(snapshot: &Snapshot, crashed: &[u32]) -> impl Iterator<Item = Problem> {
     snapshot.look.nodes().into_iter().flat_map(move |node| {
         let problems = snapshot.look.broker_problems(node).into_iter();
-        problems.filter_map(move |found| of_broker(snapshot, node, found))
+        problems.filter_map(move |found| match found {
+            BrokerProblem::Down if crashed.contains(&node.0) => Some(problem(
+                Severity::of_broker(found),
+                format!("Broker {node} is down"),
+                "A fault scenario has crashed it. `ringfence fault clear` restarts it.",
+            )),
+            _ => of_broker(snapshot, node, found),
+        })
     })
 }
 

@@ -12,7 +12,7 @@ use crate::core::fault::sentence;
 use crate::core::security::Access;
 use crate::ordered::{CollectTree, SharedSort};
 use crate::protocol::native::cause::RefusalCause;
-use crate::protocol::native::scenario::{ScenarioReport, Started};
+use crate::protocol::native::scenario::{LocalRequest, ScenarioReport, ScenarioRequest, Started};
 use crate::protocol::native::{InspectRequest, Inspection, NodeId, Request, Response};
 use crate::server::partition_state::is_moving;
 
@@ -74,6 +74,7 @@ pub(super) async fn get(snapshot: &Snapshot, access: &Access) -> Value {
         async |node| scenario_report(snapshot, node).await.map(Vec::from_iter),
     )
     .await;
+    let reports = with_crashes(snapshot).await.map_or(reports, |whole| vec![whole]);
     let scenarios = scenarios(reports, access);
     let controller = snapshot.look.info.controller.into_iter().collect_tree();
     let deletions = gather("deletions", controller, &mut errors, async |_| {
@@ -147,10 +148,35 @@ async fn scenario_report(snapshot: &Snapshot, node: NodeId) -> Result<Option<Sce
     let Some(broker) = snapshot.look.info.brokers.iter().find(|it| it.node == node) else {
         return Ok(None);
     };
-    match snapshot.client.scenarios_of(broker, REQUEST_TIMEOUT).await {
+    let request = ScenarioRequest::Local(LocalRequest::List);
+    match snapshot
+        .client
+        .scenarios_of(broker, &request, REQUEST_TIMEOUT)
+        .await
+    {
         Err(error) if error.refusal_cause() == Some(RefusalCause::TooOld) => Ok(None),
         report => report.map(Some),
     }
+}
+
+/// The report of the whole cluster, while a scenario may have taken a broker down. Only the other brokers know its address.
+pub(super) async fn with_crashes(snapshot: &Snapshot) -> Option<ScenarioReport> {
+    let (shard, _) = snapshot.nonzero("fault_injection").next()?;
+    let own = scenario_report(snapshot, shard.node).await.ok()??;
+    own.scenarios
+        .iter()
+        .find(|it| it.scenario.kind.is_crash() && !it.ended)?;
+    let broker = snapshot
+        .look
+        .info
+        .brokers
+        .iter()
+        .find(|it| it.node == shard.node)?;
+    snapshot
+        .client
+        .scenarios_of(broker, &ScenarioRequest::List, REQUEST_TIMEOUT)
+        .await
+        .ok()
 }
 
 fn scenarios(reports: Vec<ScenarioReport>, access: &Access) -> Vec<Value> {

@@ -373,7 +373,7 @@ impl Control {
                 control.on_task(task)?;
             }
             control.turn()?;
-            control.publish_held_topics();
+            control.publish_topic_problems();
         }
         // The next start would trust the logs after a clean shutdown.
         if control.is_rolled_back {
@@ -504,7 +504,7 @@ impl Control {
                     source,
                 })?;
                 if matches!(event, ShardEvent::Report { .. }) {
-                    self.publish_held_topics();
+                    self.publish_topic_problems();
                     self.admin_service.set_problems(self.health.figures());
                 }
                 self.admin_service
@@ -590,9 +590,12 @@ impl Control {
         Ok(())
     }
 
-    fn publish_held_topics(&mut self) {
+    fn publish_topic_problems(&mut self) {
         if let Some(held) = self.admin_service.take_held() {
             self.health.problems.set_held_topics(held);
+        }
+        if let Some(warnings) = self.admin_service.take_thin_topics() {
+            self.health.problems.set_thin_topics(warnings);
         }
     }
 

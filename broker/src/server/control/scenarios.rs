@@ -40,11 +40,12 @@ impl Scenarios {
                 ));
             }
         };
-        if setup.as_ref().is_some_and(ScenarioSetup::is_down) {
+        if let Some(setup) = setup.as_ref().filter(|it| it.is_down() || it.is_disposable) {
             publish(
                 Arc::new(crate::core::scenario::ArmedScenarios {
                     all: Vec::new(),
-                    is_down: true,
+                    is_down: setup.is_down(),
+                    is_disposable: setup.is_disposable,
                 }),
                 tokio::sync::mpsc::channel(1).0,
             );

@@ -13,11 +13,14 @@ use crate::protocol::acl::AclOperation;
 use crate::protocol::error::WireError;
 use crate::protocol::native::Refusal;
 use crate::protocol::native::scenario::{Kind, LocalRequest, ScenarioRequest};
+use crate::server::scenarios::wait::{Unmet, Wait};
 use crate::server::scenarios::{ScenarioService, listing};
 
 pub(super) const PATH: &str = "/api/v1/faults";
 pub(super) const METHODS: &str = "GET, HEAD, POST, DELETE";
 const MAX_BODY_BYTES: usize = 2 << 10;
+/// Below the time for which the server keeps a connection.
+const MAX_WAIT: std::time::Duration = std::time::Duration::from_secs(50);
 
 /// A status, and why.
 pub(super) struct Failure(pub(super) u16, pub(super) String);
@@ -42,6 +45,19 @@ impl From<Refusal> for Failure {
                 503
             },
             refusal.message,
+        )
+    }
+}
+
+impl From<Unmet> for Failure {
+    fn from(unmet: Unmet) -> Failure {
+        Failure(
+            if matches!(unmet, Unmet::Unknown(_)) {
+                400
+            } else {
+                504
+            },
+            unmet.to_string(),
         )
     }
 }
@@ -78,7 +94,11 @@ pub(super) async fn respond(
     access: &Access,
 ) -> Result<Value, Failure> {
     authorize(request, access)?;
+    let query = request.uri.query().unwrap_or_default();
     match request.method {
+        Method::GET if query.split('&').any(|it| it.starts_with("wait=")) => {
+            wait(service, serde_urlencoded::from_str(query).map_err(bad_request)?).await
+        }
         Method::GET | Method::HEAD => {
             let plan = match client(service).await? {
                 Some(client) => Some(client.faults().await?),
@@ -90,9 +110,8 @@ pub(super) async fn respond(
             ))
         }
         Method::POST => start(service, read_json(request, body).await?).await,
-        Method::DELETE if request.uri.query().is_some_and(|query| !query.is_empty()) => {
-            let Selection { scenario } =
-                serde_urlencoded::from_str(request.uri.query().unwrap_or_default()).map_err(bad_request)?;
+        Method::DELETE if !query.is_empty() => {
+            let Selection { scenario } = serde_urlencoded::from_str(query).map_err(bad_request)?;
             Ok(listing::cleared(
                 0,
                 &service.handle(ScenarioRequest::End(scenario)).await?,
@@ -110,6 +129,25 @@ pub(super) async fn respond(
         }
         _ => Err(Failure(405, format!("the methods are {METHODS}"))),
     }
+}
+
+async fn wait(service: &ScenarioService, wait: Wait) -> Result<Value, Failure> {
+    if wait.timeout() > MAX_WAIT {
+        return Err(bad_request(format!(
+            "timeout_ms may be at most {}; repeat the request to wait longer",
+            MAX_WAIT.as_millis()
+        )));
+    }
+    // This request delays the broker's restart, so it ends after one more look.
+    let is_last = std::cell::Cell::new(false);
+    let list = async || match is_last.replace(service.is_restarting()) {
+        true => Err(Failure(
+            503,
+            "the broker is restarting; repeat the request".to_owned(),
+        )),
+        false => Ok(service.handle(ScenarioRequest::List).await?),
+    };
+    Ok(json!(wait.run(list).await?))
 }
 
 /// A client for this broker's rules; `None` once it has crashed.

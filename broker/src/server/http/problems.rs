@@ -29,6 +29,7 @@ pub(crate) struct Problems {
     metadata: MetadataHealth,
     gateway: Arc<Gateway>,
     unmet_durability: Mutex<Vec<String>>,
+    thin_topics: Mutex<Vec<String>>,
     held_topics: Mutex<Vec<Held>>,
     held_defaults: Mutex<Option<Held>>,
 }
@@ -46,6 +47,7 @@ impl Problems {
             metadata,
             gateway,
             unmet_durability: Mutex::default(),
+            thin_topics: Mutex::default(),
             held_topics: Mutex::default(),
             held_defaults: Mutex::default(),
         }
@@ -57,6 +59,10 @@ impl Problems {
             tracing::warn!("{cause}");
         }
         *known = unmet;
+    }
+
+    pub(crate) fn set_thin_topics(&self, warnings: Vec<String>) {
+        *lock(&self.thin_topics) = warnings;
     }
 
     pub(crate) fn set_held_topics(&self, held: Vec<Held>) {
@@ -133,7 +139,10 @@ impl Problems {
             }
             Subject::TokenKeys => self.gateway.token_problems(),
             Subject::Certificate => self.gateway.certificates.problems(),
-            Subject::Durability => each(Impact::Warning, &lock(&self.unmet_durability)),
+            Subject::Durability => [&self.unmet_durability, &self.thin_topics]
+                .into_iter()
+                .flat_map(|it| each(Impact::Warning, &lock(it)))
+                .collect(),
             Subject::Recovery => Held::problems(&self.held()),
         }
     }

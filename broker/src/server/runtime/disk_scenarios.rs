@@ -12,6 +12,7 @@ use ringfence_engine::io::uring::{Injector, Reactor};
 use ringfence_engine::io::{DiskError, FileClass};
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
+use super::leader_scenarios::LeaderScenarios;
 use super::mailbox::Receipt;
 use crate::core::event::Outbox;
 use crate::core::fault::MAX_STALL_MS;
@@ -34,6 +35,7 @@ pub(super) struct DiskScenarios {
     /// Partitions whose damage a scrub since this time has to clear.
     healing: Vec<(PartitionId, i64)>,
     receipts: Vec<Receipt>,
+    leaders: LeaderScenarios,
 }
 
 fn rule_id(armed: &Armed) -> u32 {
@@ -110,6 +112,7 @@ impl DiskScenarios {
             shard.forget_slowness(now);
         }
         shard.set_scenarios(Arc::clone(&armed));
+        self.leaders.set(&armed, shard);
         self.armed = armed;
         self.receipts.push(receipt);
     }
@@ -130,6 +133,11 @@ impl DiskScenarios {
                         .iter()
                         .for_each(|(at, _)| shard.store_mut().forget_preallocation(*at));
                 }
+                if armed.fails_topic() {
+                    covered
+                        .iter()
+                        .for_each(|(at, _)| shard.store_mut().excuse_failures(*at));
+                }
                 self.keep_rule(armed, fault, injector);
             } else if armed.kind() == Kind::CorruptRecord {
                 for (at, _) in covered
@@ -140,6 +148,7 @@ impl DiskScenarios {
                 }
             }
         }
+        self.leaders.turn(shard, own);
         let store = shard.store_mut();
         self.healing.retain(|(at, since_ms)| {
             store.scrub(*at, *since_ms).is_some_and(|scrub| !scrub.done) && !store.losses(*at).is_empty()

@@ -10,6 +10,7 @@ mod cores;
 mod cpu_wait;
 mod disk_scenarios;
 mod driver;
+mod leader_scenarios;
 pub(super) mod mailbox;
 mod net_scenarios;
 mod placement;

@@ -77,7 +77,9 @@ impl LocalScenarios {
 
     pub(super) async fn handle(self: &Rc<Self>, request: LocalRequest) -> Result<ScenarioReport, Refusal> {
         match request {
-            LocalRequest::Arm(started) | LocalRequest::ArmSelective(started) => self.arm(*started).await,
+            LocalRequest::Arm(started)
+            | LocalRequest::ArmSelective(started)
+            | LocalRequest::ArmNarrowed(started) => self.arm(*started).await,
             LocalRequest::List => Ok(self.report(&self.known.borrow())),
             LocalRequest::Clear { restart } => {
                 Ok(self.clear(|_| true, restart || self.setup.is_disposable).await)
@@ -119,7 +121,13 @@ impl LocalScenarios {
     }
 
     fn is_own(&self, armed: &Armed) -> bool {
-        !self.setup.is_down() && armed.scenario().broker.is_none_or(|node| node == self.node)
+        !self.setup.is_down()
+            && !armed.has_ended()
+            && armed.scenario().broker.is_none_or(|node| node == self.node)
+    }
+
+    fn is_in_force(&self, armed: &Arc<Armed>) -> bool {
+        !armed.has_ended() && self.known.borrow().iter().any(|it| Arc::ptr_eq(it, armed))
     }
 
     /// Returns when every shard acts on the current scenarios.
@@ -133,11 +141,22 @@ impl LocalScenarios {
             .collect();
         let is_down = self.setup.is_down() || self.next.borrow().is_some();
         let (receipt, mut receipts) = mpsc::channel(1);
-        (self.publish)(Arc::new(ArmedScenarios { all, is_down }), receipt);
+        (self.publish)(
+            Arc::new(ArmedScenarios {
+                all,
+                is_down,
+                is_disposable: self.setup.is_disposable,
+            }),
+            receipt,
+        );
         receipts.recv().await;
     }
 
-    async fn arm(self: &Rc<Self>, started: Started) -> Result<ScenarioReport, Refusal> {
+    async fn arm(self: &Rc<Self>, mut started: Started) -> Result<ScenarioReport, Refusal> {
+        started.ends_at_ms = started
+            .scenario
+            .duration_ms
+            .map(|ms| now().wall_ms + i64::from(ms));
         let armed = Arc::new(Armed::new(started).map_err(invalid)?);
         let crashes = self.is_own(&armed) && armed.kind().is_crash();
         if self.is_own(&armed) && armed.scenario().drive >= Some(self.setup.drives) {
@@ -172,7 +191,28 @@ impl LocalScenarios {
         }
         self.apply().await;
         self.follow_pauses(&armed);
+        self.end_in_time(&armed);
         Ok(self.report(&[armed]))
+    }
+
+    fn end_in_time(self: &Rc<Self>, armed: &Arc<Armed>) {
+        let Some(ends_at_ms) = armed.status().ends_at_ms else {
+            return;
+        };
+        let (this, armed) = (Rc::clone(self), Arc::clone(armed));
+        spawn_local(async move {
+            let left_ms = u64::try_from(ends_at_ms - now().wall_ms).unwrap_or(0);
+            sleep(Duration::from_millis(left_ms)).await;
+            if this.is_in_force(&armed) {
+                armed.end();
+                this.undo(&[armed], false).await;
+            }
+        });
+    }
+
+    /// Lets the durations run on that were left when this process replaced another.
+    pub(super) fn resume_durations(self: &Rc<Self>) {
+        self.known.borrow().iter().for_each(|it| self.end_in_time(it));
     }
 
     /// Blocks the control thread while the shards pause, so that heartbeats stop too.
@@ -188,7 +228,7 @@ impl LocalScenarios {
                     armed.next_pause(at).start.saturating_sub(at),
                 ))
                 .await;
-                if !this.known.borrow().iter().any(|it| Arc::ptr_eq(it, &armed)) {
+                if !this.is_in_force(&armed) {
                     return;
                 }
                 armed.count_faults(1);
@@ -199,7 +239,7 @@ impl LocalScenarios {
 
     async fn crash_when_fired(self: Rc<Self>, armed: Arc<Armed>) {
         let mut fired_at = None;
-        while self.known.borrow().iter().any(|it| Arc::ptr_eq(it, &armed)) {
+        while self.is_in_force(&armed) {
             if armed.fired() > 0
                 && (armed.is_answered()
                     || fired_at.get_or_insert_with(Instant::now).elapsed() > RESPONSE_TIMEOUT)
@@ -229,18 +269,34 @@ impl LocalScenarios {
     }
 
     pub(super) fn may_keep_replicas_out(&self) -> bool {
-        self.known.borrow().iter().any(|it| !it.kind().hits_requests())
+        self.known
+            .borrow()
+            .iter()
+            .any(|it| !it.kind().hits_requests() && !it.has_ended())
     }
 
     async fn clear(self: &Rc<Self>, ends: impl Fn(Kind) -> bool, restart: bool) -> ScenarioReport {
         let (ended, left): (Vec<_>, Vec<_>) = self.known.take().into_iter().partition(|it| ends(it.kind()));
-        let stays_down = left.iter().any(|it| it.kind().is_crash() && it.fired() > 0);
         self.known.replace(left);
-        if stays_down {
-            return self.report(&ended);
-        }
-        if ended.iter().any(|it| !it.kind().hits_requests()) {
+        if !self.stays_down() && ended.iter().any(|it| !it.kind().hits_requests()) {
             self.is_recovering.set(true);
+        }
+        let in_force = Vec::from_iter(ended.iter().filter(|it| !it.has_ended()).cloned());
+        self.undo(&in_force, restart).await;
+        self.report(&ended)
+    }
+
+    fn stays_down(&self) -> bool {
+        let known = self.known.borrow();
+        known
+            .iter()
+            .any(|it| it.kind().is_crash() && it.fired() > 0 && !it.has_ended())
+    }
+
+    /// Takes back the effects of scenarios that are no longer in force.
+    async fn undo(self: &Rc<Self>, ended: &[Arc<Armed>], restart: bool) {
+        if self.stays_down() {
+            return;
         }
         let has_fired =
             |is_kind: fn(Kind) -> bool| ended.iter().any(|it| is_kind(it.kind()) && it.fired() > 0);
@@ -256,7 +312,6 @@ impl LocalScenarios {
             self.restart(None);
             self.apply().await;
         }
-        self.report(&ended)
     }
 
     /// After a crash, the next process stays down.

@@ -7,6 +7,7 @@ pub(crate) mod listing;
 mod local;
 mod recovery;
 mod restart;
+pub(crate) mod wait;
 
 use std::cell::OnceCell;
 use std::rc::Rc;
@@ -27,7 +28,7 @@ use crate::ordered::SharedSort;
 use crate::protocol::error::WireError;
 use crate::protocol::native::Refusal;
 use crate::protocol::native::scenario::{
-    Kind, LocalRequest, Scenario, ScenarioReport, ScenarioRequest, Started,
+    BROKER, Kind, LocalRequest, Scenario, ScenarioReport, ScenarioRequest, Started,
 };
 use local::{LocalScenarios, Publish};
 pub(crate) use restart::Restart;
@@ -90,6 +91,7 @@ impl ScenarioService {
 
     /// Scenarios that have outlasted a restart apply before any request about them is handled.
     pub(crate) fn set_ready(self: &Rc<Self>) {
+        self.local.resume_durations();
         if self.setup().is_down() || self.local.last_id() == 0 {
             self.is_ready.send_replace(true);
             return;
@@ -121,7 +123,7 @@ impl ScenarioService {
 
     pub(crate) async fn own_client(&self) -> Result<Client, ClientError> {
         Client::connect_with(
-            ClientConfig::new(&self.broker.address),
+            ClientConfig::of(BROKER, &self.broker.address),
             (self.broker.credentials)(),
         )
         .await
@@ -133,16 +135,18 @@ impl ScenarioService {
             ScenarioRequest::Local(request) => return self.local.handle(request).await,
             ScenarioRequest::Start(scenario) => (
                 self.turn.lock().await,
-                LocalRequest::arm(self.resolve(scenario).await?),
+                LocalRequest::arm(self.resolve(*scenario).await?),
             ),
             ScenarioRequest::List => (self.turn.lock().await, LocalRequest::List),
             ScenarioRequest::Clear { restart } => (self.turn.lock().await, LocalRequest::Clear { restart }),
             ScenarioRequest::End(kind) => (self.turn.lock().await, LocalRequest::End(kind)),
         };
+        // A disposable cluster starts each test in the same state, whatever the last one did.
+        let is_reset = self.setup().is_disposable && matches!(request, LocalRequest::Clear { .. });
         let (mut report, have_peers_restarted) = self.ask_peers(&request).await?;
         // Last, because it may end this process.
         report.merge(self.local.handle(request).await?);
-        let is_recovering = self.local.take_recovering() || have_peers_restarted;
+        let is_recovering = self.local.take_recovering() || have_peers_restarted || is_reset;
         if is_recovering
             && !self.local.may_keep_replicas_out()
             && self.etcd.get().is_some()
@@ -150,7 +154,10 @@ impl ScenarioService {
             && report.restarting.is_empty()
         {
             let client = self.own_client().await.map_err(invalid)?;
-            report.missing.extend(recovery::wait(&client).await.err());
+            let restores_leaders = self.setup().is_disposable && self.local.last_id() == 0;
+            report
+                .missing
+                .extend(recovery::wait(&client, restores_leaders).await.err());
         }
         Ok(report)
     }
@@ -172,7 +179,9 @@ impl ScenarioService {
     async fn ask_peers(&self, request: &LocalRequest) -> Result<(ScenarioReport, bool), Refusal> {
         let (mut report, mut restarting) = (ScenarioReport::default(), Vec::new());
         let target = match request {
-            LocalRequest::Arm(started) | LocalRequest::ArmSelective(started) => started.scenario.broker,
+            LocalRequest::Arm(started)
+            | LocalRequest::ArmSelective(started)
+            | LocalRequest::ArmNarrowed(started) => started.scenario.broker,
             // Rules concern one broker, and must work while etcd or other brokers are down.
             LocalRequest::List | LocalRequest::Clear { restart: false }
                 if self.local.last_id() == 0 && !self.setup().is_disposable =>
@@ -217,12 +226,13 @@ impl ScenarioService {
             self.resolve_topic(&mut scenario).await.map_err(invalid)?,
             self.peers().await?,
         );
+        let kind = scenario.kind;
         match scenario.broker {
-            _ if scenario.kind == Kind::PartitionNetwork && peers.is_empty() => Err(invalid(
-                "partition-network needs a cluster, such as that of `ringfence dev --brokers 3`",
+            _ if matches!(kind, Kind::PartitionNetwork | Kind::Handover) && peers.is_empty() => Err(invalid(
+                format!("{kind} needs a cluster, such as that of `ringfence dev --brokers 3`"),
             )),
-            None if scenario.kind == Kind::KillLeader && !peers.is_empty() => {
-                Err(invalid("in a cluster, kill-leader needs a topic or a broker"))
+            None if matches!(kind, Kind::KillLeader | Kind::Handover) && !peers.is_empty() => {
+                Err(invalid(format!("in a cluster, {kind} needs a topic or a broker")))
             }
             Some(node) if node != self.broker.node && peers.iter().all(|(peer, _)| *peer != node) => Err(
                 invalid(format!("there is no broker {node}; see `ringfence cluster`")),
@@ -234,6 +244,8 @@ impl ScenarioService {
                 fired: 0,
                 seen: None,
                 draws: None,
+                ends_at_ms: None,
+                ended: false,
             }),
         }
     }
@@ -255,7 +267,7 @@ impl ScenarioService {
                     partition: index,
                     count: topic.partitions.len() as u32,
                 })?;
-        if scenario.kind.is_crash() && scenario.broker.is_none() {
+        if scenario.kind.hits_leader() && scenario.broker.is_none() {
             let leader =
                 partition
                     .leader
@@ -264,6 +276,9 @@ impl ScenarioService {
                         index,
                     }))?;
             scenario.broker = Some(leader.0);
+            if scenario.kind == Kind::Handover {
+                scenario.partition = Some(index);
+            }
         }
         Ok(Some(topic.id.to_string()))
     }

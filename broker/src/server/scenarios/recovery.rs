@@ -6,15 +6,16 @@ use tokio::time::{sleep, timeout};
 
 use crate::client::Client;
 use crate::protocol::native::balance::{BalanceRequest, BrokerStatus};
-use crate::protocol::native::{ClusterInfo, NodeId};
+use crate::protocol::native::{ClusterInfo, ElectionKind, NodeId, PartitionStatus};
 
 const POLL: Duration = Duration::from_millis(10);
 const BROKER_TIMEOUT: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) async fn wait(client: &Client) -> Result<(), String> {
+/// With `restores_leaders`, it also gives each partition back to its first replica.
+pub(super) async fn wait(client: &Client, restores_leaders: bool) -> Result<(), String> {
     let recovery = async {
-        while !has_recovered(client).await {
+        while !has_recovered(client, restores_leaders).await {
             sleep(POLL).await;
         }
     };
@@ -24,12 +25,55 @@ pub(super) async fn wait(client: &Client) -> Result<(), String> {
 }
 
 /// The controller is asked first, because it moves partitions off a broker for as long as it takes that for impaired.
-async fn has_recovered(client: &Client) -> bool {
+async fn has_recovered(client: &Client, restores_leaders: bool) -> bool {
     let is_writable = |it: &BrokerStatus| it.takes_replicas || !it.live || it.decommissioning;
     let status = client.balance(BalanceRequest::Status).await;
-    status.is_ok_and(|status| status.brokers.iter().all(is_writable))
-        && (client.look(BROKER_TIMEOUT).await)
-            .is_ok_and(|view| view.silent.is_empty() && view.is_unanimous() && is_in_sync(&view.info))
+    let Some(status) = status.ok().filter(|it| it.brokers.iter().all(is_writable)) else {
+        return false;
+    };
+    let view = client.look(BROKER_TIMEOUT).await.ok();
+    let Some(view) = view.filter(|it| it.silent.is_empty() && it.is_unanimous() && is_in_sync(&it.info))
+    else {
+        return false;
+    };
+    !restores_leaders || !elect_preferred(client, &view.info, &status.brokers).await
+}
+
+/// Returns whether any partition needed that.
+async fn elect_preferred(client: &Client, cluster: &ClusterInfo, brokers: &[BrokerStatus]) -> bool {
+    let may_lead = |node: &NodeId| {
+        brokers
+            .iter()
+            .any(|it| it.node == node.0 && it.live && it.mode().is_none())
+    };
+    let is_misplaced = |it: &&PartitionStatus| {
+        let is_settled = it.adding.is_empty() && it.removing.is_empty();
+        let preferred = it
+            .replicas
+            .first()
+            .filter(|node| may_lead(node) && it.isr.contains(node));
+        is_settled && preferred.is_some_and(|node| it.leader != Some(*node))
+    };
+    let misplaced = Vec::from_iter(
+        cluster
+            .partitions
+            .iter()
+            .filter(is_misplaced)
+            .map(|it| it.partition),
+    );
+    for topic in &cluster.topics {
+        let own = Vec::from_iter(
+            misplaced
+                .iter()
+                .filter(|at| at.topic == topic.id)
+                .map(|at| at.index),
+        );
+        if !own.is_empty() {
+            // The next look shows the outcome.
+            let _ = client.elect(ElectionKind::Preferred, &topic.name, own).await;
+        }
+    }
+    !misplaced.is_empty()
 }
 
 /// Brokers that were stopped by other means are not waited for.

@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"io"
 	"maps"
 	"net/http"
@@ -16,7 +17,8 @@ import (
 )
 
 // Options are those of a scenario, such as "topic". {"after": 2} hits the third request, and
-// {"probability": 0.3, "seed": 7} the same random ones in each run.
+// {"probability": 0.3, "seed": 7} the same random ones in each run. "client_id" and "group" narrow it
+// to one client, and "duration_ms" ends it.
 type Options map[string]any
 
 // Cluster is a running `ringfence dev`. Its methods fail the test on any error.
@@ -55,7 +57,7 @@ func (c *Cluster) Inject(scenario string, options Options) {
 	maps.Copy(fields, options)
 	body, err := json.Marshal(fields)
 	c.check("encode the scenario", err)
-	c.request(http.MethodPost, body)
+	c.request(http.MethodPost, "", body)
 }
 
 // Fired reports how often the scenario has fired since the last Clear.
@@ -67,7 +69,7 @@ func (c *Cluster) Fired(scenario string) int {
 			Fired    int
 		}
 	}
-	c.check("decode the faults", json.Unmarshal(c.request(http.MethodGet, nil), &faults))
+	c.check("decode the faults", json.Unmarshal(c.request(http.MethodGet, "", nil), &faults))
 	fired := 0
 	for _, entry := range faults.Scenarios {
 		if entry.Scenario == scenario {
@@ -77,16 +79,22 @@ func (c *Cluster) Fired(scenario string) int {
 	return fired
 }
 
+// Wait returns once the scenario has fired that often, and fails the test after 30 s.
+func (c *Cluster) Wait(scenario string, fired int) {
+	c.t.Helper()
+	c.request(http.MethodGet, fmt.Sprintf("?wait=%s&fired=%d", scenario, fired), nil)
+}
+
 // Clear ends all scenarios, and waits for crashed brokers to restart.
 func (c *Cluster) Clear() {
 	c.t.Helper()
-	c.request(http.MethodDelete, nil)
-	c.request(http.MethodGet, nil)
+	c.request(http.MethodDelete, "", nil)
+	c.request(http.MethodGet, "", nil)
 }
 
-func (c *Cluster) request(method string, body []byte) []byte {
+func (c *Cluster) request(method, query string, body []byte) []byte {
 	c.t.Helper()
-	request, err := http.NewRequest(method, "http://"+c.Admin+"/api/v1/faults", bytes.NewReader(body))
+	request, err := http.NewRequest(method, "http://"+c.Admin+"/api/v1/faults"+query, bytes.NewReader(body))
 	c.check("build the request", err)
 	request.Header.Set("Content-Type", "application/json")
 	// A pooled connection would not survive a broker's crash.

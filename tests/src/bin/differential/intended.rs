@@ -206,12 +206,9 @@ pub(crate) const INTENDED: &[Intended] = &[
         }),
     },
     Intended {
-        reason: "Topic settings that could not be honored are refused, and segments may be smaller",
+        reason: "Segments may be smaller",
         evidence: Evidence::Examples(|topic| {
-            vec![
-                (validate(2, topic, "min.insync.replicas", "2"), json!([0, 40])),
-                (validate(2, topic, "segment.bytes", "65536"), json!([40, 0])),
-            ]
+            vec![(validate(2, topic, "segment.bytes", "65536"), json!([40, 0]))]
         }),
     },
     Intended {

@@ -78,7 +78,7 @@ fn should_wait<'a>(
             }
             // Nothing waits that writes or a failover could depend on.
             Some(IsrRequest::Set(isr))
-                if record.isr.len() >= stored.topic.settings.min_insync_replicas.max(2) as usize
+                if record.isr.len() >= record.min_isr(&stored.topic.settings).max(2) as usize
                     && isr.len() > record.isr.len()
                     && record
                         .isr

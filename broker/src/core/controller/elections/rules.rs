@@ -177,7 +177,7 @@ pub(super) fn next_record(
         }
         return next;
     }
-    let min_isr = settings.min_insync_replicas;
+    let min_isr = record.min_isr(settings);
     let mut next = record.clone();
     // Once the minimum is lowered to the ISR's size, the high watermark advances again, past the eligible replicas.
     // With ISR {1}, eligible {2} and the minimum lowered from 2 to 1, node 1 commits alone; node 2 must not succeed it.
@@ -389,7 +389,7 @@ fn remove_unavailable_replicas(
     };
     isr.retain(|node| !lost_unsynced(*node));
     if isr != record.isr {
-        set_isr(record, isr, settings.min_insync_replicas);
+        set_isr(record, isr, record.min_isr(settings));
     }
     record.retain_eligible(|node| !lost_unsynced(*node) && !lost(*node));
 }

@@ -210,7 +210,7 @@ impl Elections {
         cx.record(at)
             .filter(|record| has_unverified_candidate(record, at, cx.brokers))
             .and_then(|record| {
-                let min_isr = cx.topics[&at.topic].topic.settings.min_insync_replicas;
+                let min_isr = record.min_isr(&cx.topics[&at.topic].topic.settings);
                 comparison::due_at(record, at, cx.brokers, min_isr, cx.grace_ns())
             })
             .is_some_and(|due| due <= cx.now)

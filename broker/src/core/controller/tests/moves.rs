@@ -48,6 +48,7 @@ fn a_topic_has_as_many_copies_as_its_partitions() {
     check_done(&mut rig, reassign(0, &[1, 2, 3]));
     rig.catch_up(id);
     assert_eq!(reported_factor(&rig, id), 1, "one of two has moved");
+    // These brokers are of a release that does not cap the minimum at the replicas.
     check_refused(&mut rig, set_minimum(2), WireError::InvalidConfig);
     let grown = Request::AddPartitions(AddPartitions {
         name: "t".into(),

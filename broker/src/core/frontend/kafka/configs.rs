@@ -11,7 +11,7 @@ use crate::core::frontend::internal_topics;
 use crate::core::frontend::native_access::{DENIED, denial, require_cluster, require_topic};
 use crate::core::frontend::operation::Operation;
 use crate::core::metadata::topic::Topic;
-use crate::core::metadata::validation::{TopicError, check_replicas};
+use crate::core::metadata::validation::TopicError;
 use crate::core::security::broker_settings::SettingsChange;
 use crate::core::security::group_settings::GroupChange;
 use crate::ordered::CollectTree;
@@ -28,7 +28,7 @@ use crate::protocol::native::{AlterTopic, Refusal, Request, Setting};
 use crate::settings::describe::{Described, Describer, Origin, ValueType, topic_value_type};
 use crate::settings::live::is_live;
 use crate::settings::tier::{STATE, TierSupport};
-use crate::settings::{MAX_MESSAGE_BYTES, TopicConfig, TopicSettings, is_internal_topic};
+use crate::settings::{MAX_MESSAGE_BYTES, TopicConfig, is_internal_topic};
 
 /// Kinds of resources.
 const TOPIC: i8 = 2;
@@ -271,8 +271,7 @@ impl Handler<'_> {
             &config.over(&broker.topic.settings),
             TierSupport::of(broker),
         )?;
-        let factor = topic.replication_factor();
-        check_replicas(&config.over(&TopicSettings::default()), factor, factor)
+        Ok(())
     }
 
     fn validate(&self, operation: &Operation) -> Result<(), Refusal> {

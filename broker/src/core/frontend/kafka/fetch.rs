@@ -102,6 +102,7 @@ impl Handler<'_> {
             entry.id = named.id;
             entry.partitions.reserve_exact(named.partitions.len());
             for part in &named.partitions {
+                let topic = Handler::for_partition(&self.access, topic, part.index);
                 let position = topic.and_then(|topic| self.position(topic, part));
                 let refusal = position.map(|position| wanted.push(position)).err();
                 entry.partitions.push(PartitionFetched {

@@ -208,6 +208,7 @@ impl GroupHandler<'_> {
         let known = self.topic(&topic.name, topic.id, is_by_id);
         let mut partitions = Vec::new();
         topic.partitions.retain(|part| {
+            let known = super::handler::Handler::for_partition(self.access, known, part.index);
             let mut checked = check(known, part.index);
             if checked.error == 0
                 && part

@@ -66,6 +66,19 @@ impl<'a> Handler<'a> {
         }
     }
 
+    /// Passes on a topic, unless a scenario fails this partition of it.
+    #[inline]
+    pub(super) fn for_partition<'t>(
+        access: &Access,
+        topic: Result<&'t Topic, WireError>,
+        index: i32,
+    ) -> Result<&'t Topic, WireError> {
+        match topic {
+            Ok(topic) if access.denies_partition(&topic.name, index) => Err(DENIED),
+            other => other,
+        }
+    }
+
     /// Like [`Self::authorized_topic`], in a request that may be `refused` as a whole. Only a denial comes before that.
     #[inline]
     pub(super) fn admitted_topic(
@@ -114,6 +127,7 @@ impl<'a> Handler<'a> {
             let topic = self.admitted_topic(operation, refused, &name, id);
             let partitions = partitions.into_iter().map(|part| {
                 let index = index(&part);
+                let topic = Handler::for_partition(&self.access, topic, index);
                 let requested = topic.and_then(|topic| partition(topic, index)).and_then(|at| {
                     items.push(to_item(at, part)?);
                     Ok(at)

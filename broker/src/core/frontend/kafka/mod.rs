@@ -82,6 +82,9 @@ const TIMED_OUT: &str = "the request timed out; it may still take effect";
 pub(super) enum Output {
     Submit(Operation, ReplyTo),
     Respond(ConnId, Seq, Vec<BufSlice>),
+    /// A response that the scenario `delay-response` has hit.
+    Delay(ConnId, Seq, Vec<BufSlice>, Arc<Armed>),
+    Hang(ConnId, Seq, Arc<Armed>),
     Close(ConnId),
     Security(Box<SecurityCall>),
     /// Makes the connection's fetches stop waiting.
@@ -139,7 +142,10 @@ impl Origin {
             frame = encoder.encode(&self.header, body, Some(throttle_ms)).0;
         }
         match &self.scenario {
-            Some(armed) if armed.on_response(has_error) => Output::Close(self.conn),
+            Some(armed) if armed.on_response(has_error) => match armed.kind() {
+                Kind::DelayResponse => Output::Delay(self.conn, self.seq, frame, Arc::clone(armed)),
+                _ => Output::Close(self.conn),
+            },
             Some(armed) if armed.kind() == Kind::FailRequests => Output::Respond(
                 self.conn,
                 self.seq,
@@ -284,7 +290,7 @@ impl KafkaApis {
             is_librdkafka: connection.is_librdkafka,
         };
         if cx.metadata.scenarios().is_some()
-            && let Some(plan) = scenarios::intercept(cx.metadata, &mut origin, &mut body)
+            && let Some(plan) = scenarios::intercept(cx.metadata, &mut origin, (frame, &mut body))
         {
             self.run(cx, origin, plan, connection);
             return Ok(0);
@@ -321,6 +327,7 @@ impl KafkaApis {
                 });
                 self.outputs.push_back(Output::Security(Box::new(call)));
             }
+            Plan::Hang(armed) => self.outputs.push_back(Output::Hang(conn, seq, armed)),
             Plan::Close => self.outputs.push_back(Output::Close(conn)),
             Plan::Unacknowledged(operation, refused) => {
                 self.outputs.push_back(Output::Submit(

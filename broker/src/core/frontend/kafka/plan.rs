@@ -42,6 +42,8 @@ pub(super) enum Plan {
     /// An authorized request about users or ACLs.
     Security(AdminRequest),
     Close,
+    /// The scenario `hang-requests` has hit the request.
+    Hang(std::sync::Arc<crate::core::scenario::Armed>),
 }
 
 pub(super) fn finish(build: impl FnOnce(&Handler<'_>, Results) -> Box<dyn Field> + 'static) -> Finish {

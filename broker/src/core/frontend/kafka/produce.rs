@@ -181,6 +181,7 @@ impl Handler<'_> {
             entry.id = named.id;
             entry.partitions.reserve_exact(named.partitions.len());
             for part in &mut named.partitions {
+                let topic = Handler::for_partition(&self.access, topic, part.index);
                 let refusal = topic.and_then(|topic| admitted.add(topic, part)).err();
                 entry.partitions.push(PartitionAppended {
                     index: part.index,

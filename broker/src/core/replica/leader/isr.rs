@@ -61,6 +61,7 @@ impl Leader {
         }
         self.partition_epoch = record.partition_epoch;
         self.replicas.clone_from(&record.replicas);
+        self.full_replicas = record.full_replica_count();
         self.isr.clone_from(&record.isr);
         self.proposals.clear();
         self.joiner = None;

@@ -77,7 +77,7 @@ impl Leader {
             && quorum.absent.is_empty()
             && !quorum.is_moving
             && self.durability == Durability::Sync
-            && self.isr.len() > least_copies(self.min_insync)
+            && self.isr.len() > least_copies(self.min_isr())
     }
 
     pub(crate) fn may_change_quorum(&self) -> bool {

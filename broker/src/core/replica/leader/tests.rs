@@ -51,6 +51,12 @@ fn too_few_replicas_freeze_the_watermark_and_refuse_acks_all() {
         Offset(5),
         &settings(Durability::Sync, 2),
     );
+    assert_eq!(leader.admit(Acks::All), Ok(()), "it has no other replica");
+    let record = PartitionRecord {
+        replicas: vec![1, 2],
+        ..PartitionRecord::single(1, LeaderEpoch(3))
+    };
+    leader = leader.with_replicas(0, 1, &record, Offset(5));
     assert_eq!(leader.admit(Acks::All), Err(WireError::NotEnoughReplicas));
     assert_eq!(leader.admit(Acks::Leader), Ok(()));
     assert!(!leader.durable(Offset(9)));

@@ -230,7 +230,7 @@ fn a_retry_gets_the_original_offset_once_that_is_durable() {
 fn an_unknown_producer_begins_with_the_lowest_sequence_that_it_sends() {
     const AGAIN: Option<WireError> = Some(WireError::NotLeaderOrFollower);
     let mut rig = Rig::new(1);
-    let id = rig.topic(1, 1, &[("min.insync.replicas", "2")]);
+    let id = rig.topic_below_min_isr(1);
     let client = rig.connect(0);
     let send = |rig: &mut Rig, acks, producer, sequence| {
         let batch = batch_of(10, Some((producer, sequence)));
@@ -695,7 +695,7 @@ fn a_failed_journal_write_fences_the_shard_and_is_never_acknowledged() {
 #[test]
 fn too_few_replicas_refuse_acks_all() {
     let mut rig = Rig::new(1);
-    let id = rig.topic(1, 1, &[("min.insync.replicas", "2")]);
+    let id = rig.topic_below_min_isr(1);
     let client = rig.connect(0);
     let all = produce(Acks::All, vec![(at(id, 0), batch(10))]);
     assert_eq!(

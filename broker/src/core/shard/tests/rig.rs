@@ -337,7 +337,17 @@ impl Rig {
 
     /// A topic, served from epoch 1.
     pub(super) fn topic(&mut self, id: u8, partitions: u32, settings: &[(&str, &str)]) -> TopicId {
-        let topic = topic(id, partitions, settings);
+        self.add_topic(topic(id, partitions, settings))
+    }
+
+    /// A topic that needs two replicas in sync, and whose second never fetches.
+    pub(super) fn topic_below_min_isr(&mut self, id: u8) -> TopicId {
+        let mut topic = topic(id, 1, &[("min.insync.replicas", "2")]);
+        Arc::make_mut(&mut topic).partitions[0].replicas.push(9);
+        self.add_topic(topic)
+    }
+
+    fn add_topic(&mut self, topic: Arc<Topic>) -> TopicId {
         let id = topic.id;
         self.topics.insert(id, Arc::clone(&topic));
         let failed = self.command(|token| ControlCommand::Topics {

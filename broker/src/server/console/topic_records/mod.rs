@@ -49,6 +49,17 @@ pub(super) async fn get(cluster: &Cluster, name: &str, query: &Query) -> Result<
             reader.error.as_ref()?
         ))
     });
+    let damage = readers.iter().flat_map(|reader| {
+        let index = reader.partition.index;
+        reader.damaged.iter().map(move |it| {
+            format!(
+                "partition {index}: offsets {} to {} are damaged and left out; see `ringfence repair`",
+                it.start,
+                it.end - 1
+            )
+        })
+    });
+    let errors = errors.chain(damage);
     Ok(json!({
         "partitions": {"from": indexes.start, "to": indexes.end, "total": topic.partitions},
         "next": (remaining > 0).then(|| format_cursor(positions)),

@@ -11,6 +11,8 @@ use serde_json::Value;
 
 use super::request::{Order, PageRequest};
 use crate::client::{Client, ClientError, Consumer, ConsumerConfig, Fetched, StartAt};
+use crate::protocol::error::WireError;
+use crate::protocol::native::Inspection;
 use crate::server::console::records::view;
 
 /// Every partition gets a first fetch, so that one is small.
@@ -39,6 +41,8 @@ pub(super) struct Reader {
     fetch_bytes: u32,
     pub(super) bytes_read: usize,
     pub(super) error: Option<String>,
+    /// The offsets that it has passed over.
+    pub(super) damaged: Vec<Range<u64>>,
 }
 
 impl Reader {
@@ -54,6 +58,7 @@ impl Reader {
             fetch_bytes: FIRST_FETCH_BYTES,
             bytes_read: 0,
             error: None,
+            damaged: Vec::new(),
         }
     }
 
@@ -115,12 +120,51 @@ impl Reader {
 
     /// Reads on by at least one offset. Safe to cancel.
     pub(super) async fn read(&mut self) -> Result<(), ClientError> {
+        let Err(error) = self.read_above(0).await else {
+            return Ok(());
+        };
+        let (Some(unread), true) = (self.unread.clone(), is_damage(&error)) else {
+            return Err(error);
+        };
+        let mut losses = self
+            .losses()
+            .await
+            .into_iter()
+            .filter(|it| it.start < unread.end && it.end > unread.start);
+        let (nearest, rest) = match self.request.order {
+            Order::Oldest => losses
+                .next()
+                .filter(|it| it.start <= unread.start)
+                .map(|it| (it.clone(), it.end.min(unread.end)..unread.end)),
+            Order::Newest => match losses.next_back() {
+                Some(it) if it.end < unread.end => return self.read_above(it.end).await,
+                it => it.map(|it| (it.clone(), unread.start..it.start.max(unread.start))),
+            },
+        }
+        .ok_or(error)?;
+        self.damaged.push(nearest);
+        self.unread = Some(rest);
+        Ok(())
+    }
+
+    /// The ranges that the leader knows to be damaged, by offset.
+    async fn losses(&self) -> Vec<Range<u64>> {
+        let inspected = self
+            .client
+            .inspect(Inspection::Tell, -1, vec![self.partition])
+            .await;
+        let losses = inspected.into_iter().flatten().flat_map(|it| it.losses);
+        losses.map(|it| it.first.0..it.next.0).collect()
+    }
+
+    /// Reads nothing below `floor`.
+    async fn read_above(&mut self, floor: u64) -> Result<(), ClientError> {
         let Some(unread) = self.unread.clone().filter(|unread| !unread.is_empty()) else {
             return Ok(());
         };
         let fetched = match self.request.order {
             Order::Oldest => self.fetch(unread.start).await?,
-            Order::Newest => self.fetch_end(&unread).await?,
+            Order::Newest => self.fetch_end(&(unread.start.max(floor)..unread.end)).await?,
         };
         self.fetch_bytes = (2 * self.fetch_bytes).min(MAX_FETCH_BYTES);
         let stopped_at = self.keep_matches(&fetched, &unread)?;
@@ -212,6 +256,13 @@ impl Reader {
         }));
         Ok(self.matches.get(limit - 1).map(|last| last.offset))
     }
+}
+
+fn is_damage(error: &ClientError) -> bool {
+    matches!(
+        error.wire(),
+        Some(WireError::DamagedRange | WireError::CorruptMessage)
+    )
 }
 
 fn contains(record: &Record<'_>, lower_case: &str) -> bool {

@@ -49,6 +49,7 @@ class OrdersTest {
 
         publish("order-1", Map.of("acks", acks));
 
+        cluster.await("kill-leader", 1);
         assertEquals(1, cluster.fired("kill-leader"));
         assertEquals(nCopies(copies, "order-1"), storedOrders(), outcome);
     }

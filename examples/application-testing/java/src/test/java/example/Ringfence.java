@@ -50,13 +50,13 @@ public final class Ringfence implements AfterEachCallback {
     public void inject(String scenario, Map<String, ?> options) throws IOException {
         var body = new HashMap<String, Object>(options);
         body.put("scenario", scenario);
-        request("POST", body);
+        request("POST", "", body);
     }
 
     /** How often the scenario has fired since the last {@link #clear}. */
     public long fired(String scenario) throws IOException {
         long fired = 0;
-        for (JsonNode entry : request("GET", null).get("scenarios")) {
+        for (JsonNode entry : request("GET", "", null).get("scenarios")) {
             if (entry.get("scenario").asText().equals(scenario)) {
                 fired += entry.get("fired").asLong();
             }
@@ -64,10 +64,15 @@ public final class Ringfence implements AfterEachCallback {
         return fired;
     }
 
+    /** Returns once the scenario has fired that often, and fails after 30 s. */
+    public void await(String scenario, long fired) throws IOException {
+        request("GET", "?wait=" + scenario + "&fired=" + fired, null);
+    }
+
     /** Ends all scenarios, and waits for crashed brokers to restart. */
     public void clear() throws IOException {
-        request("DELETE", null);
-        request("GET", null);
+        request("DELETE", "", null);
+        request("GET", "", null);
     }
 
     @Override
@@ -80,8 +85,8 @@ public final class Ringfence implements AfterEachCallback {
         }
     }
 
-    private JsonNode request(String method, Map<String, ?> body) throws IOException {
-        var faults = URI.create("http://" + addresses.get("admin").asText() + "/api/v1/faults");
+    private JsonNode request(String method, String query, Map<String, ?> body) throws IOException {
+        var faults = URI.create("http://" + addresses.get("admin").asText() + "/api/v1/faults" + query);
         var connection = (HttpURLConnection) faults.toURL().openConnection();
         connection.setRequestMethod(method);
         connection.setReadTimeout(TIMEOUT_MS);
