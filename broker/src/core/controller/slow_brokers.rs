@@ -349,6 +349,22 @@ mod tests {
     }
 
     #[test]
+    fn a_disposable_broker_is_slow_only_while_a_fault_slows_it() {
+        let mut rig = Rig::default();
+        let mut verdict = |is_spared| {
+            rig.run(2_000, |node| Latencies {
+                disk: Some(if node == 2 { 50 * MS } else { MS }),
+                is_spared,
+                ..Latencies::default()
+            })
+        };
+        assert_eq!(
+            [true, false, true].map(&mut verdict),
+            [None, Some((2, SlowPart::Disk)), None]
+        );
+    }
+
+    #[test]
     fn only_a_lasting_outlier_is_slow() {
         assert_eq!(Rig::default().disks(1_000, [1, 50, 1]), Some(2));
         assert_eq!(Rig::default().disks(600, [1, 50, 1]), None);

@@ -149,6 +149,7 @@ impl DiskScenarios {
             }
         }
         self.leaders.turn(shard, own);
+        shard.set_has_fault_rules(injector.rules().iter().any(|it| it.id < FIRST_RULE));
         let store = shard.store_mut();
         self.healing.retain(|(at, since_ms)| {
             store.scrub(*at, *since_ms).is_some_and(|scrub| !scrub.done) && !store.losses(*at).is_empty()

@@ -384,6 +384,8 @@ impl Driver {
                     self.transfers.set_scenarios(&armed);
                     self.scenarios
                         .set(now(), (armed, receipt), &mut self.shard, &mut self.reactor);
+                    // The rules of ended scenarios are gone.
+                    self.publish_faults();
                 }
                 Post::Barrier(receipt) => drop(receipt),
                 Post::Accepted(socket, listener, peer) => self.serve(socket, listener, peer),
