@@ -155,8 +155,16 @@ pub(super) fn print(report: &ScenarioReport) -> Result<(), CliError> {
     if !table.is_empty() {
         table.print()?;
     }
+    let mut crashes = report
+        .scenarios
+        .iter()
+        .filter(|it| it.scenario.kind.is_crash() && !it.ended);
+    let until = match crashes.any(|it| it.scenario.duration_ms.is_some()) {
+        true => "its scenario ends",
+        false => "`ringfence fault clear`",
+    };
     report
         .down
         .iter()
-        .try_for_each(|node| line(&format!("broker {node} is down until `ringfence fault clear`")))
+        .try_for_each(|node| line(&format!("broker {node} is down until {until}")))
 }
