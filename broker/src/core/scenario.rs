@@ -354,7 +354,7 @@ impl Armed {
         matches!(self.kind(), Kind::DiskFull | Kind::DiskFailure) && self.topic.is_some()
     }
 
-    /// Crashes are about a record, whoever writes it.
+    /// A crash scenario fires on the next record of any client, including the commands.
     fn applies_to(&self, sender: Sender<'_>) -> bool {
         match &self.scenario().client_id {
             Some(client_id) => sender.is(client_id),

@@ -38,7 +38,7 @@ impl ThinTopics {
             return None;
         }
         let named = self.names.values().take(MAX_NAMED).map(|name| {
-            format!("topic '{name}' has fewer replicas than its min.insync.replicas, so acks=all waits for fewer copies; add replicas, or lower the setting")
+            format!("topic '{name}' has fewer replicas than its min.insync.replicas, so acks=all waits for fewer copies; lower the setting, or add replicas, which blocks acks=all until they have caught up")
         });
         let more = self.names.len().saturating_sub(MAX_NAMED);
         let rest = (more > 0)
