@@ -1,4 +1,4 @@
-//! Whoever waits for a result.
+//! Blocks and wakes the threads and tasks that wait for an operation's result.
 //!
 //! Blocked threads share a few futexes, each with a bit of its own, so that one system call wakes exactly the callers of a sync.
 //! Woken one by one, each would first take the core from the engine's thread.
