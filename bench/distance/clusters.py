@@ -1,5 +1,6 @@
 """Three brokers in three racks. Replication crosses the distance; clients and controllers do not."""
 
+import argparse
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -8,6 +9,7 @@ from network import Network
 from processes import HOST, Processes
 
 NODES = (1, 2, 3)
+LONE_CONTROLLER = 4
 # As in kafka-server-start.sh. The heap is touched at once, as that of a long-running broker has been.
 BROKER_JVM = (
     "-Xms1G -Xmx1G -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35 -XX:+AlwaysPreTouch"
@@ -15,12 +17,33 @@ BROKER_JVM = (
 
 
 @dataclass(frozen=True)
-class Broker:
-    pid: int
+class Controller:
+    node: int
     port: int
 
 
-def start_ringfence(processes: Processes, network: Network, program: Path) -> list[Broker]:
+@dataclass(frozen=True)
+class Broker:
+    name: str
+    port: int
+
+
+def start_systems(
+    processes: Processes, network: Network, options: argparse.Namespace, *, lone_controller: bool
+) -> dict[str, list[Broker]]:
+    """Kafka's controller runs in broker 1, or else alone, so that it outlasts a restart as etcd does."""
+    brokers = {}
+    if "ringfence" in options.systems:
+        brokers["ringfence"] = _start_ringfence(processes, network, options.ringfence)
+    if kafkas := [system for system in options.systems if system != "ringfence"]:
+        controller = Controller(LONE_CONTROLLER if lone_controller else NODES[0], processes.free_port())
+        brokers |= dict.fromkeys(kafkas, _start_kafka(processes, network, options.kafka_lib, controller))
+    for broker in (broker for cluster in brokers.values() for broker in cluster):
+        processes.wait_for_port(broker.name, broker.port)
+    return brokers
+
+
+def _start_ringfence(processes: Processes, network: Network, program: Path) -> list[Broker]:
     etcd, brokers = _start_etcd(processes), []
     for node in NODES:
         name = f"ringfence-{node}"
@@ -35,9 +58,8 @@ def start_ringfence(processes: Processes, network: Network, program: Path) -> li
             # As for Kafka: a saturated machine must not move leaders.
             "--set=broker.session.timeout.ms=60000",
         ]
-        brokers.append(Broker(processes.spawn(name, program, "serve", *flags).pid, ports["kafka"]))
-    for node, broker in zip(NODES, brokers, strict=True):
-        processes.wait_for_port(f"ringfence-{node}", broker.port)
+        processes.spawn(name, program, "serve", *flags)
+        brokers.append(Broker(name, ports["kafka"]))
     return brokers
 
 
@@ -56,35 +78,46 @@ def _start_etcd(processes: Processes) -> int:
     return port
 
 
-def start_kafka(processes: Processes, network: Network, lib: Path) -> list[Broker]:
-    controller, brokers = processes.free_port(), []
-    tool = [*java("-XX:TieredStopAtLevel=1", lib / "*"), "kafka.tools.StorageTool"]
-    server = [*java(BROKER_JVM, lib / "*"), f"-Dlog4j2.configurationFile={SOURCES}/log4j2.properties", "kafka.Kafka"]
+def _start_kafka(processes: Processes, network: Network, lib: Path, controller: Controller) -> list[Broker]:
+    control, brokers = f"CONTROLLER://{HOST}:{controller.port}", []
+    if controller.node not in NODES:
+        _spawn_kafka(processes, lib, controller.node, controller, {"process.roles": "controller", "listeners": control})
     for node in NODES:
-        port, config = processes.free_port(), processes.directory / f"kafka-{node}.properties"
-        config.write_text(_kafka_settings(processes, network, node, port, controller))
-        processes.spawn("format", *tool, "format", "-t", "cmluZ2ZlbmNlLXRlc3RzIQ", "-c", config)
-        processes.wait_for_exit("format")
-        brokers.append(Broker(processes.spawn(f"kafka-{node}", *server, config).pid, port))
-    for node, broker in zip(NODES, brokers, strict=True):
-        processes.wait_for_port(f"kafka-{node}", broker.port)
+        port = processes.free_port()
+        settings = _broker_settings(processes, network, node, port)
+        if node == controller.node:
+            settings["process.roles"] += ",controller"
+            settings["listeners"] += f",{control}"
+        brokers.append(Broker(_spawn_kafka(processes, lib, node, controller, settings), port))
     return brokers
 
 
-def _kafka_settings(processes: Processes, network: Network, node: int, port: int, controller: int) -> str:
+def _broker_settings(processes: Processes, network: Network, node: int, port: int) -> dict[str, str]:
     clients, replication = f"PLAINTEXT://{HOST}:{port}", processes.free_port()
-    settings = {
-        "node.id": str(node),
+    return {
         "broker.rack": f"zone{node}",
         "process.roles": "broker",
-        "log.dirs": str(processes.directory / f"kafka-{node}"),
-        "controller.quorum.voters": f"1@{HOST}:{controller}",
         "listeners": f"{clients},REPLICATION://{HOST}:{replication}",
         "advertised.listeners": f"{clients},REPLICATION://{HOST}:{network.distant(replication)}",
         "inter.broker.listener.name": "REPLICATION",
+    }
+
+
+def _spawn_kafka(processes: Processes, lib: Path, node: int, controller: Controller, own: dict[str, str]) -> str:
+    """Returns the name of the process."""
+    name = f"kafka-{node}"
+    settings = own | {
+        "node.id": str(node),
+        "log.dirs": str(processes.directory / name),
+        "controller.quorum.voters": f"{controller.node}@{HOST}:{controller.port}",
         "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,REPLICATION:PLAINTEXT,CONTROLLER:PLAINTEXT",
     }
-    if node == 1:
-        settings["process.roles"] += ",controller"
-        settings["listeners"] += f",CONTROLLER://{HOST}:{controller}"
-    return (SOURCES / "server.properties").read_text() + "".join(f"{key}={value}\n" for key, value in settings.items())
+    config = processes.directory / f"{name}.properties"
+    lines = "".join(f"{key}={value}\n" for key, value in settings.items())
+    config.write_text((SOURCES / "server.properties").read_text() + lines)
+    tool = [*java("-XX:TieredStopAtLevel=1", lib / "*"), "kafka.tools.StorageTool"]
+    processes.spawn("format", *tool, "format", "-t", "cmluZ2ZlbmNlLXRlc3RzIQ", "-c", config)
+    processes.wait_for_exit("format")
+    logging = f"-Dlog4j2.configurationFile={SOURCES}/log4j2.properties"
+    processes.spawn(name, *java(BROKER_JVM, lib / "*"), logging, "kafka.Kafka", config)
+    return name

@@ -1,8 +1,9 @@
-"""Drives LatencyLoad.java, and records what else the host did during each run."""
+"""Drives the Java clients, and records what else the host did during each run."""
 
 import json
 import os
 import time
+from contextlib import suppress
 from pathlib import Path
 from statistics import mean
 from subprocess import PIPE
@@ -18,18 +19,45 @@ CLIENT_JVM = "-Xms1G -Xmx1G -Xmn800M -XX:+UseSerialGC -XX:+AlwaysPreTouch -Dlog4
 WARM_UP_SECONDS = {"ringfence": 0.7, "kafka": 4, "kafka-synced": 1.5}
 
 
+def topic_settings(system: str) -> list[str]:
+    return ["flush.messages=1"] if system == "kafka-synced" else []
+
+
+def compile_clients(processes: Processes, lib: Path) -> None:
+    sources = [SOURCES / f"{name}.java" for name in ("LatencyLoad", "RestartLoad")]
+    processes.spawn("javac", "javac", "-proc:none", "-cp", lib / "*", "-d", processes.directory / "classes", *sources)
+    processes.wait_for_exit("javac")
+
+
+class JavaClient:
+    """A compiled client, which answers each line of its standard input with one."""
+
+    def __init__(self, processes: Processes, name: str, options: str, lib: Path, *arguments: object) -> None:
+        self._processes, self._name = processes, name
+        command = java(options, processes.directory / "classes", lib / "*")
+        self._process = processes.spawn(name, *command, *arguments, stdin=PIPE, stdout=PIPE)
+
+    def ask(self, *words: object) -> str:
+        assert self._process.stdin
+        assert self._process.stdout
+        # If the JVM has exited, its log says more than the broken pipe.
+        with suppress(BrokenPipeError):
+            print(*words, file=self._process.stdin, flush=True)
+        answer: str = self._process.stdout.readline()
+        if not answer:
+            raise self._processes.failure(self._name)
+        return answer
+
+
 class Load:
     """One JVM has the clients of all systems."""
 
     def __init__(self, processes: Processes, lib: Path, systems: dict[str, list[Broker]]) -> None:
         self.systems = systems
-        self._processes = processes
-        classes = processes.directory / "classes"
-        processes.spawn("javac", "javac", "-proc:none", "-cp", lib / "*", "-d", classes, SOURCES / "LatencyLoad.java")
-        processes.wait_for_exit("javac")
-        command = java(CLIENT_JVM, classes, lib / "*")
-        self._clients = processes.spawn("clients", *command, "LatencyLoad", stdin=PIPE, stdout=PIPE)
-        self._pids = [self._clients.pid, *{broker.pid for brokers in systems.values() for broker in brokers}]
+        compile_clients(processes, lib)
+        self._clients = JavaClient(processes, "clients", CLIENT_JVM, lib, "LatencyLoad")
+        names = {"clients", *(broker.name for brokers in systems.values() for broker in brokers)}
+        self._pids = [processes.pid(name) for name in names]
         # Creates the topics and connects.
         for system in systems:
             self._request(system, 50, 1)
@@ -60,15 +88,8 @@ class Load:
         return run
 
     def _request(self, system: str, rate: int, seconds: float) -> str:
-        assert self._clients.stdin
-        assert self._clients.stdout
         address = f"{HOST}:{self.systems[system][0].port}"
-        settings = ["flush.messages=1"] if system == "kafka-synced" else []
-        print(address, system, rate, seconds, *settings, file=self._clients.stdin, flush=True)
-        answer: str = self._clients.stdout.readline()
-        if not answer:
-            raise self._processes.failure("clients")
-        return answer
+        return self._clients.ask(address, system, rate, seconds, *topic_settings(system))
 
     def _counters(self) -> list[float]:
         """In seconds: the clock, the host's idle and stolen time, and each process's time in JIT compilers."""

@@ -71,3 +71,7 @@ class Relay:
         with socket.create_server((HOST, front)) as listener:
             self._processes.spawn(f"relay-{port}", self._program, port, self._delay_ns, stdin=listener.fileno())
         return front
+
+
+def best_network(processes: Processes, round_trip_ms: float) -> Network:
+    return Netem(round_trip_ms) if Netem.is_available() else Relay(processes, round_trip_ms)

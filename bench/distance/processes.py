@@ -21,6 +21,7 @@ class Processes:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self._children: dict[str, Process] = {}
+        self._commands: dict[str, tuple[object, ...]] = {}
         # Below the ports of outgoing connections, which could take one before its server does.
         self._ports = iter(random.sample(range(20_000, 32_000), 1_000))
 
@@ -35,9 +36,21 @@ class Processes:
 
     def spawn(self, name: str, *command: object, stdin: int = subprocess.DEVNULL, stdout: int | None = None) -> Process:
         words = ["setpriv", "--pdeathsig", "KILL", *map(str, command)]
-        with self._log(name).open("w") as log:
+        self._commands[name] = command
+        with self._log(name).open("a") as log:
             self._children[name] = subprocess.Popen(words, stdin=stdin, stdout=stdout or log, stderr=log, text=True)
         return self._children[name]
+
+    def restart(self, name: str) -> None:
+        """Stops a server with SIGTERM, and starts it again as soon as it has ended."""
+        if self._children[name].poll() is not None:
+            raise self.failure(name)
+        self._children[name].terminate()
+        try:
+            self._children[name].wait(START_SECONDS)
+        except subprocess.TimeoutExpired as error:
+            raise self.failure(name) from error
+        self.spawn(name, *self._commands[name])
 
     def wait_for_exit(self, name: str) -> None:
         if self._children[name].wait() != 0:
@@ -61,6 +74,9 @@ class Processes:
         for child in reversed(self._children.values()):
             child.kill()
             child.wait()
+
+    def pid(self, name: str) -> int:
+        return self._children[name].pid
 
     def _log(self, name: str) -> Path:
         return self.directory / f"{name}.log"

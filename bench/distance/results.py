@@ -89,7 +89,7 @@ class Results:
         return Point(median(run.p50_ms for run in runs), median(run.p99_ms for run in runs), flaw)
 
     def table(self) -> str:
-        head = ["Records per second", *(TITLES[system] for system in self.systems()), "Limit"]
+        head = ["Records per second", *(TITLES[system] for system in self.systems()), "Floor"]
         lines = [f"| {' | '.join(head)} |", "|---" * len(head) + "|"]
         for rate in self.rates():
             points = [*(self.point(system, rate) for system in self.systems()), self.limit()]

@@ -1,6 +1,7 @@
 """The relay, and the rules for what is published."""
 
 import random
+import signal
 import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +14,8 @@ import pytest
 
 from chart import chart
 from network import Relay
-from processes import HOST, Processes
+from processes import HOST, MeasurementError, Processes
+from restarts import Restarts, Round, Writes
 from results import Limit, Results, Run
 
 GOOD = Run("kafka", 1000, 5, 12, 4, reached=999, under_replicated=0, jit_cores=0, idle_cores=1, stolen_cores=0)
@@ -44,6 +46,22 @@ def test_a_cell_is_the_median_of_its_rounds() -> None:
 def test_a_flawed_point_is_marked_and_not_drawn(run: Run, flaw: str) -> None:
     assert f"5.0, 12 ({flaw})" in results_of(run).table()
     assert dots(results_of(run)) == 0
+
+
+def test_the_longest_write_is_the_median_of_its_rounds() -> None:
+    rounds = [Round("kafka", Writes(500, 3, 8, 9), Writes(900, 4, 60, longest), 9) for longest in (1200, 90, 300)]
+    assert Restarts(2, {}, rounds).table().splitlines()[2:] == ["| Kafka, no sync | 300 | 90 to 1,200 | 60 | 8 |"]
+
+
+def test_a_restart_replaces_a_server_but_hides_no_crash(tmp_path: Path) -> None:
+    with closing(Processes(tmp_path)) as processes:
+        first = processes.spawn("server", "sleep", 600)
+        processes.restart("server")
+        assert first.returncode == -signal.SIGTERM
+        assert processes.pid("server") != first.pid
+        processes.spawn("crashed", "false").wait()
+        with pytest.raises(MeasurementError, match="crashed failed"):
+            processes.restart("crashed")
 
 
 def test_the_relay_delays_both_directions_and_delivers_everything(tmp_path: Path) -> None:

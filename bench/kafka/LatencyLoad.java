@@ -28,11 +28,11 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
  * then stay connected, so that later runs give the JIT compilers nothing new.
  */
 final class LatencyLoad {
-    private static final short REPLICAS = 3;
+    static final short REPLICAS = 3;
     private static final int PARTITIONS = 6;
     /** Kafka serves one request of a connection at a time, so a single producer would mostly wait for itself. */
     private static final int PRODUCERS = 8;
-    private static final int VALUE_BYTES = 1000;
+    static final int VALUE_BYTES = 1000;
     private static final double LEAD_IN_SECONDS = 0.3;
     private static final long TIMEOUT_NANOS = Duration.ofMinutes(2).toNanos();
 
@@ -61,7 +61,7 @@ final class LatencyLoad {
         }
     }
 
-    private static void fail(Throwable error) {
+    static void fail(Throwable error) {
         error.printStackTrace();
         System.exit(1);
     }
@@ -69,7 +69,7 @@ final class LatencyLoad {
     private LatencyLoad(String address, String topic, List<String> settings) throws Exception {
         this.topic = topic;
         admin = Admin.create(Map.of("bootstrap.servers", address));
-        createTopic(settings);
+        createTopic(admin, topic, settings);
         Map<String, Object> reading = Map.of("bootstrap.servers", address, "allow.auto.create.topics", false);
         consumer = new KafkaConsumer<>(reading, new ByteArrayDeserializer(), new ByteArrayDeserializer());
         consumer.assign(IntStream.range(0, PARTITIONS).mapToObj(index -> new TopicPartition(topic, index)).toList());
@@ -81,7 +81,7 @@ final class LatencyLoad {
         }
     }
 
-    private void createTopic(List<String> settings) throws Exception {
+    static void createTopic(Admin admin, String topic, List<String> settings) throws Exception {
         long start = System.nanoTime();
         while (admin.describeCluster().nodes().get().size() < REPLICAS) {
             checkTimeout(start, "all brokers to register");
@@ -152,13 +152,13 @@ final class LatencyLoad {
         return partitions.stream().filter(partition -> partition.isr().size() < REPLICAS).count();
     }
 
-    private static void checkTimeout(long since, String what) throws TimeoutException {
+    static void checkTimeout(long since, String what) throws TimeoutException {
         if (System.nanoTime() - since > TIMEOUT_NANOS) {
             throw new TimeoutException("timed out waiting for " + what);
         }
     }
 
-    private static double millis(long[] nanos, int skipped, double quantile) {
+    static double millis(long[] nanos, int skipped, double quantile) {
         long[] sorted = Arrays.stream(nanos).skip(skipped).sorted().toArray();
         return sorted[(int) Math.ceil(quantile * sorted.length) - 1] / 1e6;
     }
