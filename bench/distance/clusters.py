@@ -10,6 +10,9 @@ from processes import HOST, Processes
 
 NODES = (1, 2, 3)
 LONE_CONTROLLER = 4
+# A saturated machine must not move leaders. But Kafka admits a restarted broker only once its old session has ended.
+LONG_SESSION_MS = {"ringfence": 60_000, "kafka": 60_000}
+DEFAULT_SESSION_MS = {"ringfence": 3_000, "kafka": 9_000}
 # As in kafka-server-start.sh. The heap is touched at once, as that of a long-running broker has been.
 BROKER_JVM = (
     "-Xms1G -Xmx1G -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35 -XX:+AlwaysPreTouch"
@@ -20,6 +23,7 @@ BROKER_JVM = (
 class Controller:
     node: int
     port: int
+    session_ms: int
 
 
 @dataclass(frozen=True)
@@ -29,21 +33,23 @@ class Broker:
 
 
 def start_systems(
-    processes: Processes, network: Network, options: argparse.Namespace, *, lone_controller: bool
+    processes: Processes, network: Network, options: argparse.Namespace, *, for_restarts: bool
 ) -> dict[str, list[Broker]]:
-    """Kafka's controller runs in broker 1, or else alone, so that it outlasts a restart as etcd does."""
+    """For restarts, Kafka's controller runs alone, so that it stays up as etcd does. Otherwise it is in broker 1."""
     brokers = {}
+    session_ms = DEFAULT_SESSION_MS if for_restarts else LONG_SESSION_MS
     if "ringfence" in options.systems:
-        brokers["ringfence"] = _start_ringfence(processes, network, options.ringfence)
+        brokers["ringfence"] = _start_ringfence(processes, network, options.ringfence, session_ms["ringfence"])
     if kafkas := [system for system in options.systems if system != "ringfence"]:
-        controller = Controller(LONE_CONTROLLER if lone_controller else NODES[0], processes.free_port())
+        node = LONE_CONTROLLER if for_restarts else NODES[0]
+        controller = Controller(node, processes.free_port(), session_ms["kafka"])
         brokers |= dict.fromkeys(kafkas, _start_kafka(processes, network, options.kafka_lib, controller))
     for broker in (broker for cluster in brokers.values() for broker in cluster):
         processes.wait_for_port(broker.name, broker.port)
     return brokers
 
 
-def _start_ringfence(processes: Processes, network: Network, program: Path) -> list[Broker]:
+def _start_ringfence(processes: Processes, network: Network, program: Path, session_ms: int) -> list[Broker]:
     etcd, brokers = _start_etcd(processes), []
     for node in NODES:
         name = f"ringfence-{node}"
@@ -55,8 +61,7 @@ def _start_ringfence(processes: Processes, network: Network, program: Path) -> l
             f"--metadata=etcd://{HOST}:{etcd}",
             f"--node-id={node}",
             f"--set=broker.rack=zone{node}",
-            # As for Kafka: a saturated machine must not move leaders.
-            "--set=broker.session.timeout.ms=60000",
+            f"--set=broker.session.timeout.ms={session_ms}",
         ]
         processes.spawn(name, program, "serve", *flags)
         brokers.append(Broker(name, ports["kafka"]))
@@ -108,6 +113,7 @@ def _spawn_kafka(processes: Processes, lib: Path, node: int, controller: Control
     name = f"kafka-{node}"
     settings = own | {
         "node.id": str(node),
+        "broker.session.timeout.ms": str(controller.session_ms),
         "log.dirs": str(processes.directory / name),
         "controller.quorum.voters": f"{controller.node}@{HOST}:{controller.port}",
         "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,REPLICATION:PLAINTEXT,CONTROLLER:PLAINTEXT",

@@ -33,7 +33,7 @@ def measure(options: argparse.Namespace, processes: Processes) -> Results:
     network = best_network(processes, options.distance)
     results = Results(options.distance, describe(options, network))
     print(f"Starting the brokers, {options.distance:g} ms apart by {network.name}", flush=True)
-    load = Load(processes, options.kafka_lib, start_systems(processes, network, options, lone_controller=False))
+    load = Load(processes, options.kafka_lib, start_systems(processes, network, options, for_restarts=False))
     print("Warming up", flush=True)
     results.setup["warm_up_seconds"] = round(load.warm_up(options.rates, options.jvm_warm_up))
     order = list(load.systems)

@@ -66,7 +66,7 @@ def measure(options: argparse.Namespace, processes: Processes) -> Restarts:
     network = best_network(processes, options.distance)
     results = Restarts(options.distance, describe(options, network) | {"rate": options.rate})
     print(f"Starting the brokers, {options.distance:g} ms apart by {network.name}", flush=True)
-    systems = start_systems(processes, network, options, lone_controller=True)
+    systems = start_systems(processes, network, options, for_restarts=True)
     compile_clients(processes, options.kafka_lib)
     order = [Trial(processes, options, system, brokers) for system, brokers in systems.items()]
     for trial in order:

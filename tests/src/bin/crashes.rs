@@ -1,5 +1,5 @@
 //! Crashes a broker many times under full load and checks after each that nothing acknowledged is lost; see
-//! `docs/internals/testing.md`. Needs a `ringfence` built in the same profile, which it builds.
+//! `tests/README.md`. Needs a `ringfence` built in the same profile, which it builds.
 
 #![forbid(unsafe_code)]
 
