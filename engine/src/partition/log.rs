@@ -217,6 +217,8 @@ pub struct Log {
     pub waiting_refills: Vec<Refill>,
     /// Monotonic time before which a failed allocation is not retried.
     pub place_retry_at: u64,
+    /// Monotonic time before which it takes no appends, because a write-back found no space. They would fill the shard's memory.
+    pub unwritable_until: u64,
     /// The error of the last failed allocation. Appends fail with it until the retry.
     pub place_error: DiskError,
     /// Accepted bytes failed to get their directory, file or space, whatever the error. Snapshots hold those bytes.
@@ -299,6 +301,7 @@ impl Log {
             refill: None,
             waiting_refills: Vec::new(),
             place_retry_at: 0,
+            unwritable_until: 0,
             place_error: DiskError::NoSpace,
             is_displaced: false,
             place_step: 64 << 10,

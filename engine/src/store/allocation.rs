@@ -5,6 +5,8 @@
 //! calls it again. A full disk therefore rejects new appends and never strands acknowledged bytes
 //! (`docs/internals/storage.md`).
 
+use std::collections::VecDeque;
+
 use crate::canary::Mutant;
 use crate::io::{DiskError, DiskOp, FileClass, FileId, OpenHow};
 use crate::limits::{BLOCK, MAX_SEGMENT_BYTES};
@@ -48,18 +50,40 @@ pub(super) enum Need {
 pub(crate) struct Allocator {
     /// Logs whose allocation failed, and may need a retry for accepted bytes.
     failed: Vec<LogNo>,
+    /// When to repeat the writes that found no space, in order. No append or probe would do that.
+    write_retries: VecDeque<(u64, LogNo)>,
 }
 
 impl Allocator {
     /// Records a failure to get a directory, a file or space. The log allocates nothing for a while.
     pub(super) fn back_off(&mut self, now: Now, no: LogNo, log: &mut Log, error: DiskError) {
+        // A log that still backs off is listed already.
+        if log.place_retry_at <= now.mono {
+            self.failed.push(no);
+        }
         log.place_retry_at = now.after_ms(RETRY_MS);
         log.place_error = error;
         log.place_step = MIN_STEP;
         if error == DiskError::NoSpace || !Mutant::CarriesOnlyOnFullDisk.is_on() {
             log.is_displaced = lacks_storage(log);
         }
-        self.failed.push(no);
+    }
+
+    /// Records a write that found no space. It is repeated before the backoff ends, so the log takes no append until one succeeds.
+    pub(super) fn hold_writes(&mut self, now: Now, no: LogNo, log: &mut Log) {
+        log.unwritable_until = now.after_ms(RETRY_MS);
+        self.write_retries.push_back((now.after_ms(RETRY_MS / 2), no));
+    }
+
+    pub(super) fn next_wake(&self) -> Option<u64> {
+        self.write_retries.front().map(|(at, _)| *at)
+    }
+
+    /// Returns a log whose writes may be repeated.
+    pub(super) fn take_write_retry(&mut self, now: Now) -> Option<LogNo> {
+        let (_, no) = *self.write_retries.front().filter(|(at, _)| *at <= now.mono)?;
+        self.write_retries.pop_front();
+        Some(no)
     }
 
     /// Returns the logs whose backoff has ended, and whose accepted bytes need another attempt.
@@ -77,6 +101,11 @@ impl Allocator {
         });
         due
     }
+}
+
+/// Whether the pause after a write that found no space is over.
+pub(super) fn may_write(now: Now, log: &Log) -> bool {
+    now.after_ms(RETRY_MS / 2) >= log.unwritable_until
 }
 
 /// Returns the next missing step of the segment at `base`. A probe allocates although no append waits.

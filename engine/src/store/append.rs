@@ -338,6 +338,9 @@ impl Store {
             self.roll(no, out);
         }
         let log = target(&mut self.logs, no);
+        if now.mono < log.unwritable_until {
+            return Err(AppendError::NoSpace);
+        }
         let active = log.active();
         if active.allocated < active.end().plus(len as u64) || !matches!(active.file, FileState::Open(_)) {
             if now.mono < log.place_retry_at {

@@ -943,6 +943,7 @@ impl Store {
             self.io.catch_up_due().filter(|_| !self.admission.is_empty()),
             self.stop.next_wake(),
             self.write_back_due(),
+            self.allocator.next_wake(),
             self.descriptors
                 .as_ref()
                 .and_then(descriptors::DescriptorQueue::next_wake),

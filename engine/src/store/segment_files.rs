@@ -572,8 +572,11 @@ impl Store {
         }
     }
 
-    /// Retries the failed allocations of logs that have accepted bytes.
+    /// Retries the failed allocations and writes of logs that have accepted bytes.
     pub(crate) fn retry_allocations(&mut self, now: Now, out: &mut Outbox) {
+        while let Some(no) = self.allocator.take_write_retry(now) {
+            self.queue_write_back(no);
+        }
         for no in self.allocator.take_retries(now, &self.logs) {
             self.advance_open_segments(now, no, out);
             self.queue_write_back(no);
@@ -646,6 +649,7 @@ impl Store {
                 return;
             };
             let log = self.logs[no.0 as usize].as_deref_mut();
+            let log = log.filter(|log| allocation::may_write(now, log));
             let Some(segment) = log.and_then(|log| log.segment_mut(base)) else {
                 return;
             };
@@ -711,8 +715,9 @@ impl Store {
     /// deletions need them to free space.
     fn write_back_lacks_space(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         self.allocation_failed(now, no, DiskError::NoSpace, out);
-        if let Some(log) = self.log_mut(no) {
+        if let Some(log) = self.logs[no.0 as usize].as_deref_mut() {
             log.is_displaced = true;
+            self.allocator.hold_writes(now, no, log);
         }
         self.checkpoint.carry_displaced(no, &mut self.logs);
     }

@@ -107,3 +107,28 @@ fn a_deleted_partition_is_removed_once_there_are_descriptors() {
     rig.pass(1_000);
     assert_eq!(rig.disk.names("logs").unwrap(), []);
 }
+
+/// A copy-on-write file system can refuse a write to allocated space.
+#[test]
+fn a_write_that_found_no_space_is_retried_after_a_pause_and_holds_back_appends() {
+    let mut rig = Rig::new();
+    let full = Fault::new(FaultKind::Error(DiskError::NoSpace), When::From(0));
+    rig.disk
+        .add_fault(full.kind(OpKind::Write).class(FileClass::Segment).at_most(100));
+    let mut acknowledged = Vec::new();
+    while rig.store.shortage().is_none() {
+        acknowledged.push(vec![1; 10_000]);
+        rig.append_durably(&[1; 10_000]);
+        assert!(rig.appended().is_ok());
+    }
+    for _ in 0..30 {
+        rig.pass(100);
+        assert_eq!(rig.store.stats().write_backs, 0, "all 100 attempts are used up");
+        assert_eq!(rig.store.shortage(), Some(Shortage::Space));
+        rig.append(b"fits into the allocated space");
+        assert_eq!(rig.appended(), Err(AppendError::NoSpace));
+    }
+    rig.disk.clear_faults();
+    assert!(ms_until_over(&mut rig) <= 2_500 && rig.store.stats().write_backs > 0);
+    assert_eq!(rig.restart(Crash::Power).read_all(), acknowledged);
+}
