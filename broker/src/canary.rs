@@ -471,6 +471,10 @@ pub enum Mutant {
     JoinerPacesAwaitedRecords,
     /// A replica that was just removed is added again in the same leader epoch.
     ReadmissionKeepsEpoch,
+    /// A leader waits for `min.insync.replicas` members, although its partition has fewer replicas.
+    MinIsrExceedsReplicas,
+    /// A partition with fewer replicas than `min.insync.replicas` commits with whichever of them are in sync.
+    ThinPartitionCommitsAlone,
 }
 
 #[cfg(feature = "canary")]

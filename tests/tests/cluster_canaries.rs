@@ -388,6 +388,20 @@ fn defaults_that_stop_applying_are_caught() {
 }
 
 #[test]
+fn a_wrong_minimum_for_a_partition_with_few_replicas_is_caught() {
+    for (mutant, symptom) in [
+        (Mutant::MinIsrExceedsReplicas, "with all its replicas commits"),
+        (Mutant::ThinPartitionCommitsAlone, "with one of its two replicas"),
+    ] {
+        assert_mode_catches(
+            Canary::Mutant(mutant),
+            scripted(Scenario::ThinTopic, &[]),
+            symptom,
+        );
+    }
+}
+
+#[test]
 fn random_seeds_find_brokers_that_apply_their_own_defaults() {
     assert_caught(Mutant::BrokersKeepOwnDefaults);
 }

@@ -220,6 +220,11 @@ fn a_leader_past_its_session_promises_nothing() {
 }
 
 #[test]
+fn a_partition_with_fewer_replicas_than_its_minimum_needs_them_all() {
+    told(Scenario::ThinTopic, 4);
+}
+
+#[test]
 fn a_lowered_minimum_costs_nothing() {
     told(Scenario::LoweredMinimum, 20);
 }

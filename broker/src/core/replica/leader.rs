@@ -25,7 +25,7 @@ use std::hash::{Hash, Hasher};
 use ringfence_engine::types::{LeaderEpoch, Offset};
 
 use super::log_start::LogStarts;
-use crate::canary::{self, Canary};
+use crate::canary::{self, Canary, Mutant};
 use crate::core::metadata::records::PartitionRecord;
 use crate::protocol::error::WireError;
 use crate::protocol::native::Acks;
@@ -273,7 +273,12 @@ impl Leader {
     }
 
     fn min_isr(&self) -> u32 {
-        self.min_insync.min(self.full_replicas.into())
+        let replicas = match u32::from(self.full_replicas) {
+            _ if Mutant::MinIsrExceedsReplicas.is_on() => u32::MAX,
+            few if few < self.min_insync && Mutant::ThinPartitionCommitsAlone.is_on() => 1,
+            replicas => replicas,
+        };
+        self.min_insync.min(replicas)
     }
 
     /// The exclusive end of the records that may be acknowledged with `acks`.

@@ -159,7 +159,7 @@ pub(super) fn move_to_node_1(cluster: &mut Cluster) -> Result<PartitionId, Viola
 }
 
 /// Repeats a request, which is lost if the controller changes. Returns whether it took effect.
-fn repeat(
+pub(super) fn repeat(
     cluster: &mut Cluster,
     request: impl Fn(&mut Cluster),
     is_done: impl Fn(&Cluster) -> bool,
@@ -173,7 +173,7 @@ fn repeat(
     Ok(false)
 }
 
-fn move_to(
+pub(super) fn move_to(
     cluster: &mut Cluster,
     at: PartitionId,
     replicas: &[u32],
@@ -197,7 +197,7 @@ pub(super) fn await_recovery(cluster: &mut Cluster, at: PartitionId) -> Result<(
     cluster.run_for(SECOND)
 }
 
-fn await_record(
+pub(super) fn await_record(
     cluster: &mut Cluster,
     at: PartitionId,
     what: &str,

@@ -51,6 +51,7 @@ mod side_topics;
 mod stale;
 mod store;
 mod succession;
+mod thin_topic;
 mod thresholds;
 mod tiering;
 mod topology;

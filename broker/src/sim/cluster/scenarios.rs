@@ -167,6 +167,8 @@ pub enum Scenario {
     OutdatedRetention,
     /// A healthy cluster is restarted, rebalanced or extended under a steady load. Producers must hardly notice.
     Operations,
+    /// A partition has fewer replicas than its `min.insync.replicas`, loses one for a while, and gains more. Random faults follow.
+    ThinTopic,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -196,6 +198,7 @@ impl Cluster {
             Scenario::LatePassword => super::administrator::scenarios::repeat_password(self),
             Scenario::AwaitedDurability => super::administrator::scenarios::await_durability(self),
             Scenario::Cloned => super::cloned::run(self),
+            Scenario::ThinTopic => super::thin_topic::run(self).and_then(|()| self.run_random_faults(6)),
             Scenario::LostFrame => super::lost_frame::run(self),
             Scenario::PartialRestore => super::partial_restore::run(self, true),
             Scenario::UndetectedRestore => super::partial_restore::run(self, false),
@@ -680,6 +683,7 @@ impl Scenario {
             | Scenario::RedirectedMove
             | Scenario::LateDrain
             | Scenario::LateDefaults
+            | Scenario::ThinTopic
             | Scenario::CancelledMove => [("min.insync.replicas", "1"), ("durability", "sync")],
             _ => [("min.insync.replicas", "2"), ("durability", "sync")],
         }
