@@ -3,12 +3,11 @@
 //! It is sans-IO: it takes shard events and emits control commands. A change is durable in the metadata before a shard
 //! learns of it, and its response waits until every shard has made its part durable.
 
-mod held;
+mod notable_topics;
 mod relay;
 mod report;
 mod requests;
 mod single_node;
-mod thin_topics;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -17,6 +16,7 @@ use ringfence_engine::error::{CommandError, FenceReason};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
 
+use self::notable_topics::NotableTopics;
 use self::relay::Relay;
 pub(crate) use self::relay::TopicChange;
 use crate::canary::Mutant;
@@ -114,8 +114,8 @@ pub(crate) struct AdminService<S> {
     copy: MetadataCopy,
     /// This broker's problems, as figures of its report.
     problems: Vec<MetricValue>,
-    held: held::HeldTopics,
-    thin: thin_topics::ThinTopics,
+    held: NotableTopics<crate::core::health::Held>,
+    thin: NotableTopics<String>,
     /// Deleted replicas that the controller must be told of.
     dropped: Vec<PartitionsDropped>,
     suspects: FailedReplicas,
@@ -162,8 +162,8 @@ impl<S: MetadataStore> AdminService<S> {
             followed: FollowedRecord::default(),
             copy: MetadataCopy::default(),
             problems: Vec::new(),
-            held: held::HeldTopics::default(),
-            thin: thin_topics::ThinTopics::default(),
+            held: NotableTopics::new(notable_topics::held_change),
+            thin: NotableTopics::new(notable_topics::name_if_thin),
             dropped: Vec::new(),
             suspects: FailedReplicas::default(),
             is_verified: false,
@@ -336,7 +336,7 @@ impl<S: MetadataStore> AdminService<S> {
 
     /// The warnings of topics with fewer replicas than their minimum ISR, if they have changed since the last call.
     pub(crate) fn take_thin_topics(&mut self) -> Option<Vec<String>> {
-        self.thin.take_if_changed()
+        Some(notable_topics::thin_warnings(&self.thin.take_if_changed()?))
     }
 
     pub(crate) fn set_problems(&mut self, figures: Vec<MetricValue>) {

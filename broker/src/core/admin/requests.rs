@@ -208,7 +208,7 @@ impl<S: MetadataStore> AdminService<S> {
         let topic = topic?;
         tracing::info!(topic = %topic.name, id = %topic.id, "topic deleted");
         self.held.on_deleted(topic.id);
-        self.thin.retain(|id| id != topic.id);
+        self.thin.on_deleted(topic.id);
         let indexes = Vec::from_iter(0..topic.partitions.len() as u32);
         // A failed drive or bucket may never finish. The tombstone waits for it, and the response does not.
         let awaits_files = !topic.config.needs_tiering()
