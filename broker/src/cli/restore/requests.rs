@@ -16,7 +16,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// From a request's first failure on.
 const PATIENCE: Duration = Duration::from_secs(15);
-/// For a change that a leader may overtake.
+/// How often a conditional write is tried, because the partition's leader may change the same object meanwhile.
 pub(super) const ATTEMPTS: usize = 30;
 
 pub(in crate::cli) struct Requests {

@@ -639,7 +639,7 @@ impl RemoteLog {
             Progress::Loaded(_) => unreachable!("it was written"),
         };
         self.orphans.add(&take(&mut self.dropped), obsolete);
-        // A bucket that is nearly full takes a fence, but not the upload after it.
+        // The small write that fences older leaders does not end the backoff: a nearly full bucket would still refuse the upload.
         if replace(&mut self.before_write, BeforeWrite::Nothing) == BeforeWrite::Nothing
             || self.waiting_since.is_none()
         {

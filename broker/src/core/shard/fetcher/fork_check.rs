@@ -140,7 +140,7 @@ impl Uncompared {
         needed: Needed,
     ) -> Resolution {
         let is_decided = accepts_loss || leader_high_watermark >= Some(self.end);
-        // Even a candidate's may: it could be the former leader that was rolled back.
+        // Even a candidate's uncommitted tail may differ, because it could be the former leader that was rolled back.
         let is_trusted = self.is_candidate && Mutant::CandidateTrustsUnreadTail.is_on();
         let may_differ = self.uncommitted < self.end && !is_trusted;
         match self.side {
