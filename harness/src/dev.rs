@@ -29,6 +29,7 @@ pub struct Member {
     pub id: u32,
     pub pid: u32,
     pub kafka: SocketAddr,
+    pub native: SocketAddr,
 }
 
 /// Stopped when it is dropped.

@@ -4,7 +4,7 @@
 //! elsewhere. After that, no append may arrive to reveal the end of the shortage, so the store probes: each log that
 //! failed must allocate again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::io::DiskError;
@@ -61,8 +61,8 @@ pub(crate) struct ShortageWatch {
     current: Option<Shortage>,
     /// Logs that have not allocated since they failed.
     failed: BTreeSet<LogNo>,
-    /// Logs whose failures are injected for them alone.
-    excused: BTreeSet<LogNo>,
+    /// Logs whose failures are injected for them alone, each with whether it has yet to allocate since one.
+    excused: BTreeMap<LogNo, bool>,
     probing: Option<LogNo>,
     probe_at: u64,
     free_at: u64,
@@ -88,7 +88,8 @@ impl ShortageWatch {
 
     /// A log could not get its directory, a file or space.
     pub(crate) fn log_failed(&mut self, now: u64, no: LogNo, error: DiskError) {
-        if self.is_excused(no) {
+        if let Some(has_failed) = self.excused.get_mut(&no) {
+            *has_failed = true;
             return;
         }
         self.failed.insert(no);
@@ -97,12 +98,15 @@ impl ShortageWatch {
     }
 
     pub(crate) fn is_excused(&self, no: LogNo) -> bool {
-        self.excused.contains(&no)
+        self.excused.contains_key(&no)
     }
 
     /// A log has allocated space, or needs none any more.
     pub(crate) fn log_recovered(&mut self, no: LogNo) {
         self.failed.remove(&no);
+        if let Some(has_failed) = self.excused.get_mut(&no) {
+            *has_failed = false;
+        }
         if self.probing.take_if(|probed| *probed == no).is_some() {
             self.probe_at = 0;
         }
@@ -168,9 +172,11 @@ impl Store {
     }
 
     /// Until [`Store::forget_shortage`], the partition's failures to get space say nothing about the disk.
+    /// Returns whether it has had one since it last got space.
     #[doc(hidden)]
-    pub fn excuse_failures(&mut self, partition: crate::types::PartitionId) {
-        self.shortages.excused.extend(self.find_no(partition));
+    pub fn excuse_failures(&mut self, partition: crate::types::PartitionId) -> bool {
+        self.find_no(partition)
+            .is_some_and(|no| *self.shortages.excused.entry(no).or_default())
     }
 
     pub(super) fn watches_shortages(&self) -> bool {

@@ -1,11 +1,16 @@
 //! A scenario hits what its options say, for as long as they say, and a clear brings back the first state.
 
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use kafka_protocol::ResponseError::{KafkaStorageError, NotCoordinator};
 use kafka_protocol::messages::{DescribeGroupsRequest, GroupId, MetadataRequest};
+use ringfence_broker::error::WireError;
+use ringfence_broker::native::{Acks, Request, Response};
+use ringfence_engine::types::PartitionId;
 use ringfence_harness::http;
 use ringfence_harness::kafka::{PRODUCE_VERSION, produce_request, topic_name};
+use ringfence_harness::native::{self, Native};
 use ringfence_harness::process::{cli, program, wait_until};
 use ringfence_harness::security::Identity;
 use serde_json::Value;
@@ -61,6 +66,31 @@ fn a_failed_partition_spares_the_others_of_its_request() {
         .iter()
         .map(|it| it.error_code);
     assert_eq!(Vec::from_iter(codes), [KafkaStorageError.code(), 0]);
+    assert_eq!(sandbox.run("consume t", ""), "a\n");
+}
+
+#[test]
+fn a_failed_partition_spares_the_others_of_its_native_request() {
+    let sandbox = Sandbox::new(1);
+    sandbox.fault("scenario fail-requests --topic t --partition 0 --error NOT_ENOUGH_REPLICAS");
+    let mut client = Native::connect(sandbox.dev.ready.native, None).expect("a connection");
+    let (topic, batch) = (client.topic("t").id, plain(&[b"a".as_slice()]));
+    let requests = [0, 1].map(|index| native::produce(PartitionId { topic, index }, &batch, Acks::All));
+    let [Request::Produce(mut request), Request::Produce(second)] = requests else {
+        panic!("they are produce requests");
+    };
+    request.batches.extend(second.batches);
+    let Ok(Response::Produce(response)) = client.call(&Request::Produce(request)) else {
+        panic!("the whole request has failed");
+    };
+    let errors = response
+        .partitions
+        .iter()
+        .map(|it| (it.partition.index, it.error));
+    assert_eq!(
+        Vec::from_iter(errors),
+        [(0, Some(WireError::NotEnoughReplicas)), (1, None)]
+    );
     assert_eq!(sandbox.run("consume t", ""), "a\n");
 }
 
@@ -216,6 +246,61 @@ fn only_the_named_leader_moves_and_a_clear_brings_it_back() {
     sandbox.clear();
     assert_eq!(leaders(&sandbox, "wide"), first);
     assert_eq!(sandbox.values(), "a b b");
+}
+
+/// Brokers with the defaults of a host with eight cores, and a topic with partitions on all their owners.
+fn large_sandbox(options: &str) -> Sandbox {
+    let options = format!("{options} --set shard.pretend.cores=8 --topic wide:24");
+    Sandbox::with(Command::new(program()), &options)
+}
+
+#[track_caller]
+fn assert_no_shard_refuses_writes(sandbox: &Sandbox) {
+    let health = get(sandbox, "health").1.to_string();
+    assert!(!health.contains("refuses writes"), "{health}");
+}
+
+#[test]
+fn a_rule_for_one_partition_moves_only_its_leader() {
+    let sandbox = large_sandbox("--brokers 3");
+    let first = leaders(&sandbox, "wide");
+    let leader = sandbox.dev.ready.brokers[first[0] as usize - 1].native;
+    let ask_leader = |command: &str| {
+        let line = format!("fault {command} --bootstrap {leader}");
+        let output = cli(program(), &Vec::from_iter(line.split(' ')), b"");
+        assert_eq!(output.code, 0, "{}", output.stderr);
+    };
+    let large = "a".repeat(500_000);
+    for rule in ["enospc --operation allocate", "eio"] {
+        ask_leader(&format!("add {rule} --topic t --partition 0"));
+        wait_until("the move", || {
+            sandbox.append(&large);
+            leaders(&sandbox, "wide")[0] != first[0]
+        });
+        sandbox.append("b");
+        assert_eq!(leaders(&sandbox, "wide")[1..], first[1..], "{rule}");
+        assert_no_shard_refuses_writes(&sandbox);
+        ask_leader("clear");
+        assert_eq!(leaders(&sandbox, "wide"), first, "{rule}");
+    }
+}
+
+#[test]
+fn a_stalled_partition_stalls_no_shard() {
+    let sandbox = large_sandbox("--brokers 1");
+    sandbox.append("a");
+    sandbox.fault("scenario slow-disk --topic t --partition 0 --delay-ms 10m");
+    assert_eq!(sandbox.produce(T, "b", ALL).ok(), Some(KafkaStorageError.code()));
+    for index in 0..24 {
+        assert_eq!(
+            sandbox.produce(("wide", index), "c", ALL).ok(),
+            Some(0),
+            "{index}"
+        );
+    }
+    assert_no_shard_refuses_writes(&sandbox);
+    sandbox.clear();
+    assert_eq!(sandbox.values(), "a");
 }
 
 #[test]

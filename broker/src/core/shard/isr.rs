@@ -92,12 +92,12 @@ impl Shard {
 
     /// Whether a test's host, and no injected fault, would be the cause if this broker were slow.
     fn is_spared(&self) -> bool {
-        self.metadata.scenarios().is_some_and(|it| it.excuse_slowness()) && !self.has_fault_rules
+        self.metadata.scenarios().is_some_and(|it| it.excuse_slowness()) && !self.has_disk_rules
     }
 
-    /// Notes whether the user has added fault rules, besides those of scenarios.
-    pub(crate) fn set_has_fault_rules(&mut self, has_any: bool) {
-        self.has_fault_rules = has_any;
+    /// Notes whether the user has added a fault rule for more than the files of one topic.
+    pub(crate) fn set_has_disk_rules(&mut self, has_any: bool) {
+        self.has_disk_rules = has_any;
     }
 
     /// The leader epoch of a partition that is led here, and whether another replica is in sync.

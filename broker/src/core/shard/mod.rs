@@ -147,7 +147,7 @@ pub(crate) struct Shard {
     unstable_isrs: BTreeSet<PartitionId>,
     /// The partitions that a scenario makes it hand over.
     yielding: BTreeSet<PartitionId>,
-    has_fault_rules: bool,
+    has_disk_rules: bool,
     commands: PendingCommands,
     topic_updates: topic_updates::TopicUpdates,
     sweeps: sweeps::Sweeps,
@@ -259,7 +259,7 @@ impl Shard {
             full_isr_check_at: 0,
             unstable_isrs: BTreeSet::new(),
             yielding: BTreeSet::new(),
-            has_fault_rules: false,
+            has_disk_rules: false,
             commands: PendingCommands::default(),
             topic_updates: topic_updates::TopicUpdates::default(),
             sweeps: sweeps::Sweeps::default(),

@@ -14,6 +14,7 @@ use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::leader_scenarios::LeaderScenarios;
 use super::mailbox::Receipt;
+use super::user_rules::UserRules;
 use crate::core::event::Outbox;
 use crate::core::fault::MAX_STALL_MS;
 use crate::core::scenario::{Armed, ArmedScenarios};
@@ -36,6 +37,7 @@ pub(super) struct DiskScenarios {
     healing: Vec<(PartitionId, i64)>,
     receipts: Vec<Receipt>,
     leaders: LeaderScenarios,
+    user_rules: UserRules,
 }
 
 fn rule_id(armed: &Armed) -> u32 {
@@ -118,7 +120,10 @@ impl DiskScenarios {
     }
 
     /// Call it in each turn, before the shard's operations are submitted.
-    pub(super) fn turn(&mut self, shard: &mut Shard, injector: &mut Injector, out: &mut Outbox) {
+    pub(super) fn turn(&mut self, now: Now, shard: &mut Shard, injector: &mut Injector, out: &mut Outbox) {
+        // First, because the end of a rule also ends what the scenarios have excused.
+        let rules = injector.rules().iter().filter(|it| it.id < FIRST_RULE);
+        let failing = self.user_rules.turn(now, rules, shard);
         let (scenarios, own) = (Arc::clone(&self.armed), self.drive);
         for armed in scenarios
             .all
@@ -136,7 +141,7 @@ impl DiskScenarios {
                 if armed.fails_topic() {
                     covered
                         .iter()
-                        .for_each(|(at, _)| shard.store_mut().excuse_failures(*at));
+                        .for_each(|(at, _)| _ = shard.store_mut().excuse_failures(*at));
                 }
                 self.keep_rule(armed, fault, injector);
             } else if armed.kind() == Kind::CorruptRecord {
@@ -148,8 +153,7 @@ impl DiskScenarios {
                 }
             }
         }
-        self.leaders.turn(shard, own);
-        shard.set_has_fault_rules(injector.rules().iter().any(|it| it.id < FIRST_RULE));
+        self.leaders.turn(shard, own, failing);
         let store = shard.store_mut();
         self.healing.retain(|(at, since_ms)| {
             store.scrub(*at, *since_ms).is_some_and(|scrub| !scrub.done) && !store.losses(*at).is_empty()

@@ -273,7 +273,7 @@ impl Driver {
             self.shard.step(now, Event::Tick, &mut self.out);
         }
         if let Some(injector) = self.reactor.injector() {
-            self.scenarios.turn(&mut self.shard, injector, &mut self.out);
+            self.scenarios.turn(now, &mut self.shard, injector, &mut self.out);
         }
         self.shard.turn_end(now, &mut self.out);
         self.net_scenarios.filter(now, &self.shard, &mut self.out.net);

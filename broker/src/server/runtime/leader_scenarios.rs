@@ -1,4 +1,4 @@
-//! Makes a shard hand over the partitions that a scenario names, and no others.
+//! Makes a shard hand over the partitions that a scenario or rule names, and no others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,6 +21,7 @@ pub(super) struct LeaderScenarios {
     handovers: BTreeMap<u32, Handover>,
     /// Disk faults of one topic on this broker alone. They raise no shortage, which would move every partition.
     disk_faults: Vec<Arc<Armed>>,
+    is_yielding: bool,
 }
 
 fn led<'a>(shard: &'a Shard, scenario: &'a Armed) -> impl Iterator<Item = (PartitionId, u32)> + 'a {
@@ -32,7 +33,7 @@ fn led<'a>(shard: &'a Shard, scenario: &'a Armed) -> impl Iterator<Item = (Parti
 }
 
 impl LeaderScenarios {
-    pub(super) fn set(&mut self, armed: &ArmedScenarios, shard: &mut Shard) {
+    pub(super) fn set(&mut self, armed: &ArmedScenarios, shard: &Shard) {
         self.handovers.retain(|_, it| armed.has(&it.scenario));
         let handovers = armed.all.iter().filter(|it| it.kind() == Kind::Handover);
         for scenario in handovers.filter(|it| !it.has_fired_earlier()) {
@@ -43,14 +44,12 @@ impl LeaderScenarios {
         }
         let is_local = |it: &&Arc<Armed>| it.fails_topic() && it.scenario().broker.is_some();
         self.disk_faults = armed.all.iter().filter(is_local).cloned().collect();
-        shard.set_yielding(BTreeSet::new());
     }
 
-    pub(super) fn turn(&mut self, shard: &mut Shard, drive: u16) {
-        if self.handovers.is_empty() && self.disk_faults.is_empty() {
-            return;
-        }
-        let mut yielding = BTreeSet::new();
+    /// `failing` has the partitions that a user's rule keeps from getting space.
+    pub(super) fn turn(&mut self, shard: &mut Shard, drive: u16, failing: BTreeSet<PartitionId>) {
+        let mut yielding = failing;
+        yielding.retain(|at| matches!(shard.leadership(*at), Some((_, true))));
         for Handover { scenario, left } in self.handovers.values_mut() {
             left.retain(|(at, epoch)| {
                 let leadership = shard.leadership(*at);
@@ -64,6 +63,9 @@ impl LeaderScenarios {
         for scenario in self.disk_faults.iter().filter(is_met) {
             yielding.extend(led(shard, scenario).map(|(at, _)| at));
         }
-        shard.set_yielding(yielding);
+        if self.is_yielding || !yielding.is_empty() {
+            self.is_yielding = !yielding.is_empty();
+            shard.set_yielding(yielding);
+        }
     }
 }

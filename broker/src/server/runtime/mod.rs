@@ -17,6 +17,7 @@ mod placement;
 mod ports;
 mod self_restart;
 mod storage;
+mod user_rules;
 mod watchdog;
 
 use cores::CorePlan;
