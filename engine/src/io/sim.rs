@@ -700,6 +700,7 @@ impl SimDisk {
                     let evict = self.rng.odds(1, 2);
                     self.tree.sync_all_failed(flight.seq, evict, &mut self.rng);
                     self.sync_failed = true;
+                    self.cache_dropped = true;
                     Err(error)
                 }
                 _ => {

@@ -223,6 +223,7 @@ fn no_sync_of_everything_succeeds_after_one_that_failed() {
         let mut unrelated = reactor(dir.path());
         one.inject(Injector::new(0, 7));
         opened(&mut one, open("checkpoint", FileClass::Checkpoint));
+        opened(&mut other, open("other", FileClass::Checkpoint));
         ok(&mut other, DiskOp::SyncAll);
         let once = When::Chance {
             after: 0,
@@ -235,6 +236,8 @@ fn no_sync_of_everything_succeeds_after_one_that_failed() {
             _ => DiskOp::SyncAll,
         };
         assert_eq!(run(&mut one, sync).map(|_| ()), Err(EIO));
+        // A checkpoint whose own sync of everything came just before the failure learns of it with its flush.
+        assert_eq!(run(&mut other, DiskOp::Sync { file: FILE }).map(|_| ()), Err(EIO));
         assert_eq!(run(&mut other, DiskOp::SyncAll).map(|_| ()), Err(EIO));
         ok(&mut unrelated, DiskOp::SyncAll);
     }
