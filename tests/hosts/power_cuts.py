@@ -169,6 +169,9 @@ def recovered_keys(data, work):
         assert broker.stop() == 0, broker.log.read_text()[-2000:]
     finally:
         broker.kill()
+    # `dump` refuses a directory without files.
+    if not any((data / "logs").glob("*/*.log")):
+        return set()
     lines = map(json.loads, run("ringfence", "dump", "--records", "--json", data / "logs").splitlines())
     return {(line["offset"], line["key"]) for line in lines if line["what"] == "record"}
 
