@@ -266,6 +266,12 @@ impl Leader {
         Ok(())
     }
 
+    /// Whether a follower cannot raise its log start. One that has to clear its log first, but lacks the space, does not even fetch.
+    pub(crate) fn is_start_stuck(&self, now: u64, node: u32, lag: u64) -> bool {
+        self.log_starts.is_stuck(node)
+            || (!self.log_starts.knows(node) && now.saturating_sub(self.since) > lag)
+    }
+
     /// Whether the ISR has at least `min.insync.replicas` members.
     #[must_use]
     pub(crate) fn has_min_isr(&self) -> bool {

@@ -134,10 +134,15 @@ impl LogStarts {
     }
 
     /// Whether a follower cannot truncate its log, as with a full disk. It does not raise its start until it has.
-    pub(crate) fn is_stuck(&self, node: u32) -> bool {
+    pub(super) fn is_stuck(&self, node: u32) -> bool {
         self.followers
             .get(&node)
             .is_some_and(|known| known.refusals >= STUCK_REFUSALS)
+    }
+
+    /// Whether the follower has fetched or reported anything in this epoch.
+    pub(super) fn knows(&self, node: u32) -> bool {
+        self.followers.contains_key(&node)
     }
 
     /// Records that a follower was sent batches from `base` on. If its log starts inside the first batch, it restarts

@@ -161,7 +161,7 @@ impl Shard {
         let Some(target) = self.delete_from_partition(task, part).map(|part| part.target) else {
             return;
         };
-        let result = match self.low_watermark(id) {
+        let result = match self.low_watermark(now, id) {
             // During shutdown the followers' reports are rejected, so the wait could not end.
             Ok(low) if low < target && self.is_stopping() => Err(WireError::NotLeaderOrFollower),
             Ok(low) if low < target => return,
@@ -176,7 +176,7 @@ impl Shard {
         }
     }
 
-    fn low_watermark(&self, id: PartitionId) -> Result<Offset, WireError> {
+    fn low_watermark(&self, now: Now, id: PartitionId) -> Result<Offset, WireError> {
         let leader = self.leading(id, None)?.leader();
         let topic = self.metadata.topic(id.topic);
         let record = topic.and_then(|topic| topic.partitions.get(id.index as usize));
@@ -187,13 +187,14 @@ impl Shard {
         if Mutant::TrimAckedByLeaderAlone.is_on() {
             return Ok(own);
         }
+        let lag = self.limits.replica_lag_ms.saturating_mul(1_000_000);
         let start_of = |node: &u32| match leader.waits_for(*node) || record.eligible.contains(node) {
             true => Some(leader.log_starts.of(*node)),
             false => self
                 .metadata
                 .brokers()
                 .get(node)
-                .filter(|_| !leader.log_starts.is_stuck(*node))
+                .filter(|_| !leader.is_start_stuck(now.mono, *node, lag))
                 .map(|_| leader.log_starts.deleted_by(*node)),
         };
         let followers = record

@@ -44,6 +44,30 @@ fn memory_topics_count_what_is_accepted_and_never_move_back() {
 }
 
 #[test]
+fn a_follower_that_never_fetches_counts_as_stuck_after_the_lag_time() {
+    let record = PartitionRecord {
+        replicas: vec![1, 2, 3],
+        ..PartitionRecord::single(1, LeaderEpoch(3))
+    };
+    let leader = Leader::new(
+        LeaderEpoch(3),
+        Offset(5),
+        Offset(5),
+        &settings(Durability::Sync, 1),
+    );
+    let mut leader = leader.with_replicas(100, 1, &record, Offset(5));
+    let fetcher = FollowerIdentity {
+        node: 2,
+        generation: 1,
+        session: 1,
+    };
+    leader.log_starts.fetched(fetcher, Offset(0), true);
+    for (now, stuck) in [(110, [false, false]), (111, [false, true])] {
+        assert_eq!([2, 3].map(|node| leader.is_start_stuck(now, node, 10)), stuck);
+    }
+}
+
+#[test]
 fn too_few_replicas_freeze_the_watermark_and_refuse_acks_all() {
     let mut leader = Leader::new(
         LeaderEpoch(3),
