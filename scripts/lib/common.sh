@@ -194,19 +194,6 @@ need_component() {
     "$1" --version >/dev/null 2>&1 || rustup component add "$2"
 }
 
-# Unoptimized: compiling is what takes the time. An interrupted build goes on from target/tools/build.
-install_semver_checks() {
-    cargo install --quiet --debug --locked --root "$1" --target-dir target/tools/build cargo-semver-checks@0.46.0 \
-        --config=profile.dev.{debug,debug-assertions,overflow-checks}=false --config 'profile.dev.panic="abort"' \
-        --config 'profile.dev.package."*".opt-level=0' --config profile.dev.package.trustfall_core.opt-level=1
-}
-
-need_semver_checks() {
-    local prefix=$PWD/target/tools/semver-checks
-    PATH=$PATH:$prefix/bin
-    command -v cargo-semver-checks >/dev/null || cached "$prefix" "$(rustc -vV)" install_semver_checks
-}
-
 # cpu_ticks PID: the CPU time of a process, and of the children that it has waited for.
 cpu_ticks() {
     local stat

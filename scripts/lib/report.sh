@@ -3,7 +3,7 @@
 
 logs=$PWD/target/test-logs
 # What the stages count that do not count tests.
-declare -A counts=([seeds]=seeds [sim]=seeds [cluster]=seeds [groups]=seeds [shares]=seeds [tiered]=seeds [transactions]=seeds [compaction]=seeds [differential]=seeds [flips]=flips [clients]=checks [fixtures]=suites [ecosystem]=checks [console]=checks [package]=checks [programs]=seeds)
+declare -A counts=([seeds]=seeds [sim]=seeds [cluster]=seeds [groups]=seeds [shares]=seeds [tiered]=seeds [transactions]=seeds [compaction]=seeds [differential]=seeds [flips]=flips [clients]=checks [fixtures]=suites [ecosystem]=checks [console]=checks [package]=checks)
 
 # tally STAGE: how many passed, failed and were skipped. The harness reports a test that skips itself as passed; its line in
 # the list of skips ends with a tab and its name.

@@ -85,6 +85,13 @@ models() {
     cargo_test "${unit_tests[@]}" -- "${exhaustive[@]}" && return "$status"
 }
 
+# Private items are documented too, so links to them are valid. The program `ringfence-bench` would overwrite its library.
+# With examples, the dependencies have the features that clippy checks them with.
+check_rustdoc() {
+    RUSTDOCFLAGS='-D warnings -A rustdoc::private-intra-doc-links' cargo doc --quiet "${test_build[@]}" --no-deps \
+        --document-private-items --lib --examples --bin '[!r]*' --bin 'ring-*' --bin ringfence
+}
+
 # simulate_storage FIRST LAST
 simulate_storage() {
     build dev sim && target/debug/sim --seed "$1" --count $(($2 - $1 + 1)) --jobs 2 --quiet --totals --open tests/open-seeds.txt
@@ -144,7 +151,7 @@ perform() {
         need_component cargo-clippy clippy && cargo clippy "${test_build[@]}" --all-targets -- -D warnings &&
             cargo clippy "${test_build[@]}" --test compat -- -D warnings
         ;;
-    rustdoc) scripts/compat --newest rustdoc ;;
+    rustdoc) check_rustdoc ;;
     unit) cargo_test "${unit_tests[@]}" -- "${exhaustive[@]/#/--skip=}" ;;
     tools) cargo_test "${tool_tests[@]}" ;;
     integration) integration ;;
@@ -167,9 +174,7 @@ perform() {
     ecosystem) scripts/ecosystem ;;
     console) RINGFENCE_PROFILE=dev scripts/console ;;
     differential) scripts/differential && scripts/differential --replicated ;;
-    compat) scripts/compat --newest data ;;
-    api) scripts/compat --newest api ;;
-    programs) scripts/compat --newest programs ;;
+    compat) scripts/compat --newest ;;
     esac
 }
 

@@ -1,4 +1,4 @@
-//! What the released brokers stored opens whole, and programs written against them keep working.
+//! What the releases stored opens whole, and a cluster upgrades one broker at a time.
 
 mod downgrade;
 mod live_settings;
@@ -9,7 +9,6 @@ mod stored;
 mod tiering;
 mod transactions;
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
@@ -37,16 +36,18 @@ enum Release {
     Fourth,
     Fifth,
     Sixth,
+    Seventh,
 }
 
 impl Release {
-    const ALL: [Release; 6] = [
+    const ALL: [Release; 7] = [
         Release::First,
         Release::Second,
         Release::Third,
         Release::Fourth,
         Release::Fifth,
         Release::Sixth,
+        Release::Seventh,
     ];
 
     fn commit(self) -> &'static str {
@@ -57,6 +58,7 @@ impl Release {
             Release::Fourth => "3e29998",
             Release::Fifth => "80b86ff",
             Release::Sixth => "445eb68",
+            Release::Seventh => "07365a2",
         }
     }
 
@@ -103,18 +105,17 @@ macro_rules! for_releases {
 }
 
 for_releases! {
-    [first: First, second: Second, third: Third, fourth: Fourth, fifth: Fifth, sixth: Sixth]
+    [first: First, second: Second, third: Third, fourth: Fourth, fifth: Fifth, sixth: Sixth, seventh: Seventh]
     a_stopped_node_opens_whole: |release| upgrade_single_node(release, |old| assert!(old.stop().success()), Setup::small_server);
     a_killed_node_opens_whole: |release| upgrade_single_node(release, Broker::kill, Setup::small_server);
     a_killed_node_opens_whole_on_fewer_shards: |release| upgrade_single_node(release, Broker::kill, |setup| setup.cores("1"));
     a_killed_cluster_and_its_etcd_records_open_whole: upgrade_killed_cluster;
     a_cluster_upgrades_one_broker_at_a_time_under_load: upgrade_under_load;
     the_current_consumer_reads_from_a_released_broker: consume_from;
-    no_command_flag_setting_or_metric_is_gone: keeps_names;
 }
 
 for_releases! {
-    [third: Third, fourth: Fourth, fifth: Fifth, sixth: Sixth]
+    [third: Third, fourth: Fourth, fifth: Fifth, sixth: Sixth, seventh: Seventh]
     an_upgrade_keeps_settings_users_and_acls_throughout: registry::upgrade_cluster;
     a_release_replays_the_current_journal: downgrade::replay_journal;
     a_release_opens_a_stopped_replica: downgrade::open_stopped_replica;
@@ -123,7 +124,7 @@ for_releases! {
 }
 
 for_releases! {
-    [sixth: Sixth]
+    [sixth: Sixth, seventh: Seventh]
     a_release_opens_a_segment_with_a_hole: downgrade::open_freed_prefix;
 }
 
@@ -141,7 +142,7 @@ for_releases! {
 }
 
 for_releases! {
-    [fifth: Fifth, sixth: Sixth]
+    [fifth: Fifth, sixth: Sixth, seventh: Seventh]
     a_tiered_cluster_upgrades_one_broker_at_a_time: tiering::upgrade_tiered_cluster;
 }
 
@@ -576,46 +577,4 @@ fn output(program: &Path, args: &[&str]) -> String {
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     assert_eq!(output.code, 0, "{args:?}: {stdout}{}", output.stderr);
     stdout
-}
-
-/// Commands, flags, settings and metric names.
-fn names(program: &Path) -> BTreeSet<String> {
-    let dir = scratch();
-    let metrics = Setup::of(program.to_owned(), dir.path())
-        .small()
-        .start()
-        .admin("/metrics");
-    let metrics = metrics.lines().filter(|line| line.starts_with("# TYPE"));
-    let mut names: BTreeSet<String> = metrics.map(str::to_owned).collect();
-    let completions = output(program, &["completions", "bash"]);
-    let lines: Vec<&str> = completions.lines().map(str::trim).collect();
-    for pair in lines.windows(2) {
-        let options = pair[1]
-            .strip_prefix("opts=")
-            .unwrap_or_default()
-            .trim_matches('"');
-        names.extend(
-            options
-                .split_whitespace()
-                .map(|option| format!("{} {option}", pair[0])),
-        );
-    }
-    let help = output(program, &["serve", "--help"]);
-    let first_words = help
-        .lines()
-        .filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
-    names.extend(
-        first_words
-            .filter(|word| word.contains('.') && !word.ends_with('.'))
-            .map(str::to_owned),
-    );
-    names
-}
-
-fn keeps_names(release: Release) {
-    let (old, new) = (names(&release.program()), names(program()));
-    for sample in ["log.dirs", "--data-dir", "ringfence_connections"] {
-        assert!(old.iter().any(|name| name.contains(sample)), "{sample}");
-    }
-    assert_eq!(old.difference(&new).collect::<Vec<_>>(), Vec::<&String>::new());
 }

@@ -1,7 +1,8 @@
 //! Data that each release left behind when it was killed, kept in `tests/releases`, so that opening it needs no old build.
 //!
-//! `STORE_RELEASE=COMMIT scripts/compat data` has a new release write its archives. They never change afterwards.
+//! `STORE_RELEASE=COMMIT scripts/compat --newest` has a new release write its archives. They never change afterwards.
 
+mod library;
 mod tiered;
 
 use std::fs;
@@ -134,7 +135,7 @@ impl Archive {
     fn assert_format(&self, release: Release, of_fifth: u32) {
         let format = match release {
             Release::Fifth => of_fifth,
-            Release::Sixth => 6,
+            Release::Sixth | Release::Seventh => 6,
             _ => return,
         };
         let file = fs::read(self.path("1/metadata.redb")).expect("readable");

@@ -57,10 +57,15 @@ fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     entries.map(|entry| entry.expect("the entry is readable").path())
 }
 
-fn pages_below(dir: &Path) -> Vec<PathBuf> {
-    let (dirs, mut pages): (Vec<_>, Vec<_>) = entries(dir).partition(|path| path.is_dir());
+pub(super) fn files_below(dir: &Path) -> Vec<PathBuf> {
+    let (dirs, mut files): (Vec<_>, Vec<_>) = entries(dir).partition(|path| path.is_dir());
+    files.extend(dirs.iter().flat_map(|dir| files_below(dir)));
+    files
+}
+
+pub(super) fn pages_below(dir: &Path) -> Vec<PathBuf> {
+    let mut pages = files_below(dir);
     pages.retain(|path| is_markdown(path));
-    pages.extend(dirs.iter().flat_map(|dir| pages_below(dir)));
     pages
 }
 

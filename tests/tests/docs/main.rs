@@ -1,9 +1,10 @@
-//! The manual: its links resolve, and its reference tables match the code.
+//! The manual: its links resolve, what it names exists, and its reference tables match the code.
 //!
 //! `UPDATE_DOCS=1 cargo test -p ringfence-tests --test docs` regenerates the tables.
 
 mod links;
 mod migrating;
+mod names;
 mod reference;
 
 use std::path::Path;
