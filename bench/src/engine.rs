@@ -294,6 +294,7 @@ fn settings() -> LogSettings {
         retention_bytes: None,
         retention_ms: None,
         max_message_bytes: 16 << 20,
+        ages_from_append: false,
         timestamp_type: TimestampType::CreateTime,
         memory: false,
     }

@@ -475,6 +475,10 @@ pub enum Mutant {
     MinIsrExceedsReplicas,
     /// A partition with fewer replicas than `min.insync.replicas` commits with whichever of them are in sync.
     ThinPartitionCommitsAlone,
+    /// A broker goes by its own clock although most brokers have another time.
+    OwnClockOutvotesMajority,
+    /// A broker that starts without a setting takes the shorter retention that remains.
+    AbsenceShortensRetention,
 }
 
 #[cfg(feature = "canary")]

@@ -197,6 +197,14 @@ pub enum Mutant {
     PieceTableIsTrusted,
     /// A trimmed segment's file that was kept for reuse, and not taken, is never removed.
     SpareKeepsSpace,
+    /// A start believes the host's clock, however far it is from the last run's time.
+    TrustsClockAtStart,
+    /// The built-in retention deletes a record that was just written with an old timestamp.
+    DefaultRetentionTrustsTimestamps,
+    /// Deleted records stay in the journal until it wraps.
+    JournalKeepsDeleted,
+    /// Erasure also zeroes journal files that recovery still needs.
+    ErasesUsedJournalFile,
 }
 
 #[cfg(any(test, feature = "canary"))]

@@ -1,9 +1,9 @@
 //! Wall time for timers that outlive the process, on a host whose clock may be wrong for a while.
 //!
-//! A [`Clock`] keeps a *steady* time: the host's time at startup, advanced by the monotonic clock. When the host's
-//! clock steps, either of the two may be the right one. So the later one is stored and the earlier one decides what has
-//! expired, until the step has lasted for [`SETTLE_MS`]. Then the host's time becomes the steady one, and a
-//! [`Correction`] shifts the stored times to match.
+//! A [`Clock`] keeps a *steady* time, which the monotonic clock advances. It begins at the host's time, or at the last run's if
+//! the host's is far from that. When the two differ, either may be the right one. So the later one is stored and the earlier one
+//! decides what has expired. A clock on its own follows the host once a step has lasted for [`SETTLE_MS`], and one in a cluster
+//! follows the time that it is [given](Clock::direct). A [`Correction`] then shifts the stored times to match.
 
 use std::ops::RangeInclusive;
 
@@ -14,15 +14,27 @@ use crate::types::Now;
 pub const SETTLE_MS: i64 = 30 * 60_000;
 /// Smaller steps are followed at once.
 const TOLERANCE_MS: i64 = 1_000;
+/// The longest gap since the last run that passes for an ordinary restart. A wrong time zone is beyond it.
+pub const RESTART_MS: i64 = 3_600_000;
 /// A producer's timestamp this close to a time confirms it.
 const CONFIRMS_MS: u64 = 3_600_000;
 
-fn mono_ms(now: Now) -> i64 {
+/// The monotonic time in milliseconds.
+#[must_use]
+pub fn mono_ms(now: Now) -> i64 {
     (now.mono / 1_000_000).cast_signed()
 }
 
 fn is_near(a: i64, b: i64) -> bool {
     a.abs_diff(b) <= TOLERANCE_MS.cast_unsigned()
+}
+
+/// What the steady time follows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Host,
+    /// The offset on which the cluster agrees, once it is known.
+    Cluster(Option<i64>),
 }
 
 /// Tracks steps of the host's clock. Offsets are wall time minus monotonic time; other fields are monotonic times. All
@@ -35,6 +47,9 @@ pub struct Clock {
     /// The last step of the host's clock, or the start.
     stepped: i64,
     is_settled: bool,
+    source: Source,
+    /// The steady time continues the last run's, and the host's clock has not stepped since the start.
+    is_resumed: bool,
 }
 
 impl Clock {
@@ -48,7 +63,44 @@ impl Clock {
             started: mono_ms(now),
             stepped: mono_ms(now),
             is_settled: false,
+            source: Source::Host,
+            is_resumed: false,
         }
+    }
+
+    /// Starts after a run that was still going at `last_ms`. A large jump since then counts as a step.
+    #[must_use]
+    pub fn after_run(now: Now, last_ms: i64) -> Clock {
+        let gap = now.wall_ms.saturating_sub(last_ms);
+        if (-TOLERANCE_MS..=RESTART_MS).contains(&gap) || Mutant::TrustsClockAtStart.is_on() {
+            return Clock::new(now);
+        }
+        Clock {
+            steady_offset: last_ms.saturating_sub(mono_ms(now)),
+            is_resumed: true,
+            ..Clock::new(now)
+        }
+    }
+
+    /// From now on, only [`Clock::direct`] moves the steady time.
+    pub fn join_cluster(&mut self) {
+        self.source = Source::Cluster(None);
+    }
+
+    /// Makes the steady time the monotonic one plus `offset_ms`, at the next [`Clock::settle`].
+    pub fn direct(&mut self, offset_ms: i64) {
+        self.source = Source::Cluster(Some(offset_ms));
+    }
+
+    /// Whether the host's clock shows the steady time, or has not stepped for [`SETTLE_MS`].
+    pub fn is_host_stable(&mut self, now: Now) -> bool {
+        self.read(now).step_ms() == 0 || mono_ms(now) - self.stepped >= SETTLE_MS
+    }
+
+    /// The host's time, if it differs from the steady one only by what may have been downtime.
+    pub(crate) fn after_downtime(&self, now: Now) -> Option<WallTime> {
+        let is_open = self.is_resumed && !matches!(self.source, Source::Cluster(Some(_)));
+        (is_open && self.peek(now).step_ms() > 0).then(|| WallTime::trusted(now))
     }
 
     /// A copy of this clock that starts at `now`, for taking over times that another host or run has stored.
@@ -56,6 +108,7 @@ impl Clock {
     pub fn restarted(&self, now: Now) -> Clock {
         Clock {
             steady_offset: self.steady_offset,
+            source: self.source,
             ..Clock::new(now)
         }
     }
@@ -66,7 +119,7 @@ impl Clock {
         if is_near(offset, self.host_offset) {
             return None;
         }
-        (self.stepped, self.is_settled) = (mono_ms(now), false);
+        (self.stepped, self.is_settled, self.is_resumed) = (mono_ms(now), false, false);
         Some(offset.saturating_sub(std::mem::replace(&mut self.host_offset, offset)))
     }
 
@@ -96,18 +149,35 @@ impl Clock {
         }
     }
 
-    /// Returns the correction to apply to every stored time, once the host's clock has run for [`SETTLE_MS`] since its
-    /// last step or the start.
+    /// Returns the correction to apply to every stored time. One is due when the clock was directed to another time, and
+    /// once the host's clock has run for [`SETTLE_MS`] since its last step or the start.
     pub fn settle(&mut self, now: Now) -> Option<Correction> {
         let before = self.read(now);
-        if self.is_settled || mono_ms(now) - self.stepped < SETTLE_MS {
+        let lasted = mono_ms(now) - self.stepped;
+        let has_settled = !self.is_settled && lasted >= SETTLE_MS;
+        let offset = match self.source {
+            Source::Host if has_settled => self.host_offset,
+            Source::Cluster(Some(offset)) => offset,
+            Source::Host | Source::Cluster(None) => self.steady_offset,
+        };
+        if !has_settled && offset == self.steady_offset {
             return None;
         }
-        (self.steady_offset, self.is_settled) = (self.host_offset, true);
+        // Other brokers were running meanwhile, so that time has really passed.
+        let was_downtime = self.is_resumed && lasted < SETTLE_MS / 2;
+        self.is_resumed &= offset == self.steady_offset;
+        (self.steady_offset, self.is_settled) = (offset, self.is_settled || has_settled);
         let after = self.peek(now);
+        let by = after.steady.saturating_sub(before.steady);
+        // Any other jump ahead may be an error, and must not age what earlier runs have stored either.
+        let from = if by > 0 && !was_downtime {
+            0
+        } else {
+            before.started
+        };
         Some(Correction {
-            stored: before.started..=before.steady,
-            by: after.steady.saturating_sub(before.steady),
+            stored: from..=before.steady,
+            by,
             after,
         })
     }
@@ -197,7 +267,7 @@ fn is_ahead(stamp: i64, now: i64) -> bool {
 /// Brings stored times in line with a clock that has settled, so that their ages also survive a restart.
 #[derive(Debug, Clone)]
 pub struct Correction {
-    /// The steady times of this run.
+    /// The times that move along.
     stored: RangeInclusive<i64>,
     by: i64,
     after: WallTime,
@@ -283,6 +353,43 @@ mod tests {
                 .apply(&mut stamp)
         );
         assert_eq!(stamp, START);
+    }
+
+    #[test]
+    fn a_large_jump_across_a_restart_is_a_step_and_a_small_one_is_not() {
+        for (gap, step) in [(0, 0), (RESTART_MS, 0), (YEAR, YEAR), (-YEAR, -YEAR)] {
+            let time = Clock::after_run(at(0, gap), START).read(at(10, gap));
+            assert_eq!(time.step_ms(), step);
+        }
+        let (mut clock, mut stamp) = (Clock::after_run(at(0, YEAR), START), START - 5_000);
+        assert!(!clock.read(at(10, YEAR)).has_outlived(stamp, 60_000));
+        assert!(clock.after_downtime(at(10, YEAR)).is_some());
+        let now = at(SETTLE_MS, YEAR);
+        clock.settle(now).expect("it has lasted").apply(&mut stamp);
+        assert_eq!(clock.read(now).age(stamp), SETTLE_MS as u64 + 5_000);
+        assert_eq!(clock.after_downtime(now), None);
+    }
+
+    #[test]
+    fn in_a_cluster_only_the_given_time_is_followed() {
+        let right = START - mono_ms(at(0, 0));
+        let mut clock = Clock::new(at(0, YEAR));
+        clock.join_cluster();
+        clock.direct(right);
+        assert_eq!(clock.settle(at(10, YEAR)).expect("directed").step_ms(), -YEAR);
+        for ms in [SETTLE_MS, 100 * SETTLE_MS] {
+            clock.settle(at(ms, YEAR));
+            assert_eq!(clock.read(at(ms, YEAR)).earliest(), START + ms);
+        }
+    }
+
+    #[test]
+    fn downtime_that_the_cluster_confirms_counts_as_age() {
+        let (mut clock, mut stamp) = (Clock::after_run(at(0, YEAR), START), START - 5_000);
+        clock.direct(START + YEAR - mono_ms(at(0, 0)));
+        assert_eq!(clock.after_downtime(at(10, YEAR)), None);
+        assert!(!clock.settle(at(10, YEAR)).expect("directed").apply(&mut stamp));
+        assert!(clock.read(at(20, YEAR)).age(stamp) > YEAR as u64);
     }
 
     #[test]

@@ -14,6 +14,8 @@ pub struct StoreStats {
     /// Batches written directly to their segments, and the bytes of their blocks.
     pub extents: u64,
     pub extent_bytes: u64,
+    /// Zeros written over deleted records in the journal.
+    pub erased_bytes: u64,
     /// Retried batches that the producer table recognised as duplicates.
     pub duplicates: u64,
     /// Appends refused because the disk is full.

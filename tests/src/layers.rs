@@ -61,6 +61,7 @@ const BROKER_CORE: Layers = Layers {
         "invariants",
         "call",
         "in_doubt",
+        "clock",
         "features",
         "drives",
         "space",

@@ -175,6 +175,13 @@ fn freeing_too_little_or_too_much_is_caught() {
 }
 
 #[test]
+fn an_erasure_that_does_too_little_or_too_much_is_caught() {
+    let violation = violation_with(Mutant::JournalKeepsDeleted, Script::Erase);
+    assert!(violation.contains("deleted records are still in"), "{violation}");
+    assert_power_cuts_catch(Script::Erase, &[Mutant::ErasesUsedJournalFile]);
+}
+
+#[test]
 fn masking_a_returned_file_is_caught() {
     let violation = violation_with(Mutant::StandInReplacesReturnedFile, Script::PutBack);
     assert!(violation.contains("but not its records"), "{violation}");

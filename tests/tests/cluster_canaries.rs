@@ -388,6 +388,28 @@ fn defaults_that_stop_applying_are_caught() {
 }
 
 #[test]
+fn a_deletion_that_nobody_chose_is_caught() {
+    for (canary, variant) in [
+        (Canary::Mutant(Mutant::OwnClockOutvotesMajority), &["one clock"]),
+        (Canary::Engine(Engine::TrustsClockAtStart), &["all clocks"]),
+        (
+            Canary::Mutant(Mutant::AbsenceShortensRetention),
+            &["absent setting"],
+        ),
+        (
+            Canary::Engine(Engine::DefaultRetentionTrustsTimestamps),
+            &["backfill"],
+        ),
+    ] {
+        assert_mode_catches(
+            canary,
+            scripted(Scenario::Unchosen, variant),
+            "nobody deleted beyond",
+        );
+    }
+}
+
+#[test]
 fn a_wrong_minimum_for_a_partition_with_few_replicas_is_caught() {
     for (mutant, symptom) in [
         (Mutant::MinIsrExceedsReplicas, "with all its replicas commits"),

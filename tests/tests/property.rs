@@ -251,6 +251,11 @@ fn a_crash_at_boundaries_of_freeing_a_deleted_prefix() {
 }
 
 #[test]
+fn a_crash_at_boundaries_of_an_erasure() {
+    crash_everywhere(Script::Erase, 2);
+}
+
+#[test]
 fn a_crash_at_every_boundary_of_a_file_that_returns() {
     crash_everywhere(Script::PutBack, 1);
 }

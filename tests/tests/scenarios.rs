@@ -36,6 +36,11 @@ fn a_rebuilt_host_weakens_no_default() {
 }
 
 #[test]
+fn no_clock_absent_setting_or_old_timestamp_deletes() {
+    told(Scenario::Unchosen, 5);
+}
+
+#[test]
 fn an_outage_costs_nothing_that_was_acknowledged() {
     told(Scenario::Outage, 20);
 }

@@ -13,6 +13,7 @@ use super::output::{CliError, Done, Table};
 use super::preview::{Endpoint, Plan, Resource};
 use crate::client::Client;
 use crate::core::health::{Held, Target};
+use crate::protocol::native::held::HeldDefaults;
 use crate::settings::forecast::{Edit, meaning};
 use crate::settings::held::{CONFIRM, DISCARD, HeldChange};
 use crate::settings::{agreement, tier, units};
@@ -20,14 +21,14 @@ use crate::settings::{agreement, tier, units};
 /// A broker that takes longer counts as down.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Show, confirm or discard the deletions that a recovery has held back
+/// Show, confirm or discard the deletions that are held back
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence recovery                    what is held back, and how many records it would delete
   ringfence recovery --discard          keep the records, and the settings that apply now
   ringfence recovery orders --confirm   apply the held change of one topic
 
-A recovery never deletes records that the replicas were keeping. It holds such a change back until you decide.")]
+Neither a recovery nor a missing setting deletes records that were being kept. Such a change is held back until you decide.")]
 pub(super) struct Recovery {
     /// Only these topics [default: all topics, and the brokers' defaults]
     topics: Vec<String>,
@@ -144,20 +145,19 @@ fn table(all: &[Held]) -> String {
     table.text()
 }
 
-/// Stores the built-in value of each of a broker's held defaults.
-fn built_in(change: &HeldChange) -> Edit {
-    let value = |key: &String| Some((key.clone(), agreement::rule(meaning(key))?.built_in().to_owned()));
-    Edit {
-        set: change.settings.keys().filter_map(value).collect(),
-        unset: Vec::new(),
-    }
+/// The values that a broker's topic defaults would get.
+fn new_defaults(change: &HeldChange) -> impl Iterator<Item = (String, String)> {
+    change.settings.iter().filter_map(|(key, value)| {
+        let built_in = agreement::rule(meaning(key))?.built_in();
+        Some((key.clone(), value.as_deref().unwrap_or(built_in).to_owned()))
+    })
 }
 
 fn plan(all: &[Held]) -> Plan<'_> {
     let (mut plan, mut defaults) = (Plan::default(), BTreeMap::new());
     for Held { target, change } in all {
         let Target::Topic { name, .. } = target else {
-            defaults.extend(built_in(change).set);
+            defaults.extend(new_defaults(change));
             continue;
         };
         let mut edit = Edit::default();
@@ -193,46 +193,22 @@ async fn confirm(endpoint: &Endpoint, held: &Held) -> Result<(), CliError> {
             Ok(endpoint.client.delete_topic_with_id(name, id).await?)
         }
         Target::Topic { name, id } => request(endpoint, name, CONFIRM, id).await,
-        Target::Broker(node) => {
-            // A stored value makes the broker forget the one that it kept. It must not go on hiding the file.
-            let (resource, unset) = (
-                Resource::Brokers(Some(*node)),
-                held.change.settings.keys().cloned().collect(),
-            );
-            let broker = endpoint.of_broker(*node)?;
-            broker.alter(resource, &built_in(&held.change)).await?;
-            broker
-                .alter(
-                    resource,
-                    &Edit {
-                        set: Vec::new(),
-                        unset,
-                    },
-                )
-                .await
-        }
+        Target::Broker(node) => decide(endpoint, *node, HeldDefaults::Confirm).await,
     }
 }
 
 async fn discard(endpoint: &Endpoint, held: &Held) -> Result<(), CliError> {
     match &held.target {
         Target::Topic { name, id } => request(endpoint, name, DISCARD, id).await,
-        Target::Broker(node) => {
-            let broker = endpoint.of_broker(*node)?;
-            let mut kept = broker.layers(*node).await?.file;
-            kept.retain(|name, _| {
-                held.change
-                    .settings
-                    .keys()
-                    .any(|key| meaning(key) == meaning(name))
-            });
-            let edit = Edit {
-                set: kept.into_iter().collect(),
-                unset: Vec::new(),
-            };
-            broker.alter(Resource::Brokers(Some(*node)), &edit).await
-        }
+        Target::Broker(node) => decide(endpoint, *node, HeldDefaults::Discard).await,
     }
+}
+
+async fn decide(endpoint: &Endpoint, node: u32, decision: HeldDefaults) -> Result<(), CliError> {
+    let Endpoint { client, address } = endpoint.of_broker(node)?;
+    Ok(client
+        .decide_held_defaults(&address, decision, BROKER_TIMEOUT)
+        .await?)
 }
 
 async fn request(endpoint: &Endpoint, topic: &str, key: &str, id: &str) -> Result<(), CliError> {

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Args;
 use ringfence_engine::io::probe::{self, Finding};
@@ -139,7 +138,6 @@ impl Serve {
         let log = Log::start(Arc::clone(&writer));
         let host = Program {
             file: self.config.clone(),
-            has_file_settings: AtomicBool::new(false),
             flags: self.flags(),
             log,
         };
@@ -293,7 +291,6 @@ pub(super) fn read_file(path: &Path) -> Result<Layer, ConfigError> {
 
 struct Program {
     file: Option<PathBuf>,
-    has_file_settings: AtomicBool,
     flags: Layer,
     log: Log,
 }
@@ -301,13 +298,7 @@ struct Program {
 impl Host for Program {
     fn read_settings(&self) -> Result<Config, ConfigError> {
         let file = self.file.as_deref().map(read_file).transpose()?;
-        let has_settings = file.as_ref().is_some_and(|it| !it.entries.is_empty());
-        self.has_file_settings.store(has_settings, Ordering::Relaxed);
         settings_over(file, self.flags.clone())
-    }
-
-    fn has_file_settings(&self) -> bool {
-        self.has_file_settings.load(Ordering::Relaxed)
     }
 
     fn set_log_levels(&self, levels: Option<&LogLevels>) {

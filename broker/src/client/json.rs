@@ -11,6 +11,7 @@ use super::{Client, ClientError, Credentials, client_hello};
 use crate::client::executor::spawn_local;
 use crate::protocol::native::balance::{BalanceRequest, BalanceStatus};
 use crate::protocol::native::cause::RefusalCause;
+use crate::protocol::native::held::HeldDefaults;
 use crate::protocol::native::json::JsonRequest;
 use crate::protocol::native::scenario::{ScenarioReport, ScenarioRequest};
 use crate::protocol::native::traffic::{Traffic, TrafficRequest};
@@ -80,6 +81,15 @@ impl Client {
     ) -> Result<ScenarioReport, ClientError> {
         let address = address(&broker.host, broker.port.into());
         call((&address, None), &self.inner.credentials, request, timeout).await
+    }
+
+    pub(crate) async fn decide_held_defaults(
+        &self,
+        address: &str,
+        decision: HeldDefaults,
+        timeout: Duration,
+    ) -> Result<(), ClientError> {
+        call((address, None), &self.inner.credentials, &decision, timeout).await
     }
 
     /// The live brokers.

@@ -57,6 +57,10 @@ pub(crate) enum ControlCommand {
     InSession {
         until: u64,
     },
+    /// See [`Clock::direct`](ringfence_engine::clock::Clock::direct).
+    DirectClock {
+        offset_ms: i64,
+    },
     /// The response to [`ShardEvent::Dial`]; `socket` is `None` if the connection failed.
     Dialed {
         node: u32,

@@ -22,6 +22,7 @@ use crate::core::transaction::{TransactionCall, TransactionResult};
 use crate::core::work::{Work, WorkDone};
 use crate::protocol::kafka::RequestHeader;
 use crate::protocol::native::balance::{BalanceRequest, BalanceStatus};
+use crate::protocol::native::held::HeldDefaults;
 use crate::protocol::native::scenario::{ScenarioReport, ScenarioRequest};
 use crate::protocol::native::traffic::{Traffic, TrafficRequest};
 use crate::protocol::native::{HelloRequest, Refusal};
@@ -94,12 +95,14 @@ pub(crate) enum Message {
 pub(crate) enum JsonCall {
     Balance(BalanceRequest),
     Scenario(ScenarioRequest),
+    HeldDefaults(HeldDefaults),
 }
 
 #[derive(Debug)]
 pub(crate) enum JsonResult {
     Balance(Result<BalanceStatus, Refusal>),
     Scenario(Result<ScenarioReport, Refusal>),
+    HeldDefaults(Result<(), Refusal>),
     Traffic(Traffic),
 }
 

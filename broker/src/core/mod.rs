@@ -3,6 +3,7 @@
 pub(crate) mod admin;
 pub(crate) mod budget;
 pub(crate) mod call;
+pub(crate) mod clock;
 pub(crate) mod command;
 pub(crate) mod controller;
 pub(crate) mod coordinator;

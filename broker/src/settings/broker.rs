@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use super::etcd::CompactionMode;
 use super::group::ConsumerTiming;
-use super::{Draft, KEYS, TopicValues};
+use super::{Draft, KEYS, Key, TopicConfig, TopicValues};
 
 static DEFAULTS: LazyLock<BrokerSettings> = LazyLock::new(|| Draft::default().settings);
 
@@ -71,7 +71,14 @@ impl BrokerSettings {
                 let _ = key.set_field(&mut settings, text);
             }
         }
+        let is_chosen = Key::defaults_of("retention.ms").any(|key| given.contains_key(key.name));
+        settings.topic.options.has_chosen_retention = is_chosen.into();
         settings
+    }
+
+    /// Whether a default for `retention.ms` is given.
+    pub(crate) fn has_chosen_retention(&self) -> bool {
+        !TopicConfig::default().ages_from_append(&self.topic.options)
     }
 
     /// One shard's part of the cleaner's memory, if that is set.

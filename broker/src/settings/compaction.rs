@@ -89,7 +89,7 @@ impl TopicConfig {
     /// The engine's part of `settings`: retention applies only with the policy `delete`.
     pub(crate) fn log(&self, settings: &TopicSettings, defaults: &TopicOptions) -> LogSettings {
         let mut log = settings.log();
-
+        log.ages_from_append = self.ages_from_append(defaults);
         if !self.cleanup(defaults).deletes || self.is_suspended {
             (log.retention_ms, log.retention_bytes) = (None, None);
         }

@@ -114,6 +114,8 @@ pub struct Config {
     pub creates_topics: bool,
     /// The explicit settings by key, after merging the layers.
     pub given: BTreeMap<String, String>,
+    /// The settings that decide how long something is kept, from all layers, including the overruled ones.
+    pub limit_entries: Vec<(String, String)>,
     /// `metadata.store`.
     pub metadata: MetadataChoice,
     /// Settings that apply only in a cluster.
@@ -169,6 +171,7 @@ impl Config {
             advertised_kafka: None,
             creates_topics: false,
             given: BTreeMap::new(),
+            limit_entries: Vec::new(),
             metadata: MetadataChoice::Embedded,
             cluster: ClusterConfig {
                 session_ms: 0,

@@ -7,7 +7,7 @@ use super::group::{GROUP_KEYS, GroupOverrides, Kind};
 use super::inert::{self, INERT_KEYS, InertKey};
 pub(crate) use super::key::ValueType;
 use super::live::{LiveSettings, Overrides};
-use super::topic::{TOPIC_KEYS, TopicKey};
+use super::topic::TopicKey;
 use super::{Inherited, KEYS, Key, TopicConfig, TopicSettings, ValueSource};
 
 const NO_EFFECT: &str = "No effect.";
@@ -269,7 +269,7 @@ impl<'a> Describer<'a> {
         settings: &TopicSettings,
     ) -> BTreeMap<&'c str, String> {
         let mut values = config.describe(settings);
-        for key in TOPIC_KEYS.iter().filter(|key| key.field.is_option) {
+        for key in TopicKey::visible().filter(|key| key.field.is_option) {
             if config.applied().all(|(name, _)| name != key.name) {
                 let given = self
                     .layers

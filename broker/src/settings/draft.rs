@@ -135,6 +135,9 @@ impl Draft {
             }
         }
         self.history.note(&stored, &value, from);
+        if super::kept::is_limit(&stored) {
+            self.config.limit_entries.push((stored.clone(), value.clone()));
+        }
         given.insert(stored, value);
         Ok(true)
     }

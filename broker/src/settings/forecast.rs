@@ -14,6 +14,8 @@ use super::topic::TopicKey;
 use super::{BrokerSettings, Key, MAX_MESSAGE_BYTES, TopicConfig, units};
 use crate::ordered::Tree;
 
+const RETENTION: &str = "retention.ms";
+
 /// The name of the topic setting that a broker setting is the default of, or else its own.
 pub(crate) fn meaning(name: &str) -> &str {
     Key::find(name).map_or(name, |key| key.meaning())
@@ -105,6 +107,14 @@ pub(crate) struct TopicView {
     pub(crate) fallbacks: Overrides,
 }
 
+impl TopicView {
+    /// See [`TopicConfig::ages_from_append`].
+    fn ages_from_append(&self, brokers: &[BrokerLayers]) -> bool {
+        let is_built_in = |broker: &BrokerLayers| spelling(broker.deciding(RETENTION), RETENTION).is_none();
+        !self.chosen.contains(RETENTION) && brokers.iter().any(is_built_in)
+    }
+}
+
 /// The value that applies before and after; `None` is a default that is not a constant.
 #[derive(Debug, serde::Serialize)]
 pub(crate) struct ValueChange {
@@ -157,7 +167,9 @@ impl Forecast {
             );
         }
         forecast.notes.extend(Forecast::of_new_topic(&edit.set).notes);
-        forecast.compare(topic, &after)?;
+        after.chosen.retain(|key| !edit.unset.contains(key));
+        after.chosen.extend(edit.set.iter().map(|(key, _)| key.clone()));
+        forecast.compare((topic, brokers), (&after, brokers))?;
         Ok(forecast)
     }
 
@@ -226,13 +238,22 @@ impl Forecast {
                 .push(format!("{other} is stored too, and stays in effect"));
         }
         for (old, new) in topics.iter().zip(&changed) {
-            forecast.compare(old, new)?;
+            forecast.compare((old, before), (new, &after))?;
         }
         Ok(forecast)
     }
 
-    fn compare(&mut self, before: &TopicView, after: &TopicView) -> Result<(), String> {
-        let found = Tightening::between(&before.values, &after.values).map_err(|error| error.to_string())?;
+    fn compare(
+        &mut self,
+        (before, old_brokers): (&TopicView, &[BrokerLayers]),
+        (after, new_brokers): (&TopicView, &[BrokerLayers]),
+    ) -> Result<(), String> {
+        let mut values = before.values.clone();
+        if before.ages_from_append(old_brokers) && !after.ages_from_append(new_brokers) {
+            // So far no timestamp was too old, so even a longer retention can delete.
+            values.insert(RETENTION.to_owned(), "-1".to_owned());
+        }
+        let found = Tightening::between(&values, &after.values).map_err(|error| error.to_string())?;
         self.tightenings.extend(found.map(|it| (before.name.clone(), it)));
         Ok(())
     }

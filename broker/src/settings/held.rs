@@ -33,7 +33,8 @@ pub(crate) enum Cause {
     /// Metadata from a backup, where the bucket has newer settings.
     OutdatedBackup,
     /// A default that a broker's configuration no longer gives.
-    MissingFile,
+    #[serde(alias = "missing_file")]
+    MissingSetting,
 }
 
 impl Cause {
@@ -44,7 +45,9 @@ impl Cause {
                 "a broker's copy of the metadata, which may belong to a clone of this cluster"
             }
             Cause::OutdatedBackup => "a backup that is older than the settings in the bucket",
-            Cause::MissingFile => "a configuration file that is missing or empty",
+            Cause::MissingSetting => {
+                "a setting that the configuration file, the environment or the flags no longer give"
+            }
         }
     }
 }
@@ -169,7 +172,9 @@ impl TopicConfig {
         for (rule, _) in rules().filter(|(_, deletes)| own.is_in_use(*deletes)) {
             let ranks = [own.0[rule.key], kept.0[rule.key]];
             if let Some(rank) = combine(rule.key, ranks).filter(|rank| *rank != ranks[0]) {
-                self.hold(cause, rule.key, Some(&rule.show_rank(rank)));
+                // A value of its own would keep the topic from following later changes of the default.
+                let value = (rank != defaults.0[rule.key]).then(|| rule.show_rank(rank));
+                self.hold(cause, rule.key, value.as_deref());
             }
         }
     }
@@ -310,22 +315,14 @@ mod tests {
         for (kept, adopted, meanwhile) in [
             ("retention.ms=-1", "retention.ms=5", "retention.ms=-1"),
             ("retention.ms=-1", "", "retention.ms=-1"),
-            (
-                "",
-                "retention.bytes=5 segment.ms=7",
-                "retention.bytes=-1 segment.ms=7",
-            ),
+            ("", "retention.bytes=5 segment.ms=7", "segment.ms=7"),
             ("", "cleanup.policy=compact", "cleanup.policy="),
             (
                 "cleanup.policy=compact",
                 "cleanup.policy=compact delete.retention.ms=1",
-                "cleanup.policy=compact delete.retention.ms=86400000",
+                "cleanup.policy=compact",
             ),
-            (
-                "",
-                "unclean.leader.election.enable=true",
-                "unclean.leader.election.enable=false",
-            ),
+            ("", "unclean.leader.election.enable=true", ""),
             (
                 tiered,
                 "remote.log.delete.on.disable=true remote.storage.state=1:false",

@@ -43,6 +43,8 @@ pub struct Key {
     /// `None` unless the default is a constant.
     pub(super) default: Option<&'static str>,
     pub(super) agreement: Option<Agreement>,
+    /// For a limit that is no topic default: how long it keeps things. See [`super::kept`].
+    pub(super) keeps: Option<fn(&BrokerSettings) -> u64>,
     is_live: bool,
     /// Kafka takes numbers beyond these, and the nearer one applies instead.
     limits: (i64, i64),
@@ -62,6 +64,7 @@ pub(super) const fn key(
         value_type,
         default,
         agreement: None,
+        keeps: None,
         is_live: matches!(parser, Parser::TopicDefault(..)),
         limits: (0, i64::MAX),
         parser,
@@ -107,6 +110,12 @@ impl Key {
     /// Makes all brokers use the largest value that any has.
     pub(super) const fn agreed(mut self, position: u32, value: fn(&BrokerSettings) -> u64) -> Key {
         self.agreement = Some((position, value));
+        self
+    }
+
+    /// Keeps its absence from lowering this value.
+    pub(super) const fn keeping(mut self, value: fn(&BrokerSettings) -> u64) -> Key {
+        self.keeps = Some(value);
         self
     }
 

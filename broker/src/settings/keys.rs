@@ -477,7 +477,8 @@ pub const KEYS: &[Key] = &[
         Field(|s, v| put_number(&mut s.groups.max_groups, v, 1, INT_MAX))),
     key("offsets.retention.minutes", Int, Some("10080"),
         "How long offsets are kept once no member of their group subscribes to their topic.",
-        Field(|s, v| put(&mut s.groups.retention_ms, number::<i64>(v, 1, INT_MAX)? * 60_000))),
+        Field(|s, v| put(&mut s.groups.retention_ms, number::<i64>(v, 1, INT_MAX)? * 60_000)))
+        .keeping(|s| s.groups.retention_ms.unsigned_abs()),
     key("offsets.retention.check.interval.ms", Long, Some("600000"),
         "How often expired offsets and empty groups are removed.",
         Field(|s, v| put_number(&mut s.groups.retention_check_ms, v, 1, INT_MAX)))

@@ -8,6 +8,7 @@ use super::agreement::{EXTRAS, RULES};
 use super::draft::check_message_size;
 use super::goal::MIN_ISR;
 use super::min_isr::MinIsrDefault;
+use super::topic::CHOSEN_RETENTION;
 use super::{BrokerSettings, Config, Draft, KEYS, Key, conflicts, foreign, inert, suggestion, units};
 use crate::ordered::CollectTree;
 
@@ -57,7 +58,10 @@ impl StoredSettings {
             let values = BrokerSettings::of(overrides);
             let rules = RULES.iter().map(|rule| (rule.key, rule.get(&values.topic)));
             let all = rules.chain(EXTRAS.iter().map(|extra| (extra.key, extra.get(&values))));
-            let set = all.filter(|(name, _)| rows(overrides).any(|(key, _)| key.meaning() == *name));
+            let set = all.filter(|(name, _)| match *name {
+                CHOSEN_RETENTION => values.has_chosen_retention(),
+                _ => rows(overrides).any(|(key, _)| key.meaning() == *name),
+            });
             ranks.extend(set.map(|(name, rank)| ((*scope, name), rank)));
         }
         ranks

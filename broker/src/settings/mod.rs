@@ -66,7 +66,8 @@ pub use key::Key;
 pub use keys::KEYS;
 pub use layer::{Layer, Source};
 pub(crate) use topic::{
-    COMMIT_RULE, Holder, Inheritance, Inherited, MAX_MESSAGE_BYTES, RECORD_LIMIT, ValueSource,
+    CHOSEN_RETENTION, COMMIT_RULE, Holder, Inheritance, Inherited, MAX_MESSAGE_BYTES, RECORD_LIMIT,
+    ValueSource,
 };
 pub use topic::{Durability, TopicConfig, TopicConfigError, TopicNameError, TopicSettings, check_topic_name};
 pub(crate) use topic::{

@@ -265,7 +265,7 @@ impl Driver {
         drop(commands);
         loop {
             self.submit(now());
-            if let Some(outcome) = self.logs.close() {
+            if let Some(outcome) = self.logs.close(now()) {
                 return outcome;
             }
             self.wait(Some(

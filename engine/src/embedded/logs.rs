@@ -135,8 +135,8 @@ impl Logs {
     }
 
     /// Stops the store once every call has completed. Returns the outcome when it has stopped.
-    pub(super) fn close(&mut self) -> Option<Result<(), EngineError>> {
-        self.running.is_empty().then(|| self.sequencer.close())?
+    pub(super) fn close(&mut self, now: Now) -> Option<Result<(), EngineError>> {
+        self.running.is_empty().then(|| self.sequencer.close(now))?
     }
 
     fn begin(&mut self, log: u32, call: Call) {

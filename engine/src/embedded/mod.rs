@@ -89,7 +89,7 @@ impl Engine {
         self.commands.call(|reply| Command::SetFaults(faults, reply))
     }
 
-    /// Completes everything submitted so far and unlocks the directory. Blocks. Handles fail from then on.
+    /// Completes everything submitted so far, erases deleted records from the journal and unlocks the directory. Blocks. Handles fail from then on.
     ///
     /// # Errors
     /// If the journal or the ring had failed. Acknowledged records are still durable.

@@ -166,9 +166,12 @@ impl Sequencer {
     }
 
     /// Stops the store once every operation has completed. Returns the outcome when it has stopped.
-    pub(super) fn close(&mut self) -> Option<Result<(), EngineError>> {
+    pub(super) fn close(&mut self, now: Now) -> Option<Result<(), EngineError>> {
         let is_done = |queue: &Queue| queue.waiting.is_empty() && queue.unsynced.is_empty();
-        if self.calls.is_empty() && self.queues.values().all(is_done) {
+        if self.calls.is_empty()
+            && self.queues.values().all(is_done)
+            && self.store.finish_erasure(now, &mut self.out)
+        {
             self.store.begin_stop();
         }
         self.store

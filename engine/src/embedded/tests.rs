@@ -308,6 +308,37 @@ fn a_backups_link_to_a_trimmed_file_is_never_overwritten() {
 }
 
 #[test]
+fn a_program_that_closes_at_once_leaves_no_deleted_record() {
+    const SECRET: &str = "the number of a credit card";
+    let ways: [fn(&LogHandle) -> Pending<()>; 4] = [
+        LogHandle::delete,
+        |log| log.truncate(Offset(0)),
+        |log| log.reset(Offset(9)),
+        |log| log.trim(Offset(1)),
+    ];
+    for (way, delete) in ways.into_iter().enumerate() {
+        let dir = tempfile::tempdir().unwrap();
+        let found = || {
+            let mut grep = std::process::Command::new("grep");
+            String::from_utf8(
+                grep.args(["-rl", SECRET])
+                    .arg(dir.path())
+                    .output()
+                    .unwrap()
+                    .stdout,
+            )
+            .unwrap()
+        };
+        let (engine, log) = open(&dir);
+        log.append(SECRET).wait().unwrap();
+        assert_ne!(found(), "");
+        delete(&log).wait().unwrap();
+        engine.close().unwrap();
+        assert_eq!(found(), "", "way {way}");
+    }
+}
+
+#[test]
 fn threads_that_append_at_once_are_all_woken() {
     let dir = tempfile::tempdir().unwrap();
     let (engine, log) = open(&dir);

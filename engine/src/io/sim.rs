@@ -293,6 +293,19 @@ impl SimDisk {
         self.tree.list(path).ok()
     }
 
+    /// The paths of the files in or below `dir` that contain `bytes`.
+    #[must_use]
+    pub fn files_with(&self, dir: &str, bytes: &[u8]) -> Vec<String> {
+        let search = |entry: super::DirEntry| {
+            let path = format!("{dir}/{}", entry.name).trim_start_matches('/').to_owned();
+            match self.peek(&path) {
+                Some(file) => Vec::from_iter(memchr::memmem::find(&file, bytes).map(|_| path)),
+                None => self.files_with(&path, bytes),
+            }
+        };
+        self.names(dir).into_iter().flatten().flat_map(search).collect()
+    }
+
     /// Flips one bit of a named file at rest. False when there is no such byte.
     pub fn flip_bit(&mut self, path: &str, pos: u64, bit: u8) -> bool {
         let Some((inode, _)) = self.tree.find(path) else {

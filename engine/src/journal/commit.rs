@@ -8,8 +8,11 @@
 //! - Effects are released in the order of their records.
 //! - A failed write is final: no effect at or after it is ever released.
 
+mod residue;
+
 use std::collections::VecDeque;
 
+pub(crate) use self::residue::{Content, Residue};
 use crate::canary::Canary;
 use crate::config::StoreConfig;
 use crate::io::buf::BufSlice;
@@ -89,6 +92,7 @@ pub struct RingFile {
     pub file: FileId,
     /// Free or used.
     pub state: RingState,
+    pub(crate) content: Content,
 }
 
 /// Where the journal continues after recovery.
@@ -179,6 +183,8 @@ pub struct Commit {
     stalled: bool,
     /// Requests an empty frame as soon as the journal is idle, to probe whether a stalled disk responds.
     pub(crate) probe_requested: bool,
+    /// The next frame begins a new file, although it fits into this one.
+    leaves_file: bool,
     /// Records added to the group, and records issued in frames, since startup.
     taken: u64,
     issued: u64,
@@ -227,6 +233,7 @@ impl Commit {
             failed: false,
             stalled: false,
             probe_requested: false,
+            leaves_file: false,
             taken: 0,
             issued: 0,
             held: 0,
@@ -496,7 +503,7 @@ impl Commit {
 
     fn mark_due(&self, now: Now) -> bool {
         let due = || self.needs_mark() && now.mono >= self.last_change.saturating_add(self.cfg.mark_ns);
-        !self.failed && self.is_idle() && (self.probe_requested || due())
+        !self.failed && self.is_idle() && (self.probe_requested || self.leaves_file || due())
     }
 
     /// Whether the last frames are durable but no frame records that yet.
@@ -512,6 +519,9 @@ impl Commit {
         }
         if !self.group.is_empty() && self.takes_small_frame() {
             return Some(self.group_since.saturating_add(self.cfg.linger_ns)).max(self.slot);
+        }
+        if self.leaves_file && self.is_idle() {
+            return Some(self.slot.unwrap_or(0));
         }
         (self.is_idle() && self.needs_mark()).then(|| {
             self.last_change
@@ -533,6 +543,9 @@ impl Commit {
         };
         let layout = self.group.lay_out(limits, self.prev_dir.len(), self.grain);
         let len = layout.frame_bytes as u64;
+        if std::mem::take(&mut self.leaves_file) && self.can_leave_file() {
+            self.roll(now, new_op, ops);
+        }
         if self.used_in_current() + len > self.file_capacity() && !self.roll(now, new_op, ops) {
             self.stats.stalls += 1;
             self.stalled = true;
@@ -593,7 +606,7 @@ impl Commit {
 
     /// Rolls over to a free file. Its header enters the durable prefix before its first frame.
     fn roll(&mut self, now: Now, new_op: &mut dyn FnMut() -> OpId, ops: &mut Vec<(OpId, DiskOp)>) -> bool {
-        let Some(free) = self.files.iter().position(|f| f.state == RingState::Free) else {
+        let Some(free) = self.oldest_free_file() else {
             return false;
         };
         let first = Lsn(self.first_of_current().0 + self.file_capacity());
@@ -601,6 +614,7 @@ impl Commit {
         if let RingState::Used { end, .. } = &mut self.files[self.current].state {
             *end = end_of_current;
         }
+        self.note_roll(free, first);
         self.max_incarnation += u64::from(!self.cfg.has(Canary::NoIncarnation));
         self.incarnation = self.max_incarnation;
         self.files[free].state = RingState::Used {

@@ -173,6 +173,13 @@ impl Removal {
     }
 
     /// Returns when removal must be polled even without an event.
+    /// Whether no file that was set aside is left.
+    pub(crate) fn is_idle(&self) -> bool {
+        let is_queued =
+            !self.waiting.is_empty() || !self.renames.is_empty() || self.spares.next_wake().is_some();
+        !is_queued && self.stack.is_empty() && self.step.is_none()
+    }
+
     pub(crate) fn next_wake(&self) -> Option<u64> {
         let idle = self.stack.is_empty() && self.step.is_none();
         let removal = self

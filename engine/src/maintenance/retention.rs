@@ -193,7 +193,8 @@ impl<'a> RetainedLog<'a> {
             let is_needed = is_too_much(0) || keep.is_some_and(may_be_old);
             return (start, is_needed.then_some(Missing::Index(segment.base)));
         };
-        let keep = keep.filter(|_| log.has_known_age(segment, time));
+        let keep =
+            keep.filter(|keep| log.has_known_age(segment, time) && !log.is_spared(segment, *keep, time));
         let first = builder
             .index()
             .find_offset(from)
@@ -244,6 +245,9 @@ impl<'a> RetainedLog<'a> {
             .segments
             .range(log.segments.partition_point(|s| s.base < base)..)
         {
+            if log.is_spared(segment, keep, time) {
+                return Ok(false);
+            }
             let stated = segment.max_timestamp().ok_or(Missing::Index(segment.base))?;
             let is_whole = !self.ends_in_gap(segment);
             if is_whole && log.has_known_age(segment, time) {

@@ -8,7 +8,7 @@ use crate::canary::Mutant;
 use crate::types::{Now, Offset, PartitionId};
 
 /// A log that takes longer to fill a segment gains little, and should get its space back.
-const MAX_FILL_MS: u64 = 5_000;
+pub(crate) const MAX_FILL_MS: u64 = 5_000;
 /// A spare waits this many times as long as its segment took to fill, and then some more.
 const FILLS_HELD: u64 = 2;
 const EXTRA_MS: u64 = 100;

@@ -653,7 +653,15 @@ impl Log {
         let Some(keep) = self.settings.retention_ms.filter(|_| active.next > active.base) else {
             return false;
         };
-        self.is_older(active, keep, time)
+        self.is_older(active, keep, time) && !self.is_spared(active, keep, time)
+    }
+
+    /// Whether retention keeps a segment because of a recent append, whatever its timestamps are.
+    pub(crate) fn is_spared(&self, segment: &Segment, keep_ms: u64, time: WallTime) -> bool {
+        self.settings.ages_from_append
+            && segment.last_append_ms > 0
+            && time.age(segment.last_append_ms) <= keep_ms
+            && !Mutant::DefaultRetentionTrustsTimestamps.is_on()
     }
 
     /// Whether all records of a segment are older than `keep_ms`, by their timestamps or else by its last append.
@@ -679,7 +687,10 @@ impl Log {
         let active = self.active();
         let may_be_past = |keep| time.has_outlived(self.append_times.known_max_timestamp(active), keep);
         matches!(active.index, IndexState::Unloaded)
-            && self.settings.retention_ms.is_some_and(may_be_past)
+            && self
+                .settings
+                .retention_ms
+                .is_some_and(|keep| may_be_past(keep) && !self.is_spared(active, keep, time))
             && !self.append_times.has_untimed_batch(active)
     }
 

@@ -442,6 +442,8 @@ pub struct Segment {
     file_name: SegmentName,
     /// Wall time (ms) of the first append, for `segment.ms`; 0 if unknown.
     pub first_append_ms: i64,
+    /// Its file was a trimmed segment's, whose bytes lie beyond its end.
+    pub(crate) is_reused: bool,
     /// Wall time (ms) of the last append; 0 if unknown.
     pub last_append_ms: i64,
     /// The index, as far as it is known.
@@ -516,6 +518,7 @@ impl Segment {
             state: SegmentState::Active,
             file_name: SegmentName::plain(base),
             first_append_ms: 0,
+            is_reused: false,
             last_append_ms: 0,
             index,
             summary: None,

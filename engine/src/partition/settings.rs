@@ -13,6 +13,8 @@ pub struct LogSettings {
     pub retention_bytes: Option<u64>,
     /// `retention.ms`; `None` is unlimited.
     pub retention_ms: Option<u64>,
+    /// Whether `retention_ms` counts from a record's append at the earliest, however old its timestamp is.
+    pub ages_from_append: bool,
     /// `max.message.bytes`: the largest batch, header included.
     pub max_message_bytes: usize,
     /// `message.timestamp.type`.
@@ -29,6 +31,7 @@ impl Default for LogSettings {
             segment_ms: 7 * 86_400_000,
             retention_bytes: None,
             retention_ms: Some(7 * 86_400_000),
+            ages_from_append: false,
             max_message_bytes: 1_048_588,
             timestamp_type: TimestampType::CreateTime,
             memory: false,

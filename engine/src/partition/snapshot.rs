@@ -56,6 +56,8 @@ pub struct SnapshotHeader {
     pub body_bytes: u64,
     /// Checksum of the body.
     pub body_crc: u32,
+    /// `None` if the journal or the snapshots may hold deleted records. Otherwise the wall time before which they hold no record at all.
+    pub erased_before_ms: Option<i64>,
 }
 
 impl SnapshotHeader {
@@ -74,6 +76,8 @@ impl SnapshotHeader {
         bytes.put_u64(self.body_bytes);
         bytes.put_u32(self.count);
         bytes.put_u32(self.body_crc);
+        bytes.put_u32(self.erased_before_ms.is_some().into());
+        bytes.put_i64(self.erased_before_ms.unwrap_or(0));
         bytes.resize(HEADER_BYTES - 4, 0);
         let crc = crc32fast::hash(&bytes);
         bytes.put_u32(crc);
@@ -125,6 +129,7 @@ impl SnapshotHeader {
             body_bytes: reader.u64()?,
             count: reader.u32()?,
             body_crc: reader.u32()?,
+            erased_before_ms: (reader.u32()? == 1).then_some(reader.i64()?),
         })
     }
 }
@@ -459,6 +464,7 @@ mod tests {
             count: partitions,
             body_bytes: body.len() as u64,
             body_crc: crc32fast::hash(&body),
+            erased_before_ms: None,
         };
         (header, body)
     }

@@ -253,6 +253,8 @@ pub(crate) struct Snapshots {
     pub(crate) compaction: HashMap<PartitionId, Progress>,
     pub(crate) stopped: Vec<PartitionId>,
     pub(crate) spans: HashMap<PartitionId, RemoteSpan>,
+    /// See [`SnapshotHeader::erased_before_ms`].
+    erased_before_ms: Option<i64>,
     pub(crate) older_used: bool,
     /// The paths of those that were missing or empty.
     created: Vec<String>,
@@ -278,6 +280,7 @@ fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots,
         compaction: HashMap::new(),
         stopped: Vec::new(),
         spans: HashMap::new(),
+        erased_before_ms: Some(0),
         older_used: false,
         created: Vec::new(),
     };
@@ -312,7 +315,7 @@ fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots,
         match decode_body(&header, &body, cfg) {
             Ok(entries) => {
                 (snapshots.newest, snapshots.number, snapshots.lsn) = (slot, header.number, header.lsn);
-                snapshots.term = header.term;
+                (snapshots.term, snapshots.erased_before_ms) = (header.term, header.erased_before_ms);
                 snapshots.keep = lsns.get(at + 1).copied().unwrap_or(header.lsn).min(header.lsn);
                 snapshots.entries = entries;
                 let (times, stopped, compaction) = append_times::decode(&header, &body, &mut snapshots.spans);
@@ -369,6 +372,7 @@ impl Store {
         let Replayed {
             logs,
             dropped,
+            has_deletions,
             mut resume,
             mut report,
             checkpoint_lsn,
@@ -390,6 +394,8 @@ impl Store {
         for log in logs {
             store.adopt(log);
         }
+        let erased = snapshots.erased_before_ms.filter(|_| !has_deletions);
+        store.erasure.resume(now, erased, store.cfg.delete_delay_ms);
         let not_before = now.after_ms(store.cfg.delete_delay_ms);
         to_delete
             .into_iter()

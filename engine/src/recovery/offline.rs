@@ -3,7 +3,7 @@
 use crate::config::StoreConfig;
 use crate::error::FenceReason;
 use crate::io::FileId;
-use crate::journal::commit::{Commit, Resume, RingFile, RingState};
+use crate::journal::commit::{Commit, Content, Resume, RingFile, RingState};
 use crate::limits::BLOCK;
 use crate::names::SNAPSHOT_FILES;
 use crate::store::checkpoint::Checkpointer;
@@ -20,7 +20,8 @@ pub fn offline_store(cfg: StoreConfig) -> Store {
     let mut files = vec![
         RingFile {
             file,
-            state: RingState::Free
+            state: RingState::Free,
+            content: Content::ZEROS,
         };
         cfg.journal_files
     ];

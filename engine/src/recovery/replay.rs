@@ -19,7 +19,7 @@ use crate::formats::epochs::EpochTable;
 use crate::formats::producers::ProducerTable;
 use crate::io::buf::BufSlice;
 use crate::io::{DiskOp, Done};
-use crate::journal::commit::{Resume, RingFile, RingState};
+use crate::journal::commit::{Content, Resume, RingFile, RingState};
 use crate::journal::{
     Directory, FRAME_HEADER_BYTES, FileHeader, Frame, FrameHeader, PlacedBatch, RedoRecord, frame_time,
     watermarks,
@@ -41,6 +41,8 @@ pub(crate) struct Replayed {
     pub(crate) logs: Vec<Log>,
     /// Partitions whose deletion was replayed.
     pub(crate) dropped: Vec<PartitionId>,
+    /// Whether a record that deletes others was replayed.
+    pub(crate) has_deletions: bool,
     pub(crate) resume: Resume,
     pub(crate) report: RecoveryReport,
     /// Files below this may be recycled.
@@ -790,6 +792,10 @@ impl Replay<'_> {
         let files = self.ring.files.iter().zip(states).map(|(found, state)| RingFile {
             file: found.file,
             state,
+            content: match found.header {
+                Some(_) => Content::unknown(self.cfg.journal_file_bytes),
+                None => Content::ZEROS,
+            },
         });
         let resume = Resume {
             files: files.collect(),
@@ -803,6 +809,7 @@ impl Replay<'_> {
         };
         let dropped = std::mem::take(&mut self.state.dropped);
         Replayed {
+            has_deletions: self.state.has_deletions,
             logs: self.state.finish(),
             dropped,
             resume,
@@ -819,6 +826,7 @@ struct State {
     /// Partitions whose continuity is in doubt until a later record proves it.
     suspect: HashSet<PartitionId>,
     dropped: Vec<PartitionId>,
+    has_deletions: bool,
     now: Now,
 }
 
@@ -842,6 +850,7 @@ impl State {
             logs,
             suspect: HashSet::new(),
             dropped: Vec::new(),
+            has_deletions: false,
             now,
         }
     }
@@ -890,6 +899,13 @@ impl State {
         if self.logs.get(&id).is_some_and(|(_, applied)| lsn < *applied) {
             return;
         }
+        self.has_deletions |= matches!(
+            record,
+            RedoRecord::Drop { .. }
+                | RedoRecord::LogStart { .. }
+                | RedoRecord::Truncate { .. }
+                | RedoRecord::StartAt { .. }
+        );
         if *record == (RedoRecord::Drop { partition: id }) {
             self.logs.remove(&id);
             self.suspect.remove(&id);

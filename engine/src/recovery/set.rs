@@ -371,6 +371,7 @@ fn write_snapshot(
         count: logs.len() as u32,
         body_bytes: body.len() as u64,
         body_crc: crc32fast::hash(&body),
+        erased_before_ms: Some(0),
     };
     let how = OpenHow {
         class: FileClass::Checkpoint,

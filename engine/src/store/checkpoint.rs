@@ -82,6 +82,8 @@ pub struct Checkpointer {
     files: [FileId; SNAPSHOT_FILES.len()],
     /// Bytes allocated in each file.
     allocated: [u64; SNAPSHOT_FILES.len()],
+    /// In each file, only zeros follow this position.
+    written: [u64; SNAPSHOT_FILES.len()],
     /// Which file holds the newer valid snapshot.
     newer: usize,
     number: u64,
@@ -93,11 +95,14 @@ pub struct Checkpointer {
     newer_carried: u64,
     preparing: Option<Preparing>,
     phase: Phase,
+    /// Zeros may follow the snapshot's `body_bytes`.
     body: Vec<u8>,
+    body_bytes: usize,
     /// Sections that are appended to `body` once all entries are captured.
     append_times: Vec<u8>,
     compaction: Vec<u8>,
     count: u32,
+    erased_before_ms: Option<i64>,
     lsn: Lsn,
     applied: Lsn,
     /// Partitions whose write-back the running checkpoint waits for.
@@ -147,6 +152,11 @@ impl Checkpointer {
         Checkpointer {
             files,
             allocated,
+            written: if number == 0 {
+                allocated.map(|_| 0)
+            } else {
+                allocated
+            },
             newer,
             number,
             newer_lsn: lsn,
@@ -157,9 +167,11 @@ impl Checkpointer {
             preparing: None,
             phase: Phase::Idle,
             body: Vec::new(),
+            body_bytes: 0,
             append_times: Vec::new(),
             compaction: Vec::new(),
             count: 0,
+            erased_before_ms: None,
             lsn,
             applied: lsn,
             pinned: 0,
@@ -395,6 +407,7 @@ impl Checkpointer {
         if done {
             self.body.append(&mut self.append_times);
             self.body.append(&mut self.compaction);
+            self.body_bytes = self.body.len();
         }
         self.drained_at = stats.written_back_bytes + write_back.dirty();
         self.set_phase(if done {
@@ -412,6 +425,18 @@ impl Checkpointer {
             log.pin = None;
             self.release_pin();
         }
+    }
+
+    /// Begins to write the snapshot. With `wipes`, it also overwrites the rest of the file's earlier, longer ones.
+    fn begin_writing(&mut self, wipes: bool) {
+        let target = self.target();
+        if wipes {
+            let stale = self.written[target].min(self.allocated[target]) as usize;
+            self.body
+                .resize(self.body_bytes.max(stale.saturating_sub(BLOCK)), 0);
+        }
+        self.written[target] = self.written[target].max((BLOCK + self.body.len()) as u64);
+        self.set_phase(Phase::Writing);
     }
 
     fn sync_everything(&mut self, cfg: &StoreConfig, ops: &mut Ops, out: &mut Outbox) {
@@ -469,8 +494,9 @@ impl Checkpointer {
             number: self.number + 1,
             lsn: self.lsn,
             count: self.count,
-            body_bytes: self.body.len() as u64,
-            body_crc: crc32fast::hash(&self.body),
+            body_bytes: self.body_bytes as u64,
+            body_crc: crc32fast::hash(&self.body[..self.body_bytes]),
+            erased_before_ms: self.erased_before_ms,
         };
         // Marks an empty body as submitted too.
         self.submitted = self.submitted.max(1);
@@ -559,6 +585,9 @@ impl Checkpointer {
     fn complete(&mut self, cfg: &StoreConfig, commit: &mut Commit, stats: &mut StoreStats) {
         let older = self.newer_lsn;
         self.newer = self.target();
+        if self.written[self.newer] == (BLOCK + self.body.len()) as u64 {
+            self.written[self.newer] = (BLOCK + self.body_bytes) as u64;
+        }
         self.number += 1;
         self.older_lsn = older;
         self.newer_lsn = self.lsn;
@@ -568,7 +597,7 @@ impl Checkpointer {
         self.tight = false;
         self.set_phase(Phase::Idle);
         stats.checkpoints += 1;
-        stats.snapshot_bytes = self.body.len() as u64;
+        stats.snapshot_bytes = self.body_bytes as u64;
         // Keep the buffer: the next snapshot is about as large, and fresh memory costs page faults.
         self.body.clear();
         let freed = match cfg.has(Canary::FreedBelowNewer) {
@@ -613,10 +642,17 @@ impl Store {
             }
             Phase::Draining => self.end_draining(out),
             Phase::Writing => {
-                self.checkpoint
-                    .write_snapshot(&self.cfg, &self.commit, &mut self.ops, &mut self.io, out);
+                self.write_snapshot(out);
             }
         }
+    }
+
+    fn write_snapshot(&mut self, out: &mut Outbox) {
+        // A deletion that the snapshot has captured is noted when its record is durable, and the header is written after that.
+        // The cleaner's swap has no record that a replay could see.
+        self.checkpoint.erased_before_ms = self.erasure.stored().filter(|_| self.cleaner.is_idle());
+        self.checkpoint
+            .write_snapshot(&self.cfg, &self.commit, &mut self.ops, &mut self.io, out);
     }
 
     /// Starts the sync once the captured bytes are written, which may be the case immediately.
@@ -664,8 +700,7 @@ impl Store {
             && full
         {
             self.checkpoint.growth_refused(slot, before);
-            self.checkpoint
-                .write_snapshot(&self.cfg, &self.commit, &mut self.ops, &mut self.io, out);
+            self.write_snapshot(out);
             return;
         }
         if self.checkpoint.phase == Phase::Writing && (full || (self.checkpoint.refused && result.is_ok())) {
@@ -686,13 +721,12 @@ impl Store {
             }
             (Phase::Flushing, Ok(_)) => {
                 self.close_synced(out);
-                self.checkpoint.set_phase(Phase::Writing);
-                self.checkpoint
-                    .write_snapshot(&self.cfg, &self.commit, &mut self.ops, &mut self.io, out);
+                let wipes = self.erasure.is_running() && !self.is_disk_full();
+                self.checkpoint.begin_writing(wipes);
+                self.write_snapshot(out);
             }
             (Phase::Writing, Ok(_)) => {
-                self.checkpoint
-                    .write_snapshot(&self.cfg, &self.commit, &mut self.ops, &mut self.io, out);
+                self.write_snapshot(out);
             }
             (Phase::Closing, Ok(_)) => self
                 .checkpoint

@@ -166,6 +166,7 @@ impl Store {
             self.files().write_seal(no, offsets.start, out);
             self.indexes.measure(&self.logs, (no, offsets.start));
             for old in replaced {
+                self.note_deleted(now, super::erasure::appended_ms(&old));
                 self.write_back.remove(Usage::memory(old.tail.memory()));
                 self.open_files.note_closed(no, old.base);
                 if let FileState::Open(file) = old.file {

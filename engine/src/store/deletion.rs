@@ -112,9 +112,10 @@ impl Store {
             are_blocked: self.checkpoint.is_blocked(),
         };
         let has_space = self.reuses_files && self.first_writes.is_enabled() && !self.is_disk_full();
+        let keeps_spares = has_space && !self.erasure.is_hurried();
         match self
             .removal
-            .poll(now, checkpoints, has_space, &mut self.ops.files)
+            .poll(now, checkpoints, keeps_spares, &mut self.ops.files)
         {
             Some(Need::Disk(op)) => self.schedule(IoClass::Deletion, Pending::Remove, op, out),
             Some(Need::Checkpoint) if self.checkpoint.phase() == Phase::Idle => self.request_checkpoint(),
@@ -211,6 +212,9 @@ impl Store {
             return;
         };
         self.by_id.remove(&partition);
+        if log.log_end() > log.oldest {
+            self.note_deleted(now, None);
+        }
         self.write_back.remove(Usage::of(&log));
         for segment in &log.segments {
             if let FileState::Open(file) = segment.file {

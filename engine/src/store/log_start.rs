@@ -8,6 +8,7 @@ use crate::journal::{Body, RedoRecord};
 use crate::maintenance::spares::Reuse;
 use crate::partition::log::Log;
 use crate::partition::segment::{FileState, Segment, SegmentState};
+use crate::store::erasure::appended_ms;
 use crate::store::writeback::Usage;
 use crate::store::{Outbox, Store, StoreEvent};
 use crate::types::{LogNo, Now, Offset, PartitionId};
@@ -98,8 +99,14 @@ impl Store {
     ) {
         let Some(log) = self.log_mut(no) else { return };
         // A later raise may be in flight, and a truncation may have happened in between.
-        log.durable_start = log.durable_start.max(start.min(log.log_start));
+        let before = log.durable_start;
+        log.durable_start = before.max(start.min(log.log_start));
         let (partition, start) = (log.id, log.durable_start);
+        if before < start {
+            let last = log.segment_at(Offset(start.0 - 1));
+            let appended_ms = last.and_then(|at| appended_ms(&log.segments[at]));
+            self.note_deleted(now, appended_ms);
+        }
         out.events.push(StoreEvent::LogStart { partition, start });
         if let Some(token) = token {
             out.events.push(StoreEvent::Done {
@@ -139,6 +146,10 @@ impl Store {
                 return;
             };
             log.oldest = segment.next;
+            // Snapshots have held its last block for as long as it was the active segment.
+            if log.log_end() == segment.next {
+                self.note_deleted(now, None);
+            }
             self.write_back.remove(Usage::memory(segment.tail.memory()));
             self.replan_reads(now, no, out);
             if let FileState::Open(file) = segment.file {

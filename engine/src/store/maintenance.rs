@@ -200,6 +200,7 @@ impl Store {
             if let Some(log) = log_in(&mut self.logs, no).filter(|log| log.served) {
                 self.returns.poll(no, log);
             }
+            self.seal_reused_file(time, no, out);
             self.close_idle_file(time, no, out);
             self.release_sealed_tails(time, no);
         }
@@ -221,7 +222,7 @@ impl Store {
 
     /// Shows the logs to the cleaner, looks for their deleted prefixes, and finds out the ages of their active segments.
     fn finish_examinations(&mut self, now: Now, examinations: &[Examination], out: &mut Outbox) {
-        let (time, mut needs) = (self.wall_time(now), Vec::new());
+        let (time, mut needs) = (self.retention_time(now), Vec::new());
         if self.retention.may_delete(now) {
             self.with_cleaner(now, out, |cleaner, cx| {
                 needs.extend(
@@ -290,14 +291,18 @@ impl Store {
     }
 
     fn apply_retention(&mut self, now: Now, examination: Examination, out: &mut Outbox) {
-        let (no, step, time) = (examination.log, examination.step, self.wall_time(now));
-        let min_freed = self.reclaim.min_bytes(self.is_disk_full());
+        let (no, step, time) = (examination.log, examination.step, self.retention_time(now));
+        let (min_freed, quiet_ms) = (
+            self.reclaim.min_bytes(self.is_disk_full()),
+            self.cfg.delete_delay_ms / 2,
+        );
         let Some(log) = self.log_mut(no) else { return };
         log.complete_append_times(time);
-        let is_large = min_freed.is_some_and(|bytes| log.active().end().0 >= bytes);
-        // Only sealed segments are removed, and the deleted records in the active one may be the only space that can be
-        // freed. Nor would a quiet tiered log ever leave the disk.
-        if log.is_all_deleted() && (is_large || log.tiering.generation.is_some() || self.is_disk_full()) {
+        // Only sealed segments are removed. A small one is spared while it is in use, unless its records may be the only space
+        // that can be freed, or are to leave the disk for a bucket.
+        let is_quiet = time.age(log.active().last_append_ms) >= quiet_ms;
+        let is_due = min_freed.is_some_and(|bytes| is_quiet || log.active().end().0 >= bytes);
+        if log.is_all_deleted() && (is_due || log.tiering.generation.is_some() || self.is_disk_full()) {
             self.roll(no, out);
         }
         let Some(log) = self.retained(no) else { return };

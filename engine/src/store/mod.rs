@@ -16,6 +16,7 @@
 //! - File removal: renamed to `*-delete`; two checkpoints; `file.delete.delay.ms`; shrunk in steps; unlinked. Freeing
 //!   gigabytes at once would stall the journal.
 //! - Freeing a segment's deleted prefix: `LogStart` durable; `file.delete.delay.ms`; sealed; two checkpoints; hole punched.
+//! - Erasing a journal file: two checkpoints above it; zeroed from its end.
 //! - Checkpoint: capture; write-back; pending renames; `syncfs`; device flush; journal durable up to the capture;
 //!   snapshot written and synced; journal reused.
 //! - Compaction: horizon raised; two checkpoints; new file synced; renamed; directory synced; readers drain; old files
@@ -30,6 +31,7 @@ pub(crate) mod compaction;
 mod damage;
 mod deletion;
 mod descriptors;
+mod erasure;
 pub(crate) mod extent;
 mod files;
 mod first_writes;
@@ -71,6 +73,7 @@ use crate::io::{Completion, DiskError, DiskOp, Done, OpId};
 use crate::journal::commit::{Commit, Effect};
 use crate::journal::{Body, RedoRecord};
 use crate::maintenance::cleaner::Cleaner;
+use crate::maintenance::erasure::Erasure;
 use crate::maintenance::inventory::Inventory;
 use crate::maintenance::prerequisites::Prerequisites;
 use crate::maintenance::reclaim::Reclaim;
@@ -212,6 +215,7 @@ pub struct Store {
     pub(crate) removal: Removal,
     pub(crate) pending_removals: PendingRemovals,
     reclaim: Reclaim,
+    pub(crate) erasure: Erasure,
     pub(crate) retention: Retention,
     prerequisites: Prerequisites,
     pub(crate) scrub: Scrub,
@@ -246,6 +250,7 @@ impl Store {
             clock: None,
             last_reading: None,
             reclaim: Reclaim::default(),
+            erasure: Erasure::default(),
             retention: Retention::default(),
             prerequisites: Prerequisites::default(),
             stalls: Stalls::new(cfg.stall_ns),
@@ -722,6 +727,7 @@ impl Store {
             Pending::Rebuild { log } => self.rebuild_file_step(now, log, result, out),
             Pending::Read { read, log, segment } => self.read_done(now, read, log, segment, result, out),
             Pending::SetAside { log, rename } => self.was_set_aside(now, log, rename, result, out),
+            Pending::Erase(piece) => self.erased(now, &piece, &result, out),
             Pending::Remove => self.removal_step(now, result, out),
             Pending::Superseded { log, paths } => self.superseded_synced(log, paths, &result, out),
             Pending::Task { log, purpose } => self.task_completed(now, log, purpose, result, out),
@@ -847,6 +853,7 @@ impl Store {
         if self.descriptors.is_some() {
             self.pass_descriptors(now, out);
         }
+        self.pump_erasure(now, out);
         // A checkpoint determines what must be written back, so it runs before write-back.
         self.pump_checkpoint(now, out);
         self.pump_stop(now, out);
@@ -934,6 +941,7 @@ impl Store {
             self.retention.next_wake().filter(|_| self.fenced.is_none()),
             self.removal.next_wake(),
             self.reclaim.next_wake().filter(|_| !self.is_halted()),
+            self.erasure.next_wake().filter(|_| !self.is_halted()),
             self.reads.next_wake(),
             self.cleaner.next_wake(),
             self.scrub.next_wake().filter(|_| !self.is_halted()),

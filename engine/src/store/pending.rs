@@ -4,6 +4,7 @@ use foldhash::HashMap;
 
 use crate::extents::queue::Run;
 use crate::io::{FileId, FileIds, OpId};
+use crate::journal::commit::Residue;
 use crate::maintenance::removal::Rename;
 use crate::partition::task::Purpose;
 use crate::store::small_files::SmallFiles;
@@ -58,6 +59,8 @@ pub(crate) enum Pending {
     SetAside { log: LogNo, rename: Rename },
     /// A step on a `.producers` file for a rebuild of the producer table.
     Rebuild { log: LogNo },
+    /// Zeroing a piece of a journal file.
+    Erase(Residue),
     /// A step of removing a `-delete` file or directory.
     Remove,
     /// The sync of a directory, before the files that a cleaned segment supersedes are set aside.
@@ -90,7 +93,11 @@ impl Pending {
             | Pending::SetAside { log, .. } => Some(*log),
             Pending::WriteBack { piece, .. } | Pending::SyncWritten { piece } => Some(piece.log),
             Pending::Small { file } => small.owner(*file),
-            Pending::Journal | Pending::Close { .. } | Pending::Checkpoint | Pending::Remove => None,
+            Pending::Journal
+            | Pending::Close { .. }
+            | Pending::Checkpoint
+            | Pending::Erase(_)
+            | Pending::Remove => None,
             Pending::Task { log, purpose } => (*purpose != Purpose::Inventory).then_some(*log),
         }
     }

@@ -8,8 +8,9 @@ use crate::formats::producers::encode_file;
 use crate::io::scheduler::{IoClass, Pace};
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId};
 use crate::limits::BLOCK;
+use crate::maintenance::spares::MAX_FILL_MS;
 use crate::partition::log::{DirState, Listing, Log, LogState};
-use crate::partition::segment::{FileState, SegmentState};
+use crate::partition::segment::{FileState, Segment, SegmentState};
 use crate::store::allocation::{self, Need};
 use crate::store::checkpoint::Phase;
 use crate::store::descriptors::DescriptorQueue;
@@ -202,7 +203,8 @@ impl Store {
         }
         let Some(log) = self.log_mut(no) else { return };
         log.renaming -= 1;
-        if log.segment(base).is_some() {
+        if let Some(segment) = log.segment_mut(base) {
+            segment.is_reused = result.is_ok();
             self.files().open_segment(no, base, true, out);
         }
         self.resume_after_rename(now, no, out);
@@ -469,6 +471,14 @@ impl Store {
         }
         self.checkpoint.carry_displaced(no, &mut self.logs);
         self.refuse_waiting(no, &AppendError::of_allocation(error), out);
+    }
+
+    /// A reused file has deleted records beyond its end until it is sealed, and a log that has slowed down may never fill it.
+    pub(super) fn seal_reused_file(&mut self, time: WallTime, no: LogNo, out: &mut Outbox) {
+        let is_overdue = |it: &&Segment| it.is_reused && time.age(it.first_append_ms) > 2 * MAX_FILL_MS;
+        if let Some(active) = self.log(no).map(Log::active).filter(is_overdue) {
+            self.roll_if_active(no, active.base, out);
+        }
     }
 
     pub(super) fn close_idle_file(&mut self, time: WallTime, no: LogNo, out: &mut Outbox) {

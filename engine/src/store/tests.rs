@@ -8,6 +8,7 @@ mod clocks;
 mod compaction;
 mod damage;
 mod diverged;
+mod erasure;
 mod extents;
 mod faults;
 mod first_writes;

@@ -523,8 +523,16 @@ impl Store {
         let stale = std::mem::take(&mut log.stale_indexes);
         let stale: Vec<String> = stale.into_iter().map(|base| log.path(base, "index")).collect();
         self.pending_removals.truncating.retain(|(other, _)| *other != no);
+        self.note_deleted(now, None);
         self.set_aside_truncated(no, out);
         self.files().drop_empty_stand_in(no, out);
+        // Recovery would not trust an unsealed stand-in.
+        if self
+            .log(no)
+            .is_some_and(|log| log.has_stand_in(log.active().base))
+        {
+            self.roll(no, out);
+        }
         for path in stale {
             self.files().set_aside(no, path, false, None, out);
         }

@@ -501,6 +501,7 @@ fn fill(session: &mut Session) -> Result<BTreeMap<PartitionId, LogSettings>, Str
         retention_bytes: None,
         retention_ms: None,
         max_message_bytes: 64 << 10,
+        ages_from_append: false,
         timestamp_type: TimestampType::CreateTime,
         memory: false,
     };

@@ -546,6 +546,7 @@ mod tests {
             retention_bytes: None,
             retention_ms: None,
             max_message_bytes: 1 << 20,
+            ages_from_append: false,
             timestamp_type: TimestampType::CreateTime,
             memory: false,
         };

@@ -77,7 +77,7 @@ impl Plan {
     /// Returns whether the store looks for returned files, and frees every deleted block as on a nearly full disk.
     fn tends_files(&self) -> bool {
         match self.script {
-            Some(script) => matches!(script, Script::Trim | Script::PutBack),
+            Some(script) => matches!(script, Script::Trim | Script::PutBack | Script::Erase),
             None => self.seed.is_multiple_of(5),
         }
     }

@@ -69,11 +69,13 @@ pub enum Script {
     Trim,
     /// The active segment's file is missing at a start, and returns after more appends.
     PutBack,
+    /// A drop and a trim on a quiet store, whose records must then be in no file.
+    Erase,
 }
 
 impl Script {
     /// All of them.
-    pub const ALL: [Script; 23] = [
+    pub const ALL: [Script; 24] = [
         Script::Append,
         Script::Roll,
         Script::Truncate,
@@ -97,6 +99,7 @@ impl Script {
         Script::Runs,
         Script::Trim,
         Script::PutBack,
+        Script::Erase,
     ];
 
     /// Returns the profile whose guarantees apply to the script.
@@ -139,6 +142,7 @@ impl Script {
             Script::Runs => runs(runner),
             Script::Trim => trim(runner),
             Script::PutBack => put_back(runner),
+            Script::Erase => erase(runner),
         }
     }
 }
@@ -283,6 +287,28 @@ fn put_back(runner: &mut Runner) -> Result<(), Violation> {
     runner.drain()?;
     runner.pass_time(100_000_000)?;
     runner.return_first_segment(a)
+}
+
+fn erase(runner: &mut Runner) -> Result<(), Violation> {
+    const SECRET: &[u8] = b"the number of a credit card";
+    let dropped = runner.create_as("a", settings())?;
+    let (trimmed, kept) = (
+        runner.create_as("b", settings())?,
+        runner.create_as("c", settings())?,
+    );
+    for id in [dropped, trimmed] {
+        runner.append_values(id, &[SECRET.to_vec()], -1)?;
+        runner.append_values(kept, &[bytes(5_000, 0)], -1)?;
+        runner.drain()?;
+        runner.checkpoint()?;
+    }
+    runner.drop_partition(dropped)?;
+    runner.raise_log_start(trimmed, runner.end_of(trimmed))?;
+    runner.append_values(kept, &[bytes(500, 1)], -1)?;
+    runner.drain()?;
+    runner.check_erased(&[dropped, trimmed], SECRET)?;
+    runner.append_values(kept, &[bytes(500, 2)], -1)?;
+    runner.drain()
 }
 
 fn drop_and_make_again(runner: &mut Runner) -> Result<(), Violation> {
@@ -574,6 +600,7 @@ fn settings() -> LogSettings {
         retention_bytes: None,
         retention_ms: None,
         max_message_bytes: 1 << 20,
+        ages_from_append: false,
         timestamp_type: TimestampType::CreateTime,
         memory: false,
     }
@@ -634,6 +661,7 @@ impl fmt::Display for Script {
             Script::Runs => "runs",
             Script::Trim => "trim",
             Script::PutBack => "put-back",
+            Script::Erase => "erase",
         })
     }
 }

@@ -136,7 +136,10 @@ fn every_setting_exists() {
     // The settings of groups and of the commands' client have no generated table.
     for file in files_below(&repository().join("broker/src")) {
         let source = String::from_utf8_lossy(&fs::read(file).expect("the file is readable")).into_owned();
-        let product = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        let product = source
+            .split("#[cfg(test)]\nmod tests {")
+            .next()
+            .unwrap_or_default();
         known.extend(product.split('"').filter_map(setting).map(str::to_owned));
     }
     let unknown = |line: &str| {

@@ -3,14 +3,17 @@
 use std::error::Error;
 use std::path::Path;
 
+use ringfence_engine::clock::Clock;
 use ringfence_engine::io::probe::{Finding, Verdict};
+use ringfence_engine::io::uring::now;
 
 use super::{bucket, finding};
-use crate::cli::serve::read_file;
 use crate::client::executor;
+use crate::core::clock::describe_step;
 use crate::core::health::{Impact, Problem, Subject};
 use crate::server::datadir::drives::{find_home, has_run};
 use crate::server::datadir::given_limits::GivenLimitsFile;
+use crate::server::datadir::last_time::LastTimeFile;
 use crate::server::oauth;
 use crate::server::store::etcd::Etcd;
 use crate::server::tls::Certificates;
@@ -35,7 +38,8 @@ pub(super) fn examine(
             .map(|it| of_problem(&it))
             .collect(),
         Subject::Durability => unmet_durability(config),
-        Subject::Recovery => Vec::from_iter(file.and_then(|file| lost_defaults(config, file))),
+        Subject::Recovery => Vec::from_iter(file.and_then(|_| lost_defaults(config))),
+        Subject::Clock => Vec::from_iter(clock(config)),
     };
     Subject::ALL.into_iter().flat_map(check).collect()
 }
@@ -72,26 +76,27 @@ async fn probe(config: &EtcdConfig) -> Result<(), Box<dyn Error>> {
 }
 
 /// The changes of topics are in the metadata, which only a running broker reads.
-fn lost_defaults(config: &Config, file: &Path) -> Option<Finding> {
+fn lost_defaults(config: &Config) -> Option<Finding> {
     let name = Subject::Recovery.label();
-    let has_settings = !read_file(file).ok()?.entries.is_empty();
-    let mut limits = match GivenLimitsFile::open(&find_home(config)?, !has_settings) {
-        Ok(stored) => stored.limits(),
+    let limits = match GivenLimitsFile::open(&find_home(config)?, config) {
+        Ok(stored) => stored.limits(config),
         Err(error) => return Some(finding(name, Verdict::Warn, error.to_string())),
     };
-    limits.read(&config.given, has_settings);
     let kept = Vec::from_iter(limits.kept().iter().map(|(key, value)| format!("{key}={value}"))).join(", ");
-    (!kept.is_empty()).then(|| Finding {
-        fix: "put the file's settings back, or decide with `ringfence recovery`".to_owned(),
+    limits.held(config).map(|_| Finding {
+        fix: "put the setting back, or decide with `ringfence recovery`".to_owned(),
         ..finding(
             name,
             Verdict::Warn,
-            format!(
-                "{} has no settings, so the broker keeps its former {kept}",
-                file.display()
-            ),
+            format!("these settings lack the broker's former {kept}, which it keeps"),
         )
     })
+}
+
+fn clock(config: &Config) -> Option<Finding> {
+    let (now, last_ms) = (now(), LastTimeFile::new(&find_home(config)?).read()?);
+    let seconds = Clock::after_run(now, last_ms).read(now).step_ms().unsigned_abs() / 1000;
+    (seconds > 0).then(|| finding(Subject::Clock.label(), Verdict::Warn, describe_step(seconds)))
 }
 
 fn token_keys(config: &Config) -> Vec<Finding> {

@@ -176,7 +176,7 @@ impl Endpoint {
         Ok(brokers)
     }
 
-    pub(in crate::cli) async fn layers(&self, node: u32) -> Result<BrokerLayers, CliError> {
+    async fn layers(&self, node: u32) -> Result<BrokerLayers, CliError> {
         let mut layers = BrokerLayers {
             node,
             ..BrokerLayers::default()

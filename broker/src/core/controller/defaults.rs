@@ -31,7 +31,8 @@ use crate::settings::goal::{DEFAULT_FACTOR, DEFAULT_REPLICAS, Factors, MIN_ISR, 
 use crate::settings::live::{LiveSettings, Scope};
 use crate::settings::min_isr::MinIsrDefault;
 use crate::settings::{
-    Holder, Inherited, MAX_MESSAGE_BYTES, TopicConfig, TopicSettings, TopicValues, ValueSource,
+    CHOSEN_RETENTION, Holder, Inherited, MAX_MESSAGE_BYTES, TopicConfig, TopicSettings, TopicValues,
+    ValueSource,
 };
 
 const DIFFERENT: &str = "brokers differ in a topic default, and all use this value; configure them alike";
@@ -384,6 +385,7 @@ impl ClusterDefaults {
         for (node, profile) in &self.profiles {
             for (setting, value) in EXTRAS
                 .iter()
+                .filter(|extra| extra.key != CHOSEN_RETENTION)
                 .filter_map(|extra| Some((extra.key, self.overruling(profile, extra)?)))
             {
                 tracing::warn!(setting, value, overruled = node, "{DIFFERENT}");

@@ -12,6 +12,7 @@ use super::brokers::BrokerState;
 use super::changes::Item;
 use super::{Controller, MS, Outbox, respond};
 use crate::canary::Mutant;
+use crate::core::clock::ClockVotes;
 use crate::core::features::FeatureLevel;
 use crate::core::metadata::fenced::RegisteredBrokers;
 use crate::core::metadata::handovers::SPARE_HEARTBEATS;
@@ -33,6 +34,7 @@ struct ParkedHeartbeat {
     known: Option<u64>,
     /// An earlier release would take the [counts](crate::core::metadata::rollback) for deleted topics.
     wants_counts: bool,
+    wants_time: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -62,6 +64,7 @@ pub(super) struct Sessions {
     outdated: BTreeMap<u32, u64>,
     /// The revision that each broker has acknowledged.
     acknowledged: BTreeMap<u32, u64>,
+    clocks: ClockVotes,
 }
 
 impl Sessions {
@@ -166,7 +169,12 @@ impl Controller {
             calls: VecDeque::new(),
             known: (request.controller_epoch == self.epoch).then_some(request.known),
             wants_counts: !request.counts.is_empty(),
+            wants_time: request.clock.is_some(),
         };
+        if let Some(vote) = request.clock {
+            let now_ms = (now / MS).cast_signed();
+            self.sessions.clocks.on_vote(now_ms, request.broker.node.0, vote);
+        }
         self.registrar.on_report(request.broker.node.0, request.registry);
         if let Some(known) = heartbeat.known {
             self.sessions.acknowledged.insert(request.broker.node.0, known);
@@ -202,6 +210,10 @@ impl Controller {
             .expect("a parked heartbeat has a call");
         if heartbeat.wants_counts && self.has_taken_over() {
             response.counts = self.brokers.heartbeat_counts();
+        }
+        if heartbeat.wants_time && self.has_taken_over() {
+            let now_ms = (self.stepped_at / MS).cast_signed();
+            response.time = self.sessions.clocks.agreed(now_ms, self.brokers.nodes());
         }
         respond(call, Response::Session(response.into()), out);
     }

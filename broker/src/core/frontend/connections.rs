@@ -231,6 +231,7 @@ impl Connections {
                     crate::protocol::native::share::API,
                     crate::core::wire::replication::BATCHED_READS,
                     crate::protocol::native::catch_up::API,
+                    crate::protocol::native::held::HeldDefaults::API,
                 ],
             ]
             .concat(),

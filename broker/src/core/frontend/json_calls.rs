@@ -8,6 +8,7 @@ use crate::core::table::Table;
 use crate::protocol::acl::AclOperation;
 use crate::protocol::error::WireError;
 use crate::protocol::native::balance::BalanceRequest;
+use crate::protocol::native::held::HeldDefaults;
 use crate::protocol::native::json::JsonRequest;
 use crate::protocol::native::scenario::ScenarioRequest;
 use crate::protocol::native::traffic::TrafficRequest;
@@ -21,6 +22,9 @@ pub(super) fn decode(frame: &Frame<BufSlice>) -> Option<Result<JsonCall, Refusal
     if BalanceRequest::is_in(&frame.header) {
         return Some(BalanceRequest::decode(&frame.tail()).map(JsonCall::Balance));
     }
+    if HeldDefaults::is_in(&frame.header) {
+        return Some(HeldDefaults::decode(&frame.tail()).map(JsonCall::HeldDefaults));
+    }
     ScenarioRequest::is_in(&frame.header)
         .then(|| ScenarioRequest::decode(&frame.tail()).map(JsonCall::Scenario))
 }
@@ -30,6 +34,7 @@ pub(super) fn right(request: &JsonCall) -> AclOperation {
     match request {
         JsonCall::Balance(BalanceRequest::Status) => AclOperation::Describe,
         JsonCall::Scenario(request) if request.is_read_only() => AclOperation::Describe,
+        JsonCall::HeldDefaults(_) => AclOperation::AlterConfigs,
         _ => AclOperation::Alter,
     }
 }
@@ -51,6 +56,7 @@ impl JsonCalls {
             JsonResult::Traffic(report) => TrafficRequest::encode_result(call.correlation, Ok(report)),
             JsonResult::Balance(result) => BalanceRequest::encode_result(call.correlation, result),
             JsonResult::Scenario(result) => ScenarioRequest::encode_result(call.correlation, result),
+            JsonResult::HeldDefaults(result) => HeldDefaults::encode_result(call.correlation, result),
         };
         Some((call, frame))
     }

@@ -67,6 +67,20 @@ impl GroupCoordinator {
         }
     }
 
+    pub(crate) fn with_clock(self, clock: Option<Clock>) -> GroupCoordinator {
+        GroupCoordinator { clock, ..self }
+    }
+
+    /// See [`Clock::direct`]. The partitions correct their times before they next look for expired offsets.
+    pub(crate) fn direct_clock(&mut self, now: Now, offset_ms: i64) {
+        let clock = self.clock.get_or_insert_with(|| Clock::new(now));
+        clock.direct(offset_ms);
+        clock.settle(now);
+        for partition in self.partitions.values_mut() {
+            partition.direct_clock(offset_ms);
+        }
+    }
+
     /// Coordinates exactly these partitions from now on. A new epoch discards a partition's state and loads it again.
     pub(crate) fn lead(&mut self, terms: &[Term], max_batch_bytes: usize) {
         self.partitions.retain(|_, partition| {

@@ -104,6 +104,12 @@ impl OffsetsPartition {
         }
     }
 
+    pub(super) fn direct_clock(&mut self, offset_ms: i64) {
+        if let Some(clock) = &mut self.clock {
+            clock.direct(offset_ms);
+        }
+    }
+
     pub(super) fn clock_stepped(&mut self, now: Now) {
         if let Some(clock) = &mut self.clock {
             clock.observe(now);
@@ -328,11 +334,12 @@ impl OffsetsPartition {
         }
         if self.expire_offsets_at <= env.now.mono {
             self.expire_offsets_at = env.now.after_ms(env.config.retention_check_ms);
-            self.update_all(env, |group, env, effects| group.expire_offsets(env, effects));
-            if let Some(correction) = self.clock.as_mut().and_then(|clock| clock.settle(env.now)) {
-                self.update_all(env, |group, env, effects| {
+            // `env` has the time from before a correction, so the next sweep looks for expired offsets.
+            match self.clock.as_mut().and_then(|clock| clock.settle(env.now)) {
+                Some(correction) => self.update_all(env, |group, env, effects| {
                     group.correct_times(env, effects, &correction);
-                });
+                }),
+                None => self.update_all(env, |group, env, effects| group.expire_offsets(env, effects)),
             }
         }
     }

@@ -27,10 +27,11 @@ pub(crate) enum Subject {
     Durability,
     /// The [gate](crate::settings::held) of recoveries.
     Recovery,
+    Clock,
 }
 
 impl Subject {
-    pub(crate) const ALL: [Subject; 7] = [
+    pub(crate) const ALL: [Subject; 8] = [
         Subject::Etcd,
         Subject::Drive,
         Subject::Bucket,
@@ -38,6 +39,7 @@ impl Subject {
         Subject::Certificate,
         Subject::Durability,
         Subject::Recovery,
+        Subject::Clock,
     ];
 
     pub(crate) fn label(self) -> &'static str {
@@ -49,6 +51,7 @@ impl Subject {
             Subject::Certificate => "certificate",
             Subject::Durability => "durability",
             Subject::Recovery => "recovery",
+            Subject::Clock => "clock",
         }
     }
 
@@ -62,6 +65,7 @@ impl Subject {
             Subject::Certificate => "has a certificate problem",
             Subject::Durability => "is less durable than configured",
             Subject::Recovery => "holds back a deletion",
+            Subject::Clock => "doubts its clock",
         }
     }
 }

@@ -11,7 +11,7 @@ mod session;
 
 use std::sync::Arc;
 
-use ringfence_engine::types::ShardId;
+use ringfence_engine::types::{Now, ShardId};
 
 use self::contacts::Contacts;
 pub(crate) use self::publisher::{Published, Publisher, SharedMirror};
@@ -20,6 +20,7 @@ use self::session::Session;
 pub(crate) use self::session::{HeartbeatId, Timing};
 use crate::canary::Mutant;
 use crate::core::admin::{AdminService, Commands, to_all};
+use crate::core::clock::{AGREEMENT_MS, NodeClock};
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::metadata::drives::DriveIds;
 use crate::core::metadata::rollback::{RollbackDetector, RolledBack};
@@ -211,13 +212,15 @@ impl Member {
             || self.session.lacks_heartbeat()
     }
 
-    /// The next heartbeat, which the caller sends at the monotonic time `now`.
+    /// The next heartbeat, which the caller sends `now`.
     pub(crate) fn heartbeat(
         &mut self,
-        now: u64,
+        now: Now,
+        clock: &mut NodeClock,
         admin: &AdminService<impl MetadataStore>,
         publisher: &Publisher,
     ) -> (HeartbeatId, Heartbeat) {
+        let (vote, now) = (clock.vote(now), now.mono);
         let id = self.session.on_send(now);
         let (identity, reports) = (&self.identity, self.reports.take(id));
         let ((controller_epoch, known), followed) = (self.session.known(), self.session.followed());
@@ -254,6 +257,7 @@ impl Member {
             stamp: Some(admin.copy().head.stamp),
             copy: std::mem::take(&mut self.is_copy_wanted).then(|| Box::new(admin.copy().clone())),
             registry: Some(publisher.mirror().borrow().report()),
+            clock: Some(vote),
             keeps_spares: self.session.keeps_spares(),
             ready_handovers: Some(reports.ready_handovers),
             reach: self.contacts.as_ref().map(Contacts::report),
@@ -266,7 +270,8 @@ impl Member {
     /// When this process has resumed a snapshot. It must exit without a clean shutdown.
     pub(crate) fn on_response(
         &mut self,
-        now: u64,
+        now: Now,
+        clock: &mut NodeClock,
         id: HeartbeatId,
         mut update: Update,
     ) -> Result<Accepted, RolledBack> {
@@ -274,9 +279,21 @@ impl Member {
             rollback.on_response(std::mem::take(&mut update.counts))?;
         }
         self.reports.confirm(id);
-        let progress = self.session.on_response(now, id, &update);
+        let progress = self.session.on_response(now.mono, id, &update);
+        // The time in a response that was held up is outdated.
+        let is_prompt = |sent_at| (now.mono - sent_at) / 1_000_000 < AGREEMENT_MS.unsigned_abs() / 3;
+        let time = update
+            .time
+            .filter(|_| progress.current_as_of.is_some_and(is_prompt));
+        let mut commands = match time.and_then(|time| clock.on_agreed(now, time)) {
+            Some(offset_ms) => to_all(self.stats.len() as u16, || ControlCommand::DirectClock {
+                offset_ms,
+            }),
+            None => Commands::new(),
+        };
+        commands.extend(self.renewal(progress.deadline));
         Ok(Accepted {
-            commands: self.renewal(progress.deadline),
+            commands,
             update: progress.is_news.then_some(update),
             current_as_of: progress.current_as_of,
         })

@@ -120,6 +120,11 @@ impl Shard {
                 }
                 self.metadata.set_clustered();
             }
+            ControlCommand::DirectClock { offset_ms } => {
+                self.store.direct_clock(now, offset_ms);
+                self.groups.direct_clock(now, offset_ms);
+                self.transactions.direct_clock(now, offset_ms);
+            }
             ControlCommand::Dialed { node, shard, socket } if self.peers.is_dialing(node, shard) => {
                 self.peers.on_dialed(now, (node, shard), socket, out);
             }

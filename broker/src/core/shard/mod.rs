@@ -196,8 +196,12 @@ impl Shard {
             connections,
             tuning,
             claimant,
+            clock,
         } = resources;
         let (kind, mut store) = store.into_parts();
+        if let Some(clock) = &clock {
+            store.set_clock(clock.clone());
+        }
         let is_owner = kind != ShardKind::Connections;
         debug_assert_eq!(is_owner, node.is_owner(id), "the owners have the lowest numbers");
         let settings = BrokerSettings::of(&node.settings);
@@ -219,11 +223,11 @@ impl Shard {
         Shard {
             id,
             kind,
-            groups: GroupCoordinator::new(settings.groups, budgets.groups.clone()),
-            transactions: ShardTransactions::new(TransactionCoordinator::new(
-                settings.transactions,
-                budgets.transactions.clone(),
-            )),
+            groups: GroupCoordinator::new(settings.groups, budgets.groups.clone()).with_clock(clock.clone()),
+            transactions: ShardTransactions::new(
+                TransactionCoordinator::new(settings.transactions, budgets.transactions.clone())
+                    .with_clock(clock),
+            ),
             shares: Shares::new(&budgets),
             tier: Tier::new(&settings.tier, metadata.tuning().tier, (id, is_owner), claimant),
             peers: Peers::default(),

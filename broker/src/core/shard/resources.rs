@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
+use ringfence_engine::clock::Clock;
+
 use crate::core::budget::Budgets;
+use crate::core::clock::NodeClock;
 use crate::core::listener::ConnectionQuota;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::tier::claim::Claimant;
@@ -20,6 +23,8 @@ pub(crate) struct NodeResources {
     pub(super) connections: ConnectionQuota,
     pub(super) tuning: Tuning,
     pub(super) claimant: Arc<Claimant>,
+    /// Without one, each shard trusts the host's clock at its first event.
+    pub(super) clock: Option<Clock>,
 }
 
 impl NodeResources {
@@ -28,6 +33,7 @@ impl NodeResources {
             connections: ConnectionQuota::new(limits.max_connections),
             tuning: Tuning::default(),
             claimant: Arc::default(),
+            clock: None,
             node,
             limits,
             shard_count,
@@ -45,6 +51,11 @@ impl NodeResources {
             connections: ConnectionQuota::new(limits.max_connections.div_ceil(shards.max(1).into())),
             ..NodeResources::new(node, limits, shards, budgets)
         }
+    }
+
+    pub(crate) fn with_clock(self, clock: &NodeClock) -> NodeResources {
+        let clock = Some(clock.for_shard());
+        NodeResources { clock, ..self }
     }
 
     pub(crate) fn with_claimant(self, claimant: Claimant) -> NodeResources {

@@ -192,9 +192,9 @@ impl Shard {
                     .partitions
                     .get(id)
                     .is_some_and(|it| it.role() != Role::Deleting);
-                if is_served && topic.config.cleanup(&previous) != topic.config.cleanup(&defaults) {
-                    self.store
-                        .create(*id, &topic.name, topic.config.log(&topic.settings, &defaults));
+                let settings = topic.config.log(&topic.settings, &defaults);
+                if is_served && settings != topic.config.log(&topic.settings, &previous) {
+                    self.store.create(*id, &topic.name, settings);
                 }
             }
         }

@@ -80,7 +80,9 @@ impl Shard {
 
     #[inline(never)]
     pub(super) fn with_shares<T>(&mut self, now: Now, event: impl FnOnce(&mut Shares, Env<'_>) -> T) -> T {
-        let metadata = &self.metadata;
+        // A start by duration would skip records if it went by a clock that is ahead.
+        let wall_ms = self.store.wall_time(now).earliest();
+        let (now, metadata) = (Now { wall_ms, ..now }, &self.metadata);
         let logs = &LedLogs {
             authority: Authority {
                 now,

@@ -189,7 +189,7 @@ define_metrics! {
     Counter pub faults_fired "Disk operations hit by an injected fault.";
     Gauge pub(crate) write_shortage by shard "1 while the shard lacks space, inodes, quota, descriptors or a writable file system for new records.";
     Gauge pub(crate) written_once_percent by shard "Share of the latest bytes in segments that bypassed the journal.";
-    Gauge pub(crate) clock_step_seconds by shard "Size of a step of the host's clock that has not lasted long enough to be followed.";
+    Gauge pub(crate) clock_step_seconds by shard "How far the host's clock is from the time that retention goes by.";
     Gauge pub(crate) partitions_below_default_factor "Partitions led here that have fewer replicas than the default replication factor that their topic was created with.";
     Gauge pub(crate) partitions_with_quorum "Partitions led here whose commits may skip a follower: commit.rule=quorum is in force.";
     Gauge pub(crate) open_transactions "Transactions that this broker coordinates and that have not ended in all their partitions.";

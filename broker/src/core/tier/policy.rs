@@ -28,6 +28,8 @@ pub(super) struct Policy {
     pub(super) max_wait_ms: u64,
     pub(super) uploads: bool,
     pub(super) is_durable: bool,
+    /// An object's age counts from its upload at the earliest.
+    pub(super) ages_from_upload: bool,
     /// The settings are known to be current.
     pub(super) may_delete: bool,
     pub(super) grace_ms: u64,
@@ -86,6 +88,7 @@ impl Policy {
                 .clamp(MIN_WAIT_MS, MAX_WAIT_MS),
             uploads,
             is_durable: settings.durability == Durability::Sync,
+            ages_from_upload: config.ages_from_append(env.topic_defaults),
             may_delete,
             grace_ms: grace::of_topic(env, topic),
             total: if may_delete { total } else { Retention::default() },
@@ -130,9 +133,14 @@ impl Policy {
 
     pub(super) fn has_expired_locally(&self, entry: &Entry) -> bool {
         // Leaving the disk early loses nothing.
+        let time = match entry.max_timestamp {
+            ..0 => entry.time,
+            stamped => stamped.min(entry.time),
+        };
         exceeds(
             &Entry {
-                max_timestamp: entry.time,
+                time,
+                max_timestamp: time,
                 ..*entry
             },
             self.local,

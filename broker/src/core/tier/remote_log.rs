@@ -700,7 +700,7 @@ impl RemoteLog {
         Ok(Some(self.store(upload.finish(
             self.register.number() + 1,
             cx.env.time.stamp(),
-            policy.span.is_start_inherited,
+            &policy,
             aborted,
         ))))
     }

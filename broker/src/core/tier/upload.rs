@@ -8,6 +8,7 @@ use ringfence_engine::store::ReadBytes;
 use ringfence_engine::transactions::EndedTransaction;
 
 use super::manifest::{Chunk, Entry, Index, Manifest, Origin, Trailer};
+use super::policy::Policy;
 use crate::core::pieces::{headers, length};
 
 /// An object that is ready to be stored.
@@ -125,7 +126,7 @@ impl Upload {
         mut self,
         number: u64,
         now_ms: i64,
-        is_start_inherited: bool,
+        policy: &Policy,
         aborted: impl Iterator<Item = EndedTransaction>,
     ) -> Staged {
         let mut trailer = Trailer {
@@ -137,7 +138,7 @@ impl Upload {
         };
         let origin = Origin {
             start: self.manifest.start,
-            is_start_inherited,
+            is_start_inherited: policy.span.is_start_inherited,
             uploaded_ms: now_ms,
             crc: 0,
         };
@@ -145,10 +146,11 @@ impl Upload {
             crc: trailer.checksum(origin),
             ..origin
         });
-        let entry = Entry {
-            position: self.manifest.end_position(),
-            ..trailer.entry((self.manifest.end(), number), now_ms)
-        };
+        let mut entry = trailer.entry((self.manifest.end(), number), now_ms);
+        entry.position = self.manifest.end_position();
+        if policy.ages_from_upload {
+            entry.time = now_ms;
+        }
         (self.manifest.uploaded_ms, self.manifest.deleted_below) = (Some(now_ms), None);
         let count = self.manifest.entries.len();
         Staged::new(self, entry, &Index::Trailer(trailer), count..count)

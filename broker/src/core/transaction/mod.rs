@@ -23,6 +23,7 @@ mod usage;
 
 use std::collections::BTreeMap;
 
+use ringfence_engine::clock::Clock;
 use ringfence_engine::types::{Now, PartitionId};
 
 use crate::core::budget::Budget;
@@ -68,7 +69,10 @@ pub(crate) enum Output {
 
 /// What an event may use and cause.
 struct Context<'a> {
+    /// With the wall time that may be stored.
     now: Now,
+    /// The wall time by which stored times expire.
+    earliest_ms: i64,
     metadata: &'a MetadataCache,
     config: TransactionConfig,
     out: &'a mut Vec<Output>,
@@ -78,6 +82,7 @@ struct Context<'a> {
 pub(crate) struct TransactionCoordinator {
     config: TransactionConfig,
     budget: Budget,
+    clock: Option<Clock>,
     partitions: BTreeMap<u32, StatePartition>,
     outputs: Vec<Output>,
     /// No partition has anything to do before this.
@@ -89,10 +94,22 @@ impl TransactionCoordinator {
         TransactionCoordinator {
             config,
             budget,
+            clock: None,
             partitions: BTreeMap::new(),
             outputs: Vec::new(),
             wake_at: None,
         }
+    }
+
+    pub(crate) fn with_clock(self, clock: Option<Clock>) -> TransactionCoordinator {
+        TransactionCoordinator { clock, ..self }
+    }
+
+    /// See [`Clock::direct`].
+    pub(crate) fn direct_clock(&mut self, now: Now, offset_ms: i64) {
+        self.clock
+            .get_or_insert_with(|| Clock::new(now))
+            .direct(offset_ms);
     }
 
     /// Coordinates exactly these partitions from now on. A new epoch discards a partition's state and loads it again.
@@ -120,8 +137,16 @@ impl TransactionCoordinator {
         event: impl FnOnce(&mut StatePartition, &mut Context<'_>) -> T,
     ) -> Option<T> {
         let partition = self.partitions.get_mut(&index)?;
+        let clock = self.clock.get_or_insert_with(|| Clock::new(now));
+        // Its timers are monotonic once they are loaded, so no stored time needs a correction.
+        clock.settle(now);
+        let time = clock.read(now);
         let mut cx = Context {
-            now,
+            now: Now {
+                wall_ms: time.stamp(),
+                ..now
+            },
+            earliest_ms: time.earliest(),
             metadata,
             config: self.config,
             out: &mut self.outputs,

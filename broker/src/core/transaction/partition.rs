@@ -370,7 +370,7 @@ impl StatePartition {
         self.loader = None;
         self.trusts_metadata_at = cx.now.after_ms(METADATA_LAG_MS);
         let left =
-            |total: u64, since: i64| total.saturating_sub(millis(cx.now.wall_ms.saturating_sub(since)));
+            |total: u64, since: i64| total.saturating_sub(millis(cx.earliest_ms.saturating_sub(since)));
         let (expiry, mut decided) = (cx.config.id_expiration_ms, Vec::new());
         for (id, entry) in self.entries.iter() {
             decided.extend(

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
 use serde::{Deserialize, Serialize};
 
-use super::{Heartbeat, Reach};
+use super::{Heartbeat, Reach, Update};
+use crate::core::clock::{AgreedTime, ClockVote};
 use crate::core::metadata::handovers::{HandoverId, Phase, PlannedHandover};
-use crate::core::metadata::page::MetadataPage;
 use crate::core::metadata::unreached::UnreachedBrokers;
 use crate::ordered::CollectTree;
 use crate::protocol::native::NodeId;
@@ -29,6 +29,8 @@ pub(super) struct HeartbeatExtension {
     ready_handovers: Option<BTreeSet<HandoverId>>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     keeps_spares: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    clock: Option<ClockVote>,
 }
 
 impl HeartbeatExtension {
@@ -38,6 +40,7 @@ impl HeartbeatExtension {
             latencies,
             ready_handovers,
             keeps_spares,
+            clock,
             ..
         }: &Heartbeat,
     ) -> Option<HeartbeatExtension> {
@@ -45,6 +48,7 @@ impl HeartbeatExtension {
             reach: reach.clone(),
             ready_handovers: ready_handovers.clone(),
             keeps_spares: *keeps_spares,
+            clock: *clock,
             lossy_peers: latencies.lossy_peers.clone(),
             congested_peers: latencies.congested_peers.clone(),
             is_catching_up: latencies.is_catching_up,
@@ -54,7 +58,7 @@ impl HeartbeatExtension {
     }
 
     pub(super) fn add_to(self, heartbeat: &mut Heartbeat) {
-        heartbeat.reach = self.reach;
+        (heartbeat.reach, heartbeat.clock) = (self.reach, self.clock);
         (heartbeat.ready_handovers, heartbeat.keeps_spares) = (self.ready_handovers, self.keeps_spares);
         heartbeat.latencies.lossy_peers = self.lossy_peers;
         heartbeat.latencies.congested_peers = self.congested_peers;
@@ -74,6 +78,8 @@ pub(super) struct UpdateExtension {
     held: BTreeMap<String, Box<HeldChange>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     handovers: Vec<TopicHandovers>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time: Option<AgreedTime>,
 }
 
 /// A stopping broker may hand over thousands of partitions, so each is a short list.
@@ -108,7 +114,11 @@ impl TopicHandovers {
 }
 
 impl UpdateExtension {
-    pub(super) fn of(page: &MetadataPage) -> Option<UpdateExtension> {
+    pub(super) fn of(
+        Update {
+            metadata: page, time, ..
+        }: &Update,
+    ) -> Option<UpdateExtension> {
         let slow_broker_keeps_rack = page.slow.is_some_and(|it| it.keeps_rack);
         let topics = page.topics.iter();
         let held: BTreeMap<_, _> = topics
@@ -118,7 +128,8 @@ impl UpdateExtension {
             .handovers
             .chunk_by(|a, b| a.partition.topic == b.partition.topic);
         let is_empty = page.unreached.is_empty() && held.is_empty() && page.handovers.is_empty();
-        (!is_empty || slow_broker_keeps_rack).then(|| UpdateExtension {
+        (!is_empty || slow_broker_keeps_rack || time.is_some()).then(|| UpdateExtension {
+            time: *time,
             handovers: by_topic.map(TopicHandovers::of).collect(),
             held,
             slow_broker_keeps_rack,
@@ -126,7 +137,13 @@ impl UpdateExtension {
         })
     }
 
-    pub(super) fn add_to(mut self, page: &mut MetadataPage) {
+    pub(super) fn add_to(
+        mut self,
+        Update {
+            metadata: page, time, ..
+        }: &mut Update,
+    ) {
+        *time = self.time;
         for topic in &mut page.topics {
             topic.held = self.held.remove(&topic.name);
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId};
 
 use super::Profile;
+use crate::core::clock::ClockVote;
 use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::drives::DriveIds;
 use crate::core::metadata::handovers::HandoverId;
@@ -57,6 +58,7 @@ pub(crate) struct Heartbeat {
     pub(crate) ready_handovers: Option<BTreeSet<HandoverId>>,
     /// Its earlier heartbeats stay parked as spares.
     pub(crate) keeps_spares: bool,
+    pub(crate) clock: Option<ClockVote>,
 }
 
 /// What a broker knows about [unreached brokers](crate::core::metadata::unreached).

@@ -2,6 +2,7 @@
 
 use ringfence_engine::types::{Offset, PartitionId};
 
+use crate::core::clock::AgreedTime;
 use crate::core::metadata::page::MetadataPage;
 use crate::core::metadata::rollback::HeartbeatCounts;
 use crate::core::security::registry::wire::Page;
@@ -14,6 +15,7 @@ pub(crate) struct Update {
     pub(crate) registry: Option<serde_json::Result<Page>>,
     pub(crate) log_requests: Vec<LogRequest>,
     pub(crate) counts: HeartbeatCounts,
+    pub(crate) time: Option<AgreedTime>,
 }
 
 impl Update {

@@ -163,6 +163,7 @@ impl From<SessionRequest> for Heartbeat {
             reach: None,
             ready_handovers: None,
             keeps_spares: false,
+            clock: None,
         };
         decode_ends(request.ends, &mut heartbeat);
         for entry in request.dropped {
@@ -414,8 +415,8 @@ fn unpack_copy(entry: &PartitionsDropped, len: u64) -> Option<Box<MetadataCopy>>
 
 impl From<Update> for SessionResponse {
     fn from(update: Update) -> SessionResponse {
+        let extension = UpdateExtension::of(&update);
         let (gone, page) = (encode_gone(&update), update.metadata);
-        let extension = UpdateExtension::of(&page);
         let ranks = Vec::from_iter(
             page.prevailing
                 .ranks
@@ -476,7 +477,7 @@ impl From<SessionResponse> for Update {
             }
         }
         decode_gone(response.gone, &mut update);
-        extension.add_to(&mut update.metadata);
+        extension.add_to(&mut update);
         update
     }
 }

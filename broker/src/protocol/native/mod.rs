@@ -16,6 +16,7 @@ mod damage;
 pub(crate) mod envelope;
 mod fault;
 mod fetch;
+pub(crate) mod held;
 mod hello;
 pub(crate) mod json;
 mod metadata;

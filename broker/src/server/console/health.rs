@@ -1,8 +1,5 @@
 //! The cluster's problems, each with its cause and remedy.
 
-use std::collections::BTreeMap;
-
-use ringfence_engine::clock::SETTLE_MS;
 use ringfence_engine::io::uring::now;
 use ringfence_engine::types::PartitionId;
 use serde::Serialize;
@@ -14,7 +11,7 @@ use crate::client::broker_state::BrokerProblem;
 use crate::core::health::{self, Impact, Subject};
 use crate::core::security::Access;
 use crate::core::text::joined;
-use crate::ordered::{CollectTree, SharedSort};
+use crate::ordered::SharedSort;
 use crate::protocol::native::NodeId;
 use crate::server::partition_state::{State, observed_state};
 
@@ -102,7 +99,6 @@ pub(super) async fn get(cluster: &Cluster, request: &ApiRequest) -> Value {
             problems.extend(of_moves(snapshot, &request.access));
             problems.extend(of_shards(snapshot));
             problems.extend(of_metrics(snapshot));
-            problems.extend(of_clocks(snapshot));
         }
         Err(error) => problems.push(problem(
             Severity::Critical,
@@ -199,18 +195,6 @@ fn of_broker(snapshot: &Snapshot, node: NodeId, found: BrokerProblem) -> Option<
         ),
         // These are shown with their causes.
         BrokerProblem::RefusesWrites | BrokerProblem::Listed(..) => return None,
-    })
-}
-
-fn of_clocks(snapshot: &Snapshot) -> impl Iterator<Item = Problem> {
-    let steps: BTreeMap<_, _> = snapshot
-        .nonzero("clock_step_seconds")
-        .map(|(shard, seconds)| (shard.node, seconds))
-        .collect_tree();
-    steps.into_iter().map(|(node, seconds)| {
-        let minutes = SETTLE_MS / 60_000;
-        let detail = format!("Check the host's time. Nothing expires by it until it has lasted {minutes} minutes, or the broker restarts.");
-        problem(Severity::Warning, format!("The clock of broker {node} stepped by {seconds} s"), detail)
     })
 }
 

@@ -145,7 +145,8 @@ impl Control {
             stalled: self.health.stalled_shards().chain(without_metadata).collect(),
         };
         while !self.is_rolled_back && member.poll(&mut self.admin_service, &self.publisher, disks.clone()) {
-            let (id, heartbeat) = member.heartbeat(now().mono, &self.admin_service, &self.publisher);
+            let (id, heartbeat) =
+                member.heartbeat(now(), &mut self.clock, &self.admin_service, &self.publisher);
             heartbeats.send(id, heartbeat);
         }
     }
@@ -155,12 +156,14 @@ impl Control {
     }
 
     fn on_heartbeat_response(&mut self, id: HeartbeatId, update: Update) -> Result<(), ServeError> {
-        let Ok(accepted) = self.joined().member.on_response(now().mono, id, update) else {
+        let joined = self.joined.as_mut().expect("only its session sends such events");
+        let Ok(accepted) = joined.member.on_response(now(), &mut self.clock, id, update) else {
             self.is_rolled_back = true;
             self.stop_shards();
             return Ok(());
         };
         self.send(accepted.commands);
+        self.record_time();
         if let Some(update) = accepted.update {
             self.apply_update(update)?;
         }

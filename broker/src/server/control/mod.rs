@@ -40,6 +40,7 @@ use tokio::sync::{Notify, oneshot};
 
 use self::security::direct::{ClusterStore, DirectAccess};
 use super::console::{Console, OwnBroker};
+use super::datadir::last_time::LastTimeFile;
 use super::http::{self, Health};
 use super::runtime::ServeError;
 use super::runtime::mailbox::{Outgoing, Post};
@@ -51,6 +52,7 @@ use crate::client::groups::GroupClient;
 use crate::client::transport::Transport;
 use crate::core::admin::{AdminService, Commands, RequestOrigin};
 use crate::core::budget::Budgets;
+use crate::core::clock::NodeClock;
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::controller;
 use crate::core::fault::Plan;
@@ -74,6 +76,7 @@ use crate::settings::etcd::EtcdConfig;
 use scenarios::Scenarios;
 
 use crate::protocol::native::balance::BalanceRequest;
+use crate::protocol::native::held::HeldDefaults;
 use crate::settings::{BrokerSettings, HostPort};
 use broker_session::{BrokerSession, ControllerLink, HeartbeatSender, SessionEvent};
 use faults::{FaultEffect, FaultService};
@@ -90,9 +93,13 @@ const CONTROLLED_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 const SHUTDOWN_POLL: Duration = Duration::from_millis(10);
 /// Between attempts to replace a failed metadata file.
 const RECOVER_EVERY: Duration = Duration::from_secs(1);
+/// A single node notices a step of its clock this late at most.
+const CHECK_CLOCK_EVERY: Duration = Duration::from_secs(10);
 
 /// What the control thread starts with.
 pub(crate) struct Setup {
+    pub(crate) clock: NodeClock,
+    pub(crate) last_time: LastTimeFile,
     pub(crate) catalog: Catalog<Embedded>,
     pub(crate) budgets: Budgets,
     pub(crate) node: NodeInfo,
@@ -195,6 +202,8 @@ fn own_broker(node: &NodeInfo, gateway: Arc<Gateway>, dialer: LocalDialer) -> Ow
 }
 
 struct Control {
+    clock: NodeClock,
+    last_time: LastTimeFile,
     gateway: Arc<Gateway>,
     guard: Rc<http::Guard>,
     /// Held until the metadata store is available.
@@ -298,6 +307,8 @@ impl Control {
             None => Mirror::of_single_node(&setup.advertised),
         };
         let mut control = Control {
+            clock: setup.clock,
+            last_time: setup.last_time,
             gateway: setup.gateway,
             guard,
             security: Some((to_loop, calls)),
@@ -349,6 +360,8 @@ impl Control {
         }
         let mut recovery = tokio::time::interval(RECOVER_EVERY);
         recovery.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut clock_check = tokio::time::interval(CHECK_CLOCK_EVERY);
+        clock_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while control.alive > 0 {
             let store_failed = control.publish_store_health();
             if control.endpoint.begin_wait() {
@@ -364,6 +377,7 @@ impl Control {
                     _ = hangup.recv(), if !is_reloading => control.settings.begin_reload(),
                     is_taken = control.settings.end_reload(), if is_reloading => control.on_reloaded(is_taken),
                     _ = recovery.tick(), if store_failed => control.admin_service.store_mut().recover(),
+                    _ = clock_check.tick() => control.record_time(),
                     () = tokio::time::sleep(RETRY), if retry => {}
                     () = tokio::time::sleep(SHUTDOWN_POLL), if control.phase == Phase::Leaving => {}
                 }
@@ -398,6 +412,14 @@ impl Control {
         self.listeners.len() as u16
     }
 
+    /// On another thread: heartbeats must not wait for the disk.
+    fn record_time(&mut self) {
+        if let Some(time_ms) = self.clock.poll_record(now()) {
+            let file = self.last_time.clone();
+            tokio::task::spawn_blocking(move || file.write(time_ms));
+        }
+    }
+
     /// Whether the node's own metadata store has failed.
     fn publish_store_health(&mut self) -> bool {
         let failure = self.admin_service.store_mut().failure();
@@ -428,6 +450,7 @@ impl Control {
                 Post::Message(Message::JsonCall(call, request)) => match *request {
                     JsonCall::Balance(request) => self.on_balance_request(shard, call, request),
                     JsonCall::Scenario(request) => self.scenarios.on_request(shard, call, request),
+                    JsonCall::HeldDefaults(decision) => self.on_decision(shard, call, decision),
                 },
                 Post::Message(message) => {
                     tracing::error!(received = ?message, "the control thread received a message meant for a shard");
@@ -604,6 +627,16 @@ impl Control {
             self.publisher.on_reloaded(self.settings.current());
             self.apply_settings();
         }
+    }
+
+    fn on_decision(&mut self, shard: ShardId, call: u64, decision: HeldDefaults) {
+        let result = self.settings.decide(decision);
+        self.on_reloaded(result.is_ok());
+        let result = result.map_err(|why| Refusal::because(WireError::InvalidRequest, why));
+        self.send_message(
+            shard,
+            Message::JsonDone(call, Box::new(JsonResult::HeldDefaults(result))),
+        );
     }
 
     fn apply_settings(&mut self) {

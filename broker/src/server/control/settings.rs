@@ -7,10 +7,11 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::core::health::{Held, Target};
+use crate::protocol::native::held::HeldDefaults;
 use crate::server::datadir::DataDirError;
 use crate::server::datadir::given_limits::GivenLimitsFile;
 use crate::settings::kept::GivenLimits;
-use crate::settings::live::{LiveSettings, Reloaded, overlay};
+use crate::settings::live::{LiveSettings, Reloaded};
 use crate::settings::log_levels::LogLevels;
 use crate::settings::{Config, ConfigError};
 
@@ -18,13 +19,11 @@ use crate::settings::{Config, ConfigError};
 pub(crate) trait Host: Send + Sync {
     /// Reads file, environment and flags again.
     fn read_settings(&self) -> Result<Config, ConfigError>;
-    /// Whether the last reading found a file with any setting.
-    fn has_file_settings(&self) -> bool;
     /// `None` restores the default.
     fn set_log_levels(&self, levels: Option<&LogLevels>);
 }
 
-/// Adds the defaults that a missing configuration file would take away.
+/// Adds the defaults that a missing setting would take away.
 pub(crate) struct DefaultsGate {
     file: GivenLimitsFile,
     limits: GivenLimits,
@@ -33,26 +32,16 @@ pub(crate) struct DefaultsGate {
 }
 
 impl DefaultsGate {
-    /// A program that runs the broker as a library has no file to lose.
-    pub(crate) fn open(
-        home: &Path,
-        read: &Config,
-        host: Option<&dyn Host>,
-    ) -> Result<DefaultsGate, DataDirError> {
-        let has_file_settings = host.is_none_or(Host::has_file_settings);
-        let file = GivenLimitsFile::open(home, !has_file_settings)?;
-        let mut gate = DefaultsGate {
-            limits: file.limits(),
-            file,
-            read: read.clone(),
-        };
-        gate.limits.read(&read.given, has_file_settings);
-        gate.file.save(&gate.limits);
-        Ok(gate)
+    pub(crate) fn open(home: &Path, read: &Config) -> Result<DefaultsGate, DataDirError> {
+        let mut file = GivenLimitsFile::open(home, read)?;
+        let limits = file.limits(read);
+        file.save(&limits);
+        let read = read.clone();
+        Ok(DefaultsGate { file, limits, read })
     }
 
     pub(crate) fn config(&self) -> Config {
-        overlay(&self.read, self.limits.kept())
+        self.limits.over(&self.read)
     }
 }
 
@@ -131,34 +120,41 @@ impl SettingsService {
 
     /// Changes nothing if the settings are refused.
     fn reload(&mut self, read: Config) -> Result<Reloaded, String> {
-        let mut limits = GivenLimits::new(self.gate.limits.last().clone());
-        limits.read(
-            &read.given,
-            self.host.as_deref().is_none_or(Host::has_file_settings),
-        );
-        let reloaded = self.current().reload(&overlay(&read, limits.kept()))?;
+        let mut limits = self.gate.limits.clone();
+        limits.read(&read);
+        self.adopt(limits, read)
+    }
+
+    fn adopt(&mut self, limits: GivenLimits, read: Config) -> Result<Reloaded, String> {
+        let reloaded = self.current().reload(&limits.over(&read))?;
         self.gate.file.save(&limits);
         (self.gate.limits, self.gate.read) = (limits, read);
         Ok(reloaded)
     }
 
+    fn change_limits(&mut self, limits: GivenLimits) -> Result<(), String> {
+        let reloaded = self.adopt(limits, self.gate.read.clone())?;
+        self.publish(Arc::new(reloaded.settings));
+        Ok(())
+    }
+
     /// Drops the kept defaults that a stored setting has replaced. Returns whether the current settings have changed.
     pub(super) fn yield_to_stored(&mut self) -> bool {
-        let current = self.current();
-        if !self
-            .gate
-            .limits
-            .yield_to(current.stored(), current.config().node_id)
-        {
-            return false;
+        let mut limits = self.gate.limits.clone();
+        limits.yield_to(self.current().stored(), &self.gate.read) && self.change_limits(limits).is_ok()
+    }
+
+    pub(super) fn decide(&mut self, decision: HeldDefaults) -> Result<(), String> {
+        let mut limits = self.gate.limits.clone();
+        match decision {
+            HeldDefaults::Confirm => limits.confirm(&self.gate.read),
+            HeldDefaults::Discard => limits.discard(),
         }
-        self.gate.file.save(&self.gate.limits);
-        let reloaded = current.reload(&self.gate.config());
-        reloaded.map(|it| self.publish(Arc::new(it.settings))).is_ok()
+        self.change_limits(limits)
     }
 
     pub(super) fn held(&self) -> Option<Held> {
-        self.gate.limits.held().map(|change| Held {
+        self.gate.limits.held(&self.gate.read).map(|change| Held {
             target: Target::Broker(self.gate.read.node_id),
             change,
         })

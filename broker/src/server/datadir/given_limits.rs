@@ -3,38 +3,31 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
-
 use super::{DataDirError, io_error, read_if_present, replace};
 use crate::core::metadata::records::{decode, encode};
+use crate::settings::Config;
 use crate::settings::kept::GivenLimits;
-use crate::settings::live::Overrides;
 
 const FILE: &str = "given-limits.json";
-const DAMAGED: &str = "it is damaged; start with the broker's configuration file, or delete it to accept the retention that is given now";
-
-#[derive(Serialize, Deserialize)]
-struct Record {
-    limits: Overrides,
-}
+const DAMAGED: &str = "it is damaged, so a retention that is no longer given would go unnoticed; set log.retention.ms, or delete the file to accept the default";
 
 #[derive(Debug)]
 pub(crate) struct GivenLimitsFile {
     home: PathBuf,
     /// `None` if the file is damaged.
-    stored: Option<Overrides>,
+    stored: Option<GivenLimits>,
 }
 
 impl GivenLimitsFile {
-    /// There is no file until a limit is given. A damaged one matters only if it `is_needed`, for want of a configuration file.
-    pub(crate) fn open(home: &Path, is_needed: bool) -> Result<GivenLimitsFile, DataDirError> {
+    /// There is no file until a limit is given. A damaged one matters only if `read` gives no retention.
+    pub(crate) fn open(home: &Path, read: &Config) -> Result<GivenLimitsFile, DataDirError> {
         let path = home.join(FILE);
-        let stored = match read_if_present(&path)?.map(|bytes| decode::<Record>(FILE, &bytes)) {
-            None => Some(Overrides::new()),
-            Some(Err(_)) if is_needed => {
+        let stored = match read_if_present(&path)?.map(|bytes| decode(FILE, &bytes)) {
+            None => Some(GivenLimits::default()),
+            Some(Err(_)) if !read.settings().has_chosen_retention() => {
                 return Err(io_error("cannot use", &path)(io::Error::other(DAMAGED)));
             }
-            Some(decoded) => decoded.ok().map(|it| it.limits),
+            Some(decoded) => decoded.ok(),
         };
         Ok(GivenLimitsFile {
             home: home.to_owned(),
@@ -42,20 +35,21 @@ impl GivenLimitsFile {
         })
     }
 
-    pub(crate) fn limits(&self) -> GivenLimits {
-        GivenLimits::new(self.stored.clone().unwrap_or_default())
+    /// The stored limits, after they have taken `read`.
+    pub(crate) fn limits(&self, read: &Config) -> GivenLimits {
+        let mut limits = self.stored.clone().unwrap_or_default();
+        limits.read(read);
+        limits
     }
 
     /// A failure is only logged, because a broker must start on a full disk.
     pub(crate) fn save(&mut self, limits: &GivenLimits) {
-        if self.stored.as_ref() == Some(limits.last()) {
+        let bytes = encode(limits);
+        if self.stored.as_ref().is_some_and(|stored| encode(stored) == bytes) {
             return;
         }
-        let record = Record {
-            limits: limits.last().clone(),
-        };
-        match replace(&self.home, FILE, &encode(&record)) {
-            Ok(()) => self.stored = Some(record.limits),
+        match replace(&self.home, FILE, &bytes) {
+            Ok(()) => self.stored = Some(limits.clone()),
             Err(error) => {
                 tracing::warn!(%error, "cannot record the retention of the configuration; a start without it would not be noticed");
             }
@@ -66,19 +60,23 @@ impl GivenLimitsFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::settings::Layer;
+
+    fn config(key: &str, value: &str) -> Config {
+        let entries = [("log.dirs", "d"), (key, value)].map(|(key, value)| (key.into(), value.into()));
+        Config::from_layers(&[Layer::flags(entries.into())]).unwrap()
+    }
 
     #[test]
     fn limits_are_read_back_and_damage_stops_only_a_start_that_needs_them() {
         let home = tempfile::tempdir().unwrap();
-        let given = Overrides::from([("log.retention.ms".to_owned(), "-1".to_owned())]);
+        let (given, lost) = (config("log.retention.ms", "-1"), config("node.id", "1"));
         std::fs::write(home.path().join(FILE), "{").unwrap();
-        let refusal = GivenLimitsFile::open(home.path(), true).unwrap_err();
+        let refusal = GivenLimitsFile::open(home.path(), &lost).unwrap_err();
         assert!(refusal.to_string().contains(DAMAGED), "{refusal}");
-        let mut file = GivenLimitsFile::open(home.path(), false).unwrap();
-        file.save(&GivenLimits::new(given.clone()));
-        assert_eq!(
-            *GivenLimitsFile::open(home.path(), true).unwrap().limits().last(),
-            given
-        );
+        let mut file = GivenLimitsFile::open(home.path(), &given).unwrap();
+        file.save(&file.limits(&given));
+        let limits = GivenLimitsFile::open(home.path(), &lost).unwrap().limits(&lost);
+        assert_eq!(limits.over(&lost).topic_defaults.retention_ms, None);
     }
 }

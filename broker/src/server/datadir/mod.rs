@@ -6,6 +6,7 @@
 
 pub(crate) mod drives;
 pub(crate) mod given_limits;
+pub(crate) mod last_time;
 pub(crate) mod layout;
 pub(crate) mod mount_guard;
 

@@ -13,6 +13,7 @@ use ringfence_engine::types::ShardId;
 
 use super::encoding::encode_value;
 use super::metadata::MetadataHealth;
+use crate::core::clock::{self, AGREEMENT_MS};
 use crate::core::health::{Held, Impact, Problem, Subject};
 use crate::core::space::{DiskSpace, UNREADABLE};
 use crate::core::stats::{Kind, ShardStats};
@@ -144,7 +145,13 @@ impl Problems {
                 .flat_map(|it| each(Impact::Warning, &lock(it)))
                 .collect(),
             Subject::Recovery => Held::problems(&self.held()),
+            Subject::Clock => each(Impact::Warning, self.clock_step().as_slice()),
         }
+    }
+
+    fn clock_step(&self) -> Option<String> {
+        let seconds = self.stats.iter().map(|it| it.clock_step_seconds.get()).max()?;
+        (seconds > AGREEMENT_MS.unsigned_abs() / 1000).then(|| clock::describe_step(seconds))
     }
 
     fn by_shard(&self, cause: fn(&Problems, ShardId, &ShardStats) -> Option<String>) -> Vec<String> {

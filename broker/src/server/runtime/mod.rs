@@ -52,6 +52,7 @@ use super::control::entry::{OnEmptyEtcd, create_or_join_cluster};
 use super::control::faults::numbered;
 use super::control::{self, Membership, random_id};
 use super::datadir::drives::has_run;
+use super::datadir::last_time::LastTimeFile;
 use super::datadir::layout::Journals;
 use super::datadir::{DataDir, DataDirError};
 use super::http::EarlyProbes;
@@ -63,6 +64,7 @@ use super::sizing::{
 };
 use super::tls::Gateway;
 use crate::core::budget::Budgets;
+use crate::core::clock::NodeClock;
 use crate::core::controller;
 use crate::core::fault::{self, Plan};
 use crate::core::metadata::MetadataError;
@@ -245,8 +247,14 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     let ports = Ports::claim(config, owners, &mut binder)?;
     let advertised = ports.record(config.node_id)?;
     let probes = (recovers || !data.has_identity()).then(|| EarlyProbes::start(&admin, config, &gateway));
+    let last_time = LastTimeFile::new(data.path());
+    let clock = NodeClock::new(
+        now(),
+        last_time.open(),
+        config.metadata != MetadataChoice::Embedded,
+    );
     let (mut catalog, boot, disk) = open_metadata(data, config, recovers, restart.power_cuts())?;
-    let gate = DefaultsGate::open(data.path(), config, host.as_deref())?;
+    let gate = DefaultsGate::open(data.path(), config)?;
     let config = &gate.config();
     catalog.set_defaults(config.topic_defaults.clone());
     catalog.set_budget(TopicBudget::new(&budgets));
@@ -290,7 +298,12 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     let (to_main, events) = channel();
     let (recovered, await_recovery) = oneshot::channel();
     let last_shutdown = Arc::new(catalog.last_shutdown()?);
+    let resources = NodeResources::new(node.clone(), config.limits.clone(), shards, budgets.clone())
+        .with_claimant(claimant)
+        .with_clock(&clock);
     let control = control::Setup {
+        clock,
+        last_time,
         catalog,
         budgets: budgets.clone(),
         node: node.clone(),
@@ -324,7 +337,6 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     let placement = Arc::new(placement::Placement::new(&stats, ports.shared()));
     let mut watchdog = watchdog::Watchdog::new(config.stall_limit_ms);
     let running = Arc::new(AtomicU16::new(shards));
-    let resources = NodeResources::new(node, config.limits.clone(), shards, budgets).with_claimant(claimant);
     for (((cores, endpoint), stats), shard) in cores.into_iter().zip(endpoints).zip(stats).zip(0..) {
         let id = ShardId(shard);
         let setup = ShardSetup {

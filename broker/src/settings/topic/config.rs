@@ -6,9 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Deserializer, Serialize};
 use thiserror::Error;
 
-use super::{
-    Inheritance, Inherited, TOPIC_KEYS, TopicKey, TopicOptions, TopicSettings, TopicValues, ValueSource,
-};
+use super::{Inheritance, Inherited, TopicKey, TopicOptions, TopicSettings, TopicValues, ValueSource};
 use crate::settings::goal::{MIN_ISR, ReplicaGoal};
 use crate::settings::held::HeldChange;
 use crate::settings::inert::InertKey;
@@ -18,7 +16,7 @@ use crate::settings::suggestion;
 /// Why a topic setting is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum TopicConfigError {
-    #[error("unknown topic setting '{0}'{suggestion}", suggestion = suggestion(.0, TOPIC_KEYS.iter().map(|key| key.name)))]
+    #[error("unknown topic setting '{0}'{suggestion}", suggestion = suggestion(.0, TopicKey::visible().map(|key| key.name)))]
     UnknownKey(String),
     #[error("{scope} setting '{key}' = '{value}': {reason}", scope = scope_of(.key))]
     BadValue {
@@ -241,6 +239,15 @@ impl TopicConfig {
         self.options.commit_rule.over(defaults.commit_rule) == super::value::CommitRule::Quorum
     }
 
+    /// Whether the topic has the built-in retention, or follows brokers of which one has it. Its age then counts from the append.
+    pub(crate) fn ages_from_append(&self, defaults: &TopicOptions) -> bool {
+        !self.is_chosen("retention.ms")
+            && !self
+                .options
+                .has_chosen_retention
+                .over(defaults.has_chosen_retention)
+    }
+
     /// The codec of `compression.type`; `None` keeps the producer's.
     pub(crate) fn codec(&self, defaults: &TopicOptions) -> Option<u16> {
         self.options.compression.over(defaults.compression).0
@@ -299,7 +306,9 @@ impl TopicConfig {
 }
 
 fn find(key: &str) -> Result<&'static TopicKey, TopicConfigError> {
-    TopicKey::find(key).ok_or_else(|| TopicConfigError::UnknownKey(key.to_owned()))
+    TopicKey::visible()
+        .find(|it| it.name == key)
+        .ok_or_else(|| TopicConfigError::UnknownKey(key.to_owned()))
 }
 
 #[cfg(test)]
@@ -309,8 +318,8 @@ mod tests {
     #[test]
     fn every_default_is_shown_as_its_row_states_it() {
         let shown = TopicSettings::default().describe();
-        assert_eq!(shown.len(), TOPIC_KEYS.len());
-        for key in TOPIC_KEYS {
+        assert_eq!(shown.len(), TopicKey::visible().count());
+        for key in TopicKey::visible() {
             assert_eq!(shown[key.name], key.default, "{}", key.name);
         }
     }

@@ -15,6 +15,8 @@ pub(in crate::settings) struct TopicKey {
     pub(in crate::settings) field: Field,
     /// A compaction setting. Its default is sent only for compacted topics, and it is described as it was stored.
     pub(in crate::settings) is_of_compaction: bool,
+    /// It follows from other settings, so it is neither set nor shown.
+    pub(in crate::settings) is_derived: bool,
     /// Turns a valid value into the text that is stored.
     pub(super) canonical: fn(&str) -> String,
 }
@@ -81,7 +83,7 @@ pub(super) const fn key(
         doc,
         field,
         is_of_compaction: false,
-
+        is_derived: false,
         canonical: str::to_owned,
     }
 }
@@ -90,6 +92,16 @@ impl TopicKey {
     pub(super) const fn of_compaction(mut self) -> TopicKey {
         self.is_of_compaction = true;
         self
+    }
+
+    pub(super) const fn derived(mut self) -> TopicKey {
+        self.is_derived = true;
+        self
+    }
+
+    /// The settings that users know.
+    pub(in crate::settings) fn visible() -> impl Iterator<Item = &'static TopicKey> {
+        TOPIC_KEYS.iter().filter(|key| !key.is_derived)
     }
 
     /// Stores values as Kafka describes them, so that tools which compare settings find no drift.

@@ -12,12 +12,13 @@ use crate::settings::parse::{LONG_MAX, UNLIMITED, number, truth};
 use crate::settings::tier::{self, LocalLimit};
 
 pub(crate) const COMMIT_RULE: &str = "commit.rule";
+pub(crate) const CHOSEN_RETENTION: &str = "retention.is.chosen";
 pub(crate) const RECORD_LIMIT: &str = "max.decompressed.message.bytes";
 
 #[rustfmt::skip]
 pub(in crate::settings) const TOPIC_KEYS: &[TopicKey] = &[
     key("retention.ms", Long, "604800000", Deletes::ByAge,
-        "Age after which a segment is deleted; -1 is unlimited.",
+        "Age after which a segment is deleted; -1 is unlimited. The built-in default counts from the write at the earliest.",
         field!(settings.retention_ms, limit, agreed = 1)),
     key("retention.bytes", Long, "-1", Deletes::BySize,
         "Partition size above which old segments are deleted; -1 is unlimited.",
@@ -46,7 +47,7 @@ pub(in crate::settings) const TOPIC_KEYS: &[TopicKey] = &[
     key("message.timestamp.before.max.ms", Long, UNLIMITED, Deletes::Never,
         "How far a record's timestamp may be behind the broker's clock.",
         field!(settings.timestamp_bounds.0, |v| number::<i64>(v, 0, LONG_MAX), agreed = 8)),
-    key("message.timestamp.after.max.ms", Long, UNLIMITED, Deletes::Never,
+    key("message.timestamp.after.max.ms", Long, "3600000", Deletes::Never,
         "How far a record's timestamp may be ahead of the broker's clock.",
         field!(settings.timestamp_bounds.1, |v| number::<i64>(v, 0, LONG_MAX), agreed = 9)),
     key("cleanup.policy", List, "delete", Deletes::ByPolicy,
@@ -99,4 +100,8 @@ pub(in crate::settings) const TOPIC_KEYS: &[TopicKey] = &[
     key(tier::DELETE_ON_DISABLE, Boolean, "false", Deletes::Never,
         "Allows remote.storage.enable=false, which deletes the records in the bucket.",
         field!(options.tier.deletes_on_disable, truth)),
+    key(CHOSEN_RETENTION, Boolean, "false", Deletes::Never,
+        "Whether the default of retention.ms was chosen. It is only if every broker has one.",
+        field!(options.has_chosen_retention, truth, agreed = 111))
+        .derived(),
 ];

@@ -15,7 +15,7 @@ pub use config::{TopicConfig, TopicConfigError};
 pub(crate) use inherited::{Holder, Inheritance, Inherited, MAX_MESSAGE_BYTES, ValueSource};
 pub(super) use key::{Ranking, TopicKey};
 pub(super) use keys::TOPIC_KEYS;
-pub(crate) use keys::{COMMIT_RULE, RECORD_LIMIT};
+pub(crate) use keys::{CHOSEN_RETENTION, COMMIT_RULE, RECORD_LIMIT};
 pub(crate) use name::{KRAFT_TOPIC, OFFSETS_TOPIC, TRANSACTIONS_TOPIC, is_internal_topic};
 pub use name::{TopicNameError, check_topic_name};
 pub use values::{Durability, TopicSettings};

@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 use ringfence_engine::batch::TimestampType;
 use ringfence_engine::store::LogSettings;
 
-use super::TOPIC_KEYS;
 use super::value::{CommitRule, Compression, Layered, Ratio};
+use super::{TOPIC_KEYS, TopicKey};
 use crate::ordered::CollectTree;
 use crate::settings::compaction::Cleanup;
 use crate::settings::tier::TierOptions;
@@ -36,6 +36,7 @@ pub(crate) struct TopicOptions {
     pub(crate) delete_retention_ms: Layered<u64>,
     pub(crate) commit_rule: Layered<CommitRule>,
     pub(super) max_record_bytes: Layered<usize>,
+    pub(crate) has_chosen_retention: Layered<bool>,
     pub(crate) tier: TierOptions,
 }
 
@@ -69,8 +70,7 @@ impl TopicValues {
     }
 
     pub(super) fn describe(&self) -> BTreeMap<&'static str, String> {
-        TOPIC_KEYS
-            .iter()
+        TopicKey::visible()
             .map(|key| (key.name, key.show(self)))
             .collect_tree()
     }
@@ -143,6 +143,7 @@ impl TopicSettings {
             segment_ms: self.segment_ms,
             retention_bytes: self.retention_bytes,
             retention_ms: self.retention_ms,
+            ages_from_append: false,
             max_message_bytes: self.max_message_bytes,
             timestamp_type: self.timestamp_type,
             memory: self.durability == Durability::Memory,
@@ -151,7 +152,7 @@ impl TopicSettings {
 
     /// The name and description of every setting that has an effect.
     pub fn docs() -> impl Iterator<Item = (&'static str, &'static str)> {
-        TOPIC_KEYS.iter().map(|key| (key.name, key.doc))
+        TopicKey::visible().map(|key| (key.name, key.doc))
     }
 
     /// Every setting, as text.

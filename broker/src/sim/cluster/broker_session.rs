@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
+use ringfence_engine::types::Now;
+
 use super::persisted::Admin;
 use super::settings::NodeSettings;
 use super::{MS, SESSION_MS};
+use crate::core::clock::NodeClock;
 use crate::core::member::{DiskStatus, HeartbeatId, Identity, Member, Publisher, Timing};
 use crate::core::security::registry::Mirror;
 use crate::core::security::state::ListenersRecord;
@@ -67,11 +70,12 @@ impl BrokerSession {
         }
     }
 
-    /// Returns the next heartbeat, if one is due. `now` is the simulated time, and `clock` the node's.
+    /// Returns the next heartbeat, if one is due. `now` is the simulated time, and `own` the node's.
     pub(super) fn next_heartbeat(
         &mut self,
         now: u64,
-        clock: u64,
+        own: Now,
+        clock: &mut NodeClock,
         admin: &mut Admin,
     ) -> Option<(Sender, Heartbeat)> {
         // The local store syncs at once. A slow sync is simulated by delaying the commands that follow it.
@@ -79,7 +83,7 @@ impl BrokerSession {
             return None;
         }
         self.retry_at = now + HEARTBEAT_RETRY_NS;
-        let (id, heartbeat) = self.member.heartbeat(clock, admin, &self.publisher);
+        let (id, heartbeat) = self.member.heartbeat(own, clock, admin, &self.publisher);
         let sender = Sender {
             node: heartbeat.broker.node.0,
             generation: heartbeat.broker.generation,

@@ -8,6 +8,7 @@ use ringfence_engine::types::TopicId;
 use super::broker_session::Sender;
 use super::store::{self, Backup, EPOCH_STEP};
 use super::{Cluster, Crash, MS, SECOND, SESSION_MS, environment};
+use crate::core::clock::NodeClock;
 use crate::core::metadata::topic::Topic;
 use crate::core::wire::Heartbeat;
 use crate::protocol::native::{AlterTopic, DeleteTopic, Request, SessionRequest, Setting};
@@ -99,11 +100,13 @@ fn diverge(clone: &mut Cluster, deletes_topic: bool) -> Result<(Sender, Heartbea
         false => clone.set_retention(Some(SHORT_RETENTION_MS))?,
     }
     clone.run_for(SECOND)?;
-    let (now, clock) = (clone.now, clone.clock_of(NODE, clone.now));
+    let (now, own) = (clone.now, clone.now_at(NODE));
     let (session, admin) = clone.joined(NODE).expect("no fault has stopped it");
     session.member.on_copy_wanted();
     session.retry_at = now;
-    Ok(session.next_heartbeat(now, clock, admin).expect("it is due"))
+    Ok(session
+        .next_heartbeat(now, own, &mut NodeClock::new(own, None, true), admin)
+        .expect("it is due"))
 }
 
 fn stop_for(cluster: &mut Cluster, arrival: Arrival) -> Result<Vec<u32>, Violation> {

@@ -59,7 +59,7 @@ impl Cluster {
             identity,
             process.shared_stats(),
             &mut process.admin,
-            &host.settings,
+            &host.settings.within(&host.persisted.limits),
             self.tuning.clone(),
         ));
         if !self.plan.reaches_peers() {
@@ -154,13 +154,16 @@ impl Cluster {
     }
 
     fn next_heartbeat(&mut self, node: u32) -> Option<(Sender, Heartbeat)> {
-        let (now, clock) = (self.now, self.now_at(node).mono);
+        let (now, clock) = (self.now, self.now_at(node));
         let (connection, controller) = (self.control.connection(), self.control.host());
-        let (session, admin) = self.joined(node)?;
+        let host = self.hosts.get_mut(&node)?;
+        let (session, process) = (host.session.as_mut()?, host.process.as_mut()?);
+        let recorded = process.clock.poll_record(clock);
+        host.persisted.last_time_ms = recorded.or(host.persisted.last_time_ms);
         if std::mem::replace(&mut session.connection, connection) != connection {
             session.member.on_connected(controller);
         }
-        session.next_heartbeat(now, clock, admin)
+        session.next_heartbeat(now, clock, &mut process.clock, &mut process.admin)
     }
 
     fn reach_peers(&mut self, node: u32) {
@@ -179,12 +182,19 @@ impl Cluster {
     }
 
     pub(super) fn on_heartbeat_response(&mut self, to: Sender, update: Update) -> Result<(), Violation> {
-        let (node, clock) = (to.node, self.now_at(to.node).mono);
-        let Some((session, _)) = self.joined(node).filter(|(it, _)| it.connection == to.connection) else {
+        let (node, now) = (to.node, self.now_at(to.node));
+        let running = self
+            .hosts
+            .get_mut(&node)
+            .and_then(|it| it.session.as_mut().zip(it.process.as_mut()));
+        let Some((session, process)) = running.filter(|(it, _)| it.connection == to.connection) else {
             return Ok(());
         };
         let retry_at = std::mem::take(&mut session.retry_at);
-        match session.member.on_response(clock, to.heartbeat, update) {
+        match session
+            .member
+            .on_response(now, &mut process.clock, to.heartbeat, update)
+        {
             Ok(accepted) => {
                 self.send_commands(node, accepted.commands);
                 if let Some(update) = accepted.update {

@@ -56,6 +56,7 @@ mod thresholds;
 mod tiering;
 mod topology;
 mod two_restored;
+mod unchosen;
 mod unmounted;
 mod unreadable_tail;
 mod variant;
@@ -331,7 +332,8 @@ impl Cluster {
                 skew_ms: plan
                     .scenario
                     .and_then(|scenario| scenario.skew(*node))
-                    .unwrap_or(rng.between(0, 20_000) as i64 - 10_000),
+                    .unwrap_or(rng.between(0, 20_000) as i64 - 10_000)
+                    + unchosen::age_of_records(plan),
                 clock: u64::from(*node) as i64 * 7_000_000_001,
                 persisted: PersistedState::new(u64::from(*node)),
                 crash_rng: rng.fork(),
@@ -436,6 +438,8 @@ impl Cluster {
         }
         self.variety.reconfigure(&mut host.settings);
         let resize_journal = self.environment.limits.apply(node, &mut host.settings);
+        host.persisted.limits.read(&host.settings.config);
+        let applied = host.settings.within(&host.persisted.limits).config;
         host.generation += 1;
         // The sizes are tiny, so that a short run wraps the journal and rolls segments.
         let config = StoreConfig {
@@ -502,7 +506,7 @@ impl Cluster {
                 host: format!("node-{node}"),
                 port: KAFKA_PORT,
             }),
-            settings: Arc::new(host.settings.config.given.clone()),
+            settings: Arc::new(applied.given.clone()),
             space: Arc::new(space),
             ..NodeInfo::default()
         };
@@ -512,13 +516,13 @@ impl Cluster {
             .max()
             .unwrap_or(0)
             .saturating_sub(self.now);
-        let (config, generation) = (&host.settings.config, host.generation);
+        let (config, generation) = (&applied, host.generation);
         let process = host.process.insert(Process::new(
             (disk, other_disks),
             stores,
             &info,
             config,
-            &host.persisted,
+            (&host.persisted, now),
             self.tuning.clone(),
             self.tiering.site(node),
         ));

@@ -11,6 +11,7 @@ use super::broker_session::BrokerSession;
 use super::fault_rng::FaultRng;
 use super::persisted::PersistedState;
 use super::{CONVERGENCE_NS, Cluster, MS};
+use crate::core::clock::NodeClock;
 use crate::core::controller::Event as ControlEvent;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata_cache::NodeInfo;
@@ -244,7 +245,9 @@ fn start_clone(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
         &host.settings,
         cluster.tuning.clone(),
     );
-    let heartbeat = session.next_heartbeat(cluster.now, 0, &mut admin);
+    let own = cluster.now_at(node);
+    let heartbeat =
+        session.next_heartbeat(cluster.now, own, &mut NodeClock::new(own, None, true), &mut admin);
     let (from, heartbeat) = heartbeat.expect("the first heartbeat is due at once");
     cluster.control.on_heartbeat(now, from, heartbeat);
     match cluster.control.is_live(&original) {

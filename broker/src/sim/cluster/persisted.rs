@@ -16,6 +16,7 @@ use crate::core::metadata::validation::TopicLimits;
 use crate::core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Versioned};
 use crate::core::metadata_cache::NodeInfo;
 use crate::settings::Config;
+use crate::settings::kept::GivenLimits;
 
 /// The admin service of a simulated broker.
 pub(super) type Admin = AdminService<LocalStore>;
@@ -43,6 +44,9 @@ pub(super) struct PersistedState {
     pub(super) machine: u64,
     /// The fingerprint of the data directory, which a copy of its files does not share.
     pub(super) directory: u64,
+    /// The time that the broker has recorded.
+    pub(super) last_time_ms: Option<i64>,
+    pub(super) limits: GivenLimits,
 }
 
 /// A clone is a backup, which later commits do not change.
@@ -52,6 +56,8 @@ impl Clone for PersistedState {
             store: Rc::new(RefCell::new(self.store.borrow().clone())),
             machine: self.machine,
             directory: self.directory,
+            last_time_ms: self.last_time_ms,
+            limits: self.limits.clone(),
         }
     }
 }
@@ -69,6 +75,8 @@ impl PersistedState {
             store: Rc::new(RefCell::new(store)),
             machine: 0,
             directory: disk_id,
+            last_time_ms: None,
+            limits: GivenLimits::default(),
         }
     }
 

@@ -15,6 +15,7 @@ use super::compaction::Keyed;
 use super::persisted::{Admin, PersistedState};
 use super::{Plan, groups};
 use crate::core::budget::Budgets;
+use crate::core::clock::NodeClock;
 use crate::core::drives::ShardStore;
 use crate::core::event::{Event, Outbox};
 use crate::core::metadata::boot::Boot;
@@ -119,6 +120,7 @@ pub(super) struct Process {
     pub(super) drive_ids: DriveIds,
     pub(super) boot: Boot,
     pub(super) admin: Admin,
+    pub(super) clock: NodeClock,
     pub(super) failed_in_recovery: Vec<PartitionId>,
     cores: Vec<Core>,
     owners: u16,
@@ -131,7 +133,7 @@ impl Process {
         stores: Vec<ShardStore>,
         info: &NodeInfo,
         config: &Config,
-        persisted: &PersistedState,
+        (persisted, now): (&PersistedState, Now),
         tuning: Tuning,
         site: Site,
     ) -> Process {
@@ -139,8 +141,10 @@ impl Process {
         let directory =
             Directory::note_start(admin.store_mut(), persisted.directory).expect("memory does not fail");
         let budgets = Budgets::new(BrokerSettings::of(&info.settings).memory);
+        let clock = NodeClock::new(now, persisted.last_time_ms, true);
         let resources = NodeResources::new(info.clone(), config.limits.clone(), stores.len() as u16, budgets)
             .with_claimant(Claimant::new(info.node.0, boot.lives.clone(), directory, site))
+            .with_clock(&clock)
             .with_tuning(tuning);
         let cores = (0..).zip(stores).map(|(id, store)| {
             let stats = Arc::new(ShardStats::default());
@@ -161,6 +165,7 @@ impl Process {
             drive_ids: DriveIds::of(&info.space),
             boot,
             admin,
+            clock,
             failed_in_recovery: cores
                 .iter()
                 .flat_map(|core| core.shard.failed_replicas())

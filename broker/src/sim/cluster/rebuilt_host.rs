@@ -11,7 +11,7 @@ use crate::settings::goal::MIN_ISR;
 use crate::sim::Violation;
 
 /// Longer than the interval at which retention runs.
-const RETENTION_NS: u64 = 7 * SECOND;
+pub(super) const RETENTION_NS: u64 = 7 * SECOND;
 
 fn file(retention_ms: Option<u64>, min_insync_replicas: u32) -> TopicSettings {
     TopicSettings {
@@ -120,7 +120,7 @@ fn restart_with_isr(
     })
 }
 
-fn leave_to_defaults(cluster: &mut Cluster, keys: &[&str]) -> Result<(), Violation> {
+pub(super) fn leave_to_defaults(cluster: &mut Cluster, keys: &[&str]) -> Result<(), Violation> {
     let request = Request::AlterTopic(AlterTopic {
         name: cluster.wanted.name.clone(),
         set: Vec::new(),

@@ -169,6 +169,8 @@ pub enum Scenario {
     Operations,
     /// A partition has fewer replicas than its `min.insync.replicas`, loses one for a while, and gains more. Random faults follow.
     ThinTopic,
+    /// Brokers start with wrong clocks or without a setting, or records have old timestamps. None may go. Random faults follow.
+    Unchosen,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -199,6 +201,7 @@ impl Cluster {
             Scenario::AwaitedDurability => super::administrator::scenarios::await_durability(self),
             Scenario::Cloned => super::cloned::run(self),
             Scenario::ThinTopic => super::thin_topic::run(self).and_then(|()| self.run_random_faults(6)),
+            Scenario::Unchosen => super::unchosen::run(self).and_then(|()| self.run_random_faults(4)),
             Scenario::LostFrame => super::lost_frame::run(self),
             Scenario::PartialRestore => super::partial_restore::run(self, true),
             Scenario::UndetectedRestore => super::partial_restore::run(self, false),

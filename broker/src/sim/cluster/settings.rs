@@ -10,6 +10,7 @@ use super::compaction::Profile;
 use super::round_trips::Case;
 use super::{Compaction, Plan, RETENTION_BYTES, Scenario};
 use crate::protocol::native::{CreateTopic, NodeId, Setting};
+use crate::settings::kept::GivenLimits;
 use crate::settings::live::{LiveSettings, StoredSettings};
 use crate::settings::{Config, Layer};
 
@@ -57,6 +58,12 @@ pub(super) struct NodeSettings {
 }
 
 impl NodeSettings {
+    /// The settings that apply, with those that are kept from earlier starts.
+    pub(super) fn within(&self, limits: &GivenLimits) -> NodeSettings {
+        let config = limits.over(&self.config);
+        NodeSettings { config, ..*self }
+    }
+
     pub(super) fn live(&self, node: NodeId) -> LiveSettings {
         let store = StoreConfig {
             journal_file_bytes: self.journal_file_bytes,
@@ -165,7 +172,7 @@ impl Variety {
     pub(super) fn reconfigure(&mut self, settings: &mut NodeSettings) {
         let is_fixed = matches!(
             self.plan.scenario,
-            Some(Scenario::RebuiltHost | Scenario::LateDefaults)
+            Some(Scenario::RebuiltHost | Scenario::LateDefaults | Scenario::Unchosen)
         ) || self.plan.compaction == Some(Compaction::DefaultPolicy);
         if self.rng.odds(1, 4) && !is_fixed {
             *settings = self.settings();

@@ -173,6 +173,17 @@ const CLONED: &[Choice] = &[
     choice(4, &["shorter retention", "deleted topic"]),
 ];
 
+const UNCHOSEN: &[Choice] = &[choice(
+    1,
+    &[
+        "one clock",
+        "clock of a new disk",
+        "all clocks",
+        "absent setting",
+        "backfill",
+    ],
+)];
+
 const SHARE_GROUP: &[Choice] = &[choice(
     1,
     &[
@@ -196,6 +207,7 @@ fn choices(plan: &Plan) -> &'static [Choice] {
         Scenario::PartialCopy => PARTIAL_COPY,
         Scenario::SharedDamage => SHARED_DAMAGE,
         Scenario::UnreadableTail => UNREADABLE_TAIL,
+        Scenario::Unchosen => UNCHOSEN,
         Scenario::TwoRestored => TWO_RESTORED,
         Scenario::UndetectedRestore => UNDETECTED_RESTORE,
         Scenario::CachedSource => CACHED_SOURCE,

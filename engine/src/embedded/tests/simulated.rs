@@ -120,7 +120,7 @@ impl Node {
 
     fn close(&mut self) {
         let end = now(&self.disk).after_ms(4_000);
-        while self.logs.close().transpose().unwrap().is_none() {
+        while self.logs.close(now(&self.disk)).transpose().unwrap().is_none() {
             self.turn();
             self.sleep(now(&self.disk).after_ms(1));
             assert!(self.disk.now() < end, "the close hangs");

@@ -1,7 +1,7 @@
 //! Timers on a host whose clock is wrong for a while.
 
 use super::*;
-use crate::clock::SETTLE_MS;
+use crate::clock::{Clock, SETTLE_MS, mono_ms};
 use crate::formats::batch::TimestampType;
 use crate::partition::compaction::CompactionPolicy;
 
@@ -231,4 +231,45 @@ fn log_append_time_is_right_during_a_step_and_after_a_correction() {
             "{at_start}, {later}: {stamped}"
         );
     }
+}
+
+#[test]
+fn a_start_with_a_clock_far_ahead_expires_nothing_unless_the_disk_is_short() {
+    for (is_short, is_outvoted) in [(false, false), (true, false), (true, true)] {
+        set_clock_error(0);
+        let timer = Timer::AppendTimeRetention;
+        let mut rig = timer.rig(LIMIT_MS);
+        timer.start(&mut rig);
+        let (last, mut rig) = (rig.now(), rig.restart(Crash::Power));
+        set_clock_error(YEAR);
+        rig.store.set_clock(Clock::after_run(rig.now(), last.wall_ms));
+        if is_outvoted {
+            rig.store.direct_clock(rig.now(), last.wall_ms - mono_ms(last));
+        }
+        rig.store.set_high_watermark(P, rig.view(P).log_end);
+        rig.store.reclaim_space(is_short);
+        rig.pass(5_000);
+        assert_eq!(timer.has_fired(&mut rig), is_short && !is_outvoted);
+        rig.pass(LIMIT_MS);
+        assert!(timer.has_fired(&mut rig));
+    }
+}
+
+#[test]
+fn records_that_age_from_their_append_stay_for_the_whole_retention() {
+    set_clock_error(0);
+    let settings = LogSettings {
+        retention_ms: Some(LIMIT_MS),
+        ages_from_append: true,
+        ..settings()
+    };
+    let mut rig = Rig::with(SimDisk::new(1, SimConfig::default()), 1, config(), settings).unwrap();
+    for i in 0..30 {
+        rig.append_batch(P, &batch_of(&value(i), YEAR, None));
+        rig.settle();
+    }
+    rig = rig.restart(Crash::Power);
+    rig.store.set_high_watermark(P, rig.view(P).log_end);
+    Timer::UntimedRetention.assert_fires(&mut rig, LIMIT_MS - 3_000, LIMIT_MS + 3_000);
+    assert_eq!(rig.view(P).log_start, Offset(30));
 }

@@ -739,7 +739,10 @@ fn a_partial_repair_survives_a_power_cut_whatever_becomes_of_the_rest() {
         |store, now, out| store.truncate(now, 9, P, Offset(2), out),
         |store, now, out| store.give_up(now, 9, P, 2..4, out),
     ];
-    for end_of_rest in rests {
+    for (end_of_rest, ms) in rests
+        .into_iter()
+        .flat_map(|it| [(it, 100), (it, 1_000), (it, 3_000)])
+    {
         let mut rig = Rig::new();
         large(&mut rig, 4);
         rig.checkpoint();
@@ -754,7 +757,8 @@ fn a_partial_repair_survives_a_power_cut_whatever_becomes_of_the_rest() {
         assert_eq!(rig.restore(&log[..2].concat()), Ok(()));
         rig.call(end_of_rest);
         assert_eq!(rig.done(9), Ok(()));
-        rig.pass(1_000);
+        rig.pass(ms);
+        rig.checkpoint();
         let mut rig = rig.restart(Crash::Power);
         let (kept, lost) = rig.survey(P);
         assert_eq!(lost, [0u64; 0]);

@@ -79,6 +79,25 @@ impl Runner {
         self.check_blocks()
     }
 
+    /// Checks that no file has `bytes`, which were only in the partitions `ids`. A planned crash may have undone their deletion.
+    pub(in crate::sim) fn check_erased(
+        &mut self,
+        ids: &[PartitionId],
+        bytes: &[u8],
+    ) -> Result<(), Violation> {
+        let mut files = Vec::new();
+        for _ in 0..2 * TENDING_ROUNDS {
+            self.let_files_be_tended()?;
+            let node = self.node()?;
+            let mut views = ids.iter().filter_map(|id| node.store_of(*id).view(*id));
+            files = node.disk.files_with("", bytes);
+            if files.is_empty() || views.any(|view| view.log_start < view.log_end) {
+                return Ok(());
+            }
+        }
+        Err(Violation(format!("deleted records are still in {files:?}")))
+    }
+
     /// Checks that the files have no more blocks than the remaining records need. Each batch must fill an index interval.
     fn check_blocks(&self) -> Result<(), Violation> {
         let Some(node) = &self.node else { return Ok(()) };

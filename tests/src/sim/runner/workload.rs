@@ -66,6 +66,7 @@ impl Runner {
             retention_bytes: *rng.pick(&[None, None, None, Some(0), Some(60_000), Some(300_000)]),
             retention_ms: *rng.pick(&[None, None, None, Some(500), Some(60_000)]),
             max_message_bytes: 1 << 20,
+            ages_from_append: false,
             timestamp_type: *rng.pick(&[
                 TimestampType::CreateTime,
                 TimestampType::CreateTime,

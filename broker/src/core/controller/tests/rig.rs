@@ -355,6 +355,7 @@ impl Rig {
         let fake = self.brokers.get_mut(&node).unwrap();
         let mut request = Heartbeat {
             reach: None,
+            clock: None,
             keeps_spares: false,
             ready_handovers: fake.ready_handovers.as_mut().map(std::mem::take),
             broker: BrokerInfo {

@@ -110,6 +110,10 @@ pub(super) struct ShardTransactions {
 }
 
 impl ShardTransactions {
+    pub(super) fn direct_clock(&mut self, now: Now, offset_ms: i64) {
+        self.coordinator.direct_clock(now, offset_ms);
+    }
+
     pub(super) fn new(coordinator: TransactionCoordinator) -> ShardTransactions {
         ShardTransactions {
             coordinator,

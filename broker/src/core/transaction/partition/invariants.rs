@@ -83,6 +83,7 @@ mod tests {
     fn deciding() -> StatePartition {
         let cx = &mut Context {
             now: Now::default(),
+            earliest_ms: 0,
             metadata: &MetadataCache::new(NodeInfo::default()),
             config: BrokerSettings::of(&Default::default()).transactions,
             out: &mut Vec::new(),

@@ -14,8 +14,7 @@ const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
 /// Also the default of `producer.id.expiration.ms`.
 pub(super) const RETENTION_MS: i64 = 24 * HOUR_MS;
 const STEPS_MS: [i64; 4] = [5_000, HOUR_MS, 30 * 24 * HOUR_MS, 20 * YEAR_MS];
-/// A broker cannot detect a wrong clock at startup, so this error stays well below the retention.
-const BOOT_ERROR_MS: i64 = 6 * HOUR_MS;
+const BOOT_ERRORS_MS: [i64; 3] = [6 * HOUR_MS, 30 * 24 * HOUR_MS, 20 * YEAR_MS];
 
 struct Step {
     error_ms: i64,
@@ -84,20 +83,34 @@ impl Cluster {
         if self.is_up(node) {
             return;
         }
-        let environment = &mut self.environment;
-        environment.clocks.wrong.remove(&node);
+        let (environment, is_new) = (
+            &mut self.environment,
+            self.hosts[&node].persisted.last_time_ms.is_none(),
+        );
+        environment
+            .clocks
+            .wrong
+            .retain(|other, step| *other != node || step.until == u64::MAX);
         let has_faults = environment.next_fault_at < u64::MAX && !self.healed;
-        if !(has_faults && environment.clocks.boots_wrong && environment.rng.odds(1, 2)) {
+        // A new disk has no earlier time to go by, so another clock must be right.
+        let is_detectable = !is_new || environment.clocks.wrong.is_empty();
+        if !(has_faults && environment.clocks.boots_wrong && environment.rng.odds(1, 2) && is_detectable) {
             return;
         }
+        // No two clocks are wrong by the same amount. They could be a majority.
+        let size = *environment.rng.pick(&BOOT_ERRORS_MS) + i64::from(node) * HOUR_MS / 10;
         let step = Step {
-            error_ms: BOOT_ERROR_MS * *environment.rng.pick(&[1, -1]),
-            until: self.now + environment.rng.between(100, 4_000) * MS,
+            error_ms: size * *environment.rng.pick(&[1, -1]),
+            until: self.now + environment.rng.between(100, 20_000) * MS,
         };
         environment.clocks.wrong.insert(node, step);
         self.count("start with a wrong clock");
-        if let Some(keyed) = &mut self.judge.keyed {
-            keyed.retention_ns = 0;
-        }
+    }
+
+    /// Sets or corrects a node's clock, also for its next starts.
+    pub(in crate::sim::cluster) fn set_clock_error(&mut self, node: u32, error_ms: Option<i64>) {
+        let (wrong, until) = (&mut self.environment.clocks.wrong, u64::MAX);
+        wrong.remove(&node);
+        wrong.extend(error_ms.map(|error_ms| (node, Step { error_ms, until })));
     }
 }

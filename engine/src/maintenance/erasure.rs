@@ -1,0 +1,168 @@
+//! Removes the copies of deleted records from the journal and the snapshots, which a quiet store would keep for ever.
+//!
+//! A *run* begins `file.delete.delay.ms` after a deletion. It ends when no journal file has bytes from before it, and every
+//! snapshot file was rewritten. A busy store gets there by itself, except for the skipped ends of its journal files. A quiet one
+//! zeroes its free files, leaves the current file, frees that with checkpoints, and zeroes it too.
+//!
+//! Only bytes that recovery no longer reads are zeroed, and a file's header last, so a file without a header is all zeros.
+
+use crate::canary::Mutant;
+use crate::journal::commit::{Commit, Residue};
+use crate::names::SNAPSHOT_FILES;
+use crate::types::{Lsn, Now};
+
+/// The journal's rate is measured over this time.
+const WINDOW_MS: u64 = 1_000;
+/// A store is busy if its journal wraps within this time.
+const WRAP_MS: u64 = 60_000;
+/// The pause between runs. A frame is also taken to follow its appends within this time.
+const REST_MS: u64 = 10_000;
+/// The longest wait of a close. The next start does the rest.
+const CLOSE_MS: u64 = 10_000;
+
+#[derive(Debug, Clone, Copy)]
+struct Run {
+    /// Bytes that were written below this must go.
+    below: Lsn,
+    began_ms: i64,
+    /// The count of checkpoints at which every snapshot file is from this run.
+    checkpoints: u64,
+}
+
+/// What the store has to do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Need {
+    Zero(Residue),
+    LeaveFile,
+    Checkpoint,
+}
+
+/// The counts of checkpoints.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Checkpoints {
+    pub(crate) begun: u64,
+    pub(crate) completed: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Erasure {
+    /// Nothing that was appended before this wall time has a copy.
+    erased_before_ms: i64,
+    /// The monotonic time of the next run.
+    due: Option<u64>,
+    rests_until: u64,
+    run: Option<Run>,
+    /// When the present window began, and the journal's bytes then.
+    window: (u64, u64),
+    is_busy: bool,
+    is_writing: bool,
+    closes_by: Option<u64>,
+}
+
+impl Erasure {
+    /// Continues with what [`Erasure::stored`] returned in an earlier process.
+    pub(crate) fn resume(&mut self, now: Now, stored: Option<i64>, delay_ms: u64) {
+        self.erased_before_ms = stored.unwrap_or(0);
+        self.window = (now.mono, 0);
+        self.due = stored.is_none().then(|| now.after_ms(delay_ms.max(WINDOW_MS)));
+    }
+
+    /// What a snapshot records: `None` while deleted records may have copies.
+    pub(crate) fn stored(&self) -> Option<i64> {
+        (self.due.is_none() && self.run.is_none()).then_some(self.erased_before_ms)
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.run.is_some()
+    }
+
+    /// Times from before and after a step of the clock cannot be compared.
+    pub(crate) fn forget_time(&mut self) {
+        self.erased_before_ms = 0;
+    }
+
+    /// Notes a deletion of records whose last append was at `appended_ms`, if that is known.
+    pub(crate) fn on_deleted(&mut self, now: Now, appended_ms: Option<i64>, delay_ms: u64, commit: &Commit) {
+        let is_erased =
+            appended_ms.is_some_and(|ms| ms.saturating_add_unsigned(REST_MS) < self.erased_before_ms);
+        if is_erased || self.due.is_some() || Mutant::JournalKeepsDeleted.is_on() {
+            return;
+        }
+        if self.run.is_none() {
+            self.window = (now.mono, commit.stats.bytes);
+        }
+        self.due = Some(now.after_ms(delay_ms.max(WINDOW_MS)));
+    }
+
+    pub(crate) fn is_hurried(&self) -> bool {
+        self.closes_by.is_some()
+    }
+
+    /// Skips every pause, because the store is about to close. Returns whether there is time left.
+    pub(crate) fn hurry(&mut self, now: Now) -> bool {
+        (self.due, self.rests_until, self.is_busy) = (self.due.map(|_| now.mono), 0, false);
+        now.mono < *self.closes_by.get_or_insert(now.after_ms(CLOSE_MS))
+    }
+
+    pub(crate) fn next_wake(&self) -> Option<u64> {
+        match self.run {
+            Some(_) => Some(self.window.0 + WINDOW_MS * 1_000_000),
+            None => self.due.map(|due| due.max(self.rests_until)),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_due(&self, now: Now) -> bool {
+        (self.run.is_some() && !self.is_busy) || self.next_wake().is_some_and(|at| at <= now.mono)
+    }
+
+    /// The wall time of `now` is the one that appends get. Without `has_space`, the run waits.
+    pub(crate) fn poll(
+        &mut self,
+        now: Now,
+        commit: &Commit,
+        counts: Checkpoints,
+        has_space: bool,
+    ) -> Option<Need> {
+        self.measure(now, commit);
+        if self.run.is_none() {
+            self.due = None;
+        }
+        let run = *self.run.get_or_insert(Run {
+            below: commit.next_lsn(),
+            began_ms: now.wall_ms,
+            checkpoints: counts.begun + SNAPSHOT_FILES.len() as u64,
+        });
+        if self.is_writing || !has_space {
+            return None;
+        }
+        if let Some(residue) = commit.erasable(run.below, !self.is_busy) {
+            self.is_writing = true;
+            return Some(Need::Zero(residue));
+        }
+        let is_clean = !commit.has_bytes_below(run.below);
+        if is_clean && counts.completed >= run.checkpoints {
+            (self.run, self.erased_before_ms) = (None, run.began_ms);
+            self.rests_until = now.after_ms(REST_MS);
+            // So that the next start need not repeat it.
+            return (!self.is_busy && self.due.is_none()).then_some(Need::Checkpoint);
+        }
+        match self.is_busy || counts.begun > counts.completed {
+            true => None,
+            false if commit.current_has_bytes_below(run.below) => Some(Need::LeaveFile),
+            false => Some(Need::Checkpoint),
+        }
+    }
+
+    pub(crate) fn on_written(&mut self) {
+        self.is_writing = false;
+    }
+
+    fn measure(&mut self, now: Now, commit: &Commit) {
+        let (ms, bytes) = ((now.mono - self.window.0) / 1_000_000, commit.stats.bytes);
+        if ms >= WINDOW_MS {
+            self.is_busy = (bytes - self.window.1) / ms * WRAP_MS >= commit.data_capacity();
+            self.window = (now.mono, bytes);
+        }
+    }
+}
