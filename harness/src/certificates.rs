@@ -5,10 +5,13 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
-    IsCa, KeyPair, SanType, date_time_ymd,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DistinguishedName,
+    DnType, ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyPair, RevokedCertParams, SanType, date_time_ymd,
 };
 use tempfile::{NamedTempFile, TempDir};
+
+/// The `security.cluster.name` of secured brokers.
+pub const CLUSTER: &str = "tests";
 
 /// What a certificate says about its holder.
 #[derive(Debug, Clone)]
@@ -24,7 +27,7 @@ impl Subject {
         Subject(params)
     }
 
-    /// Broker `node` at `host`, which is a name or an IP address.
+    /// Broker `node` of [`CLUSTER`] and of a cluster without a name, at `host`, which is a name or an IP address.
     #[must_use]
     pub fn broker(node: u32, host: &str) -> Subject {
         let Subject(mut params) = Subject::named(&format!("broker-{node}"));
@@ -38,7 +41,7 @@ impl Subject {
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
-        Subject(params)
+        Subject(params).in_cluster(CLUSTER, node)
     }
 
     /// Makes it broker `node` of the cluster with this `security.cluster.name` too.
@@ -48,6 +51,13 @@ impl Subject {
         self.0
             .subject_alt_names
             .push(SanType::URI(uri.try_into().expect("an ASCII name")));
+        self
+    }
+
+    /// The number by which a revocation list names it.
+    #[must_use]
+    pub fn with_serial(mut self, serial: u64) -> Subject {
+        self.0.serial_number = Some(serial.into());
         self
     }
 
@@ -92,6 +102,29 @@ impl Authority {
         let key = key();
         let certificate = subject.0.signed_by(&key, &self.issuer).expect("a certificate");
         [certificate.pem(), key.serialize_pem()]
+    }
+
+    /// A revocation list of these serial numbers, as PEM.
+    #[must_use]
+    pub fn revocation_list(&self, serials: &[u64]) -> String {
+        let since = date_time_ymd(2020, 1, 1);
+        let revoked = serials.iter().map(|serial| RevokedCertParams {
+            serial_number: (*serial).into(),
+            revocation_time: since,
+            reason_code: None,
+            invalidity_date: None,
+        });
+        let list = CertificateRevocationListParams {
+            this_update: since,
+            next_update: date_time_ymd(2200, 1, 1),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: revoked.collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        list.signed_by(&self.issuer)
+            .and_then(|it| it.pem())
+            .expect("a revocation list")
     }
 
     /// A new file with a certificate and its key.

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use ringfence_broker::client::Credentials;
 
-use crate::certificates::{Authority, Subject};
+use crate::certificates::{Authority, CLUSTER, Subject};
 use crate::process::{Broker, Setup};
 
 /// The superuser of a secured broker.
@@ -92,6 +92,7 @@ impl Setup {
             .text("ssl.keystore.type", "PEM")
             .text("ssl.keystore.location", keystore.display())
             .text("ssl.truststore.location", ca.truststore().display())
+            .text("security.cluster.name", CLUSTER)
             .text("authorizer.class.name", "StandardAuthorizer")
             .text("super.users", format!("User:{ADMIN}"))
             .text("sasl.bootstrap.username", ADMIN)

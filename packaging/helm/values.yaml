@@ -69,6 +69,8 @@ serviceMonitor:
 tls:
   # A Secret with ca.pem, and broker-ID.pem and broker-ID.key for each broker. It puts TLS on all listeners.
   secret: ""
+  # Required with it: the NAME in the certificates' URI:urn:ringfence:broker:NAME:ID, which no other cluster of that CA has.
+  clusterName: ""
   # Whether clients and the console must log in.
   sasl: false
 
@@ -78,6 +80,8 @@ etcd:
   prefix: ringfence
   # A Secret with ca.crt, tls.crt and tls.key, for mutual TLS with etcd.
   tlsSecret: ""
+  # Allows logins and ACLs without it, although the network can then read and change them.
+  allowPlaintext: false
   # The rest is for the chart's own members. Required: NAME:TAG of an image with `etcd` in its PATH.
   image: ""
   size: 8Gi

@@ -149,7 +149,7 @@ make_certificates() {
     operate "Make certificates" 1
     begin 2 --port "$(cluster_port)" --secure
     for id in 1 2; do
-        ID=$id NAMES=DNS:localhost,IP:127.0.0.1 operate "Make certificates" 2
+        CLUSTER=local ID=$id NAMES=DNS:localhost,IP:127.0.0.1 operate "Make certificates" 2
         scripts/cluster stop "$id" >/dev/null
     done
     cp ca.pem broker-[12].{pem,key} cluster-data/security/

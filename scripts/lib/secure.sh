@@ -21,12 +21,13 @@ secure_setup() {
 # secure_broker DIR ID IP: writes a certificate and broker-ID.properties.
 secure_broker() {
     certificate "$1" "broker-$2" -CA "$1/ca.pem" -CAkey "$1/ca.key" -addext authorityKeyIdentifier=keyid \
-        -addext extendedKeyUsage=serverAuth,clientAuth -addext "subjectAltName=IP:$3,DNS:localhost,URI:urn:ringfence:broker:$2"
+        -addext extendedKeyUsage=serverAuth,clientAuth -addext "subjectAltName=IP:$3,DNS:localhost,URI:urn:ringfence:broker:local:$2"
     cat >"$1/broker-$2.properties" <<END
 listener.security.protocol.map=KAFKA:SASL_SSL,NATIVE:SASL_SSL,CONTROLLER:SSL,ADMIN:SASL_SSL
 ssl.certificate.location=$1/broker-$2.pem
 ssl.key.location=$1/broker-$2.key
 ssl.truststore.location=$1/ca.pem
+security.cluster.name=local
 authorizer.class.name=StandardAuthorizer
 super.users=User:admin
 sasl.bootstrap.username=admin

@@ -16,10 +16,10 @@ from release import CHART, Release
 from rendered import advertised, broker, is_ready, render
 
 IMAGES = "--set=image=ringfence:test,etcd.image=etcd:test"
-OTHER_VALUES = "--set=volumes.count=2,volumes.storageClass=nvme,onePerNode=false,recoverMetadata=true,tls.secret=tls"
+OTHER_VALUES = "--set=volumes.count=2,volumes.storageClass=nvme,onePerNode=false,recoverMetadata=true,tls.secret=tls,tls.clusterName=a"
 NODE_PORTS = "--set=external.type=NodePort,external.allowAnonymous=true"
 BALANCERS = "--set=external.type=LoadBalancer,external.allowAnonymous=true,external.host=b$(RINGFENCE_NODE_ID).test,external.port=443"
-MONITOR = "--set=serviceMonitor.enabled=true,serviceMonitor.loginSecret=login,tls.secret=tls,tls.sasl=true"
+MONITOR = "--set=serviceMonitor.enabled=true,serviceMonitor.loginSecret=login,tls.secret=tls,tls.clusterName=a,tls.sasl=true,etcd.allowPlaintext=true"
 BAD_VALUES = {
     "image=": "image is not set",
     "etcd.image=": "there is no etcd",
@@ -28,6 +28,8 @@ BAD_VALUES = {
     "rack=shelf": "zone",
     "volumes.count=0": "count",
     "tls.sasl=true": "set tls.secret",
+    "tls.secret=tls": "set tls.clusterName",
+    "tls.secret=tls,tls.clusterName=a,tls.sasl=true": "set etcd.tlsSecret",
     r"config.node\.id=1": "the chart sets node.id",
     r"config.etcd\.password=x": "envSecret",
     r"config.remote\.storage\.options=region=a\,secret_access_key=x": "envSecret",
@@ -84,6 +86,8 @@ def check_manifests(work):
     check("each broker is scraped once", scraped == ["rf"])
     service = manifests["Service", "rf-2-external"]["spec"]
     check("a node port leads to one broker", (service["selector"]["apps.kubernetes.io/pod-index"], service["ports"][0]["nodePort"]) == ("2", 31092))
+    variables = manifests["StatefulSet", "rf"]["spec"]["template"]["spec"]["containers"][0]["env"]
+    check("a trusted link to etcd reaches the brokers", {"name": "RINGFENCE_ETCD_PLAINTEXT_ALLOWED", "value": "true"} in variables)
     check("outside clients must log in too", "EXTERNAL:SASL_SSL" in manifests["ConfigMap", "rf"]["data"]["ringfence.toml"])
 
 

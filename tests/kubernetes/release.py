@@ -38,7 +38,7 @@ class Release:
         pki = self.api.pki
         files = {"ca.pem": (pki / "ca.pem").read_text()}
         for node in range(NODES):
-            names = f"IP:{address(f'rf-{node}.rf.secure')},URI:urn:ringfence:broker:{node}"
+            names = f"IP:{address(f'rf-{node}.rf.secure')},URI:urn:ringfence:broker:secure:{node}"
             files[f"broker-{node}.pem"], files[f"broker-{node}.key"] = issue(pki, f"broker-{node}", names)
         self.create_secret("tls", files)
         # etcd checks the source address of its peers, which is 127.0.0.1 here.
@@ -50,7 +50,7 @@ class Release:
         return {
             "rack": "zone",
             "seccompProfile": "ringfence.json",
-            "tls": {"secret": "tls", "sasl": True},
+            "tls": {"secret": "tls", "clusterName": "secure", "sasl": True},
             "external": {"type": "LoadBalancer", "host": "broker-$(RINGFENCE_NODE_ID).test"},
             "envSecret": "env",
             "etcd": {"image": "etcd:test", "tlsSecret": "etcd"},

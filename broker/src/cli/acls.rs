@@ -86,9 +86,9 @@ struct Rule {
     /// The names are prefixes
     #[arg(long)]
     prefixed: bool,
-    /// Only from this IP address
-    #[arg(long)]
-    host: Option<std::net::IpAddr>,
+    /// Only from this IP address or CIDR range
+    #[arg(long, value_parser = host)]
+    host: Option<String>,
     #[command(flatten)]
     remote: Remote,
 }
@@ -99,6 +99,13 @@ fn principal(text: &str) -> Result<String, &'static str> {
         Some(("User", _)) => Ok(text.to_owned()),
         Some(_) => Err("expected User:NAME"),
     }
+}
+
+fn host(text: &str) -> Result<String, &'static str> {
+    let address = text.parse::<std::net::IpAddr>().map(|it| it.to_string());
+    address
+        .or_else(|_| text.parse::<ipnet::IpNet>().map(|it| it.to_string()))
+        .map_err(|_| "expected an IP address, or a range such as 10.0.0.0/8")
 }
 
 impl Acls {
@@ -126,9 +133,7 @@ impl Rule {
                     name: name.to_owned(),
                     pattern_type: if self.prefixed { PREFIXED } else { LITERAL },
                     principal: self.allow.clone().or(self.deny.clone()).unwrap_or_default(),
-                    host: self
-                        .host
-                        .map_or_else(|| WILDCARD.to_owned(), |host| host.to_string()),
+                    host: self.host.as_deref().unwrap_or(WILDCARD).to_owned(),
                     operation: *operation as i8,
                     permission: if self.allow.is_some() { ALLOW } else { DENY },
                 })

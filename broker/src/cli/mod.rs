@@ -171,6 +171,10 @@ pub fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return wrong_usage(&error),
     };
+    // Manual pages are for every user.
+    if !matches!(cli.command, Command::Man(_)) {
+        crate::server::secrets::keep_new_files_private();
+    }
     match run(cli.command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(CliError::Gone) => ExitCode::SUCCESS,

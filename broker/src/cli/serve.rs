@@ -43,7 +43,7 @@ pub(super) struct Serve {
     /// Address of the Kafka listener, or off
     #[arg(long, value_name = "ADDR:PORT")]
     kafka: Option<String>,
-    /// Address of admin HTTP: /metrics, /livez, /readyz
+    /// Address of admin HTTP: the console, which shows records, and /metrics, /livez and /readyz
     #[arg(long, value_name = "ADDR:PORT")]
     admin: Option<String>,
     /// Address of the controller listener, for other brokers
@@ -258,6 +258,7 @@ fn is_misconfigured(error: &ServeError) -> bool {
     matches!(
         error,
         ServeError::Cores(_)
+            | ServeError::Unprotected(_)
             | ServeError::OwnTopics { .. }
             | ServeError::DataDir(DataDirError::OtherNode { .. } | DataDirError::NotOurs { .. })
     )

@@ -20,6 +20,7 @@ use crate::protocol::kafka::wire::Blob;
 use crate::settings::text;
 
 const NOT_FOUND: i16 = 91;
+const DUPLICATE: i16 = 92;
 
 /// Create, list and delete SASL users
 #[derive(Debug, Args)]
@@ -42,7 +43,7 @@ enum Action {
     /// List the users and their mechanisms
     #[command(alias = "ls", after_help = "Example:\n  ringfence users list --json")]
     List(Remote),
-    /// Delete a user; its ACLs and open connections stay
+    /// Delete a user and close its connections; its ACLs stay
     #[command(after_help = "Example:\n  ringfence users delete alice")]
     Delete(Named),
 }
@@ -61,18 +62,21 @@ impl Users {
             Action::List(remote) => list(&remote).await,
             Action::Set(user) => {
                 let password = read_password()?;
-                user.alter("set", |hash| AlterUsersRequest {
+                user.alter("set", |hashes| AlterUsersRequest {
                     deletions: Vec::new(),
-                    upsertions: vec![credential(&user.name, hash, &password)],
+                    upsertions: Vec::from_iter(
+                        hashes.iter().map(|hash| credential(&user.name, *hash, &password)),
+                    ),
                 })
                 .await
             }
             Action::Delete(user) => {
-                user.alter("deleted", |hash| AlterUsersRequest {
-                    deletions: vec![CredentialDeletion {
-                        name: user.name.clone(),
-                        mechanism: hash as i8,
-                    }],
+                let deletion = |hash: &Hash| CredentialDeletion {
+                    name: user.name.clone(),
+                    mechanism: *hash as i8,
+                };
+                user.alter("deleted", |hashes| AlterUsersRequest {
+                    deletions: hashes.iter().map(deletion).collect(),
                     upsertions: Vec::new(),
                 })
                 .await
@@ -82,18 +86,19 @@ impl Users {
 }
 
 impl Named {
-    /// A request changes one mechanism of a user.
     async fn alter(
         &self,
         outcome: &str,
-        request: impl Fn(Hash) -> AlterUsersRequest,
+        request: impl Fn(&[Hash]) -> AlterUsersRequest,
     ) -> Result<(), CliError> {
-        // PLAIN and HTTP Basic check the credential that was set last, and SHA-256 is the cheaper one.
-        let requests = [Hash::Sha512, Hash::Sha256].map(request);
-        let responses: Vec<AlterUsersResponse> = self
-            .remote
-            .call_each(Api::AlterUserScramCredentials.header(0), &requests)
-            .await?;
+        let header = Api::AlterUserScramCredentials.header(0);
+        let mut responses: Vec<AlterUsersResponse> =
+            vec![self.remote.call(header.clone(), request(&Hash::ALL)).await?];
+        // During a rolling upgrade from 0.6.0, a broker may take only one mechanism at a time.
+        if responses[0].users.iter().any(|user| user.error == DUPLICATE) {
+            let requests = [Hash::Sha512, Hash::Sha256].map(|hash| request(&[hash]));
+            responses = self.remote.call_each(header, &requests).await?;
+        }
         let results: Vec<_> = responses
             .iter()
             .flat_map(|response| &response.users)

@@ -97,7 +97,8 @@ impl ClientConfig {
     #[must_use]
     pub fn new(bootstrap: &str) -> ClientConfig {
         ClientConfig {
-            bootstrap: bootstrap
+            // An address with credentials reaches no broker, and errors would quote them.
+            bootstrap: crate::settings::redact(bootstrap)
                 .split(',')
                 .map(|address| address.trim().to_owned())
                 .collect(),

@@ -99,7 +99,8 @@ async fn exchange(uri: &Uri, form: Option<&Form>) -> io::Result<Vec<u8>> {
         .filter(|_| response.status().is_redirection())
     {
         return Err(io::Error::other(format!(
-            "it redirects to {target:?}; give the final URL"
+            "it redirects to {}; give the final URL",
+            crate::settings::redact(&format!("{target:?}"))
         )));
     }
     let (status, mut body) = (response.status(), Vec::new());

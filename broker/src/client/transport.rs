@@ -10,7 +10,7 @@ use crate::protocol::kafka::wire::Field;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
-pub(crate) const CLIENT_ID: &str = "ringfence";
+pub(super) const CLIENT_ID: &str = "ringfence";
 
 pub(crate) struct Transport {
     credentials: Credentials,

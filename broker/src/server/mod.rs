@@ -7,6 +7,7 @@ pub(crate) mod datadir;
 pub(crate) mod http;
 pub(crate) mod oauth;
 pub(crate) mod partition_state;
+pub(crate) mod protection;
 mod recovery;
 pub(crate) mod runtime;
 pub(crate) mod scenarios;

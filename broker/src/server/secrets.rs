@@ -1,9 +1,34 @@
-//! Files that hold passwords or keys.
+//! Files that hold passwords, keys or records.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use rustix::fs::Mode;
+use rustix::process::umask;
+
 use crate::settings::Layer;
+
+/// What 640 and 750 leave out.
+const PRIVATE_MASK: u32 = 0o027;
+
+/// Covers the files of libraries too, such as the objects of a bucket in a directory. A stricter umask stays.
+pub(crate) fn keep_new_files_private() {
+    let private = Mode::from_raw_mode(PRIVATE_MASK);
+    umask(umask(private) | private);
+}
+
+/// For a file that was created or restored under another umask. A failure is only logged: the file may be another user's.
+pub(crate) fn make_private(path: &Path) {
+    let Ok(mode) = path.metadata().map(|it| it.permissions().mode()) else {
+        return;
+    };
+    // The group keeps its rights, which Kubernetes grants on purpose.
+    if mode & 0o007 != 0
+        && let Err(error) = std::fs::set_permissions(path, PermissionsExt::from_mode(mode & !0o007))
+    {
+        tracing::warn!(path = %path.display(), %error, "every user of this host can read password verifiers; run chmod o-rwx on the file");
+    }
+}
 
 /// Warns if every user of the host can read the file.
 pub(crate) fn check_file(path: &Path, secret: &str) {

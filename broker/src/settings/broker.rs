@@ -49,6 +49,7 @@ pub(crate) struct BrokerSettings {
     pub(crate) max_producers: usize,
     pub(crate) max_fetch_session_partitions: usize,
     pub(crate) etcd_compaction: CompactionMode,
+    pub(crate) allows_plaintext_etcd: bool,
     pub(crate) cluster_name: Option<String>,
     pub(crate) admin_hosts: Vec<String>,
     pub(crate) super_users: BTreeSet<String>,

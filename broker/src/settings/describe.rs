@@ -8,7 +8,7 @@ use super::inert::{self, INERT_KEYS, InertKey};
 pub(crate) use super::key::ValueType;
 use super::live::{LiveSettings, Overrides};
 use super::topic::TopicKey;
-use super::{Inherited, KEYS, Key, TopicConfig, TopicSettings, ValueSource};
+use super::{Inherited, KEYS, Key, TopicConfig, TopicSettings, ValueSource, redact};
 
 const NO_EFFECT: &str = "No effect.";
 
@@ -132,6 +132,14 @@ impl Described {
         self.candidates
             .first()
             .map_or(Origin::Default, |first| first.origin)
+    }
+}
+
+/// A URL may have a secret in its query.
+fn shown(value: &str) -> String {
+    match value.contains("://") {
+        true => redact(value),
+        false => value.to_owned(),
     }
 }
 
@@ -376,7 +384,7 @@ impl<'a> Describer<'a> {
         });
         let candidates = given.chain(defaults).map(|(entry, value, origin)| Candidate {
             name: entry.name.to_owned(),
-            value: (entry.value_type != ValueType::Password).then(|| value.to_owned()),
+            value: (entry.value_type != ValueType::Password).then(|| shown(value)),
             origin,
         });
         candidates.collect()

@@ -4,10 +4,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use super::etcd::{EtcdTls, EtcdUser};
+use super::key::ValueType;
 use super::memory::MIN_REQUEST_MEMORY;
 use super::{
     BrokerSettings, Config, ConfigError, HostPort, KEYS, Key, Layer, MetadataChoice, Source, conflicts,
-    durability, foreign, is_loopback, layering, listeners, security, units,
+    durability, foreign, gaps, is_loopback, layering, listeners, redact, security, units,
 };
 use crate::ordered::SharedSort;
 
@@ -103,21 +104,13 @@ impl Draft {
     fn apply(&mut self, name: &str, value: &str, from: Source) -> Result<bool, ConfigError> {
         let (stored, base) = match security::split_override(name) {
             // One spelling, so that a later layer replaces an earlier one.
-            Some((of, key)) => (
-                format!("listener.name.{}.{key}", listeners::canonical(of).to_lowercase()),
-                key,
-            ),
+            Some((of, key)) => (security::own_key(of, key), key),
             None => (foreign::canonical(name).to_owned(), foreign::canonical(name)),
         };
         let Some(key) = Key::find(base) else {
             return self.ignore(name, value, from).map(|()| false);
         };
-        let bad_value = |reason| ConfigError::BadValue {
-            key: name.to_owned(),
-            value: value.to_owned(),
-            from,
-            reason,
-        };
+        let bad_value = |reason| bad_value((key, name), value, from, reason);
         let ours = foreign::substitute(key, value.trim());
         let value = units::normalize(key.name, ours.as_deref().unwrap_or(value.trim())).map_err(bad_value)?;
         key.set(self, &value).map_err(bad_value)?;
@@ -204,6 +197,7 @@ impl Draft {
             .and_then(|()| config.check_security())
             .and_then(|()| self.history.check(&config))
             .and_then(|()| config.check_effects())
+            .and_then(|()| gaps::check(&config, self.history.is_kafka_plaintext()))
             .map_err(ConfigError::Contradiction)?;
         check_addresses(&config)?;
         if !config.given.contains_key("max.in.flight.bytes.per.connection") {
@@ -214,6 +208,30 @@ impl Draft {
             tracing::warn!("{conflict}");
         }
         Ok(config)
+    }
+}
+
+/// Leaves out what may be a secret.
+fn bad_value((key, name): (&Key, &str), value: &str, from: Source, reason: String) -> ConfigError {
+    // A password may have spaces.
+    let word = value.replace(char::is_whitespace, "");
+    let (value, reason) = match redact(&word) {
+        _ if key.value_type == ValueType::Password && !value.is_empty() => ("[hidden]".to_owned(), reason),
+        shown if shown == word => (value.to_owned(), reason),
+        // The reason may quote any piece of the value.
+        shown => {
+            let reason = key.set(&mut Draft::default(), &shown).err();
+            (
+                shown,
+                reason.unwrap_or_else(|| "its hidden part is malformed".to_owned()),
+            )
+        }
+    };
+    ConfigError::BadValue {
+        key: name.to_owned(),
+        value,
+        from,
+        reason,
     }
 }
 

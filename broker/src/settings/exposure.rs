@@ -1,9 +1,9 @@
 //! Security settings that protect less than they seem to. A setting with no effect at all fails startup.
 
-use super::listeners::{ADMIN, CONTROLLER, NATIVE, canonical};
+use super::listeners::{CONTROLLER, NATIVE, canonical};
 use super::oauth::Endpoint;
-use super::security::{CLUSTER_NAME, MAP, Policy, REAUTH, has_authorizer, split_override};
-use super::{Config, MetadataChoice, is_loopback};
+use super::security::{CLUSTER_NAME, CRL, MAP, NONE, Policy, REAUTH, has_authorizer, split_override};
+use super::{Config, is_loopback};
 
 /// A weakness that may be intended, and its remedy.
 #[derive(Debug)]
@@ -24,16 +24,18 @@ type Need = (&'static str, fn(&Policy) -> bool);
 
 fn need_of(key: &str, value: &str, is_override: bool) -> Option<Need> {
     match (key, value) {
+        (CRL, NONE) => None,
         // As in Kafka, SASL listeners do not inherit it.
         ("ssl.client.auth", "required") if !is_override => Some((
             "SSL (one with SASL_SSL needs listener.name.NAME.ssl.client.auth)",
             |policy| policy.protocol.tls && (!policy.protocol.sasl || policy.authenticates_by_certificate()),
         )),
-        ("ssl.client.auth", "required")
-        | ("ssl.keystore.location" | "ssl.certificate.location" | "ssl.crl.location", _) => {
+        ("ssl.client.auth", "required") | ("ssl.keystore.location" | "ssl.certificate.location" | CRL, _) => {
             Some(("SSL or SASL_SSL", |policy| policy.protocol.tls))
         }
-        ("sasl.enabled.mechanisms", _) => Some(("SASL_SSL", |policy| policy.protocol.sasl)),
+        ("sasl.enabled.mechanisms" | "sasl.bootstrap.username", _) => {
+            Some(("SASL_SSL", |policy| policy.protocol.sasl))
+        }
         ("sasl.oauthbearer.jwks.endpoint.url", _) => {
             Some(("SASL, and OAUTHBEARER in sasl.enabled.mechanisms", |policy| {
                 policy.tokens().is_some()
@@ -72,9 +74,14 @@ impl Config {
         Err(
             if is("allow.everyone.if.no.acl.found", "false") && !has_authorizer(given) {
                 "allow.everyone.if.no.acl.found=false would have no effect; set authorizer.class.name=StandardAuthorizer, or remove it".to_owned()
+            } else if has("super.users") && !has_authorizer(given) {
+                "super.users would have no effect, and every client all rights; set authorizer.class.name=StandardAuthorizer, or remove it".to_owned()
             } else if has("etcd.password") && !has("etcd.username") {
                 "etcd.password would have no effect; set etcd.username too".to_owned()
-            } else if has(CLUSTER_NAME) && self.is_clustered() && !Policy::of(given, NATIVE).protocol.tls {
+            } else if self.settings().cluster_name.is_some()
+                && self.is_clustered()
+                && !Policy::of(given, NATIVE).protocol.tls
+            {
                 format!("{CLUSTER_NAME} would have no effect; give {NATIVE} and {CONTROLLER} SSL in {MAP}")
             } else {
                 return Ok(());
@@ -95,25 +102,11 @@ impl Config {
     /// The weaknesses to warn of at startup, apart from plaintext listeners.
     pub(crate) fn exposures(&self) -> Vec<Exposure> {
         let all = [
-            self.anonymous_listeners(),
             self.unchecked_certificates(),
-            self.idle_super_users(),
-            self.plaintext_etcd(),
             self.plaintext_logins(),
             self.plaintext_keys(),
         ];
         all.into_iter().flatten().collect()
-    }
-
-    /// For `doctor` only: it does no harm to a cluster with a CA of its own.
-    pub(crate) fn unnamed_cluster(&self) -> Option<Exposure> {
-        let has_tls = self.is_clustered() && Policy::of(&self.given, NATIVE).protocol.tls;
-        (has_tls && !self.given.contains_key(CLUSTER_NAME)).then(|| {
-            exposure(
-                "a broker of any cluster with the same CA has every right here",
-                format!("put URI:urn:ringfence:broker:NAME:ID into the brokers' certificates, then set {CLUSTER_NAME}=NAME"),
-            )
-        })
     }
 
     /// The names of the open listeners for which `test` holds.
@@ -121,18 +114,6 @@ impl Config {
         let policies = self.policies().into_iter().map(|(policy, _)| policy);
         let names: Vec<String> = policies.filter(test).map(|policy| policy.name).collect();
         (!names.is_empty()).then(|| names.join(", "))
-    }
-
-    fn anonymous_listeners(&self) -> Option<Exposure> {
-        let serves_records = |policy: &Policy| ![ADMIN, CONTROLLER].contains(&&*policy.name);
-        let guarded = self.listeners_where(|policy| serves_records(policy) && policy.authenticates())?;
-        let open = self.listeners_where(|policy| serves_records(policy) && !policy.authenticates())?;
-        (!has_authorizer(&self.given)).then(|| {
-            exposure(
-                format!("clients must authenticate on {guarded}, but on {open} anybody can read, write and set passwords"),
-                "require authentication there too, or set authorizer.class.name=StandardAuthorizer",
-            )
-        })
     }
 
     fn unchecked_certificates(&self) -> Option<Exposure> {
@@ -146,19 +127,6 @@ impl Config {
             format!("ssl.client.auth=required does not apply to the SASL listeners {skipping}"),
             "set listener.name.NAME.ssl.client.auth for each",
         ))
-    }
-
-    fn idle_super_users(&self) -> Option<Exposure> {
-        let is_set = self
-            .given
-            .get("super.users")
-            .is_some_and(|users| !users.is_empty());
-        (is_set && !has_authorizer(&self.given)).then(|| {
-            exposure(
-                "super.users is set, but without an authorizer every client has all rights",
-                "set authorizer.class.name=StandardAuthorizer",
-            )
-        })
     }
 
     fn plaintext_logins(&self) -> Option<Exposure> {
@@ -184,21 +152,5 @@ impl Config {
             ),
             "use https in sasl.oauthbearer.jwks.endpoint.url",
         ))
-    }
-
-    fn plaintext_etcd(&self) -> Option<Exposure> {
-        let MetadataChoice::Etcd(etcd) = &self.metadata else {
-            return None;
-        };
-        let remote = etcd.endpoints.iter().find(|endpoint| !is_loopback(endpoint))?;
-        let has_secrets = etcd.user.is_some()
-            || has_authorizer(&self.given)
-            || self.listeners_where(|it| it.protocol.sasl).is_some();
-        (has_secrets && etcd.tls.is_none()).then(|| {
-            exposure(
-                format!("credentials and ACLs travel to etcd at {remote} in plaintext"),
-                "set etcd.ssl.ca",
-            )
-        })
     }
 }

@@ -19,6 +19,8 @@ const INTERNAL_LISTENERS: [&str; 3] = [
 pub(super) struct History {
     /// The names in each value of `listeners`.
     lists: Vec<(Source, Vec<String>)>,
+    /// One of them calls the default listener PLAINTEXT.
+    is_kafka_plaintext: bool,
     /// Listeners that some protocol map has secured.
     secured: BTreeSet<String>,
     /// Settings of Kafka that have no effect here.
@@ -30,6 +32,8 @@ impl History {
     pub(super) fn note(&mut self, key: &str, value: &str, from: Source) {
         if key == "listeners" {
             self.lists.push((from, listeners::names(value)));
+            self.is_kafka_plaintext |=
+                list(value).any(|it| it.to_ascii_uppercase().starts_with("PLAINTEXT:"));
         } else if key == MAP {
             let entries = protocol_map(value).into_iter().flatten();
             let secured = entries.filter(|(_, protocol)| protocol.is_secured());
@@ -45,6 +49,10 @@ impl History {
     pub(super) fn only_flags(&self) -> Option<Vec<String>> {
         let names = self.lists.iter().flat_map(|(_, names)| names).cloned();
         (self.lists.iter().all(|(from, _)| *from == Source::Flag)).then(|| names.collect())
+    }
+
+    pub(super) fn is_kafka_plaintext(&self) -> bool {
+        self.is_kafka_plaintext
     }
 
     pub(super) fn check(&self, config: &Config) -> Result<(), String> {

@@ -22,6 +22,7 @@ mod exposure;
 pub(crate) mod file;
 pub(crate) mod forecast;
 mod foreign;
+mod gaps;
 pub(crate) mod goal;
 pub(crate) mod group;
 pub(crate) mod held;
@@ -40,6 +41,8 @@ pub(crate) mod min_isr;
 pub(crate) mod oauth;
 mod parse;
 pub(crate) mod principal_rules;
+pub(crate) mod protection;
+mod redaction;
 pub(crate) mod security;
 #[cfg(test)]
 mod security_tests;
@@ -65,6 +68,7 @@ pub(crate) use inert::LOG_DIRS_THROTTLE;
 pub use key::Key;
 pub use keys::KEYS;
 pub use layer::{Layer, Source};
+pub(crate) use redaction::redact;
 pub(crate) use topic::{
     CHOSEN_RETENTION, COMMIT_RULE, Holder, Inheritance, Inherited, MAX_MESSAGE_BYTES, RECORD_LIMIT,
     ValueSource,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use hyper::Uri;
 
 use super::key::Key;
+use super::redact;
 use super::security::{Settings, list};
 
 pub(crate) const PREFIX: &str = "sasl.oauthbearer.";
@@ -41,7 +42,7 @@ impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Endpoint::File(path) => path.display().fmt(f),
-            Endpoint::Http(uri) => uri.fmt(f),
+            Endpoint::Http(uri) => redact(&uri.to_string()).fmt(f),
         }
     }
 }

@@ -98,6 +98,9 @@ pub(super) fn metadata(text: &str) -> Result<MetadataChoice, String> {
         "embedded" => Ok(MetadataChoice::Embedded),
         _ => match text.parse() {
             Ok(etcd) => Ok(MetadataChoice::Etcd(etcd)),
+            Err(_) if text.contains('@') => {
+                Err("credentials belong in etcd.username and etcd.password".to_owned())
+            }
             Err(error) => Err(format!("expected 'embedded' or the address of etcd: {error}")),
         },
     }

@@ -1,6 +1,7 @@
 //! The security settings of listeners, and the rules between them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use super::listeners::{ADMIN, CONTROLLER, KAFKA, NATIVE, canonical, shard_listener_names};
@@ -15,6 +16,10 @@ pub(crate) type Settings = BTreeMap<String, String>;
 pub(super) const MAP: &str = "listener.security.protocol.map";
 pub(super) const REAUTH: &str = "connections.max.reauth.ms";
 pub(super) const CLUSTER_NAME: &str = "security.cluster.name";
+pub(super) const AUTHORIZER: &str = "authorizer.class.name";
+pub(crate) const CRL: &str = "ssl.crl.location";
+/// The value that turns a protection off. An empty one could be an unset variable of a template.
+pub(crate) const NONE: &str = "none";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct SecurityProtocol {
@@ -34,6 +39,13 @@ impl SecurityProtocol {
 
     pub(super) fn is_secured(self) -> bool {
         self.tls || self.sasl
+    }
+}
+
+impl fmt::Display for SecurityProtocol {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let login = if self.sasl { "SASL_" } else { "" };
+        write!(f, "{login}{}", if self.tls { "SSL" } else { "PLAINTEXT" })
     }
 }
 
@@ -99,13 +111,13 @@ pub(super) fn principals(text: &str) -> Result<(), String> {
         .ok_or_else(|| "expected User:NAME, separated by semicolons".to_owned())
 }
 
-pub(super) fn cluster_name(name: &str) -> Result<(), String> {
+pub(super) fn cluster_name(name: &str) -> Result<Option<String>, String> {
     let is_valid = !name.is_empty()
         && name
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
     is_valid
-        .then_some(())
+        .then(|| (name != NONE).then(|| name.to_owned()))
         .ok_or_else(|| "expected letters, digits, '.', '-' and '_'".to_owned())
 }
 
@@ -125,7 +137,7 @@ pub(super) fn authorizer(class: &str) -> Result<(), String> {
         ""
         | "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
         | "kafka.security.authorizer.AclAuthorizer" => Ok(()),
-        other => one_of(other, &["StandardAuthorizer"]),
+        other => one_of(other, &["StandardAuthorizer", NONE]),
     }
 }
 
@@ -140,6 +152,11 @@ pub(super) fn split_override(key: &str) -> Option<(&str, &str)> {
     is_overridable(key).then_some((listener, key))
 }
 
+/// The name under which a listener's own value of `key` is kept.
+pub(super) fn own_key(listener: &str, key: &str) -> String {
+    format!("listener.name.{}.{key}", canonical(listener).to_lowercase())
+}
+
 pub(super) fn is_overridable(key: &str) -> bool {
     key.starts_with("ssl.")
         || key.starts_with(oauth::PREFIX)
@@ -149,8 +166,8 @@ pub(super) fn is_overridable(key: &str) -> bool {
 
 pub(crate) fn has_authorizer(settings: &Settings) -> bool {
     settings
-        .get("authorizer.class.name")
-        .is_some_and(|class| !class.is_empty())
+        .get(AUTHORIZER)
+        .is_some_and(|class| !class.is_empty() && class != NONE)
 }
 
 /// Name and password.
@@ -177,6 +194,20 @@ pub(crate) fn brokers_use_tls(settings: &Settings) -> bool {
         .map_or(Policy::of(settings, NATIVE).protocol.tls, |name| {
             name != "PLAINTEXT"
         })
+}
+
+/// Whether the map, or a name such as `SSL`, gives the listener's protocol. Kafka's default entry is no choice.
+pub(super) fn states_protocol(settings: &Settings, name: &str) -> bool {
+    let entries = settings.get(MAP).into_iter().flat_map(|map| list(map));
+    let mut chosen = entries.filter(|entry| !entry.eq_ignore_ascii_case("PLAINTEXT:PLAINTEXT"));
+    chosen.any(|entry| entry.split_once(':').is_some_and(|(of, _)| canonical(of) == name))
+        || SecurityProtocol::named(name).is_ok()
+}
+
+/// The protocol map with further entries, for messages.
+pub(super) fn map_with(settings: &Settings, entries: impl Iterator<Item = String>) -> String {
+    let given = settings.get(MAP).into_iter().flat_map(|map| list(map));
+    Vec::from_iter(given.map(str::to_owned).chain(entries)).join(",")
 }
 
 fn protocol_of(settings: &Settings, name: &str) -> Option<SecurityProtocol> {

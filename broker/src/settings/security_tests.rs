@@ -3,11 +3,14 @@
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStringExt;
 
+use super::protection::Protection;
 use super::security::{ClientAuth, Policy};
 use super::*;
 
 const TLS: &str = "ssl.keystore.location=k\nssl.truststore.location=t\n";
 const MAP: &str = "listener.security.protocol.map";
+const OPEN: &str = "NATIVE:PLAINTEXT,ADMIN:PLAINTEXT";
+const AUTHORIZER: &str = "authorizer.class.name=StandardAuthorizer";
 const CLUSTER: &str = "metadata.store=etcd://localhost\n";
 
 fn pairs(text: &str) -> impl Iterator<Item = (String, String)> {
@@ -41,7 +44,7 @@ fn the_environment_sets_a_listeners_own_settings() {
     ] {
         let own = listener.to_lowercase();
         let file = format!(
-            "{TLS}listeners={listener}://localhost:1\n{MAP}={listener}:SSL\nlistener.name.{own}.ssl.client.auth=none"
+            "{TLS}listeners={listener}://localhost:1\n{MAP}={listener}:SSL,{OPEN}\nlistener.name.{own}.ssl.client.auth=none"
         );
         let config = build(
             &file,
@@ -120,12 +123,13 @@ fn the_listeners_of_the_image_are_a_default() {
         "KAFKA:1 NATIVE:9192 ADMIN:9644"
     );
     assert_eq!(public("listeners=KAFKA://:1", ""), "KAFKA:1");
+    let secured = format!("{TLS}{MAP}={OPEN}");
     assert_eq!(
-        public(&format!("{TLS}listeners=SASL_SSL://:9093"), ""),
+        public(&format!("{secured}\nlisteners=SASL_SSL://:9093"), ""),
         "SASL_SSL:9093"
     );
-    assert_eq!(public(TLS, "listeners=SASL_SSL://:9093"), "SASL_SSL:9093");
-    assert_eq!(public(&format!("{TLS}{MAP}=KAFKA:SASL_SSL"), ""), "KAFKA:9092");
+    assert_eq!(public(&secured, "listeners=SASL_SSL://:9093"), "SASL_SSL:9093");
+    assert_eq!(public(&format!("{secured},KAFKA:SASL_SSL"), ""), "KAFKA:9092");
 }
 
 #[test]
@@ -146,9 +150,9 @@ fn merging_sources_opens_no_port() {
         build(&secured, "LISTENERS=KAFKA://:1", ""),
         "adds the plaintext KAFKA",
     );
-    build(&secured, "LISTENERS=KAFKA://:1,SSL://:2", "").unwrap();
+    build(&secured, "LISTENERS=PLAINTEXT://:1,SSL://:2", "").unwrap();
     build(&plain, "LISTENERS=KAFKA://:1,SSL://:2", "").unwrap();
-    build(&secured, "", "listeners=KAFKA://:1").unwrap();
+    build(&secured, "", "listeners=PLAINTEXT://:1").unwrap();
     let mapped = format!("{TLS}{MAP}=KAFKA:SSL");
     assert_refused(build(&mapped, "", &format!("{MAP}=ADMIN:SSL")), "lacks KAFKA");
     build(&mapped, "", &format!("{MAP}=ADMIN:SSL,KAFKA:PLAINTEXT")).unwrap();
@@ -160,6 +164,11 @@ fn a_setting_without_effect_is_refused() {
         (TLS.to_owned(), "ssl.keystore.location would have no effect"),
         ("ssl.client.auth=required".to_owned(), "ssl.client.auth would"),
         ("sasl.enabled.mechanisms=PLAIN".to_owned(), "SASL_SSL"),
+        (
+            "sasl.bootstrap.username=a\nsasl.bootstrap.password=b".to_owned(),
+            "SASL_SSL",
+        ),
+        ("super.users=User:admin".to_owned(), AUTHORIZER),
         (
             format!("{TLS}{MAP}=KAFKA:SASL_SSL\nssl.client.auth=required"),
             "listener.name.NAME.ssl.client.auth",
@@ -203,8 +212,10 @@ fn a_setting_without_effect_is_refused() {
 }
 
 #[test]
-fn what_protects_only_in_part_is_warned_of() {
-    let found = |file: String| {
+fn a_certificate_that_only_some_listeners_require_is_warned_of() {
+    let found = |more: &str| {
+        let file =
+            format!("{TLS}{MAP}=KAFKA:SASL_SSL,NATIVE:SSL,ADMIN:SSL\nssl.client.auth=required\n{more}");
         Vec::from_iter(
             build(&file, "", "")
                 .unwrap()
@@ -213,26 +224,139 @@ fn what_protects_only_in_part_is_warned_of() {
                 .map(|it| it.found),
         )
     };
-    let remote = "metadata.store=etcd://192.0.2.1\nlisteners=NATIVE://:1,CONTROLLER://:2\n";
-    for (file, part) in [
-        (format!("{TLS}{MAP}=KAFKA:SASL_SSL"), "on NATIVE anybody"),
+    assert!(matches!(&found("")[..], [only] if only.contains("SASL listeners KAFKA")));
+    assert!(found("listener.name.kafka.ssl.client.auth=required").is_empty());
+}
+
+#[test]
+fn a_gap_is_refused_with_the_line_that_closes_it() {
+    let between = format!("{TLS}{MAP}=NATIVE:SSL,CONTROLLER:SSL");
+    let remote = format!(
+        "metadata.store=etcd://localhost,192.0.2.1\nlisteners=NATIVE://:1,CONTROLLER://:2\nsecurity.cluster.name=a\n{between},KAFKA:SSL,ADMIN:SSL"
+    );
+    let trusted = "etcd.plaintext.allowed=true".to_owned();
+    for (file, line) in [
         (
-            format!("{TLS}{MAP}=KAFKA:SASL_SSL,NATIVE:SSL\nssl.client.auth=required"),
-            "SASL listeners KAFKA",
+            "listeners=SASL_PLAINTEXT://localhost:1".to_owned(),
+            format!("{MAP}=NATIVE:SASL_PLAINTEXT,ADMIN:SASL_PLAINTEXT"),
         ),
-        ("super.users=User:admin".to_owned(), "without an authorizer"),
         (
-            format!("{remote}etcd.username=a\netcd.password=b"),
-            "in plaintext",
+            format!("{TLS}listeners=PLAINTEXT://:1,SSL://:2\nssl.client.auth=required"),
+            format!("{MAP}=NATIVE:SSL,ADMIN:SSL"),
+        ),
+        (
+            format!("{TLS}{MAP}=PLAINTEXT:PLAINTEXT,ADMIN:SASL_SSL,NATIVE:PLAINTEXT"),
+            format!("{MAP}=PLAINTEXT:PLAINTEXT,ADMIN:SASL_SSL,NATIVE:PLAINTEXT,KAFKA:SASL_SSL"),
+        ),
+        (
+            format!("{TLS}listeners=SSL://:1,NATIVE://:2"),
+            format!("{MAP}=NATIVE:SSL"),
+        ),
+        (
+            format!("{CLUSTER}{TLS}listeners=SASL_SSL://:1\nsecurity.cluster.name=none"),
+            format!("{MAP}=NATIVE:SASL_SSL,ADMIN:SASL_SSL,CONTROLLER:SSL"),
+        ),
+        (
+            format!("{CLUSTER}{between}\nsecurity.cluster.name=a"),
+            format!("{MAP}=NATIVE:SSL,CONTROLLER:SSL,KAFKA:SSL,ADMIN:SSL"),
+        ),
+        (
+            format!("{TLS}{MAP}=KAFKA:SASL_SSL,NATIVE:SSL,ADMIN:PLAINTEXT\nssl.client.auth=none"),
+            "listener.name.native.ssl.client.auth=required".to_owned(),
+        ),
+        (
+            format!("{CLUSTER}{between},KAFKA:SSL,ADMIN:SSL"),
+            "security.cluster.name=NAME".to_owned(),
+        ),
+        (format!("{remote}\n{AUTHORIZER}"), trusted.clone()),
+        (format!("{remote}\nssl.client.auth=required"), trusted.clone()),
+        (format!("{remote}\netcd.username=a"), trusted),
+    ] {
+        assert_refused(build(&file, "", ""), &line);
+        build(&format!("{file}\n{line}"), "", "").unwrap();
+    }
+    for file in [
+        String::new(),
+        format!("{TLS}listeners=SSL://:1"),
+        format!("{MAP}=KAFKA:SASL_PLAINTEXT,{OPEN}"),
+        format!("{remote}\n{AUTHORIZER}\netcd.ssl.ca=c"),
+        remote,
+    ] {
+        build(&file, "", "").unwrap();
+    }
+}
+
+#[test]
+fn only_a_setting_takes_a_protection_away() {
+    let mutual = format!("{TLS}{MAP}=KAFKA:SSL,{OPEN}\nssl.client.auth=required");
+    let logins = format!("{TLS}{MAP}=KAFKA:SASL_SSL,{OPEN}");
+    let no_certificate = "listener.name.kafka.ssl.client.auth=none".to_owned();
+    let plaintext = format!("{MAP}=KAFKA:PLAINTEXT");
+    let restart = |before: &str, after: &str| {
+        let [before, after] = [before, after].map(|file| build(file, "", "").unwrap());
+        Protection::of(&before).check_successor(&after).map(|()| after)
+    };
+    for (before, after, line) in [
+        (logins.clone(), String::new(), plaintext.clone()),
+        (
+            format!("{TLS}listeners=SSL://:1"),
+            "listeners=PLAINTEXT://:1".to_owned(),
+            plaintext,
+        ),
+        (
+            mutual.clone(),
+            format!("{TLS}{MAP}=KAFKA:SSL"),
+            no_certificate.clone(),
+        ),
+        (
+            format!("{logins}\nlistener.name.kafka.ssl.client.auth=required"),
+            logins.clone(),
+            no_certificate,
+        ),
+        (
+            format!("{mutual}\nssl.crl.location=l"),
+            mutual.clone(),
+            "listener.name.kafka.ssl.crl.location=none".to_owned(),
+        ),
+        (
+            AUTHORIZER.to_owned(),
+            "authorizer.class.name=".to_owned(),
+            "authorizer.class.name=none".to_owned(),
         ),
     ] {
-        let found = found(file);
-        assert!(matches!(&found[..], [only] if only.contains(part)), "{found:?}");
+        restart(&before, &before).unwrap();
+        restart(&after, &before).unwrap();
+        assert_refused(restart(&before, &after), &line);
+        restart(&before, &format!("{after}\n{line}")).unwrap();
     }
-    assert!(found(format!("{TLS}{MAP}=KAFKA:SASL_SSL,NATIVE:SASL_SSL")).is_empty());
-    let cluster = format!("{CLUSTER}{TLS}{MAP}=NATIVE:SSL,CONTROLLER:SSL");
-    let is_advised = |flags| build(&cluster, "", flags).unwrap().unnamed_cluster().is_some();
-    assert_eq!(["", "security.cluster.name=prod"].map(is_advised), [true, false]);
+    for (before, after) in [
+        (&mutual, logins.clone()),
+        (&logins, mutual.clone()),
+        (&logins, format!("{TLS}listeners=SASL_SSL://:1\n{MAP}={OPEN}")),
+    ] {
+        restart(before, &after).unwrap();
+    }
+}
+
+#[test]
+fn a_refused_value_is_shown_without_its_secret() {
+    for line in [
+        "metadata.store=etcd://root:hunter2@a:1",
+        "metadata.store=etcd://root:hunter2/x, y@a:1",
+        "metadata.store=root:hunter2@a:1",
+        "listeners=KAFKA://me:hunter2@localhost:x",
+        "remote.storage.url=s3://id:hunter2/x@bucket/a",
+        "remote.storage.url=az://a/b?sig=hunter2",
+        "remote.storage.url=AccountName=a;AccountKey=hunter2",
+        "sasl.oauthbearer.jwks.endpoint.url=https://me:hunter2@a/keys",
+        "etcd.password=${hunter2}",
+    ] {
+        let error = build(line, "", "").unwrap_err();
+        assert!(
+            error.contains("[hidden]") && !error.contains("hunter2"),
+            "{error}"
+        );
+    }
 }
 
 #[test]

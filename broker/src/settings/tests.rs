@@ -245,6 +245,7 @@ fn settings_outside_config_are_typed_too() {
         ("group.max.size", "7"),
         ("offsets.retention.minutes", "1h"),
         ("etcd.compaction", "never"),
+        ("authorizer.class.name", "StandardAuthorizer"),
         ("super.users", "User:a; User:b"),
         ("num.partitions", "3"),
     ])

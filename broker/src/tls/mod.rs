@@ -38,13 +38,13 @@ use x509_cert::time::Time;
 
 use crate::ordered::SharedSort;
 use crate::settings::etcd::EtcdTls;
-use crate::settings::security::{ClientAuth, Settings, list};
+use crate::settings::security::{CRL, ClientAuth, NONE, Settings, list};
 use certificate::Certificate;
 use files::{Source, to_pem};
 pub(crate) use identity::BrokerNames;
 pub(crate) use outside::with_host_authorities;
 use revocation::Revocations;
-use trust::Truststore;
+pub(crate) use trust::Truststore;
 use violation::Violation;
 
 /// How often certificate files are checked for changes.
@@ -207,7 +207,9 @@ impl Material {
             key_location(settings).map(source),
             location(settings, &["ssl.truststore.location", "ssl.ca.location"]).map(source),
         )?;
-        let lists = location(settings, &["ssl.crl.location"]).map(source);
+        let lists = location(settings, &[CRL])
+            .filter(|path| *path != Path::new(NONE))
+            .map(source);
         Ok(Material {
             revoked: lists.map_or(Ok(Vec::new()), Source::revocation_lists)?,
             versions: versions

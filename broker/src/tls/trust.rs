@@ -95,6 +95,13 @@ impl Truststore {
         }
     }
 
+    /// `chain` begins with the client's own certificate.
+    pub(crate) fn admits_client(&self, chain: &[CertificateDer<'_>], time: UnixTime) -> bool {
+        chain
+            .split_first()
+            .is_some_and(|(own, issuers)| self.verify(own, issuers, Role::Client, time).is_ok())
+    }
+
     fn verify(
         &self,
         presented: &CertificateDer<'_>,

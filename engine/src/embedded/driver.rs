@@ -1,6 +1,7 @@
 //! The engine's thread: owns the directory's lock, the ring and the logs.
 
 use std::fs::{self, File, TryLockError};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::AcqRel};
@@ -153,8 +154,13 @@ pub(super) fn lock(dir: &Path) -> Result<Lock, EngineError> {
     if dir.join("node.meta").try_exists().map_err(open_error(dir))? {
         return Err(EngineError::BrokerDirectory(dir.to_owned()));
     }
-    let file =
-        create_durably(dir).and_then(|()| File::options().append(true).create(true).open(dir.join("lock")));
+    let file = create_durably(dir).and_then(|()| {
+        File::options()
+            .append(true)
+            .create(true)
+            .mode(0o640)
+            .open(dir.join("lock"))
+    });
     let file = file.map_err(open_error(dir))?;
     match file.try_lock() {
         Ok(()) => Ok(Lock(file)),
@@ -166,7 +172,7 @@ pub(super) fn lock(dir: &Path) -> Result<Lock, EngineError> {
 fn create_durably(dir: &Path) -> io::Result<()> {
     let dir = std::path::absolute(dir)?;
     let missing = dir.ancestors().take_while(|path| !path.exists()).count();
-    fs::create_dir_all(&dir)?;
+    fs::DirBuilder::new().recursive(true).mode(0o750).create(&dir)?;
     dir.ancestors()
         .skip(1)
         .take(missing)

@@ -93,6 +93,13 @@ spec:
             - { name: EXTERNAL_PORT, value: {{ quote $external.port }} }
             {{- end }}
             {{- end }}
+            # These two are not in the file, which pods of the previous image read too during an upgrade.
+            {{- with .Values.tls.clusterName }}
+            - { name: RINGFENCE_SECURITY_CLUSTER_NAME, value: {{ quote . }} }
+            {{- end }}
+            {{- if .Values.etcd.allowPlaintext }}
+            - { name: RINGFENCE_ETCD_PLAINTEXT_ALLOWED, value: "true" }
+            {{- end }}
             - name: RINGFENCE_BOOTSTRAP
               value: {{ $host }}:9192
             {{- if .Values.tls.secret }}

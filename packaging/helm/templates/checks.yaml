@@ -51,6 +51,15 @@
   {{- end }}
 {{- end }}
 
+{{- if and .Values.tls.secret (not .Values.tls.clusterName) (not (get .Values.config "security.cluster.name")) }}
+  {{- fail "a broker of any cluster with the same CA would have every right; set tls.clusterName to the NAME in the certificates' URI:urn:ringfence:broker:NAME:ID, or to none if the CA serves this cluster alone" }}
+{{- end }}
+{{- $hasAuthorizer := not (has (get .Values.config "authorizer.class.name") (list "" "none")) }}
+{{- $hasSecrets := or .Values.tls.sasl $hasAuthorizer (eq (get .Values.config "ssl.client.auth") "required") (get .Values.config "etcd.username") }}
+{{- if and $hasSecrets (not (or .Values.etcd.tlsSecret .Values.etcd.allowPlaintext)) }}
+  {{- fail "credentials and ACLs would travel to etcd in plaintext; set etcd.tlsSecret, or on a trusted network etcd.allowPlaintext=true" }}
+{{- end }}
+
 {{- $managed := dict "node.id" "replicas" "broker.id" "replicas" "log.dirs" "volumes" "log.dir" "volumes" "broker.rack" "rack"
   "listeners" "external" "advertised.listeners" "advertisedKafka" "metadata.store" "etcd" "io.driver" "seccompProfile" }}
 {{- range $key, $value := .Values.config }}

@@ -78,6 +78,11 @@ impl Release {
     fn with_all_features(self, setup: Setup, ca: &Authority) -> Setup {
         match self {
             Release::First => setup,
+            // It refuses the key in its file, and ignores the variable.
+            Release::Second => keyed::eager(setup)
+                .secure(ca)
+                .without("security.cluster.name")
+                .wrapper(&["env", "RINGFENCE_SECURITY_CLUSTER_NAME=tests"]),
             _ => keyed::eager(setup).secure(ca),
         }
     }

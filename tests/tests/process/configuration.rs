@@ -76,7 +76,8 @@ fn doctor_checks_the_broker_of_the_file() {
             "sasl.plaintext.allowed.listeners",
         ),
         (
-            "listeners=SASL_PLAINTEXT://:0\nsasl.plaintext.allowed.listeners=SASL_PLAINTEXT",
+            "listeners=SASL_PLAINTEXT://:0\nsasl.plaintext.allowed.listeners=SASL_PLAINTEXT\n\
+             listener.security.protocol.map=NATIVE:SASL_PLAINTEXT,ADMIN:SASL_PLAINTEXT",
             0,
             "can read passwords",
         ),

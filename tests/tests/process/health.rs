@@ -92,7 +92,10 @@ fn only_a_broker_that_never_had_token_keys_stops_a_rollout() {
     let f = Fixture::with(|setup| {
         setup
             .small()
-            .text("listener.security.protocol.map", "KAFKA:SASL_PLAINTEXT")
+            .text(
+                "listener.security.protocol.map",
+                "KAFKA:SASL_PLAINTEXT,NATIVE:PLAINTEXT,ADMIN:PLAINTEXT",
+            )
             .text("sasl.enabled.mechanisms", "OAUTHBEARER")
             .text("sasl.oauthbearer.jwks.endpoint.url", &url)
             .text("sasl.oauthbearer.jwks.endpoint.refresh.ms", 1000)

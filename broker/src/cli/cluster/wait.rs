@@ -47,7 +47,10 @@ impl Wait {
         let subject = self
             .broker
             .map_or_else(|| "the cluster".to_owned(), |node| format!("broker {node}"));
-        let mut reason = format!("{} does not respond", self.remote.bootstrap);
+        let mut reason = format!(
+            "{} does not respond",
+            crate::settings::redact(&self.remote.bootstrap)
+        );
         let Ok(result) = tokio::time::timeout(limit, self.poll(&mut reason)).await else {
             return Err(CliError::failed(format!(
                 "{subject} is not in sync after {}: {reason}; see `ringfence cluster`, or raise --timeout",

@@ -26,7 +26,9 @@ use ringfence_engine::io::probe::{self, Finding, Needs, Verdict};
 use serde_json::{Value, json};
 
 use super::output::{self, CliError, line};
+use crate::server::datadir::drives::find_home;
 use crate::server::datadir::{self, layout};
+use crate::server::protection::ProtectionGate;
 use crate::server::runtime::{check_sizes, examine_host, needed_descriptors};
 use crate::server::sizing::{Machine, default_shards};
 use crate::server::tls::Certificates;
@@ -217,12 +219,18 @@ impl Doctor {
             fix: fix.to_owned(),
             ..finding("security", verdict, found)
         });
-        let exposures = config.exposures().into_iter().chain(config.unnamed_cluster());
-        let exposures = exposures.map(|Exposure { found, fix }| Finding {
-            fix,
-            ..finding("exposure", Verdict::Warn, found)
-        });
-        summary.into_iter().chain(exposures).collect()
+        let exposures = config
+            .exposures()
+            .into_iter()
+            .map(|Exposure { found, fix }| Finding {
+                fix,
+                ..finding("exposure", Verdict::Warn, found)
+            });
+        // Without a file, the security settings may be in flags that are unknown here.
+        let home = self.config.as_ref().and_then(|_| find_home(config));
+        let refusal = home.and_then(|home| ProtectionGate::open(&home, config).err());
+        let refusal = refusal.map(|it| finding("security", Verdict::Fail, it.to_string()));
+        refusal.or(summary).into_iter().chain(exposures).collect()
     }
 }
 

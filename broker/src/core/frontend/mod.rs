@@ -46,7 +46,7 @@ use crate::core::message::{Handover, LoginCall, Message, SecurityEvent};
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::replica::leader::FollowerIdentity as Replica;
 use crate::core::scenario::ArmedScenarios;
-use crate::core::security::{Access, Authorizer, LogBudget};
+use crate::core::security::{Access, Authorizer, LogBudget, SecurityState};
 use crate::core::share::{ShareIo, ShareIoResult, ShareMessage, ShareResult};
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
@@ -353,6 +353,7 @@ impl Frontend {
                 self.authorizer
                     .iter_mut()
                     .for_each(|authorizer| authorizer.update(&state));
+                self.end_revoked_access(&state, cx.out);
                 self.metering.on_new_quotas(cx, &mut self.listener);
             }
             SecurityEvent::Identified {
@@ -383,6 +384,28 @@ impl Frontend {
                 }
             }
             SecurityEvent::AdminDone { conn, seq, response } => self.respond_kafka(cx, conn, seq, response),
+        }
+    }
+
+    /// A connection still gets the responses to its requests in progress, one of which may have changed its password.
+    fn end_revoked_access(&mut self, state: &SecurityState, out: &mut Outbox) {
+        let states = self.listener.states_mut();
+        let revoked = states.filter_map(|(conn, it)| it.session.end_if_revoked(state).then_some(conn));
+        let revoked = Vec::from_iter(revoked);
+        if !revoked.is_empty() {
+            tracing::info!(
+                count = revoked.len(),
+                "closing connections whose user was deleted or has a new password"
+            );
+        }
+        for conn in revoked {
+            self.listener.end_of_input(conn, &mut out.net);
+            self.end_waits(Some(conn), out);
+        }
+        // A parked fetch would return later records under the earlier ACLs.
+        if self.authorizer.is_some() {
+            self.router.hurry_fetches(None, out);
+            self.kafka.sessions().hurry(&mut self.listener, None);
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ringfence_engine::types::Now;
 
-use crate::core::security::sasl::{Check, SaslError, Server, ServerStep, Verified};
+use crate::core::security::sasl::{Check, LoginCredential, SaslError, Server, ServerStep, Verified};
 use crate::core::security::{Caller, Identity, SecurityState};
 use crate::protocol::kafka::security::SaslHandshakeResponse;
 use crate::protocol::sasl::Mechanism;
@@ -28,7 +28,7 @@ enum Stage {
     Authenticated,
 }
 
-/// Empty before the TLS handshake completes and after a failed login; no request is accepted then.
+/// Empty before the TLS handshake completes and after a failed or revoked login; no request is accepted then.
 #[derive(Debug, Default)]
 pub(super) struct Session(Option<Peer>);
 
@@ -40,6 +40,7 @@ struct Peer {
     mechanism: Option<Mechanism>,
     /// Of a SASL login that must be renewed (KIP-368).
     term: Option<LoginTerm>,
+    credential: Option<Box<LoginCredential>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -105,6 +106,7 @@ impl Policies {
             stage,
             mechanism: None,
             term: None,
+            credential: None,
         }))
     }
 }
@@ -134,6 +136,12 @@ impl Session {
     pub(super) fn has_expired(&self, now: Now) -> bool {
         let term = self.authenticated().and_then(|peer| peer.term);
         term.is_some_and(|term| term.expires_at <= now.mono)
+    }
+
+    /// Ends a login whose password has changed, or whose user is deleted. Returns whether it did.
+    pub(super) fn end_if_revoked(&mut self, state: &SecurityState) -> bool {
+        let is_revoked = |peer: &mut Peer| peer.credential.as_ref().is_some_and(|it| !it.is_current(state));
+        self.0.take_if(is_revoked).is_some()
     }
 
     /// Suspends a login that may be renewed now, so that a SaslHandshake starts the next.
@@ -205,7 +213,11 @@ impl Session {
         let Stage::AwaitsToken { server, is_raw } = std::mem::replace(&mut peer.stage, Stage::Blocked) else {
             return Err(SaslError::Malformed);
         };
-        Ok(match server.step(state, token)? {
+        let step = server.step(state, token)?;
+        if peer.credential.is_none() {
+            peer.credential = step.credential().map(Box::new);
+        }
+        Ok(match step {
             ServerStep::Continue(server, token) => {
                 peer.stage = Stage::AwaitsToken { server, is_raw };
                 Progress::Respond(token)

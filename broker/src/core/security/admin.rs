@@ -12,7 +12,6 @@ use super::scram::{Hash, ITERATIONS, Verifier};
 use super::state::{Write, write_acl, write_user};
 use super::{Access, SecurityState};
 use crate::core::budget::Budget;
-use crate::ordered::CollectTree;
 use crate::protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
 use crate::protocol::kafka::security::*;
 use crate::protocol::kafka::wire::Field;
@@ -164,16 +163,21 @@ impl AdminRequest {
         }
     }
 
-    /// A request sets one credential of a user, and the other may still have the old password.
+    /// The broker cannot tell whether a credential that was set on its own has the same password as the other.
     pub(crate) fn warn_of_remaining_credentials(&self, state: &SecurityState) {
         let AdminRequest::AlterUsers(request) = self else {
             return;
         };
-        for set in &request.upsertions {
-            let hash = Hash::from_code(set.mechanism);
-            if let Some(other) = hash.and_then(|hash| state.other_credential(&set.name, hash)) {
+        for (user, changes) in changes_by_user(request) {
+            if let [(mechanism, _)] = changes[..]
+                && let Some(other) =
+                    Hash::from_code(mechanism).and_then(|it| state.other_credential(user, it))
+            {
                 let mechanism = Mechanism::Scram(other.hash).name();
-                tracing::warn!(user = ?set.name, "the user's {mechanism} credential remains and keeps its password; set or delete it too");
+                tracing::warn!(
+                    ?user,
+                    "the user's {mechanism} credential remains and keeps its password; set or delete it too"
+                );
             }
         }
     }
@@ -360,7 +364,10 @@ fn describe_users(state: Given<'_>, request: &DescribeUsersRequest) -> DescribeU
     }
 }
 
-fn alter_users(state: Given<'_>, request: &AlterUsersRequest, writes: &mut Edits<'_>) -> AlterUsersResponse {
+/// A mechanism, and its new credential unless it is deleted.
+type Change<'a> = (i8, Option<&'a CredentialUpsertion>);
+
+fn changes_by_user(request: &AlterUsersRequest) -> BTreeMap<&String, Vec<Change<'_>>> {
     let deletions = request
         .deletions
         .iter()
@@ -369,20 +376,21 @@ fn alter_users(state: Given<'_>, request: &AlterUsersRequest, writes: &mut Edits
         .upsertions
         .iter()
         .map(|item| (&item.name, (item.mechanism, Some(item))));
-    let changes = deletions.chain(upsertions);
-    let first: BTreeMap<_, _> = changes.clone().rev().collect_tree();
-    let users = by_user(changes).into_iter().map(|(name, change)| {
+    let mut users = BTreeMap::<_, Vec<_>>::new();
+    for (name, change) in deletions.chain(upsertions) {
+        users.entry(name).or_default().push(change);
+    }
+    users
+}
+
+fn alter_users(state: Given<'_>, request: &AlterUsersRequest, writes: &mut Edits<'_>) -> AlterUsersResponse {
+    let users = changes_by_user(request).into_iter().map(|(name, changes)| {
         let (error, message) = status(&state.and_then(|state| {
-            // As in Kafka, a fault of the first item takes precedence over the repetition.
-            let write = Edit::of_credential(alter_user(state, name, first[name])?);
-            let (mechanism, new) = change?;
-            push(state, writes, write, !state.users().contains_key(name))?;
-            let set = Hash::from_code(mechanism).filter(|_| new.is_some());
-            writes.list.extend(
-                set.and_then(|hash| state.supersede(name, hash))
-                    .map(Edit::of_superseded),
-            );
-            Ok(())
+            let (before, is_new) = (writes.list.len(), !state.users().contains_key(name));
+            let mut edits = user_edits(state, name, &changes)?.into_iter();
+            edits
+                .try_for_each(|edit| push(state, writes, edit, is_new))
+                .inspect_err(|_| writes.list.truncate(before))
         }));
         AlteredUser {
             name: name.clone(),
@@ -396,11 +404,42 @@ fn alter_users(state: Given<'_>, request: &AlterUsersRequest, writes: &mut Edits
     }
 }
 
-fn alter_user(
-    state: &SecurityState,
-    name: &str,
-    (mechanism, new): (i8, Option<&CredentialUpsertion>),
-) -> Result<Write, Failure> {
+/// Unlike in Kafka, a request may change both credentials of a user, which then change at once.
+fn user_edits(state: &SecurityState, name: &str, changes: &[Change<'_>]) -> Result<Vec<Edit>, Failure> {
+    let edit = |change: &Change<'_>| alter_user(state, name, *change).map(Edit::of_credential);
+    let has = |hash: Hash| changes.iter().any(|(mechanism, _)| *mechanism == hash as i8);
+    match changes {
+        [only] => Ok([edit(only)?]
+            .into_iter()
+            .chain(edit_of_other(state, name, *only))
+            .collect()),
+        [_, _] if Hash::ALL.into_iter().all(has) => {
+            let found = changes
+                .iter()
+                .map(edit)
+                .filter(|it| !matches!(it, Err(failure) if failure.0 == NOT_FOUND.0));
+            let edits: Vec<Edit> = found.collect::<Result<_, _>>()?;
+            (!edits.is_empty()).then_some(edits).ok_or(NOT_FOUND)
+        }
+        // As in Kafka, a fault of the first item takes precedence over the repetition.
+        _ => edit(&changes[0]).and(Err(DUPLICATE)),
+    }
+}
+
+/// A password that is replaced or deleted for one mechanism must not stay valid for the other. Adding a mechanism
+/// keeps the other, because Kafka's tools set both in two requests.
+fn edit_of_other(state: &SecurityState, name: &str, (mechanism, new): Change<'_>) -> Option<Edit> {
+    let hash = Hash::from_code(mechanism)?;
+    let other = state.other_credential(name, hash)?.hash;
+    let removal = Edit::of_credential(write_user(name, other, None));
+    match new {
+        Some(_) if state.credential(name, Some(hash)).is_some() => Some(removal),
+        Some(_) => state.supersede(name, hash).map(Edit::of_superseded),
+        None => state.has_pair(name).then_some(removal),
+    }
+}
+
+fn alter_user(state: &SecurityState, name: &str, (mechanism, new): Change<'_>) -> Result<Write, Failure> {
     if !(1..=MAX_TEXT_BYTES).contains(&name.len()) {
         return Err(BAD_NAME);
     }

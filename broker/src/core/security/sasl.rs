@@ -182,6 +182,37 @@ pub(crate) enum ServerStep {
     Done { user: String, token: String },
 }
 
+/// The credential on which a login by password rests.
+#[derive(Debug)]
+pub(crate) struct LoginCredential {
+    user: String,
+    /// `None` for PLAIN, which takes the newest.
+    hash: Option<Hash>,
+    verifier: Verifier,
+}
+
+impl LoginCredential {
+    pub(crate) fn is_current(&self, state: &SecurityState) -> bool {
+        state.credential(&self.user, self.hash) == Some(&self.verifier)
+    }
+}
+
+impl ServerStep {
+    /// Known from the first step on, so that a change during the exchange counts too.
+    pub(crate) fn credential(&self) -> Option<LoginCredential> {
+        let (user, hash, verifier) = match self {
+            ServerStep::Continue(Server::Final(it), _) => (&it.user, Some(it.verifier.hash), &it.verifier),
+            ServerStep::Check(it) => (&it.user, None, &it.verifier),
+            _ => return None,
+        };
+        Some(LoginCredential {
+            user: user.clone(),
+            hash,
+            verifier: verifier.clone(),
+        })
+    }
+}
+
 impl Server {
     pub(crate) fn step(self, state: &SecurityState, token: &[u8]) -> Result<ServerStep, SaslError> {
         match self {

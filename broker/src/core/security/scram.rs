@@ -78,7 +78,7 @@ impl Hash {
 }
 
 /// What the server keeps of a password.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Verifier {
     pub(super) hash: Hash,
     pub(super) salt: Vec<u8>,

@@ -242,6 +242,10 @@ impl SecurityState {
         &self.acls
     }
 
+    pub(crate) fn has_acls(&self) -> bool {
+        !self.acls.is_empty()
+    }
+
     pub(super) fn patterns(&self, kind: ResourceType) -> Option<&Patterns> {
         self.patterns.get(&(kind as i8))
     }
@@ -253,10 +257,22 @@ impl SecurityState {
     /// Returns the user's credential for `hash`, or the newest one. An unknown user gets a decoy, so that the exchange
     /// and its cost look the same.
     pub(crate) fn verifier(&self, user: &str, hash: Option<Hash>) -> Verifier {
-        let hash = hash.or_else(|| self.latest_hash(user)).unwrap_or(Hash::Sha256);
-        let decoy = Verifier::decoy(hash, user);
-        let own = self.users.get(user).and_then(|own| own.get(&hash));
-        own.cloned().unwrap_or(decoy)
+        let decoy = Verifier::decoy(hash.unwrap_or(Hash::Sha256), user);
+        self.credential(user, hash).cloned().unwrap_or(decoy)
+    }
+
+    /// The same without a decoy.
+    pub(super) fn credential(&self, user: &str, hash: Option<Hash>) -> Option<&Verifier> {
+        self.users
+            .get(user)?
+            .get(&hash.or_else(|| self.latest_hash(user))?)
+    }
+
+    /// Whether the user has two credentials that were set together.
+    pub(super) fn has_pair(&self, user: &str) -> bool {
+        Hash::ALL.into_iter().all(|hash| {
+            self.credential(user, Some(hash)).is_some() && !self.superseded.contains(&(user.to_owned(), hash))
+        })
     }
 
     /// Which credential of a user was set last.
@@ -278,7 +294,7 @@ impl SecurityState {
 
     /// Warns of stored users and ACLs that the settings of a starting broker disagree with. Takes milliseconds.
     pub(crate) fn warn_of_idle_settings(&self, settings: &Settings) {
-        if !self.acls.is_empty() && !has_authorizer(settings) {
+        if self.has_acls() && !has_authorizer(settings) {
             tracing::warn!(
                 "there are ACLs, but this broker enforces none; set authorizer.class.name=StandardAuthorizer"
             );

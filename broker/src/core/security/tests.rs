@@ -235,3 +235,63 @@ fn equal_filters_do_not_multiply_the_response_to_a_deletion() {
     assert_eq!(edits.len(), 100);
     assert!(frame.iter().map(|piece| piece.len()).sum::<usize>() < 400_000);
 }
+
+/// Sends requests such as `set 256 512` and `delete 512` for one user. Returns each credential that is left, with the
+/// number of the request that has set it.
+fn after_requests(requests: &str) -> String {
+    use crate::protocol::kafka::security::*;
+    use crate::protocol::kafka::wire::Blob;
+
+    let mut records = std::collections::BTreeMap::new();
+    for (number, request) in (1..).zip(requests.split(", ")) {
+        let mut body = AlterUsersRequest::default();
+        for bits in request.split(' ').skip(1) {
+            let hash = if bits == "256" { Hash::Sha256 } else { Hash::Sha512 };
+            let (name, mechanism) = ("ann".to_owned(), hash as i8);
+            match request.starts_with("set") {
+                true => body.upsertions.push(CredentialUpsertion {
+                    name,
+                    mechanism,
+                    iterations: 4096,
+                    salt: Blob(vec![number]),
+                    salted_password: Blob(vec![0; hash.output_len()]),
+                }),
+                false => body.deletions.push(CredentialDeletion { name, mechanism }),
+            }
+        }
+        let (state, mut edits) = (state_of(records.clone()), Vec::new());
+        let budget = crate::core::budget::Budgets::default().security;
+        admin::AdminRequest::AlterUsers(body).execute(Ok(&state), &budget, &mut edits);
+        records.extend(
+            edits
+                .into_iter()
+                .map(|it| (it.key, it.value.map(String::into_bytes))),
+        );
+        records.retain(|_, value| value.is_some());
+    }
+    let state = state_of(records);
+    let left = state.users().get("ann").into_iter().flatten();
+    let left = left.map(|(hash, it)| format!("{}:{}", hash.output_len() * 8, it.salt[0]));
+    Vec::from_iter(left).join(" ")
+}
+
+#[test]
+fn a_password_that_is_replaced_or_deleted_is_left_for_no_mechanism() {
+    for (requests, left) in [
+        ("set 256 512, set 512", "512:2"),
+        ("set 256 512, set 256", "256:2"),
+        ("set 256 512, set 256 512", "256:2 512:2"),
+        ("set 256 512, delete 512", ""),
+        ("set 256, delete 256 512", ""),
+        ("set 256, set 256 512, delete 256", ""),
+        // Kafka's tools, with a request for each mechanism.
+        ("set 256, set 512", "256:1 512:2"),
+        ("set 256, set 512, set 256", "256:3"),
+        ("set 256, set 512, set 256, set 512", "256:3 512:4"),
+        ("set 256, set 512, set 512, set 256", "256:4 512:3"),
+        ("set 256, set 512, delete 256", "512:2"),
+        ("set 256, set 512 512", "256:1"),
+    ] {
+        assert_eq!(after_requests(requests), left, "{requests}");
+    }
+}

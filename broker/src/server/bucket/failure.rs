@@ -79,8 +79,10 @@ pub(super) fn describe(error: &Error) -> String {
     text
 }
 
+/// The library quotes URLs, with the password of an endpoint or a shared access signature.
 pub(super) fn one_line(text: &str) -> String {
-    text.chars()
+    crate::settings::redact(text)
+        .chars()
         .filter(|it| !it.is_control())
         .take(MAX_MESSAGE_CHARS)
         .collect()

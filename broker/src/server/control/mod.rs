@@ -69,6 +69,7 @@ use crate::core::security::state::ListenersRecord;
 use crate::core::stats::ShardStats;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{DiskId, Refusal};
+use crate::server::protection::ProtectionGate;
 use crate::server::scenarios::ScenarioSetup;
 use crate::server::store::embedded::{Embedded, Write};
 use crate::server::store::etcd::Etcd;
@@ -110,6 +111,7 @@ pub(crate) struct Setup {
     /// Each shard's listen addresses: the native one, then Kafka's.
     pub(crate) listeners: Vec<Vec<Option<SocketAddr>>>,
     pub(crate) advertised: ListenersRecord,
+    pub(crate) protection: ProtectionGate,
     pub(crate) gateway: Arc<Gateway>,
     /// Already bound.
     pub(crate) admin: std::net::TcpListener,
@@ -206,6 +208,8 @@ struct Control {
     last_time: LastTimeFile,
     gateway: Arc<Gateway>,
     guard: Rc<http::Guard>,
+    /// Held until the ACLs are loaded.
+    protection: Option<ProtectionGate>,
     /// Held until the metadata store is available.
     security: Option<(UnboundedSender<Task>, mpsc::Receiver<WaitingCall>)>,
     security_calls: mpsc::Sender<WaitingCall>,
@@ -280,6 +284,7 @@ impl Control {
             health: Rc::clone(&health),
             guard: Rc::clone(&guard),
             console: Console::new(own.clone()),
+            is_on_loopback: admin.ip().to_canonical().is_loopback(),
         };
         spawn_local(http::serve(listener, site));
         spawn_local(disk_watch::watch_space(setup.node.clone()));
@@ -311,6 +316,7 @@ impl Control {
             last_time: setup.last_time,
             gateway: setup.gateway,
             guard,
+            protection: Some(setup.protection),
             security: Some((to_loop, calls)),
             security_calls,
             controller_link: Rc::default(),
@@ -566,6 +572,11 @@ impl Control {
         match task {
             Task::Publish if self.publisher.mirror().borrow().state().is_err() => {}
             Task::Publish => {
+                if let (Some(gate), Ok(state)) =
+                    (self.protection.take(), self.publisher.mirror().borrow().state())
+                {
+                    gate.pass(self.settings.current().config(), state)?;
+                }
                 let mut published = self.publisher.publish(self.admin_service.store_mut());
                 if !self.has_settings {
                     published.settings = Some(Arc::clone(self.publisher.settings()));

@@ -5,6 +5,7 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringfence_engine::io::buf::BufSlice;
@@ -12,7 +13,7 @@ use ringfence_engine::types::ShardId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::controller_watch::ControllerWatch;
 use crate::client::channel::Stream;
@@ -28,7 +29,7 @@ use crate::protocol::native::{
     ApiVersions, DecodeError, Frame, HELLO_MAX_FRAME, Header, HelloRequest, HelloResponse, Refusal, Request,
     Response, Role,
 };
-use crate::server::tls::Gateway;
+use crate::server::tls::{Accepted, Chain, Gateway, REVOKED};
 use crate::settings::listeners::CONTROLLER;
 use crate::settings::security::Policy;
 
@@ -72,7 +73,7 @@ pub(super) type ControllerInbox = Rc<RefCell<Option<mpsc::UnboundedSender<PortEv
 
 /// State shared by all connections.
 pub(super) struct Port {
-    pub(super) gateway: std::sync::Arc<Gateway>,
+    pub(super) gateway: Arc<Gateway>,
     pub(super) node: NodeInfo,
     pub(super) controller_watch: ControllerWatch,
     pub(super) inbox: ControllerInbox,
@@ -115,7 +116,11 @@ impl Port {
                 .accept(&policy, stream, peer, &crate::tls::NOT_TLS_ALERT),
         )
         .await;
-        let (stream, identity) = accepted
+        let Accepted {
+            stream,
+            identity,
+            chain,
+        } = accepted
             .map_err(|_| "no TLS handshake".to_owned())?
             .map_err(text)?;
         let (reader, mut writer) = tokio::io::split(stream);
@@ -136,7 +141,10 @@ impl Port {
         incoming.limit = MAX_FRAME;
         let (responses, pending) = mpsc::channel(MAX_IN_FLIGHT);
         spawn_local(write_responses(writer, pending));
-        let ended = self.forward_requests(&hello, &mut incoming, &responses).await;
+        let ended = tokio::select! {
+            ended = self.forward_requests(&hello, &mut incoming, &responses) => ended,
+            () = self.until_revoked(chain, peer) => Err(REVOKED.to_owned()),
+        };
         if let (Role::Broker, Some(node), Some(inbox)) = (hello.role, hello.node, &*self.inbox.borrow()) {
             // Fails if the term has just ended.
             let _ = inbox.send(PortEvent::Disconnected {
@@ -145,6 +153,17 @@ impl Port {
             });
         }
         ended
+    }
+
+    async fn until_revoked(&self, chain: Chain, peer: std::net::SocketAddr) {
+        let revoked = Arc::new(Notify::new());
+        let notify = Arc::clone(&revoked);
+        let _watch = self
+            .gateway
+            .certificates
+            .watch(CONTROLLER, chain, move || notify.notify_one());
+        revoked.notified().await;
+        self.gateway.report(peer, &std::io::Error::other(REVOKED));
     }
 
     fn on_hello(&self, hello: &HelloRequest, identity: &Identity) -> Response<BufSlice> {
@@ -450,7 +469,7 @@ mod tests {
             tokio::task::spawn_local(serve(
                 TcpListener::from_std(listener).unwrap(),
                 Port {
-                    gateway: std::sync::Arc::default(),
+                    gateway: Arc::default(),
                     node,
                     controller_watch,
                     inbox: inbox.clone(),

@@ -15,7 +15,6 @@ use tokio::sync::mpsc;
 
 use super::broker_session::ControllerLink;
 use crate::client::executor::spawn_local;
-use crate::client::transport::CLIENT_ID;
 use crate::core::budget;
 use crate::core::command::ControlCommand;
 use crate::core::features::{self, FeatureLevel};
@@ -260,10 +259,7 @@ impl SecurityService {
             Ok((event, 0)) => event,
             Ok((event, records)) => {
                 tracing::info!(principal = ?call.principal, api = call.header.api.key(), records, "users, ACLs or quotas changed");
-                // The `ringfence` command sets the credentials of both mechanisms.
-                if call.header.client.as_deref() != Some(CLIENT_ID)
-                    && let Ok(state) = self.mirror.borrow().state()
-                {
+                if let Ok(state) = self.mirror.borrow().state() {
                     call.request.warn_of_remaining_credentials(state);
                 }
                 event

@@ -58,7 +58,9 @@ impl Guard {
         socket: TcpStream,
         peer: SocketAddr,
     ) -> io::Result<(Box<dyn Stream>, Identity)> {
-        self.gateway.accept(&self.policy, socket, peer, USE_HTTPS).await
+        // A connection serves one request, so its certificate needs no watching.
+        let accepted = self.gateway.accept(&self.policy, socket, peer, USE_HTTPS).await?;
+        Ok((accepted.stream, accepted.identity))
     }
 
     /// Whether a request that was granted its [`Access`] is authenticated.

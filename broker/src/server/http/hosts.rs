@@ -1,4 +1,4 @@
-//! The host names under which the console's API serves anonymous plaintext requests.
+//! The host names under which the admin port serves anonymous plaintext requests.
 //!
 //! A web page can point its own name at this broker (DNS rebinding), and then read whatever is served under that name.
 

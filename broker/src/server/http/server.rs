@@ -124,10 +124,17 @@ mod tests {
     /// Sends a request with this first line, checks the status, and returns head and body.
     #[track_caller]
     fn check(line: &str, status: &str) -> (String, String) {
+        check_request(&format!("{line}\r\nHost: localhost\r\n\r\n"), status)
+    }
+
+    /// The listener is not on loopback.
+    #[track_caller]
+    fn check_request(request: &str, status: &str) -> (String, String) {
         let health = Health::new(Vec::new(), Arc::default(), Arc::default());
         health.ready();
         let site = Site {
             scenarios: None,
+            is_on_loopback: false,
             health: health.into(),
             guard: Guard::new(&[].into(), Arc::default()).into(),
             console: Console::new(OwnBroker {
@@ -137,7 +144,6 @@ mod tests {
             }),
         };
         let mut response = String::new();
-        let request = format!("{line}\r\nHost: localhost\r\n\r\n");
         crate::client::executor::run(async {
             let (mut client, server) = tokio::io::duplex(1 << 20);
             client.write_all(request.as_bytes()).await.unwrap();
@@ -168,6 +174,13 @@ mod tests {
         ] {
             assert_eq!(check(line, "200").1, "ok\n");
         }
+    }
+
+    #[test]
+    fn beyond_loopback_a_foreign_name_is_refused_only_to_browsers() {
+        let request = "GET /metrics HTTP/1.1\r\nHost: stranger.example\r\n";
+        check_request(&format!("{request}\r\n"), "200");
+        check_request(&format!("{request}Accept-Language: en\r\n\r\n"), "403");
     }
 
     #[test]

@@ -29,6 +29,7 @@ pub(crate) struct Site {
     pub(crate) health: Rc<Health>,
     pub(crate) guard: Rc<Guard>,
     pub(crate) console: Console,
+    pub(crate) is_on_loopback: bool,
     /// `None` without fault injection.
     pub(crate) scenarios: Option<Rc<ScenarioService>>,
 }
@@ -112,6 +113,11 @@ impl Site {
         }
     }
 
+    /// Scrapers on other hosts may use any name of this one. Browsers send a language, and a page cannot remove it.
+    fn may_be_browser(&self, request: &Parts) -> bool {
+        self.is_on_loopback || request.headers.contains_key(header::ACCEPT_LANGUAGE)
+    }
+
     async fn page(&self, request: &Parts, (address, identity): (IpAddr, &Identity)) -> Page {
         let (path, text) = (request.uri.path(), |status, text: &str| {
             (status, TEXT, text.to_owned())
@@ -119,8 +125,17 @@ impl Site {
         if !is_read(request) {
             return text(405, "only GET and HEAD are served\n");
         }
+        let is_foreign = self.may_be_browser(request) && !self.guard.serves_host(identity, &request.headers);
         if ["/livez", "/readyz", "/readyz/in-sync"].contains(&path) {
-            return self.health.page(path);
+            return match self.health.page(path) {
+                // The causes name hosts and directories.
+                (200, ..) if is_foreign => text(200, "ok\n"),
+                (status, ..) if is_foreign => text(status, "not ok\n"),
+                page => page,
+            };
+        }
+        if is_foreign {
+            return unknown_host();
         }
         let Some(access) = self.guard.access(address, identity, &request.headers).await else {
             return text(401, "this page needs a valid user name and password\n");

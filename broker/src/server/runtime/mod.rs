@@ -56,6 +56,7 @@ use super::datadir::last_time::LastTimeFile;
 use super::datadir::layout::Journals;
 use super::datadir::{DataDir, DataDirError};
 use super::http::EarlyProbes;
+use super::protection::{ProtectionGate, Unprotected};
 use super::recovery;
 use super::scenarios::Restart;
 use super::sizing::journal::{self, JOURNAL_STEP, JournalLayout, largest_batch};
@@ -104,6 +105,8 @@ pub enum ServeError {
     Metadata(#[from] MetadataError),
     #[error("this host cannot run ringfence:{}", list(.0))]
     Host(Vec<Finding>),
+    #[error(transparent)]
+    Unprotected(#[from] Unprotected),
     #[error("cores: {0}")]
     Cores(String),
     #[error("cannot listen on {address}: {source}; is another process using the address?")]
@@ -228,6 +231,7 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         false => check_host(home, config, shards),
     })?;
     let (data, journal_disk) = (storage.home(), storage.journal_disk()?);
+    let protection = ProtectionGate::open(data.path(), config)?;
     let owners = plan.owners_on(config, machine, &journal_disk);
     let cores = plan.assign(owners, storage.nearness());
     gateway.avoid_cores(&cores.concat());
@@ -320,6 +324,7 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
             .map(|shard| ports.of_shard(shard, shard < owners))
             .collect(),
         advertised,
+        protection,
         gateway: Arc::clone(&gateway),
         admin,
         membership,

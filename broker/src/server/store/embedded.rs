@@ -313,6 +313,7 @@ fn open_checked(path: &Path) -> Result<Opened, Unusable> {
         }
         _ => {}
     }
+    crate::server::secrets::make_private(path);
     ringfence_engine::io::blocks::own(path);
     let database = create(path).map_err(|error| match error {
         DatabaseError::DatabaseAlreadyOpen => Unusable::InUse,

@@ -10,6 +10,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 use rustls::{ClientConfig, ServerConfig};
 
+use super::peers::{CertifiedPeer, Chain, Peers};
 use crate::core::health::{Impact, Problem, Subject};
 use crate::ordered::Tree;
 use crate::server::secrets;
@@ -96,6 +97,7 @@ struct Entry {
     loaded: Mutex<Loaded>,
     /// Of the files as they were last read without an error.
     digest: Mutex<Option<Vec<u8>>>,
+    peers: Peers,
 }
 
 impl Entry {
@@ -104,6 +106,7 @@ impl Entry {
             digest: Mutex::new(purpose.digest()),
             loaded: Mutex::new(purpose.load(purpose.read()?)?),
             purpose,
+            peers: Peers::default(),
         })
     }
 
@@ -145,6 +148,10 @@ impl Entry {
         if material != self.loaded().material {
             let loaded = self.purpose.load(material)?;
             loaded.material.may_replace(&self.loaded().material)?;
+            // A listener without a truststore asks for no certificates.
+            if let Ok(trust) = loaded.material.truststore() {
+                self.peers.set_trust(trust);
+            }
             *self.loaded() = loaded;
             tracing::info!(listener = self.purpose.name(), "certificates reloaded");
         }
@@ -222,11 +229,23 @@ impl Certificates {
         *warned = warnings;
     }
 
+    fn entry(&self, listener: &str) -> Option<&Entry> {
+        self.entries.iter().find(|entry| entry.purpose.name() == listener)
+    }
+
     fn of(&self, listener: &str) -> Option<MutexGuard<'_, Loaded>> {
-        self.entries
-            .iter()
-            .find(|entry| entry.purpose.name() == listener)
-            .map(Entry::loaded)
+        self.entry(listener).map(Entry::loaded)
+    }
+
+    /// While the result lives, another thread calls `close` if reloaded files refuse `chain`.
+    pub(crate) fn watch(
+        &self,
+        listener: &str,
+        chain: Chain,
+        close: impl Fn() + Send + Sync + 'static,
+    ) -> Option<Arc<CertifiedPeer>> {
+        let entry = self.entry(listener).filter(|_| !chain.is_empty())?;
+        Some(entry.peers.add(chain, Box::new(close)))
     }
 
     pub(crate) fn server(&self, listener: &str) -> Option<Arc<ServerConfig>> {
@@ -264,6 +283,7 @@ impl Certificates {
                     "cannot reload the certificates; the old ones stay in use"
                 );
             }
+            entry.peers.review();
         }
         self.warn();
     }

@@ -14,8 +14,9 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::mailbox::Waker;
 use ringfence_engine::io::{ConnId, NetEvent, NetOp, Socket};
 
-use super::Gateway;
+use super::peers::CertifiedPeer;
 use super::session::Session;
+use super::{Gateway, REVOKED, chain_of};
 use crate::core::frontend::NATIVE_LISTENER;
 use crate::core::listener::address::Share;
 use crate::core::message::{LoginCall, SecurityEvent};
@@ -70,6 +71,7 @@ struct Link {
     last_op: Option<NetOp>,
     is_scheduled: bool,
     _permit: Option<Share>,
+    _certified: Option<Arc<CertifiedPeer>>,
 }
 
 /// A socket that the reactor is about to adopt.
@@ -101,6 +103,7 @@ impl Link {
             last_op: None,
             is_scheduled: false,
             _permit: None,
+            _certified: None,
         }
     }
 
@@ -156,6 +159,7 @@ impl TlsState {
 /// A result from a worker thread.
 enum Finished {
     Handshake(ConnId, Box<Session>, io::Result<Vec<u8>>),
+    Revoked(ConnId),
     Other(SecurityEvent),
 }
 
@@ -290,10 +294,26 @@ impl TlsLayer {
                     };
                 }
                 self.links.insert(conn, link);
+                self.watch_certificate(conn);
             }
             None => self.ops.push(NetOp::Close { conn, abort: true }),
         }
         deliver(Input::Net(event));
+    }
+
+    /// Each shard that takes a connection does this, so that the one that has it now closes it.
+    fn watch_certificate(&mut self, conn: ConnId) {
+        let finish = self.finisher();
+        if let Some(link) = self.links.get_mut(&conn)
+            && let (Origin::Listener(listener), State::Encrypted(session)) = (link.origin, &mut link.state)
+        {
+            let name = self.gateway.listener_name(listener);
+            let close = move || finish(Finished::Revoked(conn));
+            link._certified = self
+                .gateway
+                .certificates
+                .watch(name, chain_of(session.tls()), close);
+        }
     }
 
     fn received(&mut self, conn: ConnId, data: &[u8], deliver: &mut Deliver<'_>) {
@@ -367,7 +387,7 @@ impl TlsLayer {
     }
 
     /// Takes a result from any thread to this shard.
-    fn finisher(&self) -> impl FnOnce(Finished) + Send + use<> {
+    fn finisher(&self) -> impl Fn(Finished) + Send + Sync + use<> {
         let (sender, waker) = (self.finished.0.clone(), self.waker.clone());
         move |finished| {
             if sender.send(finished).is_ok() {
@@ -429,6 +449,7 @@ impl TlsLayer {
         while let Ok(finished) = self.finished.1.try_recv() {
             match finished {
                 Finished::Other(event) => deliver(Input::Security(event)),
+                Finished::Revoked(conn) => self.close_on_error(conn, Err(io::Error::other(REVOKED))),
                 Finished::Handshake(conn, session, rest) => {
                     let result = self.resume_handshake(conn, session, rest, deliver);
                     self.close_on_error(conn, result);
@@ -468,6 +489,7 @@ impl TlsLayer {
         if let State::Encrypted(session) = &mut link.state {
             self.stats.tls_handshakes.add(1);
             session.decrypt(conn, &rest, &mut |event| deliver(Input::Net(event)))?;
+            self.watch_certificate(conn);
         } else if !rest.is_empty() {
             self.received(conn, &rest, deliver);
         }

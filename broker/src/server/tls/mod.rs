@@ -3,6 +3,7 @@
 mod address_limits;
 mod certificates;
 mod layer;
+mod peers;
 mod session;
 mod worker;
 
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 pub(crate) use certificates::Certificates;
 pub(crate) use layer::{Input, TlsLayer, TlsState};
+pub(crate) use peers::{Chain, REVOKED};
 use ringfence_engine::io::Socket;
 use ringfence_engine::io::uring::now;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -36,6 +38,27 @@ use crate::settings::security::Policy;
 use crate::settings::{Config, Exposure};
 use crate::tls::{self, BrokerNames, TlsError};
 use address_limits::AddressLimits;
+
+/// A connection to one of the control thread's ports.
+pub(crate) struct Accepted {
+    pub(crate) stream: Box<dyn Stream>,
+    pub(crate) identity: Identity,
+    pub(crate) chain: Chain,
+}
+
+impl Accepted {
+    fn plaintext(socket: TcpStream) -> Accepted {
+        Accepted {
+            stream: Box::new(socket),
+            identity: Identity::default(),
+            chain: Chain::new(),
+        }
+    }
+}
+
+fn chain_of(session: &rustls::CommonState) -> Chain {
+    session.peer_certificates().unwrap_or_default().to_vec()
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Gateway {
@@ -204,9 +227,9 @@ impl Gateway {
         mut socket: TcpStream,
         peer: SocketAddr,
         refusal: &[u8],
-    ) -> io::Result<(Box<dyn Stream>, Identity)> {
+    ) -> io::Result<Accepted> {
         let Some(config) = self.certificates.server(&policy.name) else {
-            return Ok((Box::new(socket), Identity::default()));
+            return Ok(Accepted::plaintext(socket));
         };
         let mut start = tls::HANDSHAKE_START;
         while (1..start.len()).contains(&socket.peek(&mut start).await?) {
@@ -222,15 +245,18 @@ impl Gateway {
             admitted.await.map_err(io::Error::other)?;
             match TlsAcceptor::from(config).accept(socket).await {
                 Ok(stream) => {
-                    let identity = self.identify(&policy.name, stream.get_ref().1)?;
-                    return Ok((Box::new(stream), identity));
+                    return Ok(Accepted {
+                        identity: self.identify(&policy.name, stream.get_ref().1)?,
+                        chain: chain_of(stream.get_ref().1),
+                        stream: Box::new(stream),
+                    });
                 }
                 // A probe of the port.
                 Err(error) if tls::explain(&error).is_none() => return Err(error),
                 Err(error) => error,
             }
         } else if policy.is_migrating {
-            return Ok((Box::new(socket), Identity::default()));
+            return Ok(Accepted::plaintext(socket));
         } else {
             // Unread bytes would turn the close into a reset.
             socket.read(&mut [0; 4096]).await.map(drop)?;

@@ -203,3 +203,20 @@ fn a_spare_file_that_nobody_takes_is_removed_and_the_canary_keeps_it() {
     Mutant::set(Some(Mutant::SpareKeepsSpace));
     assert!(space_kept() > 0);
 }
+
+#[test]
+fn the_directory_and_its_files_are_closed_to_other_users() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let parent = tempfile::tempdir().unwrap();
+    let dir = parent.path().join("new");
+    let _engine = crate::embedded::Engine::open_with(&dir, small()).unwrap();
+    let entries = dir.read_dir().unwrap().map(|it| it.unwrap().path());
+    for path in entries.chain([dir.clone()]) {
+        assert_eq!(
+            path.metadata().unwrap().permissions().mode() & 0o027,
+            0,
+            "{path:?}"
+        );
+    }
+}

@@ -167,7 +167,10 @@ fn with_authorizer(setup: Setup) -> Setup {
     let listeners = format!("KAFKA://{},SASL://{}", setup.kafka, sasl_address(&setup));
     let settings = [
         ("listeners", &*listeners),
-        ("listener.security.protocol.map", "SASL:SASL_PLAINTEXT"),
+        (
+            "listener.security.protocol.map",
+            "SASL:SASL_PLAINTEXT,KAFKA:PLAINTEXT,NATIVE:PLAINTEXT,ADMIN:PLAINTEXT,CONTROLLER:PLAINTEXT",
+        ),
         ("sasl.enabled.mechanisms", "PLAIN"),
         ("sasl.bootstrap.username", USER),
         ("sasl.bootstrap.password", PASSWORD),

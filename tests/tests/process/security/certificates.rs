@@ -23,6 +23,8 @@ fn the_subject_of_a_client_certificate_is_the_principal() {
             .small()
             .secure(&ca)
             .text("listener.security.protocol.map", "KAFKA:SSL,NATIVE:SSL,ADMIN:SSL")
+            .without("sasl.bootstrap.username")
+            .without("sasl.bootstrap.password")
             .text("ssl.client.auth", "required")
             .text("listener.name.kafka.ssl.client.auth", "requested")
             .text("super.users", "User:CN=root")

@@ -17,7 +17,7 @@ use ringfence_harness::process::{Broker, own_address, wait_until};
 use ringfence_harness::security::{ADMIN, Identity, password};
 
 use super::brokers::{broker_hello, broker_identity};
-use super::{fails, run, secured, superuser};
+use super::{fails, kafka, run, secured, superuser};
 use crate::Fixture;
 
 const MAP: &str = "listener.security.protocol.map";
@@ -51,7 +51,7 @@ fn a_password_that_is_changed_for_one_mechanism_replaces_the_old_one() {
         })
     };
     assert_eq!(opens(&f.broker), [(false, 401), (true, 200)]);
-    assert!(f.broker.output().contains("SCRAM-SHA-256 credential remains"));
+    assert!(Client::connect_as(f.broker.setup.kafka, &Identity::user(&ca, ADMIN)).is_err());
     f.broker.kill_and_restart();
     assert_eq!(opens(&f.broker), [(false, 401), (true, 200)]);
     assert!(
@@ -63,8 +63,14 @@ fn a_password_that_is_changed_for_one_mechanism_replaces_the_old_one() {
 
 #[test]
 fn a_deleted_bootstrap_user_stays_deleted() {
-    let (_ca, f) = secured(|setup| setup);
-    let mut connected = superuser(&f.broker);
+    let (ca, f) = secured(|setup| {
+        setup
+            .text(MAP, "KAFKA:SSL,NATIVE:SASL_SSL,ADMIN:SASL_SSL")
+            .text("listener.name.kafka.ssl.client.auth", "required")
+            .text("super.users", "User:admin;User:CN=root")
+    });
+    let root = Identity::certified(&ca, &ca.keystore(&Subject::named("root")));
+    let mut connected = kafka(&f.broker, &root);
     run(&f.broker, "users delete admin");
     // It is served after whatever follows the deletion.
     let users = connected.call(
@@ -107,11 +113,7 @@ fn a_named_cluster_takes_only_its_own_brokers() {
             .secure(&ca)
             .text("ssl.keystore.location", keystore.display());
         // Half way through the rolling restart that names the cluster.
-        if node == 1 {
-            setup.text("security.cluster.name", "prod")
-        } else {
-            setup
-        }
+        setup.text("security.cluster.name", if node == 1 { "prod" } else { "none" })
     }) else {
         return;
     };
@@ -157,7 +159,7 @@ fn the_anonymous_console_serves_no_foreign_name_and_no_records_of_a_secured_port
     let f = Fixture::with(|setup| {
         setup
             .small()
-            .text(MAP, "KAFKA:SASL_PLAINTEXT")
+            .text(MAP, "KAFKA:SASL_PLAINTEXT,NATIVE:PLAINTEXT,ADMIN:PLAINTEXT")
             .text("admin.allowed.hosts", "console.example")
     });
     run(&f.broker, "topics create t");
@@ -183,11 +185,6 @@ fn the_anonymous_console_serves_no_foreign_name_and_no_records_of_a_secured_port
             .map(|host| status(&f.broker, host, &format!("/api/v1/{route}")));
         assert_eq!(statuses, [403, 200, 200], "{route}");
     }
-    assert_eq!(
-        ["/metrics", "/readyz"].map(|path| status(&f.broker, "scraper.example", path)),
-        [200; 2]
-    );
-    assert!(f.broker.output().contains("on NATIVE anybody can read"));
 }
 
 #[test]

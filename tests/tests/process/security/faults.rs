@@ -32,7 +32,10 @@ fn an_anonymous_request_changes_faults_only_if_it_may_read_records() {
         let fixture = Fixture::with(|setup| {
             setup
                 .small()
-                .text("listener.security.protocol.map", protocols)
+                .text(
+                    "listener.security.protocol.map",
+                    format!("{protocols},NATIVE:PLAINTEXT,ADMIN:PLAINTEXT"),
+                )
                 .args(&["--enable-fault-injection"])
         });
         let (broker, anonymous) = (&fixture.broker, &Identity::default());

@@ -83,7 +83,10 @@ impl Pki {
     fn setup(&self, keystore: &Path) -> Setup {
         Setup::new(self.0.path())
             .small()
-            .text("listener.security.protocol.map", "KAFKA:SSL,NATIVE:SSL")
+            .text(
+                "listener.security.protocol.map",
+                "KAFKA:SSL,NATIVE:SSL,ADMIN:PLAINTEXT",
+            )
             .text("ssl.keystore.location", keystore.display())
             .text("ssl.truststore.location", self.path("ca.crt").display())
             .text("ssl.client.auth", "required")

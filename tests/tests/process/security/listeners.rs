@@ -68,6 +68,7 @@ fn each_listener_of_a_cluster_has_its_addresses_and_all_share_users() {
         setup
             .secure(&ca)
             .listener("OUTSIDE", "SSL", address)
+            .text("listener.name.outside.ssl.client.auth", "none")
             .text("advertised.listeners", format!("OUTSIDE://{name}"))
             .config("group.lag.interval.ms", "100")
     }) else {
@@ -164,11 +165,18 @@ fn a_cluster_moves_to_tls_by_rolling_restarts() {
             setup
                 .secure(&ca)
                 .without(AUTHORIZER)
+                .without("super.users")
                 .text(ALLOWED, "KAFKA,NATIVE,CONTROLLER,ADMIN")
                 .text(INTER_BROKER, "PLAINTEXT")
                 .connecting_as(Identity::default())
         },
-        &|setup| setup.secure(&ca).without(AUTHORIZER).without(INTER_BROKER),
+        &|setup| {
+            setup
+                .secure(&ca)
+                .without(AUTHORIZER)
+                .without("super.users")
+                .without(INTER_BROKER)
+        },
         &|setup| setup.secure(&ca).without(ALLOWED),
     ];
     let mut count = 0;

@@ -6,10 +6,13 @@ mod certificates;
 mod effective;
 mod faults;
 mod files;
+mod leaks;
 mod limits;
 mod listeners;
 mod messages;
 mod renewal;
+mod restarts;
+mod revocation;
 mod table;
 mod users;
 

@@ -43,13 +43,14 @@ fn is_served(client: &mut Client) -> bool {
 fn a_login_lasts_until_its_lifetime_ends_unless_the_same_user_renews_it() {
     let (ca, f) = secured(|setup| setup.config("listener.name.kafka.connections.max.reauth.ms", "3000"));
     f.broker.add_user(ALICE);
+    f.broker.add_user("bob");
     let [
         mut renewing,
         mut stale,
         mut other_user,
         mut other_mechanism,
         mut changed,
-    ] = [ADMIN, ADMIN, ALICE, ADMIN, ALICE].map(|user| {
+    ] = [ADMIN, ADMIN, "bob", ADMIN, ALICE].map(|user| {
         let mut client = kafka(&f.broker, &Identity::anonymous(&ca));
         assert_eq!(
             log_in(&mut client, "PLAIN", user).expect("a response"),
@@ -60,10 +61,10 @@ fn a_login_lasts_until_its_lifetime_ends_unless_the_same_user_renews_it() {
     assert_eq!(f.broker.cli(&["users", "set", ALICE], b"another").code, 0);
     std::thread::sleep(Duration::from_millis(LIFETIME_MS.cast_unsigned()));
 
+    assert!(log_in(&mut changed, "PLAIN", ALICE).is_err());
     assert!(!is_served(&mut stale));
     assert_eq!(f.broker.metric("ringfence_logins_expired_total"), 1.0);
     for (client, mechanism, user, error) in [
-        (&mut changed, "PLAIN", ALICE, 58),
         (&mut other_user, "PLAIN", ADMIN, 58),
         (&mut other_mechanism, "SCRAM-SHA-256", ADMIN, 33),
     ] {

@@ -17,7 +17,7 @@ use crate::protocol::native::Setting;
 use crate::settings::goal::MIN_ISR;
 use crate::settings::live::{LiveSettings, Overrides, Scope};
 
-/// The name of the user, client, group and ACL resource. No simulated client has it.
+/// The name of the client, group and ACL resource. No simulated client has it.
 const NAME: &str = "administered";
 const DURABILITY: &str = "durability";
 const GROUP_SETTING: &str = "consumer.heartbeat.interval.ms";
@@ -90,7 +90,7 @@ impl Subject {
                 Some(*state.quotas().entries().get(&entity)?.get(resource.key())? as i64)
             }
             Subject::Credential(hash) => {
-                serde_json::to_value(state.users().get(NAME)?.get(&hash)?).ok()?["iterations"].as_i64()
+                serde_json::to_value(state.users().get(&user(hash))?.get(&hash)?).ok()?["iterations"].as_i64()
             }
             Subject::Acl => self
                 .plan(retention, None, state)
@@ -155,8 +155,13 @@ fn alter_quota(resource: Resource, rate: Value) -> AdminRequest {
     })
 }
 
+/// A change of one credential may remove its user's other one, and subjects are independent.
+fn user(hash: Hash) -> String {
+    format!("{NAME}{}", hash as i8)
+}
+
 fn alter_user(hash: Hash, iterations: Value) -> AdminRequest {
-    let (mut request, name, mechanism) = (AlterUsersRequest::default(), NAME.to_owned(), hash as i8);
+    let (mut request, name, mechanism) = (AlterUsersRequest::default(), user(hash), hash as i8);
     match iterations {
         Some(iterations) => request.upsertions.push(CredentialUpsertion {
             name,

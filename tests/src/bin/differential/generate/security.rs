@@ -166,9 +166,11 @@ fn user(g: &mut Generator) -> String {
     g.mostly(format!("{}{letter}", g.prefix), &[String::new()])
 }
 
+/// A user keeps to one mechanism, because Ringfence changes a user's two credentials together on purpose.
 fn credential(g: &mut Generator) -> Value {
-    let mechanism = g.between(1, 2);
-    json!({"Name": user(g), "Mechanism": g.mostly(mechanism, &[0, 3])})
+    let name = user(g);
+    let mechanism = if name.ends_with('u') { 1 } else { 2 };
+    json!({"Name": name, "Mechanism": g.mostly(mechanism, &[0, 3])})
 }
 
 fn upsertion(g: &mut Generator) -> Value {
