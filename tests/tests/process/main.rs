@@ -34,7 +34,6 @@ mod layout;
 mod leaderless;
 mod live_settings;
 mod log_start;
-mod lost_file;
 mod many_cores;
 mod monitoring;
 mod mounts;
@@ -59,6 +58,7 @@ mod traffic;
 mod transaction_commands;
 mod transactions;
 mod typed_input;
+mod unchosen;
 mod unequal;
 
 use ringfence_engine::types::{PartitionId, TopicId};
