@@ -63,7 +63,8 @@ def _start_ringfence(processes: Processes, network: Network, program: Path, sess
             f"--set=broker.rack=zone{node}",
             f"--set=broker.session.timeout.ms={session_ms}",
         ]
-        processes.spawn(name, program, "serve", *flags)
+        # As a variable, which earlier releases ignore.
+        processes.spawn(name, "env", "RINGFENCE_LOG_DIRS_DISPOSABLE=true", program, "serve", *flags)
         brokers.append(Broker(name, ports["kafka"]))
     return brokers
 

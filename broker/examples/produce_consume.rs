@@ -10,8 +10,7 @@ use ringfence_broker::client::{
 
 async fn run(bootstrap: &str) -> Result<(), Box<dyn Error>> {
     let client = Client::connect(ClientConfig::new(bootstrap)).await?;
-    let timestamp = i64::try_from(UNIX_EPOCH.elapsed()?.as_millis())?;
-    let name = format!("example-{timestamp}");
+    let name = format!("example-{}", UNIX_EPOCH.elapsed()?.as_millis());
     client
         .create_topic(NewTopic {
             name: name.clone(),
@@ -23,19 +22,13 @@ async fn run(bootstrap: &str) -> Result<(), Box<dyn Error>> {
     let sent = ["one", "two", "three"];
     let producer = Producer::new(&client, ProducerConfig::default()).await?;
     for value in sent {
-        producer
-            .send(
-                partition,
-                OutgoingRecord {
-                    timestamp,
-                    key: None,
-                    value: Some(value.as_bytes()),
-                },
-            )
-            .await?;
+        let record = OutgoingRecord {
+            value: Some(value.as_bytes()),
+            ..OutgoingRecord::default()
+        };
+        producer.send(partition, record).await?;
     }
-    producer.flush().await;
-    producer.totals().first_error.map_or(Ok(()), Err)?;
+    producer.flush().await?;
 
     let mut consumer = Consumer::new(&client, ConsumerConfig::default());
     consumer.assign(partition, StartAt::Beginning).await?;

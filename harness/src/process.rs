@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use ringfence_engine::io::probe::file_system_name;
 use tempfile::TempDir;
 
 use crate::http;
@@ -57,6 +58,8 @@ pub struct Setup {
     listeners: Vec<String>,
     /// Settings that apply unless `cores` or `config` overrides them.
     layout: &'static [(&'static str, &'static str)],
+    /// Some of its directories may be in memory, although the scratch folder is not.
+    is_disposable: bool,
 }
 
 impl Setup {
@@ -92,6 +95,7 @@ impl Setup {
             identity: Identity::default(),
             listeners: Vec::new(),
             layout: &[],
+            is_disposable: false,
         }
     }
 
@@ -194,6 +198,13 @@ impl Setup {
             .config("file.delete.delay.ms", "0")
     }
 
+    /// Lets it keep data in memory.
+    #[must_use]
+    pub fn disposable(mut self) -> Setup {
+        self.is_disposable = true;
+        self
+    }
+
     /// Adds arguments of `serve`.
     #[must_use]
     pub fn args(mut self, args: &[&str]) -> Setup {
@@ -271,6 +282,13 @@ impl Setup {
         // setpriv makes the kernel end the broker with the test that started it.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL"]);
+        // What it remembers of its mounts goes with the test.
+        command.env_remove("STATE_DIRECTORY");
+        command.env("XDG_STATE_HOME", std::path::absolute(self.scratch.join("state"))?);
+        // As a variable, which earlier releases ignore.
+        if self.is_disposable || ["tmpfs", "ramfs"].contains(&&*file_system_name(&self.scratch)?) {
+            command.env("RINGFENCE_LOG_DIRS_DISPOSABLE", "true");
+        }
         command.args(&self.wrapper).arg(&self.program).arg("serve");
         command.arg("--data-dir").arg(&self.data);
         command.args(self.listener_args());

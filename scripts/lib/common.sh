@@ -4,6 +4,17 @@
 # shellcheck source=scripts/lib/cache.sh
 source "$(dirname "${BASH_SOURCE[0]}")/cache.sh"
 
+# is_in_memory DIRECTORY: a broker refuses it, unless its data is disposable.
+is_in_memory() {
+    [[ $(stat --file-system --format %T "$1" 2>/dev/null) == @(tmpfs|ramfs) ]]
+}
+
+[[ -n ${TMPDIR:-} ]] || ! is_in_memory /tmp || export TMPDIR=/var/tmp
+# Brokers remember their mounts there, instead of in the user's home.
+XDG_STATE_HOME=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../..")/target/state
+export XDG_STATE_HOME
+unset STATE_DIRECTORY
+
 # need COMMAND PACKAGE...: makes sure COMMAND exists; installs the packages when root, else says what to type.
 need() {
     command -v "$1" >/dev/null || install_for "$@"

@@ -60,12 +60,13 @@ judge_service() {
 
 try_other_directories() {
     local dir
-    for dir in /tmp/kafka-logs /var/tmp/ringfence; do
+    for dir in /tmp/ringfence /var/tmp/ringfence; do
         check "a start on $dir" restart_on $dir
         check "it takes records" put 1 10
         check "a restart" systemctl restart ringfence
         check "$dir has kept them" has 10
     done
+    check "it remembers its mounts outside the data" prints .json ls /var/lib/ringfence-host/ringfence-mounts
     check "a start below /home is refused" fails restart_on /home/data
     check "the refusal names the remedy" eventually prints ReadWritePaths journalctl -u ringfence
     systemctl stop ringfence
@@ -85,7 +86,7 @@ purge_and_install_tarball() {
     check "it has stopped the broker" fails pgrep -x ringfence
     check "it has kept the data" test -d /var/lib/ringfence/logs -a ! -e $config
     userdel ringfence
-    rm -r /var/lib/ringfence
+    rm -r /var/lib/ringfence /var/lib/ringfence-host
     cd target/dist
     printf '[Service]\nEnvironment=RINGFENCE_LOG_JOURNAL_BYTES=64MiB\n' |
         install -D /dev/stdin /etc/systemd/system/ringfence.service.d/small.conf

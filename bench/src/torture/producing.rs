@@ -88,7 +88,8 @@ impl Sender {
                 self.send(&desk, label, permit).await;
             }
         }
-        self.producer.flush().await;
+        // Each delivery reports its own failure.
+        let _ = self.producer.flush().await;
         // All permits are back when all fates are written down.
         let all = u32::try_from(self.task.window).unwrap_or(u32::MAX);
         let _ = window.acquire_many(all).await;

@@ -289,7 +289,8 @@ impl Client {
             current: None,
             timestamp,
         };
-        self.retry_at_leader(partition, &Request::ListOffsets(vec![query]))
+        let request = Request::ListOffsets(vec![query]);
+        self.retry_at_leader(|| self.request_from_leader(partition, &request))
             .await
     }
 
@@ -303,18 +304,20 @@ impl Client {
             partition,
             before: Some(before),
         }]);
-        self.retry_at_leader(partition, &request).await.map(drop)
+        self.retry_at_leader(|| self.request_from_leader(partition, &request))
+            .await
+            .map(drop)
     }
 
-    async fn retry_at_leader(
+    /// Refreshes the metadata between the attempts.
+    pub(super) async fn retry_at_leader<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
-        partition: PartitionId,
-        request: &Request<Bytes>,
-    ) -> Result<Option<Offset>, ClientError> {
+        attempt: impl Fn() -> F,
+    ) -> Result<T, ClientError> {
         let deadline = Instant::now() + self.config().retry_deadline;
         self.retry(deadline, || async {
             let seen = self.topology().version();
-            let result = self.request_from_leader(partition, request).await;
+            let result = attempt().await;
             if result.as_ref().is_err_and(ClientError::retriable) {
                 // Return the original error, not that of the refresh.
                 let _ = self.refresh_topology(seen, &[]).await;

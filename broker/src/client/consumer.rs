@@ -6,6 +6,7 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use ringfence_engine::batch::{self, BatchHeader};
@@ -13,7 +14,7 @@ use ringfence_engine::limits::MAX_BATCH_BYTES;
 use ringfence_engine::types::{Offset, PartitionId, ShardId};
 use tokio::sync::mpsc;
 
-use super::{Bytes, Client, ClientError, Leader, Lookups, backoff};
+use super::{Bytes, Client, ClientError, Leader, Lookups, StableOffsets, backoff};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     FetchPartition, FetchRequest, FetchedPartition, Isolation, NodeId, READS_SPARSE_BATCHES, Records,
@@ -59,14 +60,15 @@ impl Default for ConsumerConfig {
 pub enum StartAt {
     /// The first readable record.
     Beginning,
-    /// The high watermark at the time of the lookup.
+    /// The end of what the consumer can read at the time of the lookup: the start of the first open transaction, or else
+    /// the high watermark.
     End,
     /// This offset.
     Offset(Offset),
 }
 
 impl StartAt {
-    /// Looks up the offset; may wait for the partition to have a leader.
+    /// Looks up the offset, with the high watermark as the end; may wait for the partition to have a leader.
     pub(crate) async fn resolve(
         self,
         client: &Client,
@@ -146,11 +148,12 @@ struct Event {
     response: Result<Response<Bytes>, ClientError>,
 }
 
-/// Reads partitions.
+/// Reads partitions. By default it skips the records of aborted transactions, and waits for open ones to end.
 pub struct Consumer {
     client: Client,
     config: ConsumerConfig,
     isolation: Isolation,
+    stable: Rc<StableOffsets>,
     positions: BTreeMap<PartitionId, Position>,
     /// Partitions whose first offset is not known yet.
     starts: Lookups<Offset>,
@@ -172,7 +175,8 @@ impl Consumer {
         Consumer {
             client: client.clone(),
             config,
-            isolation: Isolation::Uncommitted,
+            isolation: Isolation::Committed,
+            stable: Rc::new(StableOffsets::new(client)),
             positions: BTreeMap::new(),
             starts: Lookups::new(),
             busy: HashSet::new(),
@@ -185,18 +189,25 @@ impl Consumer {
         }
     }
 
-    /// Skips the records of aborted transactions, and waits for open ones to end.
+    /// Skips the records of aborted transactions, and waits for open ones to end. This is the default.
     #[must_use]
     pub fn read_committed(mut self) -> Consumer {
         self.isolation = Isolation::Committed;
         self
     }
 
-    /// Assigns a partition and returns its start offset. Unless `start` is an offset, this waits for the partition's
+    /// Also returns the records of open and aborted transactions.
+    #[must_use]
+    pub fn read_uncommitted(mut self) -> Consumer {
+        self.isolation = Isolation::Uncommitted;
+        self
+    }
+
+    /// Assigns a partition, in place of an earlier assignment, and returns its start offset. Unless `start` is an offset, this waits for the partition's
     /// leader; for several partitions see [`Consumer::assign_deferred`].
     pub async fn assign(&mut self, partition: PartitionId, start: StartAt) -> Result<Offset, ClientError> {
-        let next = start.resolve(&self.client, partition).await?;
-        self.starts.cancel(partition);
+        let next = self.look_up(partition, start).await?;
+        self.unassign(partition);
         self.begin_at(partition, next);
         Ok(next)
     }
@@ -207,9 +218,23 @@ impl Consumer {
     /// [`Consumer::next`] returns the error once and the partition is unassigned.
     pub fn assign_deferred(&mut self, partition: PartitionId, start: StartAt) {
         self.unassign(partition);
-        let client = self.client.clone();
-        self.starts
-            .begin(partition, async move { start.resolve(&client, partition).await });
+        let lookup = self.look_up(partition, start);
+        self.starts.begin(partition, lookup);
+    }
+
+    /// A committed read from the high watermark would get only a part of an open transaction.
+    fn look_up(
+        &self,
+        partition: PartitionId,
+        start: StartAt,
+    ) -> impl Future<Output = Result<Offset, ClientError>> + use<> {
+        let (client, stable, isolation) = (self.client.clone(), Rc::clone(&self.stable), self.isolation);
+        async move {
+            match (start, isolation) {
+                (StartAt::End, Isolation::Committed) => stable.get(partition).await,
+                _ => start.resolve(&client, partition).await,
+            }
+        }
     }
 
     fn begin_at(&mut self, partition: PartitionId, next: Offset) {
@@ -221,9 +246,17 @@ impl Consumer {
         self.positions.insert(partition, position);
     }
 
-    /// The offset after the last fetched record of a partition, including records that are still buffered.
+    /// The offset from which [`Consumer::next`] continues in a partition. A later consumer can resume there.
     #[must_use]
     pub fn position(&self, partition: PartitionId) -> Option<Offset> {
+        self.first_buffered(partition).or(self.fetch_offset(partition))
+    }
+
+    fn first_buffered(&self, partition: PartitionId) -> Option<Offset> {
+        Some(self.ready.iter().find(|it| it.partition == partition)?.from)
+    }
+
+    fn fetch_offset(&self, partition: PartitionId) -> Option<Offset> {
         self.positions.get(&partition).map(|position| position.next)
     }
 
@@ -344,7 +377,7 @@ impl Consumer {
         };
         let requested: Vec<(PartitionId, Offset)> = partitions
             .iter()
-            .filter_map(|partition| Some((*partition, self.position(*partition)?)))
+            .filter_map(|partition| Some((*partition, self.fetch_offset(*partition)?)))
             .collect();
         let request = Request::Fetch(FetchRequest {
             max_wait_ms: u32::try_from(self.config.max_wait.as_millis()).unwrap_or(u32::MAX),
@@ -409,9 +442,12 @@ impl Consumer {
                 .find(|(partition, _)| *partition == read.partition);
             // Ignore the response if the partition was unassigned or its position changed since the request.
             if let Some(&(partition, offset)) = requested
-                && self.position(partition) == Some(offset)
+                && self.fetch_offset(partition) == Some(offset)
+                && let Err(error) = self.handle_partition(offset, read)
+                // The records before the error come first. A later fetch gets it again.
+                && self.first_buffered(partition).is_none()
             {
-                self.handle_partition(offset, read)?;
+                return Err(error);
             }
         }
         Ok(())

@@ -29,6 +29,7 @@ mod partitioner;
 mod producer;
 pub(crate) mod provider;
 pub(crate) mod scenarios;
+mod stable;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -64,10 +65,14 @@ pub(crate) use lookups::Lookups;
 pub use partitioner::Partitioner;
 pub use producer::{Delivered, Delivery, OutgoingRecord, Producer, ProducerConfig, Totals};
 pub(crate) use producer::{max_record_bytes, payload_bytes};
+pub(crate) use stable::StableOffsets;
 pub use topology::{Leader, Topic, Topology};
 
 /// Delay before the next address is tried in parallel. A stopping broker accepts connections but does not respond.
 const HEAD_START: Duration = Duration::from_millis(40);
+
+/// [`Client::topic`] asks again after this long, because a topic can gain partitions.
+pub(crate) const TOPIC_MAX_AGE: Duration = Duration::from_secs(5);
 
 /// How a client connects and how long it keeps trying.
 #[derive(Debug, Clone)]
@@ -161,6 +166,8 @@ struct Inner {
     credentials: Credentials,
     config: ClientConfig,
     topology: RefCell<Topology>,
+    /// When the last metadata response arrived.
+    refreshed_at: Cell<Instant>,
     /// A connection for requests that any broker can serve.
     any: RefCell<Option<Rc<Connection>>>,
     /// How often the client has switched brokers. Rotates the address list, so that the next broker is tried first.
@@ -188,6 +195,7 @@ impl Client {
                 credentials,
                 config,
                 topology: RefCell::default(),
+                refreshed_at: Cell::new(Instant::now()),
                 any: RefCell::default(),
                 broker_switches: Cell::new(0),
                 shards: RefCell::default(),
@@ -310,9 +318,10 @@ impl Client {
         Ok((leader, connection))
     }
 
-    /// Returns a topic by name, fetching its metadata if it is not cached.
+    /// Returns a topic by name, fetching its metadata unless that was done within the last few seconds.
     pub async fn topic(&self, name: &str) -> Result<Topic, ClientError> {
-        if let Some(topic) = self.inner.topology.borrow().topic(name) {
+        let is_recent = self.inner.refreshed_at.get().elapsed() < TOPIC_MAX_AGE;
+        if let Some(topic) = self.inner.topology.borrow().topic(name).filter(|_| is_recent) {
             return Ok(topic);
         }
         let deadline = Instant::now() + self.inner.config.retry_deadline;
@@ -353,6 +362,7 @@ impl Client {
                         &format!("not authorized for topic '{}'; see `ringfence acls`", denied.name),
                     ));
                 }
+                self.inner.refreshed_at.set(Instant::now());
                 let has_changed = self.inner.topology.borrow_mut().learn(response);
                 if suspects_stale && !has_changed {
                     // The cached metadata seems wrong, yet this broker has nothing newer, so switch brokers. A leader

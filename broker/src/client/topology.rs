@@ -92,6 +92,17 @@ impl Topology {
         })
     }
 
+    /// The name of a topic, and the numbers of its partitions that `node` leads.
+    pub(super) fn led_by(&self, node: NodeId, topic: TopicId) -> Option<(String, Vec<u32>)> {
+        let (name, _) = self.topics.iter().find(|(_, id)| **id == topic)?;
+        let led = self
+            .partitions
+            .get(&topic)?
+            .iter()
+            .filter(|it| it.leader == Some(node));
+        Some((name.clone(), led.map(|it| it.index).collect()))
+    }
+
     /// `HOST:PORT` of a broker.
     #[must_use]
     pub fn address(&self, node: NodeId) -> Option<String> {

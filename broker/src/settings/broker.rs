@@ -29,6 +29,7 @@ pub(crate) struct BrokerSettings {
     /// 0 is off.
     pub(crate) group_lag_interval_ms: u64,
     pub(crate) data_dirs: Vec<PathBuf>,
+    pub(crate) is_disposable: bool,
     pub(crate) metadata_dir: Option<PathBuf>,
     pub(crate) journal_dir: Option<PathBuf>,
     pub(crate) io_queue_bytes: Option<u64>,

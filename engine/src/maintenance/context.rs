@@ -6,9 +6,11 @@ use crate::canary::Mutant;
 use crate::clock::WallTime;
 use crate::config::StoreConfig;
 use crate::io::FileIds;
+use crate::names::SegmentName;
 use crate::partition::compaction::Compaction;
 use crate::partition::damage::Damage;
 use crate::partition::deleted_prefix::DeletedPrefix;
+use crate::partition::first_batches::FirstBatch;
 use crate::partition::log::Log;
 use crate::partition::segment::Segment;
 use crate::partition::task::Task;
@@ -97,6 +99,12 @@ impl<'a> Context<'a> {
     /// Clears the damage within `bytes`, and returns the number of ranges cleared.
     pub(super) fn mark_intact(&mut self, no: LogNo, segment: Offset, bytes: Range<u64>) -> u64 {
         self.log_mut(no).map_or(0, |log| log.clear_damage(segment, bytes))
+    }
+
+    pub(super) fn note_first_batch(&mut self, no: LogNo, name: SegmentName, first: FirstBatch) {
+        if let Some(log) = self.log_mut(no) {
+            log.note_first_batch(name, first);
+        }
     }
 
     pub(super) fn forget_damage(&mut self, no: LogNo, damage: &Damage) {

@@ -14,6 +14,7 @@ use crate::clock::Correction;
 use crate::formats::codec::{Put, Reader};
 use crate::formats::remote_span::RemoteSpan;
 use crate::partition::compaction::SECTION;
+use crate::partition::first_batches::{self, FirstBatches};
 use crate::partition::log::Log;
 use crate::partition::segment::Segment;
 use crate::partition::snapshot::SnapshotHeader;
@@ -158,6 +159,13 @@ pub(crate) fn encode(log: &Log, out: &mut Vec<u8>) {
     if segments.is_empty() || Mutant::ForgetAppendTimes.is_on() {
         return;
     }
+    // Earlier releases take it for append times, and replace it with the record that follows.
+    if log.first_batches.count() > 0 {
+        out.put(log.id.topic.0);
+        out.put_u32(log.id.index);
+        out.put_u32(log.first_batches.count() as u32);
+        log.first_batches.encode_items(out);
+    }
     out.put(log.id.topic.0);
     out.put_u32(log.id.index);
     out.put_u32(segments.len() as u32);
@@ -176,11 +184,13 @@ pub(crate) fn decode<'a>(
     header: &SnapshotHeader,
     body: &'a [u8],
     spans: &mut HashMap<PartitionId, RemoteSpan>,
+    first_batches: &mut HashMap<PartitionId, FirstBatches>,
 ) -> (HashMap<PartitionId, AppendTimes>, Vec<PartitionId>, &'a [u8]) {
     let section = (0..header.count).try_fold(body, |rest, _| rest.get(Reader::new(rest).u32()? as usize..));
     let mut reader = Reader::new(section.unwrap_or_default());
     let times = std::iter::from_fn(|| {
         spans.extend(std::iter::from_fn(|| decode_span(&mut reader)));
+        first_batches.extend(decode_first_batches(&mut reader));
         decode_partition(&mut reader)
     });
     let (marks, times): (Vec<_>, Vec<_>) = times
@@ -201,6 +211,21 @@ fn decode_span(reader: &mut Reader<'_>) -> Option<(PartitionId, RemoteSpan)> {
     let span = RemoteSpan::decode(&mut ahead)?;
     *reader = ahead;
     Some((id, span))
+}
+
+/// Consumes nothing unless first batches come next.
+fn decode_first_batches(reader: &mut Reader<'_>) -> Option<(PartitionId, FirstBatches)> {
+    let mut ahead = Reader::new(reader.rest());
+    let id = PartitionId {
+        topic: TopicId(ahead.array()?),
+        index: ahead.u32()?,
+    };
+    let count = ahead
+        .count(first_batches::ITEM_BYTES)
+        .filter(|count| *count > 0)?;
+    let found = FirstBatches::decode_items(&mut ahead, count)?;
+    *reader = ahead;
+    Some((id, found))
 }
 
 fn decode_partition(reader: &mut Reader<'_>) -> Option<(PartitionId, AppendTimes)> {

@@ -408,6 +408,9 @@ impl IndexLoader<'_> {
     }
 
     fn scan_window(&mut self, bytes: &[u8]) -> Next {
+        if let Some(damage) = self.overwritten(bytes) {
+            return Next::Damaged(damage);
+        }
         let (segment, load) = (&self.log.segments[self.at], &mut *self.load);
         let at = load.builder.end();
         load.builder.set_limit(segment.next);
@@ -436,6 +439,18 @@ impl IndexLoader<'_> {
             }
             WalkStop::End | WalkStop::Incomplete { .. } => self.scan_failed("the file ends too early", &[]),
         }
+    }
+
+    /// All that only the file has, if another file was copied over it after it was opened.
+    fn overwritten(&self, bytes: &[u8]) -> Option<Damage> {
+        let segment = &self.log.segments[self.at];
+        if self.load.builder.end() > Pos(0) || !self.log.begins_with_foreign(segment.base, bytes) {
+            return None;
+        }
+        self.log.report_foreign(segment.file_name());
+        let lost = self.log.lost_with_file(segment)?;
+        let (end, next) = (Pos(lost.bytes.end), Offset(lost.offsets.end));
+        Some(self.load.damage_until(end, next, Cause::Rotten))
     }
 
     /// Scans the in-memory tail, which completes the load.

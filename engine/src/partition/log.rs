@@ -22,6 +22,7 @@ use crate::partition::append_times::AppendTimes;
 use crate::partition::compaction::Compaction;
 use crate::partition::damage::{Damage, GivenUp};
 use crate::partition::deleted_prefix::DeletedPrefix;
+use crate::partition::first_batches::{FirstBatch, FirstBatches};
 use crate::partition::held::Held;
 use crate::partition::producer_rebuild::Rebuild;
 use crate::partition::repair::in_place::Restoring;
@@ -129,6 +130,7 @@ pub struct Log {
     /// Its high watermark waits to be journaled.
     pub(crate) has_new_watermark: bool,
     pub(crate) append_times: AppendTimes,
+    pub(crate) first_batches: FirstBatches,
     pub(crate) compaction: Compaction,
     /// The truncation under way removes everything.
     pub(crate) is_clearing: bool,
@@ -256,6 +258,7 @@ impl Log {
             tiering: Tiering::default(),
             has_new_watermark: false,
             append_times: AppendTimes::default(),
+            first_batches: FirstBatches::default(),
             compaction: Compaction::default(),
             is_clearing: false,
             diverged: Vec::new(),
@@ -708,6 +711,12 @@ impl Log {
         }
         if let Some(active) = self.segments.back_mut() {
             self.append_times.record(active, header.max_timestamp, wall_ms);
+            if active.base == header.base_offset {
+                self.note_first_batch(
+                    SegmentName::plain(header.base_offset),
+                    FirstBatch::at_start(header),
+                );
+            }
         }
         if header.has_producer() {
             self.producers.record(header, header.base_offset, wall_ms);
@@ -824,6 +833,7 @@ impl Log {
         self.epochs.set_accepted(LeaderEpoch(0));
         self.epochs_dirty = true;
         self.append_times = AppendTimes::default();
+        self.first_batches = FirstBatches::default();
         self.compaction.truncate(Offset(0));
         self.producers.clear();
         self.trusted_producers.clear();
@@ -905,6 +915,7 @@ impl Log {
         // A running checkpoint can only wait for the bytes that remain. Replay applies the truncation after that
         // snapshot.
         self.pin = self.pin.map(|pin| pin.min((segment, pos.floor(BLOCK as u64))));
+        self.first_batches.forget(offset..Offset(u64::MAX));
         self.producers.truncate(offset);
         self.compaction.truncate(offset);
         self.trusted_producers.retain(|base| *base <= segment);

@@ -7,6 +7,7 @@ pub(crate) mod compaction;
 pub mod damage;
 pub(crate) mod deleted_prefix;
 pub(crate) mod excerpt;
+pub(crate) mod first_batches;
 pub(crate) mod held;
 pub(crate) mod index_load;
 pub mod log;

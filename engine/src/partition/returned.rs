@@ -46,6 +46,17 @@ impl Log {
                 .any(|it| it.cause == Cause::Missing || ends_segment(it))
     }
 
+    /// Whether a search may take something from a listed file of `len` bytes.
+    pub(crate) fn may_have_returned(&self, name: SegmentName, len: u64) -> bool {
+        let base = name.base();
+        let Some(known) = self.segment(base) else {
+            return len > 0 && base >= self.oldest;
+        };
+        self.has_stand_in(base)
+            || self.damage.iter().any(|it| it.segment == base)
+            || (known.state() == SegmentState::Sealed && len > known.end().0)
+    }
+
     /// The lost ranges that a file may have after all.
     pub(crate) fn recallable_ranges(&self) -> impl Iterator<Item = &Damage> {
         self.damage

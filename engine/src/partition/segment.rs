@@ -437,6 +437,8 @@ pub struct Segment {
     pub allocating: Option<Pos>,
     /// The descriptor.
     pub file: FileState,
+    /// This run has made the file, or has checked its [first batch](super::first_batches).
+    pub(crate) is_identified: bool,
     /// Active, sealing or sealed.
     state: SegmentState,
     file_name: SegmentName,
@@ -515,6 +517,7 @@ impl Segment {
             found: Pos(0),
             allocating: None,
             file: FileState::Closed,
+            is_identified: end == Pos(0),
             state: SegmentState::Active,
             file_name: SegmentName::plain(base),
             first_append_ms: 0,
@@ -580,8 +583,27 @@ impl Segment {
         let segment = Segment::listed(name, index.next_offset(), index.end().0);
         Segment {
             index: IndexState::Ready(index),
+            is_identified: true,
             ..segment
         }
+    }
+
+    /// Treats a listed file as empty, because it is not the segment's. Its length then says nothing about the right one.
+    pub(crate) fn disown_file(&mut self) {
+        debug_assert_eq!((self.state, self.tail.memory()), (SegmentState::Sealed, 0));
+        let loading = Some(std::mem::replace(&mut self.index, IndexState::Unloaded));
+        *self = Segment {
+            index: loading
+                .filter(|it| matches!(it, IndexState::Loading(_)))
+                .unwrap_or(IndexState::Unloaded),
+            // The segment's own index stays for the file that may yet return.
+            index_sealed: true,
+            index_distrusted: true,
+            first_append_ms: self.first_append_ms,
+            last_append_ms: self.last_append_ms,
+            readers: self.readers,
+            ..Segment::listed(self.file_name, self.next, 0)
+        };
     }
 
     pub(crate) fn file_name(&self) -> SegmentName {

@@ -36,6 +36,7 @@ use crate::names::DELETE_SUFFIX;
 use crate::names::SNAPSHOT_FILES;
 use crate::partition::append_times::{self, AppendTimes};
 use crate::partition::compaction::Progress;
+use crate::partition::first_batches::FirstBatches;
 use crate::partition::log::Log;
 use crate::partition::snapshot::{Entry, SnapshotHeader, decode_body};
 use crate::store::checkpoint::{Checkpointer, INITIAL_SNAPSHOT_BYTES};
@@ -250,6 +251,7 @@ pub(crate) struct Snapshots {
     pub(crate) keep: Lsn,
     pub(crate) entries: Vec<Entry>,
     pub(crate) append_times: HashMap<PartitionId, AppendTimes>,
+    pub(crate) first_batches: HashMap<PartitionId, FirstBatches>,
     pub(crate) compaction: HashMap<PartitionId, Progress>,
     pub(crate) stopped: Vec<PartitionId>,
     pub(crate) spans: HashMap<PartitionId, RemoteSpan>,
@@ -277,6 +279,7 @@ fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots,
         keep: Lsn(0),
         entries: Vec::new(),
         append_times: HashMap::new(),
+        first_batches: HashMap::new(),
         compaction: HashMap::new(),
         stopped: Vec::new(),
         spans: HashMap::new(),
@@ -318,7 +321,8 @@ fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots,
                 (snapshots.term, snapshots.erased_before_ms) = (header.term, header.erased_before_ms);
                 snapshots.keep = lsns.get(at + 1).copied().unwrap_or(header.lsn).min(header.lsn);
                 snapshots.entries = entries;
-                let (times, stopped, compaction) = append_times::decode(&header, &body, &mut snapshots.spans);
+                let (times, stopped, compaction) =
+                    append_times::decode(&header, &body, &mut snapshots.spans, &mut snapshots.first_batches);
                 snapshots.stopped = stopped;
                 (snapshots.append_times, snapshots.compaction) = (times, Progress::decode_all(compaction));
                 return Ok(snapshots);

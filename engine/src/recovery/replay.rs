@@ -839,6 +839,11 @@ impl State {
                 let mut log = Log::restored(entry);
                 log.is_stopped = snapshots.stopped.contains(&entry.id);
                 log.append_times = snapshots.append_times.get(&entry.id).cloned().unwrap_or_default();
+                log.first_batches = snapshots
+                    .first_batches
+                    .get(&entry.id)
+                    .cloned()
+                    .unwrap_or_default();
                 log.tiering.recorded = snapshots.spans.get(&entry.id).copied().map(Box::new);
                 log.restore_append_times();
                 log.compaction.progress = snapshots.compaction.get(&entry.id).cloned().unwrap_or_default();

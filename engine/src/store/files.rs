@@ -11,9 +11,11 @@ use crate::error::FenceReason;
 use crate::io::{DiskOp, FileId};
 use crate::maintenance::removal::{Removal, Rename, Waiter};
 use crate::names::SegmentName;
+use crate::partition::first_batches::read_front;
 use crate::partition::log::{DirState, Listing, Log};
 use crate::partition::segment::{FileState, NameState, Segment, SegmentState};
 use crate::stats::StoreStats;
+use crate::store::pending::Opened;
 use crate::store::read::open_files::{CROWDED_OPEN_SEALED, MAX_OPEN_SEALED, OpenFiles};
 use crate::store::small_files::SmallFiles;
 use crate::store::{Ops, Outbox, Pending, Store, allocation, log_in};
@@ -63,6 +65,24 @@ impl LogFiles<'_> {
         let path = log.path(base, "log");
         out.ops
             .push((op, allocation::open(log, base, path, file, create)));
+    }
+
+    /// Reads the first `asked` bytes of a segment's file, which counts as being opened until they are judged.
+    pub(super) fn identify(
+        &mut self,
+        log: LogNo,
+        base: Offset,
+        opened: Opened,
+        asked: usize,
+        out: &mut Outbox,
+    ) {
+        let op = self.ops.id(Pending::Identify {
+            log,
+            base,
+            opened,
+            asked,
+        });
+        out.ops.push((op, read_front(opened.file, asked)));
     }
 
     /// Opens a segment whose file need not exist. An empty one gets its log's spare file, if there is one.

@@ -89,7 +89,7 @@ fn adopt_segments(log: &mut Log, names: &[DirEntry]) -> Vec<SegmentName> {
     let vouched = std::mem::take(&mut log.vouched);
     let is_live = |base: Offset| vouched.first().is_none_or(|first| base < *first) || vouched.contains(&base);
     let mut found = segment_files(names);
-    let stand_ins = substitute_stand_ins(names, &mut found);
+    let stand_ins = substitute_stand_ins(log, names, &mut found);
     found.retain(|(name, _)| (log.oldest..first_known).contains(&name.base()) && is_live(name.base()));
     found.sort_unstable_by_key(|(name, _)| (name.base(), Reverse(name.generation())));
     let mut superseded = Vec::new();
@@ -119,15 +119,22 @@ fn adopt_segments(log: &mut Log, names: &[DirEntry]) -> Vec<SegmentName> {
 }
 
 /// Puts the stand-ins among `names` in the place of their segments' files, unless those are complete. Returns them.
-fn substitute_stand_ins(names: &[DirEntry], files: &mut Vec<(SegmentName, u64)>) -> Vec<SegmentName> {
+fn substitute_stand_ins(
+    log: &Log,
+    names: &[DirEntry],
+    files: &mut Vec<(SegmentName, u64)>,
+) -> Vec<SegmentName> {
     let mut used = Vec::new();
     for entry in names.iter().filter(|entry| entry.len > 0) {
         let Some(name) = segment_base(&entry.name, STAND_IN).map(SegmentName::plain) else {
             continue;
         };
-        if !files
-            .iter()
-            .any(|(own, len)| *own == name && is_complete(*len, Pos(entry.len)))
+        // A file of the right length may be another partition's. The search for lost ranges checks it first.
+        let is_searched = log.recallable_ranges().any(|lost| lost.segment == name.base());
+        if is_searched
+            || !files
+                .iter()
+                .any(|(own, len)| *own == name && is_complete(*len, Pos(entry.len)))
         {
             files.retain(|(own, _)| *own != name);
             files.push((name, entry.len));

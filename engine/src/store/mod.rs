@@ -694,6 +694,14 @@ impl Store {
             Pending::OpenSegment { log, base, file } => {
                 self.segment_opened(now, log, base, file, result, out);
             }
+            Pending::Identify {
+                log,
+                base,
+                opened,
+                asked,
+            } => {
+                self.front_read(now, (log, base), (opened, asked), result, out);
+            }
             Pending::TakeSpare { log, base, path } => self.spare_taken(now, (log, base), path, &result, out),
             Pending::StandIn {
                 log,

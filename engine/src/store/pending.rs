@@ -11,6 +11,13 @@ use crate::store::small_files::SmallFiles;
 use crate::store::writeback::Piece;
 use crate::types::{LogNo, Offset, Pos};
 
+/// A file that has just been opened.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Opened {
+    pub(crate) file: FileId,
+    pub(crate) len: u64,
+}
+
 /// The purpose of an operation in flight, which selects the handler of its completion.
 #[derive(Debug)]
 pub(crate) enum Pending {
@@ -22,6 +29,13 @@ pub(crate) enum Pending {
     UnmakeDir { log: LogNo },
     /// Opening a segment file.
     OpenSegment { log: LogNo, base: Offset, file: FileId },
+    /// Reading the first `asked` bytes of an opened segment file, to tell whether it is the right one.
+    Identify {
+        log: LogNo,
+        base: Offset,
+        opened: Opened,
+        asked: usize,
+    },
     /// Renaming the spare file at `path` to a new segment, before that is opened.
     TakeSpare { log: LogNo, base: Offset, path: String },
     /// Allocating a segment's space up to `to`.
@@ -75,6 +89,7 @@ impl Pending {
         match self {
             Pending::MakeDir { log }
             | Pending::OpenSegment { log, .. }
+            | Pending::Identify { log, .. }
             | Pending::TakeSpare { log, .. }
             | Pending::UnmakeDir { log }
             | Pending::StandIn { log, .. }

@@ -9,12 +9,15 @@ use crate::io::scheduler::{IoClass, Pace};
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId};
 use crate::limits::BLOCK;
 use crate::maintenance::spares::MAX_FILL_MS;
+use crate::partition::damage::{Cause, Damage};
+use crate::partition::first_batches::Origin;
 use crate::partition::log::{DirState, Listing, Log, LogState};
 use crate::partition::segment::{FileState, Segment, SegmentState};
 use crate::store::allocation::{self, Need};
 use crate::store::checkpoint::Phase;
 use crate::store::descriptors::DescriptorQueue;
 use crate::store::first_writes::Spare;
+use crate::store::pending::Opened;
 use crate::store::shutdown::ShutdownPhase;
 use crate::store::small_files::SmallKind;
 use crate::store::writeback::{Piece, Step, URGENT_SHARE, Usage};
@@ -220,6 +223,7 @@ impl Store {
         out: &mut Outbox,
     ) {
         let is_own = self.log(no).is_some_and(|log| !log.has_stand_in(base));
+        let is_unchecked = is_own && self.log(no).is_some_and(|log| log.must_identify(base));
         let segment = self.log_mut(no).and_then(|log| log.segment_mut(base));
         let Some(segment) = segment else {
             // The segment was removed meanwhile by retention, truncation or deletion.
@@ -238,8 +242,11 @@ impl Store {
                 self.files().close_file(file, out);
                 self.segment_open_failed(now, no, base, DiskError::NotFound, out);
             }
+            Ok(Done::Opened { len }) if is_unchecked => {
+                self.files().identify(no, base, Opened { file, len }, BLOCK, out);
+            }
             Ok(done) => {
-                segment.file = FileState::Open(file);
+                (segment.file, segment.is_identified) = (FileState::Open(file), true);
                 if let Done::Opened { len } = done {
                     segment.found = Pos(len);
                 }
@@ -261,6 +268,63 @@ impl Store {
                 self.segment_open_failed(now, no, base, error, out);
             }
         }
+    }
+
+    /// Completes the opening of a file once its first bytes are read. After a failed read, the next one meets the error.
+    pub(crate) fn front_read(
+        &mut self,
+        now: Now,
+        (no, base): (LogNo, Offset),
+        (opened, asked): (Opened, usize),
+        result: Result<Done, DiskError>,
+        out: &mut Outbox,
+    ) {
+        let origin = self.log(no).and_then(|log| match &result {
+            Ok(Done::Read(front)) => Some(log.origin(log.segment(base)?.file_name(), front, asked)),
+            _ => None,
+        });
+        match origin.unwrap_or(Origin::Own) {
+            Origin::Unclear(bytes) => self.files().identify(no, base, opened, bytes, out),
+            Origin::Foreign => {
+                self.files().close_file(opened.file, out);
+                self.refuse_foreign_file(now, no, base, out);
+            }
+            Origin::Own => {
+                if let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) {
+                    segment.is_identified = true;
+                }
+                let done = Done::Opened { len: opened.len };
+                self.segment_opened(now, no, base, opened.file, Ok(done), out);
+            }
+        }
+    }
+
+    /// Goes on as if the segment's file were missing, and leaves the file as it is.
+    fn refuse_foreign_file(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        let Some(segment) = log.segment_mut(base) else {
+            return;
+        };
+        segment.file = FileState::Closed;
+        let (name, next) = (segment.file_name(), segment.next);
+        let is_listed = segment.state() == SegmentState::Sealed && !segment.tail.is_allocated();
+        log.report_foreign(name);
+        if !is_listed {
+            return self.segment_open_failed(now, no, base, DiskError::NotFound, out);
+        }
+        self.drive_index_load(now, no, base, out, |loader| loader.on_segment_file(false));
+        if let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) {
+            segment.disown_file();
+        }
+        let missing = Damage {
+            offsets: base.0..next.0,
+            segment: base,
+            bytes: 0..0,
+            cause: Cause::Missing,
+            since_ms: 0,
+        };
+        self.note_damage(now, no, missing);
+        self.replan_reads(now, no, out);
     }
 
     /// Recovery had all that the segment's file lacks. The original may still be put back over it, so new records go to

@@ -13,6 +13,7 @@ mod extents;
 mod faults;
 mod first_writes;
 mod following;
+mod foreign_files;
 mod freeing;
 mod giving_up;
 mod handles;

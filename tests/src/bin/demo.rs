@@ -168,7 +168,7 @@ async fn write(
         }
         progress.inc(1);
     }
-    producer.flush().await;
+    producer.flush().await?;
     let elapsed = start.elapsed();
     while !receipts.waiting.is_empty() {
         receipts.check_oldest().await?;

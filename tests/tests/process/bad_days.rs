@@ -343,6 +343,43 @@ fn a_call_that_seccomp_refuses_is_named() {
     );
 }
 
+#[test]
+fn no_directory_may_be_in_memory() {
+    let (dir, memory) = (
+        scratch(),
+        TempDir::new_in("/dev/shm").expect("a folder in memory"),
+    );
+    let guarded = setup(&dir).args(&["--set", "log.dirs.disposable=false"]);
+    let inside = memory.path().join("inside");
+    let drives = |second: &std::path::Path| {
+        let mut setup = guarded.clone().small_server();
+        setup.data = format!("{},{}", setup.data.display(), second.display()).into();
+        setup
+    };
+    let mut alone = guarded.clone();
+    alone.data.clone_from(&inside);
+    for setup in [
+        alone,
+        drives(&inside),
+        drives(&dir.path().join("second")).text("metadata.log.dir", inside.display()),
+        guarded.clone().text("log.journal.dir", inside.display()),
+        guarded
+            .clone()
+            .text("remote.storage.url", format!("file://{}", inside.display())),
+    ] {
+        assert_refused(&setup, &["in memory (tmpfs)", "log.dirs.disposable=true"]);
+        assert!(!inside.exists());
+    }
+    let path = memory.path().to_str().expect("a plain name");
+    assert_eq!(
+        ringfence_harness::process::cli(&guarded.program, &["doctor", "--data-dir", path], b"").code,
+        1
+    );
+    fs::create_dir_all(&guarded.data).expect("the scratch folder is writable");
+    std::os::unix::fs::symlink(memory.path(), guarded.data.join("logs")).expect("a link");
+    assert_refused(&guarded, &["in memory (tmpfs)"]);
+}
+
 /// Without direct I/O the broker works, and says what that costs.
 #[test]
 fn tmpfs_works_with_a_warning() {
@@ -360,7 +397,9 @@ fn tmpfs_works_with_a_warning() {
         skip("tmpfs_works_with_a_warning", "mounting a tmpfs needs root");
         return;
     }
-    let mut setup = setup(&dir).wrapper(&wrapper);
+    let mut setup = setup(&dir)
+        .wrapper(&wrapper)
+        .config("log.dirs.disposable", "true");
     setup.data = mount.join("data");
     let broker = setup.start();
     let f = Fixture { broker, dir };

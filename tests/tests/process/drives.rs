@@ -170,6 +170,29 @@ fn a_single_node_has_its_records_again_once_its_drives_are_mounted() {
 }
 
 #[test]
+fn copies_of_the_drives_do_not_get_the_originals_metadata() {
+    let mut f = Fixture::with(|setup| {
+        let home = setup.data.join("home");
+        with_two_drives(setup).text("metadata.log.dir", home.display())
+    });
+    f.broker.run("topics create t --partitions 2", "");
+    assert!(f.broker.stop().success());
+    let [data, copy] = ["data", "copy"].map(|name| f.dir.path().join(name));
+    let copied = std::process::Command::new("cp")
+        .arg("-a")
+        .args([&data, &copy])
+        .status();
+    assert!(copied.expect("cp runs").success());
+    let on_copies = on(f.broker.setup.clone(), &[&copy.join("a"), &copy.join("b")]);
+    assert!(on_copies.refused().1.contains("would use the same metadata"));
+    let whole = on_copies.text("metadata.log.dir", copy.join("home").display());
+    for setup in [whole, f.broker.setup.clone()] {
+        let broker = setup.start();
+        assert_eq!([0, 1].map(|index| produce(&broker, index)), [(0, 0); 2]);
+    }
+}
+
+#[test]
 fn a_label_alone_is_not_the_drive() {
     let (mut f, [_, second]) = broker_with_records();
     let ([_, b], away) = (drives(&f.broker.setup), f.dir.path().join("away"));

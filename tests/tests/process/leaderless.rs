@@ -1,4 +1,4 @@
-//! `ringfence consume` while some partitions have no leader.
+//! `ringfence consume` while some partitions have no leader, or do not exist yet.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -6,7 +6,27 @@ use std::process::{Command, Stdio};
 use ringfence_tests::members::Members;
 use ringfence_tests::process::wait_until;
 
-use super::partition;
+use super::{Fixture, partition};
+
+#[test]
+fn consume_follows_partitions_that_are_added() {
+    let f = Fixture::with(|setup| setup.small());
+    f.broker.run("topics create events", "");
+    f.broker.run("produce events", "first\n");
+    let setup = &f.broker.setup;
+    let mut consume = Command::new(&setup.program)
+        .args(["consume", "events", "--follow", "--max", "2"])
+        .args(["--bootstrap", &setup.native.to_string()])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(consume.stdout.take().unwrap()).lines();
+    assert_eq!(lines.next().unwrap().unwrap(), "first");
+    f.broker.run("topics add-partitions events --partitions 2", "");
+    f.broker.run("produce events --partition 1", "added\n");
+    wait_until("the second record", || consume.try_wait().unwrap().is_some());
+    assert_eq!(lines.next().unwrap().unwrap(), "added");
+}
 
 #[test]
 fn consume_shows_the_other_partitions_first() {

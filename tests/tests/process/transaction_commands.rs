@@ -1,5 +1,6 @@
 //! `ringfence transactions` and `ringfence consume --isolation`.
 
+use ringfence_broker::client::{Client, ClientConfig, ClientError, Consumer, ConsumerConfig, StartAt};
 use ringfence_harness::members::Members;
 use ringfence_harness::process::{Broker, wait_until};
 use ringfence_harness::transactions::{Error, Producer, Protocol, Router};
@@ -119,25 +120,52 @@ fn a_committed_read_ends_at_an_open_transaction_and_says_so() {
         .expect("an abort");
     let mut open = begin(&f.broker, "a", "orders", "open");
     assert_eq!(
-        f.broker.shown(&["consume", "orders"]),
+        f.broker
+            .shown(&["consume", "orders", "--isolation", "uncommitted"]),
         "committed\naborted\nopen\n"
     );
     for (from, expected) in [("beginning", "committed\n"), ("-4", "committed\n"), ("end", "")] {
-        let output = f.broker.cli(
-            &["consume", "orders", "--isolation", "committed", "--from", from],
-            b"",
-        );
+        let output = f.broker.cli(&["consume", "orders", "--from", from], b"");
         assert_eq!((output.code, &*output.stdout), (0, expected.as_bytes()), "{from}");
         assert!(output.stderr.contains("open since offset 4"), "{output:?}");
     }
     // A group that started at the high watermark would miss a part of the transaction.
-    let as_group = "consume orders --isolation committed --from end --group late";
+    let as_group = "consume orders --from end --group late";
     assert_eq!(f.broker.run(as_group, ""), "");
     open.commit().expect("a commit");
     wait_until("the marker", || {
         f.broker.shown(&["consume", "orders", "--isolation", "committed"]) == "committed\nopen\n"
     });
     assert_eq!(f.broker.run(as_group, ""), "open\n");
+}
+
+#[test]
+fn the_rust_client_reads_whole_committed_transactions() {
+    let f = with_topic();
+    begin(&f.broker, "a", "orders", "aborted")
+        .abort()
+        .expect("an abort");
+    let mut open = begin(&f.broker, "a", "orders", "open");
+    let read = async {
+        let client = Client::connect(ClientConfig::new(&f.broker.setup.native.to_string())).await?;
+        let partition = client.topic("orders").await?.partition(0);
+        let mut consumers = [(); 2].map(|()| Consumer::new(&client, ConsumerConfig::default()));
+        for (consumer, start) in consumers.iter_mut().zip([StartAt::Beginning, StartAt::End]) {
+            consumer.assign(partition, start).await?;
+        }
+        open.commit().expect("a commit");
+        let mut firsts = Vec::new();
+        for consumer in &mut consumers {
+            firsts.push(loop {
+                if let Some(record) = consumer.next().await?.records().next() {
+                    break record?.value.map(<[u8]>::to_vec);
+                }
+            });
+        }
+        Ok::<_, ClientError>(firsts)
+    };
+    let firsts = ringfence_broker::executor::run(read).expect("a runtime");
+    assert_eq!(firsts, Ok(vec![Some(b"open".to_vec()); 2]));
 }
 
 #[test]

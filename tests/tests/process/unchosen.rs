@@ -160,10 +160,19 @@ fn old_timestamps_count_only_under_a_retention_that_was_chosen() {
         let dir = scratch();
         let mut broker = start(&setup(&dir));
         broker.kill_and_restart();
+        let is_warned = |broker: &Broker| {
+            let line = br#"{"value":"v","timestamp":1700000000000}"#;
+            broker
+                .cli(&["produce", "t", "--input", "json"], line)
+                .stderr
+                .contains("may delete the record")
+        };
+        assert!(!is_warned(&broker));
         let_retention_run(&broker);
         assert_eq!(log_start(&broker, "t"), 0);
         broker.run(choice, "");
-        wait_deleted(&broker);
+        wait_until("retention", || log_start(&broker, "t") == 2);
+        assert!(is_warned(&broker));
     }
 }
 

@@ -13,6 +13,7 @@ mod metadata_file;
 mod power_cuts;
 mod read_only;
 mod transactions;
+mod unmounted;
 
 use std::path::PathBuf;
 use std::thread;

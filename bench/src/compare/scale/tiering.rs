@@ -33,6 +33,7 @@ pub(super) fn measure(args: &CompareArgs, readers: u32) -> Outcome<Column> {
             "remote.storage.url",
             format!("file://{}", fs::canonicalize(bucket.path())?.display()),
         )
+        .disposable()
         .args(&["--enable-fault-injection"])
         .start();
     let bytes = BYTES_PER_READER * u64::from(readers);

@@ -67,7 +67,7 @@ impl<'a> Member<'a> {
         mut self,
         printer: &mut Printer<'_>,
         from: Position,
-        scope: Scope<'_>,
+        scope: Scope,
     ) -> Result<(), CliError> {
         let (mut interrupt, mut terminate) =
             (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
@@ -86,7 +86,7 @@ impl<'a> Member<'a> {
         &mut self,
         printer: &mut Printer<'_>,
         from: Position,
-        scope: Scope<'_>,
+        scope: Scope,
     ) -> Result<(), CliError> {
         let (mut reader, mut is_read, mut quiet_heartbeats) =
             (Reader::open(self.client, [], scope).await?, true, 0);
@@ -118,7 +118,7 @@ impl<'a> Member<'a> {
     }
 
     /// Reads from the committed offsets, or from `from` where there are none.
-    async fn open(&mut self, from: Position, scope: Scope<'_>) -> Result<Reader, CliError> {
+    async fn open(&mut self, from: Position, scope: Scope) -> Result<Reader, CliError> {
         let committed = self.groups.committed(&self.request.group).await?;
         let wanted: Vec<_> = self
             .assigned

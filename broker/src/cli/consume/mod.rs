@@ -3,7 +3,6 @@
 mod format;
 mod member;
 mod reader;
-mod stable;
 
 use std::io::{BufWriter, Write};
 
@@ -17,7 +16,7 @@ use super::escapes::Separator;
 use super::names::TopicName;
 use super::output::CliError;
 use super::position::Position;
-use crate::client::{ClientError, Fetched, Topic};
+use crate::client::{Client, ClientError, Fetched, StartAt, TOPIC_MAX_AGE, Topic};
 use format::Format;
 use member::Member;
 use reader::Reader;
@@ -32,10 +31,11 @@ use reader::Reader;
   ringfence consume events --from -1h --until -30m --format '%I %p:%o %k %v\\n'
   ringfence consume events --from end --follow
   ringfence consume events --group billing --follow
-  ringfence consume payments --isolation committed
+  ringfence consume payments --isolation uncommitted
   ringfence consume profiles --key-separator ':' --null-marker NULL
 
-Stops at the end offsets that it found at startup, unless --follow is given. Records of one partition come in order.
+Stops at the end offsets that it found at startup, or at an open transaction, unless --follow is given. Records of aborted
+transactions are left out. Records of one partition come in order.
 Partitions without a leader do not hold up the others; the command fails if one has none for 30 s.")]
 pub(super) struct Consume {
     #[command(flatten)]
@@ -81,7 +81,7 @@ pub(super) struct Consume {
     #[arg(long)]
     follow: bool,
     /// Whether to print the records of open and aborted transactions
-    #[arg(long, alias = "isolation-level", value_enum, default_value = "uncommitted")]
+    #[arg(long, alias = "isolation-level", value_enum, default_value = "committed")]
     isolation: Isolation,
     /// Print the key and this text before each value; \t is a tab, \xNN a byte and \\t a backslash with a t
     #[arg(long, short = 'K', value_name = "S")]
@@ -105,8 +105,7 @@ enum Isolation {
 
 /// What to read of a topic.
 #[derive(Clone, Copy)]
-struct Scope<'a> {
-    topic: &'a Topic,
+struct Scope {
     until: Option<Position>,
     follow: bool,
     isolation: Isolation,
@@ -151,7 +150,6 @@ impl Consume {
             left: self.max.unwrap_or(u64::MAX),
         };
         let scope = Scope {
-            topic: &topic,
             until: self.until,
             follow: self.follow,
             isolation: self.isolation,
@@ -166,12 +164,35 @@ impl Consume {
             .into_iter()
             .map(|partition| (partition, self.from));
         let mut reader = Reader::open(&client, positions, scope).await?;
-        while printer.left > 0
-            && let Some((fetched, end)) = reader.next().await?
-        {
-            printer.print(&fetched, end)?;
+        let follows_topic = self.follow && self.until.is_none() && self.partition.is_empty();
+        let mut known = topic.partitions;
+        let mut growth = Box::pin(more_partitions(&client, &topic, known));
+        while printer.left > 0 {
+            tokio::select! {
+                next = reader.next() => match next? {
+                    Some((fetched, end)) => _ = printer.print(&fetched, end)?,
+                    None => break,
+                },
+                count = &mut growth, if follows_topic => {
+                    (known..count).for_each(|index| reader.begin(topic.partition(index), Position::At(StartAt::Beginning)));
+                    known = count;
+                    growth = Box::pin(more_partitions(&client, &topic, known));
+                }
+            }
         }
         Ok(printer.out.flush()?)
+    }
+}
+
+/// Waits until the topic has more than `known` partitions, and returns their number.
+async fn more_partitions(client: &Client, topic: &Topic, known: u32) -> u32 {
+    loop {
+        tokio::time::sleep(TOPIC_MAX_AGE).await;
+        // The reader reports what is wrong with the cluster or the topic.
+        match client.topic(&topic.name).await {
+            Ok(now) if now.id == topic.id && now.partitions > known => return now.partitions,
+            _ => {}
+        }
     }
 }
 

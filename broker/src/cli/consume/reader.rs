@@ -7,12 +7,14 @@ use std::time::Duration;
 use ringfence_engine::types::{Offset, PartitionId};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::stable::StableOffsets;
 use super::{Isolation, Scope};
 use crate::cli::output::CliError;
 use crate::cli::position::{LEAST_NUMERIC_TIME, Position};
-use crate::client::{Client, ClientError, Consumer, ConsumerConfig, Fetched, Lookups, StartAt};
+use crate::client::{
+    Client, ClientError, Consumer, ConsumerConfig, Fetched, Lookups, StableOffsets, StartAt,
+};
 use crate::core::text::joined;
+use crate::protocol::error::WireError;
 
 /// Reading starts once no lookup has finished for this long. In a healthy cluster all are done by then, so a wrong
 /// `--from` is refused before anything is printed.
@@ -37,20 +39,15 @@ impl Span {
         follow: bool,
         stable_offsets: Option<Rc<StableOffsets>>,
     ) -> Result<Span, ClientError> {
+        // In this order, records that arrive in between do not look like an open transaction.
+        let high_watermark = StartAt::End.resolve(&client, partition).await?;
         let stable = match stable_offsets {
-            Some(offsets) => Some(offsets.get(partition.index).await?),
+            Some(offsets) => Some(offsets.get(partition).await?),
             None => None,
         };
-        let begin = from
-            .resolve(&client, partition, stable.map(|stable| stable.offset))
-            .await?;
+        let begin = from.resolve(&client, partition, stable).await?;
         let limit = match until {
-            Some(until) => Some(
-                until
-                    .resolve(&client, partition, stable.map(|stable| stable.offset))
-                    .await?
-                    .max(begin),
-            ),
+            Some(until) => Some(until.resolve(&client, partition, stable).await?.max(begin)),
             None => None,
         };
         if follow {
@@ -65,11 +62,11 @@ impl Span {
         }
         if let Some(stable) = stable {
             // A start beyond the end of the log remains an error.
-            end = end.min(stable.offset.max(begin));
-            if stable.lags && limit.is_none_or(|limit| limit >= end) {
+            end = end.min(stable.max(begin));
+            if stable < high_watermark && limit.is_none_or(|limit| limit >= end) {
                 eprintln!(
-                    "partition {}: stopping at a transaction that is open since offset {}; --follow waits for it",
-                    partition.index, stable.offset
+                    "partition {}: stopping at a transaction that is open since offset {stable}; --follow waits for it",
+                    partition.index
                 );
             }
         }
@@ -81,7 +78,11 @@ impl Span {
 }
 
 pub(super) struct Reader {
+    client: Client,
     consumer: Consumer,
+    /// For a committed read.
+    stable: Option<Rc<StableOffsets>>,
+    until: Option<Position>,
     follow: bool,
     lookups: Lookups<Span>,
     /// Partitions being read, and where they end.
@@ -95,38 +96,37 @@ impl Reader {
     pub(super) async fn open(
         client: &Client,
         positions: impl IntoIterator<Item = (PartitionId, Position)>,
-        scope: Scope<'_>,
+        scope: Scope,
     ) -> Result<Reader, CliError> {
-        let (consumer, follow) = (Consumer::new(client, ConsumerConfig::default()), scope.follow);
-        let is_committed = scope.isolation == Isolation::Committed;
-        let stable = is_committed.then(|| Rc::new(StableOffsets::new(client, &scope.topic.name)));
+        let consumer = Consumer::new(client, ConsumerConfig::default());
+        let (consumer, stable) = match scope.isolation {
+            Isolation::Committed => (consumer, Some(Rc::new(StableOffsets::new(client)))),
+            Isolation::Uncommitted => (consumer.read_uncommitted(), None),
+        };
         let mut reader = Reader {
-            consumer: if is_committed {
-                consumer.read_committed()
-            } else {
-                consumer
-            },
-            follow,
+            client: client.clone(),
+            consumer,
+            stable,
+            until: scope.until,
+            follow: scope.follow,
             lookups: Lookups::new(),
             reading: BTreeMap::new(),
             unavailable: BTreeMap::new(),
             notice_at: Some(Instant::now() + NOTICE_AFTER),
         };
         for (partition, from) in positions {
-            let lookup = Span::look_up(
-                client.clone(),
-                partition,
-                from,
-                scope.until,
-                follow,
-                stable.clone(),
-            );
-            reader.lookups.begin(partition, lookup);
+            reader.begin(partition, from);
         }
         while let Ok(Some((partition, span))) = timeout(GRACE, reader.lookups.next()).await {
             reader.add(partition, span).await?;
         }
         Ok(reader)
+    }
+
+    pub(super) fn begin(&mut self, partition: PartitionId, from: Position) {
+        let (client, stable) = (self.client.clone(), self.stable.clone());
+        let lookup = Span::look_up(client, partition, from, self.until, self.follow, stable);
+        self.lookups.begin(partition, lookup);
     }
 
     /// The next batches, and the offset at which their partition ends; `None` when everything has been read.
@@ -144,8 +144,14 @@ impl Reader {
             return Ok(None);
         };
         let missing = indexes(self.unavailable.keys().copied());
+        let way_out = match error.wire() {
+            Some(WireError::OffsetNotAvailable) if self.stable.is_some() => {
+                ". --isolation uncommitted reads without that"
+            }
+            _ => "",
+        };
         Err(CliError::failed(format!(
-            "partition(s) {missing} could not be read: {error}"
+            "partition(s) {missing} could not be read: {error}{way_out}"
         )))
     }
 

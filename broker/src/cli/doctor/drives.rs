@@ -7,8 +7,9 @@ use ringfence_engine::io::probe::{Finding, Verdict};
 use super::finding;
 use crate::protocol::native::NodeId;
 use crate::server::datadir::drives::{DrivesError, Survey};
-use crate::server::datadir::layout;
 use crate::server::datadir::mount_guard::MountGuard;
+use crate::server::datadir::mount_memory::MountMemory;
+use crate::server::datadir::{layout, volatile};
 use crate::settings::Config;
 
 pub(super) fn examine_single(config: &Config, dir: &Path) -> Option<Finding> {
@@ -20,6 +21,36 @@ pub(super) fn examine_single(config: &Config, dir: &Path) -> Option<Finding> {
     )
     .err()?;
     Some(finding("drives", Verdict::Fail, error.to_string()))
+}
+
+/// What a start refuses unless the data is disposable. Only this user's state directory is known here.
+pub(super) fn examine_durability(config: &Config, dirs: &[PathBuf]) -> Vec<Finding> {
+    let settings = config.settings();
+    if settings.is_disposable {
+        return Vec::new();
+    }
+    let linked = dirs
+        .iter()
+        .flat_map(|dir| layout::inspect(dir).unwrap_or_default());
+    let in_memory = volatile::check_settings(config)
+        .and_then(|()| linked.into_iter().try_for_each(|it| volatile::check(&it)));
+    let memory = MountMemory::new(config, &[]);
+    let unmounted = match dirs {
+        [dir] => memory.check(dir),
+        _ => Survey::of(dirs, settings.metadata_dir.as_deref(), &[]).map_or(Ok(()), |survey| {
+            survey.unvouched().try_for_each(|dir| memory.check(dir))
+        }),
+    };
+    let errors = [
+        in_memory.err().map(|it| it.to_string()),
+        unmounted.err().map(|it| it.to_string()),
+    ];
+    Vec::from_iter(
+        errors
+            .into_iter()
+            .flatten()
+            .map(|error| finding("drives", Verdict::Fail, error)),
+    )
 }
 
 pub(super) fn examine(dirs: &[PathBuf], metadata: Option<&Path>, is_member: bool) -> Vec<Finding> {

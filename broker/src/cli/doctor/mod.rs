@@ -189,6 +189,11 @@ impl Doctor {
         } else if let Some(config) = config {
             findings.extend(drives::examine_single(config, &dirs[0]));
         }
+        findings.extend(
+            config
+                .into_iter()
+                .flat_map(|config| drives::examine_durability(config, &dirs)),
+        );
         let tuned = probed.iter().flat_map(|dir| file_systems(dir)).chain(journal);
         findings.extend(tuning::examine(
             host,

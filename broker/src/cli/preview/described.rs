@@ -155,6 +155,14 @@ impl Endpoint {
         Ok(described.pop().unwrap_or_default())
     }
 
+    /// Whether neither the topic nor this broker sets a retention, so that old timestamps delete nothing.
+    pub(in crate::cli) async fn has_built_in_retention(&self, topic: &str) -> Result<bool, CliError> {
+        let described = self
+            .describe(&[Resource::Topic(topic)], Some(vec!["retention.ms".to_owned()]))
+            .await?;
+        Ok(described.iter().flatten().any(|it| source(it) == "default"))
+    }
+
     /// The brokers that respond; at least one.
     pub(super) async fn brokers(&self) -> Result<Vec<BrokerLayers>, CliError> {
         let any = self.client.any_connection().await?;

@@ -161,7 +161,7 @@ impl Produce {
         let client = self.remote.connect().await?;
         let topic = client.topic(self.topic.as_str()).await?;
         self.check_partition(&topic)?;
-        let rules = TopicRules::of(&client.describe_topic(self.topic.as_str()).await?);
+        let rules = TopicRules::read(&client, self.topic.as_str(), self.input == Input::Json).await?;
         if rules.replaces_timestamps && self.input == Input::Json {
             self.note("the topic replaces timestamps, because its message.timestamp.type is LogAppendTime");
         }
@@ -199,8 +199,8 @@ impl Produce {
         let work = async {
             let sent = job.send_all().await;
             // Flush even after an error, so that the summary is accurate.
-            producer.flush().await;
-            sent
+            let flushed = producer.flush().await;
+            sent.and(flushed.map_err(|error| error.to_string()))
         };
         let sent = tokio::select! {
             sent = work => sent,
@@ -208,15 +208,12 @@ impl Produce {
         };
         let summary = job.summary(began.elapsed());
         self.print(&summary)?;
-        let cause = match (sent, summary.failed) {
-            (Ok(()), None) => return Ok(()),
-            (Ok(()), Some(error)) => error.to_string(),
-            (Err(cause), _) => cause,
-        };
-        Err(CliError::failed(format!(
-            "{cause}; {} record(s) were written",
-            summary.acknowledged
-        )))
+        sent.map_err(|cause| {
+            CliError::failed(format!(
+                "{cause}; {} record(s) were written",
+                summary.acknowledged
+            ))
+        })
     }
 
     fn check_flags(&self) -> Result<(), CliError> {
@@ -333,7 +330,6 @@ struct Summary {
     blank_lines: u64,
     bytes: u64,
     took: Duration,
-    failed: Option<ClientError>,
 }
 
 impl<'a> Job<'a> {
@@ -464,17 +460,16 @@ impl<'a> Job<'a> {
         // A broker refuses whole batches. Sent alone, a bad record takes no good one with it, and its line is known.
         let is_alone = self.rules.may_refuse(&record, now_ms);
         if is_alone {
-            self.producer.flush().await;
+            let flushed = self.producer.flush().await;
+            flushed.map_err(|error| format!("is not sent, because an earlier one failed: {error}"))?;
         }
         let failed = |error: ClientError| format!("failed: {error}");
-        let delivery = self
-            .producer
+        self.producer
             .send_record(self.topic.partition(index), record)
             .await
             .map_err(failed)?;
         if is_alone {
-            self.producer.flush().await;
-            delivery.wait().await.map_err(failed)?;
+            self.producer.flush().await.map_err(failed)?;
         }
         Ok(())
     }
@@ -507,7 +502,6 @@ impl<'a> Job<'a> {
             blank_lines: self.blank_lines,
             bytes: self.bytes,
             took,
-            failed: totals.first_error,
         }
     }
 }

@@ -3,13 +3,15 @@
 use ringfence_engine::batch::{HEADER_BYTES, NewRecord};
 use ringfence_engine::limits::MAX_BATCH_BYTES;
 
-use crate::client::max_record_bytes;
+use crate::cli::output::CliError;
+use crate::cli::preview::Endpoint;
+use crate::client::{Client, max_record_bytes};
 use crate::protocol::native::TopicDescription;
 
 pub(super) struct TopicRules {
     pub(super) max_batch_bytes: usize,
     pub(super) replaces_timestamps: bool,
-    /// `None` if records do not expire.
+    /// `None` if records do not expire by their timestamps alone.
     pub(super) retention_ms: Option<i64>,
     needs_keys: bool,
     max_before_ms: i64,
@@ -17,7 +19,22 @@ pub(super) struct TopicRules {
 }
 
 impl TopicRules {
-    pub(super) fn of(topic: &TopicDescription) -> TopicRules {
+    /// With `has_timestamps`, the input may bring its own.
+    pub(super) async fn read(
+        client: &Client,
+        topic: &str,
+        has_timestamps: bool,
+    ) -> Result<TopicRules, CliError> {
+        let mut rules = TopicRules::of(&client.describe_topic(topic).await?);
+        if has_timestamps {
+            // A user who may not ask gets the warning.
+            let is_built_in = Endpoint::any(client).await?.has_built_in_retention(topic).await;
+            rules.retention_ms.take_if(|_| is_built_in.unwrap_or(false));
+        }
+        Ok(rules)
+    }
+
+    fn of(topic: &TopicDescription) -> TopicRules {
         let value = |key: &str| {
             topic
                 .settings

@@ -12,6 +12,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use ringfence_engine::batch::{BatchBuilder, NewRecord};
+use ringfence_engine::io::uring::now;
 use ringfence_engine::types::{Offset, PartitionId};
 use tokio::sync::Notify;
 
@@ -59,8 +60,8 @@ impl Default for ProducerConfig {
 /// Batches that a broker remembers per producer and partition.
 const MAX_IN_FLIGHT: usize = 5;
 
-/// A record to send.
-#[derive(Debug, Clone, Copy, Default)]
+/// A record to send. The default has neither key nor value, and the current time.
+#[derive(Debug, Clone, Copy)]
 pub struct OutgoingRecord<'a> {
     /// Milliseconds since 1970, or -1.
     pub timestamp: i64,
@@ -68,6 +69,16 @@ pub struct OutgoingRecord<'a> {
     pub key: Option<&'a [u8]>,
     /// The value.
     pub value: Option<&'a [u8]>,
+}
+
+impl Default for OutgoingRecord<'_> {
+    fn default() -> Self {
+        OutgoingRecord {
+            timestamp: now().wall_ms,
+            key: None,
+            value: None,
+        }
+    }
 }
 
 /// The bytes of a record's key, value and headers.
@@ -255,13 +266,17 @@ impl Producer {
             .find_map(|handle| handle.lane.borrow().obstacle(before).cloned())
     }
 
-    /// Sends everything now and waits until it is acknowledged or has failed; the deliveries say which.
-    pub async fn flush(&self) {
+    /// Sends everything now and waits until it is acknowledged or has failed.
+    ///
+    /// # Errors
+    /// That of the first record that has failed since the last call. The deliveries tell which records are stored.
+    pub async fn flush(&self) -> Result<(), ClientError> {
         for handle in self.lanes.borrow().values() {
             handle.lane.borrow_mut().flush();
             handle.wake.notify_one();
         }
         self.shared.budget.all_settled().await;
+        self.shared.budget.take_failure().map_or(Ok(()), Err)
     }
 
     fn lane(&self, partition: PartitionId) -> Rc<LaneHandle> {

@@ -16,6 +16,8 @@ pub(super) struct Budget {
     used: Cell<usize>,
     unsettled: Cell<usize>,
     totals: RefCell<Totals>,
+    /// The first failure that no flush has reported.
+    failure: RefCell<Option<ClientError>>,
     changed: Notify,
 }
 
@@ -39,12 +41,17 @@ impl Budget {
             used: Cell::new(0),
             unsettled: Cell::new(0),
             totals: RefCell::default(),
+            failure: RefCell::default(),
             changed: Notify::new(),
         }
     }
 
     pub(super) fn totals(&self) -> Totals {
         self.totals.borrow().clone()
+    }
+
+    pub(super) fn take_failure(&self) -> Option<ClientError> {
+        self.failure.take()
     }
 
     /// Waits until less than the limit is used.
@@ -123,6 +130,10 @@ impl Receipt {
             Err(error) => {
                 totals.failed += records;
                 totals.first_error.get_or_insert_with(|| error.clone());
+                self.budget
+                    .failure
+                    .borrow_mut()
+                    .get_or_insert_with(|| error.clone());
             }
         }
     }

@@ -47,6 +47,8 @@ pub(super) struct Model {
     pub(super) partitions: u32,
     /// Flips a bit in fetch responses.
     pub(super) rot: bool,
+    /// Fetches at this offset fail.
+    pub(super) damaged_at: Option<Offset>,
     pub(super) connections: u32,
     /// This broker's id, and the other brokers.
     pub(super) node: u32,
@@ -346,6 +348,9 @@ fn read(range: &FetchPartition, model: &Model) -> FetchedPartition<BufSlice> {
     let PartitionId { index, .. } = range.partition;
     if model.leader != model.node {
         return FetchedPartition::failed(range.partition, WireError::NotLeaderOrFollower);
+    }
+    if model.damaged_at == Some(range.offset) {
+        return FetchedPartition::failed(range.partition, WireError::DamagedRange);
     }
     let end = model.end(index);
     if range.offset.0 > end {

@@ -2,6 +2,7 @@
 
 mod fake;
 mod leaderless;
+mod prefetching;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,11 +63,17 @@ fn produce_under(faults: &[Fault], count: usize) -> (FakeBroker, Vec<RecordResul
                 deliveries.push(send(&producer, &topic, partition, &value).await);
             }
         }
-        producer.flush().await;
+        let flushed = producer.flush().await;
         let mut results = Vec::new();
         for delivery in deliveries {
             results.push(delivery.wait().await.map(|done| done.offset));
         }
+        assert_eq!(
+            flushed.is_err(),
+            results.iter().any(Result::is_err),
+            "{flushed:?}"
+        );
+        assert_eq!(producer.flush().await, Ok(()), "a failure is reported once");
         results
     });
     (broker, results)
@@ -270,7 +277,7 @@ fn one_connection_per_shard_carries_all_its_partitions() {
         for partition in 0..16 {
             send(&producer, &topic, partition, "x").await;
         }
-        producer.flush().await;
+        producer.flush().await.unwrap();
         assert_eq!(producer.totals().acknowledged, 16);
     });
     // One for metadata, one per shard.
@@ -296,7 +303,7 @@ fn a_consumer_starts_at_its_position_and_reads_in_order() {
             assert_eq!(read, numbered(30)[first..]);
             assert_eq!(consumer.position(topic.partition(1)), Some(Offset(30)));
         }
-        let mut consumer = Consumer::new(&client, ConsumerConfig::default());
+        let mut consumer = Consumer::new(&client, ConsumerConfig::default()).read_uncommitted();
         assert_eq!(
             consumer.assign(topic.partition(1), StartAt::End).await,
             Ok(Offset(30))

@@ -52,6 +52,13 @@ pub(crate) struct Label {
     pub(crate) has_journals: bool,
 }
 
+impl Label {
+    /// Whether both are on one drive, or on copies of it.
+    pub(crate) fn is_same_drive(self, other: Label) -> bool {
+        (self.set, self.id) == (other.set, other.id)
+    }
+}
+
 /// What a directory holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Content {
@@ -246,6 +253,12 @@ impl DriveSet {
             is_new: false,
             was_requested: dir.replaces,
         };
+    }
+
+    /// Where the drive with this label was last seen, if it is one of these.
+    pub(crate) fn last_path(&self, label: Label) -> Option<&str> {
+        let member = self.drives.get(usize::from(label.drive))?;
+        (label.set == self.id).then_some(&member.path)
     }
 
     /// The id that was last confirmed.

@@ -121,8 +121,8 @@ impl<'a> Log<'a> {
             ..ConsumerConfig::default()
         };
         let (mut consumer, mut records) = (Consumer::new(self.client, config), Vec::new());
-        if self.is_committed {
-            consumer = consumer.read_committed();
+        if !self.is_committed {
+            consumer = consumer.read_uncommitted();
         }
         let mut next = offsets.start;
         consumer

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use ringfence_engine::recovery::JOURNAL_SET;
 use thiserror::Error;
 
+use super::layout::location;
 use super::{DataDirError, NODE_META, exists, layout, may_exist, read_if_present, replace};
 use crate::core::drives::identity::{Content, Directory, DriveSet, Label, Mismatch, Outage};
 use crate::core::metadata::records::{decode, encode};
@@ -30,9 +31,21 @@ pub(crate) enum DrivesError {
     #[error("--replace-dir {0} is not one of log.dirs; spell it as there")]
     NotListed(PathBuf),
     #[error(
-        "--replace-dir is needed only with several log.dirs or a separate metadata.log.dir; start without it"
+        "{dir} was on the file system at {mount}, and is on another one now; mount that drive. If it has been replaced, and what it \
+         held is lost or copied, start once with --replace-dir {dir}"
     )]
-    NothingToReplace,
+    OtherMount { dir: PathBuf, mount: String },
+    #[error("{dir} was on the file system at {mount}, but {}", Outage::RequestSpent)]
+    OtherMountAgain { dir: PathBuf, mount: String },
+    #[error(
+        "{copy} is a copy of the drive {original}, and would use the same metadata in {home}; give the copy a copy of that too, in \
+         metadata.log.dir. If it replaces the drive, first unmount or rename that"
+    )]
+    SharedHome {
+        copy: String,
+        original: String,
+        home: PathBuf,
+    },
     #[error("metadata.log.dir shows that this broker has a drive at {dir}, but {outage}")]
     OnlyDriveMissing { dir: PathBuf, outage: Outage },
     #[error("the list of drives in {0} is damaged; restore that directory from a backup")]
@@ -185,10 +198,47 @@ impl Survey {
         })
     }
 
+    /// The directories for which no label would reveal a missing mount: all at a first start, and later the one with the home.
+    pub(crate) fn unvouched(&self) -> impl Iterator<Item = &Path> {
+        let is_first_start = has_home(&self.home.with_file_name("")) == Some(false);
+        let paths = self.dirs.iter().map(|dir| Path::new(&dir.path));
+        paths.filter(move |path| is_first_start || self.home.starts_with(path))
+    }
+
+    /// A copy's start would change the original's metadata, and make its drives look outdated.
+    fn refuse_copies(&self, set: &DriveSet) -> Result<(), DrivesError> {
+        let noted = location::read(&self.home).ok().flatten();
+        if noted.is_none() || noted != self.home.canonicalize().ok() {
+            return Ok(());
+        }
+        for dir in &self.dirs {
+            let Content::Labelled(label) = dir.content else {
+                continue;
+            };
+            let Some(original) = set.last_path(label).filter(|it| *it != dir.path) else {
+                continue;
+            };
+            let [old, new] = [original, &dir.path].map(PathBuf::from);
+            let is_there = move || {
+                matches!(content(&old), Ok(Content::Labelled(other)) if other.is_same_drive(label))
+                    && layout::is_same(&old, &new).is_ok_and(|is_same| !is_same)
+            };
+            let is_given = self.dirs.iter().any(|it| it.path == original);
+            if !is_given && within_deadline([is_there].into_iter()) == [Ok(true)] {
+                return Err(DrivesError::SharedHome {
+                    copy: dir.path.clone(),
+                    original: original.to_owned(),
+                    home: self.home.clone(),
+                });
+            }
+        }
+        Ok(())
+    }
+
     /// The stored record, or that of a first start.
     pub(crate) fn record(&self, node: u32, random: u64) -> Result<DriveSet, DrivesError> {
         match read_record(&self.home)? {
-            Some(set) => Ok(set),
+            Some(set) => self.refuse_copies(&set).map(|()| set),
             None if exists(&self.home.join(NODE_META))? => Err(DrivesError::MissingRecord(self.home.clone())),
             None if exists(&self.home.with_file_name(NODE_META))? => {
                 Err(Mismatch::Whole(self.home.with_file_name("").display().to_string()).into())

@@ -9,6 +9,8 @@ pub(crate) mod given_limits;
 pub(crate) mod last_time;
 pub(crate) mod layout;
 pub(crate) mod mount_guard;
+pub(crate) mod mount_memory;
+pub(crate) mod volatile;
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};

@@ -1,6 +1,7 @@
 //! Keeps a broker with one data directory from taking an empty mount point for a first start.
 //!
-//! Such a broker keeps its metadata in that directory. A small file below `metadata.log.dir` records that it has one.
+//! Such a broker keeps its metadata in that directory. A small file below `metadata.log.dir` records that it has one. Unlike
+//! the [default](super::mount_memory), it refuses an empty directory on any file system.
 
 use std::path::{Path, PathBuf};
 
@@ -39,10 +40,7 @@ impl MountGuard {
             return Err(DrivesError::NotListed(path.clone()));
         }
         let Some(metadata) = metadata.filter(|it| !absolute(it).starts_with(&dir)) else {
-            return match replacements.is_empty() {
-                true => Ok(None),
-                false => Err(DrivesError::NothingToReplace),
-            };
+            return Ok(None);
         };
         let guard = MountGuard {
             home: metadata.join(HOME),

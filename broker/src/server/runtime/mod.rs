@@ -226,7 +226,9 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     let plan = CorePlan::of(config, machine, drives)?;
     let shards = plan.shards();
     // Disposable data may lie on any file system, and needs no tuned host.
-    let storage = Storage::open(config, &replacements, |home| match is_disposable {
+    // So may that of a broker within another program.
+    let is_guarded = host.is_some() && !is_disposable && !config.settings().is_disposable;
+    let storage = Storage::open(config, &replacements, is_guarded, |home| match is_disposable {
         true => Ok(()),
         false => check_host(home, config, shards),
     })?;

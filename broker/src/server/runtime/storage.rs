@@ -23,6 +23,8 @@ use crate::protocol::native::NodeId;
 use crate::server::datadir::drives::{self, DrivesError, Survey};
 use crate::server::datadir::layout::{self, Journals, LayoutError, Ownership};
 use crate::server::datadir::mount_guard::MountGuard;
+use crate::server::datadir::mount_memory::MountMemory;
+use crate::server::datadir::volatile::{self, Volatile};
 use crate::server::datadir::{DataDir, DataDirError};
 use crate::server::sizing::JournalDisk;
 use crate::server::sizing::device::BlockDevice;
@@ -32,7 +34,9 @@ use crate::settings::{Config, MetadataChoice};
 /// A locked directory of journals and segments.
 struct OpenDrive {
     data: Arc<DataDir>,
-    _ownership: Ownership,
+    /// As the settings name it.
+    given: PathBuf,
+    ownership: Ownership,
     journals: Journals,
     /// Of one of several.
     label: Option<Label>,
@@ -79,16 +83,42 @@ pub(super) struct Storage {
     drives: Vec<Option<OpenDrive>>,
     space: Arc<DiskSpace>,
     guard: Option<MountGuard>,
+    /// `None` if the data may be lost.
+    memory: Option<MountMemory>,
 }
 
 impl Storage {
-    /// `check_host` is called with the home, before anything in it is changed.
+    /// `check_host` is called with the home, before anything in it is changed. Unless it `is_guarded`, the data may be lost.
     pub(super) fn open(
         config: &Config,
         replacements: &[PathBuf],
+        is_guarded: bool,
+        check_host: impl FnOnce(&DataDir) -> Result<(), ServeError>,
+    ) -> Result<Storage, ServeError> {
+        if !is_guarded {
+            return Storage::open_with(config, replacements, None, check_host);
+        }
+        volatile::check_settings(config).map_err(in_memory)?;
+        let memory = MountMemory::new(config, replacements);
+        let storage = Storage::open_with(config, replacements, Some(memory), check_host)?;
+        for drive in storage.online() {
+            let others = layout::other_file_systems(drive.data.path(), drive.ownership.external());
+            others
+                .iter()
+                .try_for_each(|dir| volatile::check(dir))
+                .map_err(in_memory)?;
+        }
+        Ok(storage)
+    }
+
+    fn open_with(
+        config: &Config,
+        replacements: &[PathBuf],
+        memory: Option<MountMemory>,
         check_host: impl FnOnce(&DataDir) -> Result<(), ServeError>,
     ) -> Result<Storage, ServeError> {
         let settings = config.settings();
+        let check_mount = |dir: &Path| memory.iter().try_for_each(|it| it.check(dir)).map_err(refusal);
         if settings.data_dirs.len() > 1 {
             let survey = Survey::of(
                 &settings.data_dirs,
@@ -98,26 +128,35 @@ impl Storage {
             .map_err(refusal)?;
             // A refused start must leave nothing on an empty mount point.
             survey.record(config.node_id, 0).map_err(refusal)?;
+            survey.unvouched().try_for_each(check_mount)?;
             let home = DataDir::open(&survey.home)?;
             check_host(&home)?;
-            return Storage::of_several(config, &survey, home);
+            layout::check_home(&home).map_err(bad_layout)?;
+            return Storage::of_several(config, &survey, home, memory);
         }
         let (dir, metadata) = (&config.data_dir, settings.metadata_dir.as_deref());
         drives::check_alone(dir, metadata).map_err(refusal)?;
         let guard =
             MountGuard::check(NodeId(config.node_id), dir, metadata, replacements).map_err(refusal)?;
+        check_mount(dir)?;
         let home = Arc::new(DataDir::open(&config.data_dir)?);
         check_host(&home)?;
-        let drives = vec![Some(OpenDrive::of(Arc::clone(&home), config)?)];
+        let drives = vec![Some(OpenDrive::of(Arc::clone(&home), dir, config)?)];
         Ok(Storage {
             home,
             drives,
             space: Arc::default(),
             guard,
+            memory,
         })
     }
 
-    fn of_several(config: &Config, survey: &Survey, home: DataDir) -> Result<Storage, ServeError> {
+    fn of_several(
+        config: &Config,
+        survey: &Survey,
+        home: DataDir,
+        memory: Option<MountMemory>,
+    ) -> Result<Storage, ServeError> {
         let token = u128::from_be_bytes(random("generating a token")?) as u64;
         let mut set = survey.record(config.node_id, token).map_err(refusal)?;
         if matches!(config.metadata, MetadataChoice::Etcd(_)) {
@@ -151,6 +190,8 @@ impl Storage {
             opened.push(result.map(|(_, drive)| drive));
         }
         drives::write_record(home.path(), &set)?;
+        // Only now does a copied record name the copied drives.
+        layout::location::note(home.path(), home.path());
         let space = Arc::new(DiskSpace::of(known));
         let online = (0..).zip(opened).map(|(number, it)| {
             it.inspect_err(|outage| set_offline(&space, ShardId(number), outage))
@@ -160,6 +201,7 @@ impl Storage {
             home: Arc::new(home),
             drives: online.collect(),
             guard: None,
+            memory,
             space,
         };
         storage.check_several().map(|()| storage)
@@ -219,12 +261,14 @@ impl Storage {
     pub(super) fn prepare_next_start(&self) {
         self.guard.iter().for_each(MountGuard::arm);
         self.home.keep_reserve();
-        let others = self.online().filter(|it| !Arc::ptr_eq(&it.data, &self.home));
-        drives::within_deadline(
-            others
-                .map(|it| Arc::clone(&it.data))
-                .map(|data| move || data.keep_reserve()),
-        );
+        drives::within_deadline(self.online().map(|drive| {
+            let other = Some(Arc::clone(&drive.data)).filter(|it| !Arc::ptr_eq(it, &self.home));
+            let (memory, given) = (self.memory.clone(), drive.given.clone());
+            move || {
+                memory.iter().for_each(|it| it.note(&given));
+                other.iter().for_each(|it| it.keep_reserve());
+            }
+        }));
     }
 
     /// Durably raises each drive's journal term. If the number of shards has changed, everything moves to new journals first.
@@ -288,12 +332,13 @@ impl Storage {
 }
 
 impl OpenDrive {
-    fn of(data: Arc<DataDir>, config: &Config) -> Result<OpenDrive, ServeError> {
-        let _ownership = open_layout(&data, config)?;
+    fn of(data: Arc<DataDir>, given: &Path, config: &Config) -> Result<OpenDrive, ServeError> {
+        let ownership = open_layout(&data, config)?;
         let journals = Journals::find(data.path()).map_err(bad_layout)?;
         Ok(OpenDrive {
             data,
-            _ownership,
+            given: given.to_owned(),
+            ownership,
             journals,
             label: None,
         })
@@ -309,7 +354,7 @@ impl OpenDrive {
         drives::write_label(path, label)?;
         Ok(OpenDrive {
             label: Some(label),
-            ..OpenDrive::of(Arc::new(data), config)?
+            ..OpenDrive::of(Arc::new(data), path, config)?
         })
     }
 
@@ -382,6 +427,13 @@ fn refusal(error: impl Into<DrivesError>) -> ServeError {
     ServeError::Io {
         what: "log.dirs",
         source: io::Error::other(error.into()),
+    }
+}
+
+fn in_memory(error: Volatile) -> ServeError {
+    ServeError::Io {
+        what: "not durable",
+        source: io::Error::other(error),
     }
 }
 

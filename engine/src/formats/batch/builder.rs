@@ -3,8 +3,8 @@
 use super::{BatchError, HEADER_BYTES, LENGTH_OVERHEAD, MAGIC, batch_crc, field, put};
 use crate::limits::MAX_BATCH_BYTES;
 
-/// A record to add to a batch.
-#[derive(Debug, Clone, Copy, Default)]
+/// A record to add to a batch. The default has no timestamp, key, value or header.
+#[derive(Debug, Clone, Copy)]
 pub struct NewRecord<'a> {
     /// Milliseconds since 1970; anything negative counts as -1, "none".
     pub timestamp: i64,
@@ -14,6 +14,17 @@ pub struct NewRecord<'a> {
     pub value: Option<&'a [u8]>,
     /// Headers: key and value (`None` is null).
     pub headers: &'a [(&'a [u8], Option<&'a [u8]>)],
+}
+
+impl Default for NewRecord<'_> {
+    fn default() -> Self {
+        NewRecord {
+            timestamp: -1,
+            key: None,
+            value: None,
+            headers: &[],
+        }
+    }
 }
 
 /// Where encoded records go.

@@ -164,6 +164,9 @@ impl Swap {
 
     /// Makes the log use the new file. Returns its length.
     pub(super) fn switch(self, cx: &mut Context<'_>) -> u64 {
+        if let Some(first) = self.writer.first_batch() {
+            cx.note_first_batch(self.log, self.name, first);
+        }
         let segment = Segment::cleaned(self.name, self.writer.into_index());
         let bytes = segment.end().0;
         cx.push(self.log, Task::EndSwap(Some(Box::new(segment))));

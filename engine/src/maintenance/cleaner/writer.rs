@@ -7,6 +7,7 @@ use crate::formats::batch::{self, BatchHeader, empty};
 use crate::formats::index::{IndexBuilder, SegmentKey};
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::limits::BLOCK;
+use crate::partition::first_batches::FirstBatch;
 use crate::types::{LeaderEpoch, Offset};
 
 const CHUNK_BYTES: usize = 64 << 10;
@@ -14,6 +15,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 #[derive(Debug)]
 pub(super) struct SegmentWriter {
     index: IndexBuilder,
+    /// The first batch with records, and the first without.
+    first_batches: [Option<FirstBatch>; 2],
     /// Where the removed offsets behind the last batch end, and their epoch.
     removed: Option<(Offset, LeaderEpoch)>,
     chunk: AppendBuf,
@@ -24,6 +27,7 @@ impl SegmentWriter {
     pub(super) fn new(key: SegmentKey) -> SegmentWriter {
         SegmentWriter {
             index: IndexBuilder::new(key),
+            first_batches: [None; 2],
             removed: None,
             chunk: AppendBuf::with_capacity(CHUNK_BYTES),
             full: VecDeque::new(),
@@ -32,6 +36,10 @@ impl SegmentWriter {
 
     pub(super) fn index(&self) -> &IndexBuilder {
         &self.index
+    }
+
+    pub(super) fn first_batch(&self) -> Option<FirstBatch> {
+        self.first_batches[0].or(self.first_batches[1])
     }
 
     pub(super) fn into_index(self) -> IndexBuilder {
@@ -130,6 +138,8 @@ impl SegmentWriter {
             return Err(Failure::SegmentTooLarge(self.index.key().base));
         }
         self.index.add_batch(header, pos, bytes);
+        let crc = header.crc;
+        self.first_batches[usize::from(header.count == 0)].get_or_insert(FirstBatch { pos, crc });
         while !bytes.is_empty() {
             let (now, later) = bytes.split_at(bytes.len().min(CHUNK_BYTES - self.chunk.len()));
             self.chunk.append(now);

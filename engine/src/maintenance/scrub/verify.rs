@@ -7,9 +7,11 @@ use crate::formats::batch::{self, BatchHeader};
 use crate::io::buf::BufSlice;
 use crate::io::{DiskError, DiskOp, Done};
 use crate::maintenance::Context;
+use crate::names::SegmentName;
 use crate::partition::checks::{Checked, batches_are_good, check_bytes};
 use crate::partition::damage::{Cause, Damage};
-use crate::partition::segment::{FileState, IndexState};
+use crate::partition::first_batches::FirstBatch;
+use crate::partition::segment::{FileState, IndexState, Segment};
 use crate::partition::task::{Purpose, Task};
 use crate::types::{LogNo, Offset, Pos};
 
@@ -69,6 +71,7 @@ impl Scrub {
                     tracing::warn!(partition = %log.id, topic = %log.name, segment = base.0, at = from.0,
                         "data that failed its checks was intact when read again");
                 }
+                learn_first_batch(no, base, from, bytes, cx);
                 let end = from.plus(len as u64);
                 let healed = cx.mark_intact(no, base, from.0..end.0);
                 cx.stats.scrub_healed += healed;
@@ -145,6 +148,19 @@ impl Scrub {
     }
 }
 
+/// Completes the log's [first batches](crate::partition::first_batches) from `bytes`, which match the index.
+fn learn_first_batch(no: LogNo, base: Offset, from: Pos, bytes: &[u8], cx: &mut Context<'_>) {
+    let segment = cx.segment(no, base).filter(|_| from == Pos(0));
+    let unknown = |name: &SegmentName| cx.log(no).is_some_and(|log| !log.knows_first_batch(*name));
+    if let Some((name, first)) = segment
+        .map(Segment::file_name)
+        .filter(unknown)
+        .zip(batch::peek(bytes))
+    {
+        cx.note_first_batch(no, name, FirstBatch::at_start(&first));
+    }
+}
+
 fn unreadable(no: LogNo, base: Offset, (from, to): (Pos, Pos), cx: &Context<'_>) -> Option<Damage> {
     let IndexState::Ready(builder) = &cx.segment(no, base)?.index else {
         return None;
@@ -183,7 +199,10 @@ fn recheck(scan: &mut Scan, damage: &Damage, bytes: &BufSlice, cx: &mut Context<
         return;
     }
     let whole = header.and_then(|h| Some((bytes.get(..h.size)?, h.base_offset, h.next_offset())));
-    if !whole.is_some_and(|(batch, first, next)| batches_are_good(log, batch, first, Some(next))) {
+    let is_foreign = damage.bytes.start == 0 && log.begins_with_foreign(base, bytes);
+    if is_foreign
+        || !whole.is_some_and(|(batch, first, next)| batches_are_good(log, batch, first, Some(next)))
+    {
         scan.continue_at(Pos(damage.bytes.end));
         return;
     }

@@ -21,9 +21,10 @@ use crate::io::buf::{AppendBuf, BufSlice};
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
 use crate::limits::{BLOCK, MAX_SEGMENT_BYTES};
-use crate::names::REFILL;
+use crate::names::{REFILL, SegmentName};
 use crate::partition::checks::batches_are_good;
 use crate::partition::damage::{Cause, Damage};
+use crate::partition::first_batches::FirstBatch;
 use crate::partition::log::{Listing, Log};
 use crate::partition::segment::{FileState, Segment, SegmentState};
 use crate::partition::task::{Purpose, Task};
@@ -89,6 +90,7 @@ pub struct Refill {
     lost: LostSegment,
     /// Base offset of the new file.
     base: Offset,
+    first_batch: Option<FirstBatch>,
     /// The next offset, last epoch and end position of the batches accepted so far.
     next: Offset,
     epoch: Option<LeaderEpoch>,
@@ -103,6 +105,7 @@ impl Refill {
         Refill {
             lost,
             base,
+            first_batch: None,
             next: base,
             epoch: None,
             end: Pos(0),
@@ -409,6 +412,9 @@ impl Repair<'_> {
             return Err(CommandError::Busy);
         }
         let refill = self.log.refill.as_deref_mut().ok_or(CommandError::Busy)?;
+        if refill.end == Pos(0) {
+            refill.first_batch = batch::peek(batches).as_ref().map(FirstBatch::at_start);
+        }
         let (file, (blocks, rest)) = (self.files.take(), whole_blocks(&refill.rest, batches, is_last));
         refill.piece = Some(Piece {
             token,
@@ -540,6 +546,9 @@ impl Repair<'_> {
             return self.tasks.push(Task::SetAside(log.path(base, "log")));
         }
         self.tasks.extend(log.take_stand_in(base).map(Task::SetAside));
+        if let Some(first) = log.refill.as_ref().and_then(|refill| refill.first_batch) {
+            log.note_first_batch(SegmentName::plain(base), first);
+        }
         match lost.known {
             Some((old, _)) if old < base => log.replace_segment(old, base, next, end),
             Some(_) => log.damage.retain(|damage| {

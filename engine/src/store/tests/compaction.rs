@@ -63,7 +63,7 @@ impl Rig {
         self.settle();
     }
 
-    fn put(&mut self, key: &str, value: Option<&[u8]>) {
+    pub(super) fn put(&mut self, key: &str, value: Option<&[u8]>) {
         self.write(P, builder_of(&[(Some(key), value)], self.now().wall_ms), 0);
     }
 
@@ -92,7 +92,7 @@ impl Rig {
     }
 
     /// Seals and commits everything.
-    fn commit_all(&mut self, partition: PartitionId) {
+    pub(super) fn commit_all(&mut self, partition: PartitionId) {
         let no = self.store.find_no(partition).expect("known");
         self.call(|store, _, out| store.roll(no, out));
         self.store
@@ -101,7 +101,7 @@ impl Rig {
     }
 
     /// Lets the cleaner do what is due within `ms`.
-    fn run_cleaner(&mut self, ms: u64) {
+    pub(super) fn run_cleaner(&mut self, ms: u64) {
         let end = self.disk.now() + ms * 1_000_000;
         for _ in 0..1_000_000 {
             if self.disk.stopped()
@@ -115,7 +115,7 @@ impl Rig {
         panic!("the cleaner does not end");
     }
 
-    fn clean(&mut self) {
+    pub(super) fn clean(&mut self) {
         self.store.set_compaction(P, Some(eager()));
         self.commit_all(P);
         self.run_cleaner(500);

@@ -20,7 +20,7 @@ impl Rig {
     }
 
     /// Restores everything that can be, from `log`, a batch per record; `at_once` batches in a piece.
-    fn restore_all(&mut self, log: &[Vec<u8>], at_once: usize) -> usize {
+    pub(super) fn restore_all(&mut self, log: &[Vec<u8>], at_once: usize) -> usize {
         let mut pieces = 0;
         while let Some(range) = self.store.repairable_range(P, 0, Offset(u64::MAX)) {
             let to = range.offsets.end.min(range.offsets.start + at_once as u64);

@@ -7,17 +7,17 @@ use crate::limits::BLOCK;
 use crate::names::SNAPSHOT_FILES;
 
 /// Several rounds of maintenance.
-const SEARCH_MS: u64 = 1_000;
+pub(super) const SEARCH_MS: u64 = 1_000;
 
-fn record(i: usize) -> Vec<u8> {
+pub(super) fn record(i: usize) -> Vec<u8> {
     vec![i as u8 + 1; if i % 4 == 3 { 90 } else { 20_000 + i }]
 }
 
-fn dir() -> String {
+pub(super) fn dir() -> String {
     format!("logs/{}", P.dir_name())
 }
 
-fn segment(base: u64) -> String {
+pub(super) fn segment(base: u64) -> String {
     format!("{}/{base:020}.log", dir())
 }
 
@@ -42,7 +42,7 @@ fn rename(disk: &mut SimDisk, from: &str, to: &str) {
 }
 
 /// Removes a file, and returns its bytes.
-fn take(disk: &mut SimDisk, path: &str) -> Vec<u8> {
+pub(super) fn take(disk: &mut SimDisk, path: &str) -> Vec<u8> {
     let bytes = disk.peek(path).expect("a file");
     disk.lose_file(path);
     sync_parent(disk, path);
@@ -50,7 +50,7 @@ fn take(disk: &mut SimDisk, path: &str) -> Vec<u8> {
 }
 
 /// Overwrites whatever has that name, as `cp` does.
-fn copy(disk: &mut SimDisk, path: &str, bytes: &[u8]) {
+pub(super) fn copy(disk: &mut SimDisk, path: &str, bytes: &[u8]) {
     let (file, len) = (FileId(u32::MAX), bytes.len().next_multiple_of(BLOCK));
     let mut blocks = AppendBuf::with_capacity(len);
     blocks.append(bytes);
@@ -90,7 +90,7 @@ fn sync_parent(disk: &mut SimDisk, path: &str) {
 
 impl Rig {
     /// A store like a broker's, with so many records. Only the journal has the last two.
-    fn watching(cfg: StoreConfig, records: usize) -> Rig {
+    pub(super) fn watching(cfg: StoreConfig, records: usize) -> Rig {
         PREPARE.set(|store| {
             store.check_files();
             store.watch_for_returned_files();
@@ -102,13 +102,13 @@ impl Rig {
         rig
     }
 
-    fn append_records(&mut self, count: usize) {
+    pub(super) fn append_records(&mut self, count: usize) {
         let end = self.view(P).log_end.0 as usize;
         (end..end + count).for_each(|i| self.append_durably(&record(i)));
     }
 
     /// Restarts without a file, and returns that too.
-    fn restart_without(self, path: &str) -> (Rig, Vec<u8>) {
+    pub(super) fn restart_without(self, path: &str) -> (Rig, Vec<u8>) {
         let mut bytes = Vec::new();
         let mut rig = self
             .try_restart(Crash::Kill, |disk| bytes = take(disk, path))
@@ -117,7 +117,7 @@ impl Rig {
         (rig, bytes)
     }
 
-    fn put_back(mut self, path: &str, bytes: &[u8], while_running: bool) -> Rig {
+    pub(super) fn put_back(mut self, path: &str, bytes: &[u8], while_running: bool) -> Rig {
         if while_running {
             copy(&mut self.disk, path, bytes);
             return self;
@@ -128,7 +128,7 @@ impl Rig {
 
     /// Checks that everything is served, in this run and in the next ones, and that no stand-in remains.
     #[track_caller]
-    fn assert_whole(mut self, records: usize, case: &str) {
+    pub(super) fn assert_whole(mut self, records: usize, case: &str) {
         for life in 0..3 {
             self.pass(SEARCH_MS);
             assert_eq!(

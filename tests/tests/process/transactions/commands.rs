@@ -100,16 +100,19 @@ fn consume_follows_the_isolation_level_and_prints_no_marker() {
     let f = start(|setup| setup);
     let mut open = write_history(&f.broker);
     let consume = |flags: &str| f.broker.run(&format!("consume orders --partition 0{flags}"), "");
-    for flags in ["", " --isolation uncommitted"] {
-        assert_eq!(consume(flags), "committed\naborted\nopen\nlater\n");
+    assert_eq!(
+        consume(" --isolation uncommitted"),
+        "committed\naborted\nopen\nlater\n"
+    );
+    for flags in ["", " --isolation committed", " --until end", " --until 100"] {
+        assert_eq!(consume(flags), "committed\n", "{flags}");
     }
-    assert_eq!(consume(" --isolation committed"), "committed\n");
     open.commit().unwrap();
     begin(&f.broker, "last", Protocol::V1).abort().unwrap();
     wait_for_markers(&f.broker);
     assert_eq!(consume(" --isolation read_committed"), "committed\nopen\nlater\n");
-    assert_eq!(consume(" --isolation committed --from 2"), "open\nlater\n");
-    let grouped = || f.broker.run("consume orders --group g --isolation committed", "");
+    assert_eq!(consume(" --from 2"), "open\nlater\n");
+    let grouped = || f.broker.run("consume orders --group g", "");
     assert_eq!([grouped(), grouped()].map(|it| it.lines().count()), [6, 0]);
 }
 

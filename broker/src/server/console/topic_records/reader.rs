@@ -212,7 +212,7 @@ impl Reader {
             buffer_bytes: 1,
             ..ConsumerConfig::default()
         };
-        let mut consumer = Consumer::new(&self.client, config);
+        let mut consumer = Consumer::new(&self.client, config).read_uncommitted();
         consumer
             .assign(self.partition, StartAt::Offset(Offset(from)))
             .await?;

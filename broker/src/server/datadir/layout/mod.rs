@@ -4,7 +4,9 @@
 //! part exists, belongs to this data directory, and is not used by another process.
 
 mod journals;
+pub(crate) mod location;
 mod ownership;
+mod partitions;
 mod relocate;
 
 use std::fs::{self, File};
@@ -30,15 +32,35 @@ pub(crate) enum LayoutError {
     #[error("{path} is a link to {target}, which does not exist; mount its disk, or correct the link")]
     Dangling { path: PathBuf, target: PathBuf },
     #[error(
-        "{path} was a link or a mount at the last start, and its file {MARKER} is missing now; mount its disk. To start \
-         with what is there, create that file, empty"
+        "{path} was a link or a mount at the last start, and its file {MARKER} is missing now; mount its disk. Only if that is \
+         lost for good, create that file, empty, to start without its records"
     )]
     NotMounted { path: PathBuf },
     #[error(
         "{path} belongs to another data directory, or to an older or newer copy of this one; give each broker its own, and \
-         restore all parts of a backup together. To use it anyway, truncate its file {MARKER} to 0 bytes"
+         restore all parts of a backup together. Only if the matching part is lost for good, copy this one aside and truncate \
+         its file {MARKER} to 0 bytes: that can lose all its records"
     )]
     OtherOwner { path: PathBuf },
+    #[error(
+        "{path} belongs to another data directory, {owner}, whose records this broker would overwrite; give each broker its own \
+         --journal-dir and links, and make copies with `cp -aL`. If this directory replaces that one, first rename that"
+    )]
+    Shared { path: PathBuf, owner: PathBuf },
+    #[error(
+        "this data directory was copied without {path}, which its original may still use; make the copy with `cp -aL`, which follows \
+         links. Only if the original is gone, truncate the file {MARKER} there to 0 bytes"
+    )]
+    NotCopied { path: PathBuf },
+    #[error(
+        "cannot tell whether the data directory that {file} names shares files with this one: {source}. Only if it is gone for good, \
+         delete that file"
+    )]
+    OwnerUnknown { file: PathBuf, source: DataDirError },
+    #[error(
+        "{path} holds the files of partition {found}, as its partition.meta shows; move it away, and put the right directory there"
+    )]
+    Misplaced { path: PathBuf, found: PartitionId },
     #[error("{path} is in use by another process; stop it, or give each broker its own directory")]
     InUse { path: PathBuf },
     #[error(
@@ -76,8 +98,7 @@ pub(crate) fn open(data: &DataDir, journal_dir: Option<&Path>) -> Result<Ownersh
     if let Some(target) = journal_dir {
         relocate::adopt(data, target, &ownership)?;
     }
-    let mut found = parts(data)?;
-    ownership.verify(&found)?;
+    let mut found = checked_parts(data, &ownership)?;
     ownership.lock_all(&found)?;
     relocate::clean_up(data, &ownership)?;
     if let Some(target) = journal_dir
@@ -86,13 +107,26 @@ pub(crate) fn open(data: &DataDir, journal_dir: Option<&Path>) -> Result<Ownersh
         found = parts(data)?;
     }
     ownership.renew(&found)?;
+    location::note(data, data);
     Ok(ownership)
+}
+
+/// Checks the directory that has only the identity and metadata of a broker with several drives.
+pub(crate) fn check_home(home: &DataDir) -> Result<(), LayoutError> {
+    location::refuse_shared(home.path(), &[])
+}
+
+fn checked_parts(data: &Path, ownership: &Ownership) -> Result<Vec<Part>, LayoutError> {
+    let found = parts(data)?;
+    location::refuse_shared(data, &found)?;
+    ownership.verify(&found)?;
+    partitions::refuse_misplaced(data, &found)?;
+    Ok(found)
 }
 
 /// Checks the parts of `data` without changing or locking anything; returns those that are links or mounts.
 pub(crate) fn inspect(data: &Path) -> Result<Vec<PathBuf>, LayoutError> {
-    let found = parts(data)?;
-    Ownership::read(data)?.verify(&found)?;
+    let found = checked_parts(data, &Ownership::read(data)?)?;
     let external = found.iter().filter(|part| part.is_external);
     Ok(external.map(|part| data.join(&part.path)).collect())
 }
@@ -205,6 +239,14 @@ fn names_in(dir: &Path, wanted: impl Fn(&str) -> bool) -> Result<Vec<String>, Da
     }
     found.order();
     Ok(found)
+}
+
+/// Whether both exist, and are one file or directory.
+pub(crate) fn is_same(a: &Path, b: &Path) -> Result<bool, DataDirError> {
+    let identity =
+        |path: &Path| if_present(path, path.metadata()).map(|dir| dir.map(|dir| (dir.dev(), dir.ino())));
+    let first = identity(a)?;
+    Ok(first.is_some() && first == identity(b)?)
 }
 
 fn sync_dir(dir: &Path) -> Result<(), LayoutError> {

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use ringfence_engine::names::{self, JOURNAL, LOGS};
 use serde::{Deserialize, Serialize};
 
+use super::location::{self, LOCATION};
 use super::{LayoutError, Part, failed, names_in, remove_file, sync_dir};
 use crate::ordered::CollectTree;
 use crate::server::control::random_id;
@@ -40,6 +41,13 @@ pub(crate) struct Ownership {
     locks: BTreeMap<PathBuf, File>,
 }
 
+/// Makes `dir` an ordinary directory again.
+pub(super) fn unmark(dir: &Path) -> Result<(), LayoutError> {
+    [LOCATION, MARKER]
+        .iter()
+        .try_for_each(|name| remove_file(&dir.join(name)))
+}
+
 impl Ownership {
     pub(super) fn read(data: &Path) -> Result<Ownership, LayoutError> {
         let path = data.join(RECORD);
@@ -62,6 +70,10 @@ impl Ownership {
     }
 
     pub(super) fn verify(&self, parts: &[Part]) -> Result<(), LayoutError> {
+        // First, because the advice for other faults would hand a copy its original's records.
+        for part in parts.iter().filter(|part| part.is_external) {
+            self.refuse_foreign(&self.data.join(&part.path), &part.path)?;
+        }
         // Partitions and generations get deleted; these two never do.
         let expected = [JOURNAL, LOGS]
             .into_iter()
@@ -73,14 +85,25 @@ impl Ownership {
                 return Err(LayoutError::NotMounted { path });
             }
         }
-        for part in parts.iter().filter(|part| part.is_external) {
-            self.refuse_foreign(&self.data.join(&part.path))?;
+        Ok(())
+    }
+
+    /// Refuses `dir` as the part `name` if it is another data directory's.
+    pub(super) fn refuse_foreign(&self, dir: &Path, name: &str) -> Result<(), LayoutError> {
+        location::refuse_taken(dir, name, &self.data)?;
+        if self.is_marked(dir)? && self.is_left_behind(dir)? {
+            return Err(LayoutError::NotCopied { path: dir.to_owned() });
         }
         Ok(())
     }
 
-    pub(super) fn refuse_foreign(&self, dir: &Path) -> Result<(), LayoutError> {
-        self.is_marked(dir).map(drop)
+    /// Whether the record was copied, but not `dir`, which does not name its owner: no start of 0.7.0 or later has used it.
+    fn is_left_behind(&self, dir: &Path) -> Result<bool, LayoutError> {
+        let marker = dir.join(MARKER);
+        Ok(location::read(dir)?.is_none()
+            && location::is_copy(&self.data.join(RECORD))
+            && !location::is_copy(&marker)
+            && marker.metadata().is_ok_and(|it| it.len() > 0))
     }
 
     /// Whether `dir` has a valid marker; another owner's is an error. An empty marker is valid: the operator consented,
@@ -135,6 +158,7 @@ impl Ownership {
             file.sync_all()
         };
         write().map_err(failed("cannot write", &path))?;
+        location::note(dir, &self.data);
         sync_dir(dir)
     }
 
@@ -173,7 +197,7 @@ impl Ownership {
         let mut moved_back = internal
             .iter()
             .filter(|part| before.external.contains(&part.path));
-        moved_back.try_for_each(|part| remove_file(&self.data.join(&part.path).join(MARKER)))
+        moved_back.try_for_each(|part| unmark(&self.data.join(&part.path)))
     }
 
     fn save(&self) -> Result<(), LayoutError> {

@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
-use std::os::unix::fs::{MetadataExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use ringfence_engine::io::uring::now;
@@ -13,7 +13,8 @@ use ringfence_engine::names::JOURNAL;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::journals::{files_of, holds_journal, numbered, read_set, total};
-use super::{LayoutError, MARKER, Ownership, failed, part, remove_file, space, sync_dir};
+use super::ownership::unmark;
+use super::{LayoutError, Ownership, failed, is_same, part, remove_file, space, sync_dir};
 use crate::server::datadir::{exists, if_present, is_dir, make_dirs};
 
 pub(super) const MOVING: &str = "journal.moving";
@@ -25,7 +26,7 @@ pub(super) fn adopt(data: &Path, target: &Path, ownership: &Ownership) -> Result
     if exists(&journal)? || read_set(data)?.is_none() || !holds_journal(target)? {
         return Ok(());
     }
-    ownership.refuse_foreign(target)?;
+    ownership.refuse_foreign(target, JOURNAL)?;
     remove_file(&journal)?;
     link(data, JOURNAL, target)
 }
@@ -46,7 +47,7 @@ pub(super) fn move_journal(
     let files = generation.map_or(Ok(Vec::new()), |name| files_of(&journal.join(name)))?;
     let bytes = total(&files, fs::Metadata::len);
     ownership.lock(target)?;
-    ownership.refuse_foreign(target)?;
+    ownership.refuse_foreign(target, JOURNAL)?;
     check_target(data, target, bytes)?;
     tracing::info!(to = %target.display(), bytes, "moving the journal");
     link(data, MOVING, target)?;
@@ -130,7 +131,8 @@ pub(super) fn clean_up(data: &Path, ownership: &Ownership) -> Result<(), LayoutE
     }
     // A killed process may have exchanged the names without syncing them.
     sync_dir(data)?;
-    if is_dir(&moving)? && !is_same(&moving, &journal)? && ownership.refuse_foreign(&moving).is_ok() {
+    if is_dir(&moving)? && !is_same(&moving, &journal)? && ownership.refuse_foreign(&moving, JOURNAL).is_ok()
+    {
         if let Some(set) = read_set(data)?
             && exists(&journal)?
         {
@@ -138,7 +140,7 @@ pub(super) fn clean_up(data: &Path, ownership: &Ownership) -> Result<(), LayoutE
                 remove_generation(&moving.join(generation.to_string()))?;
             }
         }
-        remove_file(&moving.join(MARKER))?;
+        unmark(&moving)?;
         sync_dir(&moving)?;
     }
     if moving.is_symlink() {
@@ -160,11 +162,4 @@ fn remove_generation(generation: &Path) -> Result<(), LayoutError> {
         let _ = fs::remove_dir(dir);
     }
     Ok(())
-}
-
-fn is_same(a: &Path, b: &Path) -> Result<bool, LayoutError> {
-    let identity =
-        |path: &Path| if_present(path, path.metadata()).map(|dir| dir.map(|dir| (dir.dev(), dir.ino())));
-    let first = identity(a)?;
-    Ok(first.is_some() && first == identity(b)?)
 }

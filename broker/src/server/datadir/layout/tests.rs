@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::symlink;
 
-use ringfence_engine::meta::JournalSet;
+use ringfence_engine::meta::{JournalSet, PartitionMeta};
 use ringfence_engine::types::Term;
 use tempfile::TempDir;
 
@@ -124,6 +124,164 @@ fn a_crash_while_markers_are_renewed_does_not_block_the_next_start() {
         .mark(&node.path("fast"))
         .unwrap();
     assert_eq!(node.open(None).unwrap().external().count(), 2);
+}
+
+impl Node {
+    fn cp(&self, flags: &str, from: &str, to: &str) {
+        // File times are as coarse as the kernel's tick.
+        std::thread::sleep(std::time::Duration::from_millis(20));
+        let mut cp = std::process::Command::new("cp");
+        assert!(
+            cp.arg(flags)
+                .args([self.path(from), self.path(to)])
+                .status()
+                .unwrap()
+                .success()
+        );
+    }
+
+    fn open_at(&self, data: &str, journal_dir: Option<&str>) -> Result<(), LayoutError> {
+        let data = DataDir::open(&self.path(data)).unwrap();
+        open(&data, journal_dir.map(|dir| self.path(dir)).as_deref()).map(drop)
+    }
+
+    /// With `part` behind a link, and a segment.
+    fn linking(part: &str) -> Node {
+        let node = Node::new();
+        node.write(&format!("data/{SEGMENT}"), b"records");
+        node.write("data/metadata.redb", b"topics");
+        fs::rename(node.path("data").join(part), node.path("linked")).unwrap();
+        symlink(node.path("linked"), node.path("data").join(part)).unwrap();
+        node.open(None).unwrap();
+        node
+    }
+}
+
+const PARTITION: &str = "logs/00000000000000000000000000000000-0";
+const SEGMENT: &str = "logs/00000000000000000000000000000000-0/00000000000000000000.log";
+
+#[test]
+fn a_copy_refuses_whatever_it_shares_with_its_original() {
+    let parts = [
+        "journal",
+        "journal/1",
+        "journal/1/0",
+        "journal/1/0/000",
+        "logs",
+        PARTITION,
+        SEGMENT,
+        "metadata.redb",
+    ];
+    for (part, flags) in parts.map(|it| (it, "-a")).into_iter().chain([("logs", "-alL")]) {
+        let node = Node::linking(part);
+        node.cp(flags, "data", "copy");
+        for has_restarted in [false, true] {
+            let result = node.open_at("copy", None);
+            assert!(
+                matches!(result, Err(LayoutError::Shared { .. })),
+                "{part} {flags}, {has_restarted}: {result:?}"
+            );
+            node.open(None).unwrap();
+        }
+        node.cp("-aL", "data", "whole");
+        node.open_at("whole", None).unwrap();
+        node.open(None).unwrap();
+    }
+}
+
+#[test]
+fn a_copy_does_not_get_its_originals_journal_by_the_setting_or_by_an_empty_marker() {
+    let node = Node::new();
+    node.open(Some("fast")).unwrap();
+    node.cp("-a", "data", "copy");
+    fs::remove_file(node.path("copy/journal")).unwrap();
+    node.write("fast/ringfence.owner", b"");
+    for data in ["copy", "new"] {
+        let result = node.open_at(data, Some("fast"));
+        assert!(result.is_err(), "{data}");
+        assert!(node.path(data).join("journal").symlink_metadata().is_err());
+    }
+    node.open(Some("fast")).unwrap();
+    node.assert_journal_in("fast");
+}
+
+#[test]
+fn a_directory_that_was_moved_or_restored_in_place_keeps_its_links() {
+    let node = Node::linking("journal");
+    node.cp("-a", "data", "backup");
+    fs::rename(node.path("data"), node.path("aside")).unwrap();
+    node.cp("-a", "backup", "data");
+    node.open(None).unwrap();
+    assert!(matches!(
+        node.open_at("aside", None),
+        Err(LayoutError::Shared { .. })
+    ));
+    // As `mv` does between file systems.
+    node.cp("-a", "data", "moved");
+    fs::remove_dir_all(node.path("data")).unwrap();
+    node.open_at("moved", None).unwrap();
+    assert!(matches!(
+        node.open_at("backup", None),
+        Err(LayoutError::Shared { .. })
+    ));
+}
+
+#[test]
+fn a_copy_is_also_refused_if_no_start_has_noted_the_originals_location() {
+    let node = Node::linking("journal");
+    for dir in ["data", "linked"] {
+        fs::remove_file(node.path(dir).join(location::LOCATION)).unwrap();
+    }
+    node.cp("-a", "data", "copy");
+    assert!(matches!(
+        node.open_at("copy", None),
+        Err(LayoutError::NotCopied { .. })
+    ));
+    node.open(None).unwrap();
+}
+
+#[test]
+fn the_directory_of_another_partition_is_refused() {
+    let node = Node::new();
+    let [own, other] = [0, 1].map(|index| PartitionId {
+        index,
+        ..PartitionId::default()
+    });
+    let write = |dir: &str, partition| {
+        let meta = PartitionMeta {
+            topic_name: "t".to_owned(),
+            partition,
+            node_id: 1,
+        };
+        node.write(&format!("{dir}/partition.meta"), &meta.encode());
+    };
+    write(&format!("data/{PARTITION}"), own);
+    write("neighbour", other);
+    let restart = || {
+        std::thread::sleep(std::time::Duration::from_millis(20));
+        let result = node.open(None).map(drop);
+        node.write(
+            "data/journal-set",
+            &fs::read(node.path("data/journal-set")).unwrap(),
+        );
+        result
+    };
+    restart().unwrap();
+    let place = format!("data/{PARTITION}");
+    fs::rename(node.path(&place), node.path("own")).unwrap();
+    for flags in ["-a", "-r"] {
+        node.cp(flags, "neighbour", &place);
+        assert!(
+            matches!(node.open(None), Err(LayoutError::Misplaced { found, .. }) if found == other),
+            "{flags}"
+        );
+        fs::remove_dir_all(node.path(&place)).unwrap();
+    }
+    fs::rename(node.path("neighbour"), node.path(&place)).unwrap();
+    assert!(matches!(node.open(None), Err(LayoutError::Misplaced { .. })));
+    fs::remove_dir_all(node.path(&place)).unwrap();
+    fs::rename(node.path("own"), node.path(&place)).unwrap();
+    restart().unwrap();
 }
 
 #[test]

@@ -1,20 +1,24 @@
 //! Serves records again whose files were missing, incomplete or unreadable, and have returned.
 //!
-//! The search of a log lists its directory, and [adopts](crate::partition::returned) sealed segments. Then it reads each
-//! lost range again. If the segment has a [stand-in](crate::partition::stand_in), the batches are copied into that, so
+//! The search of a log lists its directory, [checks](vetting) the new files, and [adopts](crate::partition::returned) sealed
+//! segments. Then it reads each lost range again. If the segment has a [stand-in](crate::partition::stand_in), the batches are copied into that, so
 //! the returned file is only read, and may still be growing. Last, complete stand-ins get their segments' names.
 
-use std::collections::BTreeSet;
+mod vetting;
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use self::vetting::{Subject, Vetting};
 use crate::formats::batch::HEADER_BYTES;
 use crate::formats::index::{Resync, Stretch};
 use crate::io::buf::BufSlice;
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, FileIds, OpenHow};
 use crate::limits::{BLOCK, MAX_BATCH_BYTES};
+use crate::names::SegmentName;
 use crate::partition::damage::Damage;
 use crate::partition::log::{Listing, Log, LogState};
-use crate::partition::returned::fill_in;
+use crate::partition::returned::{fill_in, segment_files};
 use crate::partition::segment::{FileState, Segment, SegmentState};
 use crate::partition::task::{Purpose, Task};
 use crate::types::{LogNo, Offset, Pos};
@@ -41,6 +45,7 @@ enum Step {
     Discover,
     List,
     Listed,
+    Vet(Box<Vetting>),
     /// Read `len` bytes of the first lost range at or after this offset.
     Choose {
         from: Offset,
@@ -62,6 +67,16 @@ pub(crate) struct Returns {
     current: Option<(LogNo, Step)>,
     in_flight: bool,
     result: Option<Result<Done, DiskError>>,
+    findings: Findings,
+}
+
+/// What the checks of new files have found.
+#[derive(Debug, Default)]
+struct Findings {
+    /// The files that the current search may read beside their stand-ins.
+    accepted: Vec<SegmentName>,
+    /// By log, what its last search found foreign. Each is reported once.
+    foreign: BTreeMap<LogNo, Vec<Subject>>,
 }
 
 impl Returns {
@@ -117,15 +132,22 @@ impl Returns {
             .or_else(|| Some((self.queue.pop_first()?, Step::Discover)))?;
         // A log is not dropped while a step holds one of its segments.
         let Some(log) = logs[no.0 as usize].as_deref_mut() else {
-            return Some((no, Vec::new()));
+            let close = match step {
+                Step::Vet(vetting) => vetting.abandon(self.result.take(), files),
+                _ => None,
+            };
+            self.findings.foreign.remove(&no);
+            return Some((no, Vec::from_iter(close)));
         };
         if step.must_wait(log, is_halted) {
             self.current = Some((no, step));
             return None;
         }
         let mut search = Search {
+            no,
             log,
             files,
+            findings: &mut self.findings,
             tasks: Vec::new(),
         };
         self.current = search.take(step, self.result.take()).map(|step| (no, step));
@@ -140,6 +162,7 @@ impl Step {
         match self {
             // These release their segment.
             Step::Opened(..) | Step::Read(..) | Step::Renamed(_) => false,
+            Step::Vet(vetting) if vetting.has_open_file() => false,
             Step::Judge(window) if log.segment(window.lost.segment).is_some_and(Segment::is_loading) => true,
             _ => {
                 is_halted
@@ -163,8 +186,10 @@ impl Step {
 
 /// One step in one log.
 struct Search<'a> {
+    no: LogNo,
     log: &'a mut Log,
     files: &'a mut FileIds,
+    findings: &'a mut Findings,
     tasks: Vec<Task>,
 }
 
@@ -185,13 +210,14 @@ impl Search<'_> {
                 Step::Listed
             }
             (Step::Listed, Some(Ok(Done::Listed(listing)))) => {
-                self.tasks = self.log.adopt_returned(&listing);
-                Step::Choose {
-                    from: Offset(0),
-                    len: FIRST_READ,
-                }
+                Step::Vet(Box::new(Vetting::new(self.log, listing)))
             }
             (Step::Listed, _) => return None,
+            (Step::Vet(vetting), _) if vetting.is_done() => self.adopt(&vetting)?,
+            (Step::Vet(mut vetting), result) => {
+                self.tasks.extend(vetting.advance(self.log, result, self.files));
+                Step::Vet(vetting)
+            }
             (Step::Choose { from, len }, _) => self.choose(from, len),
             (Step::Opened(window, file), Some(Ok(_))) => self.read(window, file),
             (Step::Opened(window, file), _) => {
@@ -211,13 +237,41 @@ impl Search<'_> {
         })
     }
 
+    /// Takes the files that have passed their checks. `None` if the whole directory is another partition's.
+    fn adopt(&mut self, vetting: &Vetting) -> Option<Step> {
+        let reported = self.findings.foreign.remove(&self.no).unwrap_or_default();
+        let new = vetting.foreign().iter().filter(|it| !reported.contains(it));
+        new.for_each(|subject| subject.report(self.log));
+        if !vetting.foreign().is_empty() {
+            self.findings.foreign.insert(self.no, vetting.foreign().to_vec());
+        }
+        if self.is_foreign(Subject::Directory) {
+            return None;
+        }
+        let listing = vetting.accepted();
+        self.findings.accepted = Vec::from_iter(segment_files(&listing).into_iter().map(|(name, _)| name));
+        self.tasks = self.log.adopt_returned(&listing);
+        Some(Step::Choose {
+            from: Offset(0),
+            len: FIRST_READ,
+        })
+    }
+
+    fn is_foreign(&self, subject: Subject) -> bool {
+        let foreign = self.findings.foreign.get(&self.no);
+        foreign.is_some_and(|found| found.contains(&subject))
+    }
+
     fn choose(&mut self, from: Offset, len: u64) -> Step {
         let log = &*self.log;
         let is_ready = |lost: &&Damage| {
             let state = log.segment(lost.segment).map(Segment::state);
             let is_written =
                 state == Some(SegmentState::Sealed) || (state.is_some() && !log.has_stand_in(lost.segment));
-            lost.offsets.start >= from.0 && is_written
+            let uses_foreign = !log.has_stand_in(lost.segment)
+                && (log.segment(lost.segment))
+                    .is_some_and(|it| self.is_foreign(Subject::File(it.file_name())));
+            lost.offsets.start >= from.0 && is_written && !uses_foreign
         };
         let Some(lost) = log.recallable_ranges().find(is_ready).cloned() else {
             return Step::Rename(Offset(0));
@@ -284,7 +338,9 @@ impl Search<'_> {
             (Some(returned), bytes) => *returned = bytes.unwrap_or_default(),
             (None, Some(bytes)) if self.log.has_stand_in(base) => {
                 (window.used, window.returned) = (bytes, Some(Vec::new()));
-                return self.open(self.log.own_path(base), window);
+                if self.findings.accepted.contains(&SegmentName::plain(base)) {
+                    return self.open(self.log.own_path(base), window);
+                }
             }
             (None, bytes) => window.used = bytes.unwrap_or_default(),
         }
