@@ -453,6 +453,10 @@ pub enum Mutant {
     ReleasedObjectsGoAtOnce,
     /// The objects of a deleted topic get no grace period.
     DeletedTopicGoesAtOnce,
+    /// A tiered topic is deleted before its newest records are uploaded.
+    DeletionSkipsUpload,
+    /// DeleteRecords deletes records of a tiered topic before they are uploaded.
+    TrimSkipsUpload,
     /// Metadata from a backup deletes by its own settings, although the bucket has newer ones.
     BackupOverrulesBucket,
     /// The controller stores a planned election without waiting for the leader.

@@ -752,6 +752,16 @@ fn deletions_from_the_bucket_that_are_early_or_that_nobody_asked_for_are_caught(
             "of their grace period",
         ),
         (
+            Mutant::DeletionSkipsUpload,
+            Scenario::RestoredTopic,
+            "before their upload",
+        ),
+        (
+            Mutant::TrimSkipsUpload,
+            Scenario::RestoredTopic,
+            "before their upload",
+        ),
+        (
             Mutant::CopySharesBucket,
             Scenario::CopiedCluster,
             "of a copy changes the bucket",

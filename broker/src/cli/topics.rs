@@ -138,7 +138,7 @@ struct AddPartitions {
     remote: Remote,
 }
 
-/// Delete topics and their records
+/// Delete topics and their records; a tiered topic first uploads its newest ones
 #[derive(Debug, Args)]
 struct Delete {
     #[command(flatten)]

@@ -83,7 +83,16 @@ impl Trim {
         let is_shown = !self.remote.json && (!self.execute || self.confirmation.is_needed(false));
         (is_shown && has_flag(topic, tier::ENABLE)).then_some(())?;
         let view = super::cluster::look_if_allowed(client).await.ok()??;
-        Usage::of(&view.info, topic.id)?.grace_ms.map(grace_note)
+        let usage = Usage::of(&view.info, topic.id)?;
+        let mut note = grace_note(usage.grace_ms?);
+        let is_stuck = has_flag(topic, tier::COPY_DISABLE) || usage.failing_partitions > 0;
+        if is_stuck && usage.upload_lag_bytes > 0 {
+            let lag = indicatif::HumanBytes(usage.upload_lag_bytes);
+            note += &format!(
+                " Uploads are paused or failing, so the topic's newest {lag} cannot be brought back."
+            );
+        }
+        Some(note)
     }
 
     fn confirm(&self, changes: &Changes, grace: Option<&str>) -> Result<(), CliError> {

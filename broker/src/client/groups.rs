@@ -186,10 +186,7 @@ impl GroupClient {
 
     /// The groups that this client's brokers coordinate, by name.
     pub(crate) async fn lags(&mut self) -> Result<Vec<GroupLag>> {
-        let mut groups = Vec::new();
-        for broker in self.brokers.clone() {
-            groups.extend(retry(async || self.groups_of(&broker).await).await?);
-        }
+        let mut groups = self.all_committed().await?;
         groups.order_by(|(a, _), (b, _)| a.group.cmp(&b.group));
         let logs = self
             .log_bounds(
@@ -218,6 +215,15 @@ impl GroupClient {
             });
         }
         Ok(lags)
+    }
+
+    /// The offsets of all groups that this client's brokers coordinate.
+    pub(crate) async fn all_committed(&mut self) -> Result<Vec<(ListedGroup, Positions)>> {
+        let mut groups = Vec::new();
+        for broker in self.brokers.clone() {
+            groups.extend(retry(async || self.groups_of(&broker).await).await?);
+        }
+        Ok(groups)
     }
 
     async fn groups_of(&mut self, broker: &str) -> Result<Vec<(ListedGroup, Positions)>> {

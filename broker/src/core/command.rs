@@ -34,6 +34,8 @@ pub(crate) enum ControlCommand {
     },
     /// Report the log ends of those of these replicas that this shard owns, with [`ShardEvent::LogEnds`].
     ReportLogEnds(Vec<LogRequest>),
+    /// The broker follows another controller.
+    Term(crate::core::metadata::stamp::Term),
     /// The brokers of the cluster, including this one, and the controller.
     Brokers {
         brokers: RegisteredBrokers,

@@ -32,7 +32,9 @@ impl FeatureLevel {
     pub(crate) const RECORD_LIMIT: FeatureLevel = FeatureLevel(7);
     /// The broker caps the minimum ISR at a partition's replicas. An older leader would commit nothing.
     pub(crate) const CAPPED_MIN_ISR: FeatureLevel = FeatureLevel(8);
-    const CURRENT: FeatureLevel = FeatureLevel::CAPPED_MIN_ISR;
+    /// The broker knows `remote.storage.delete.delay.ms`. An older one would discard all settings of a topic that has it.
+    pub(crate) const GRACE_SETTING: FeatureLevel = FeatureLevel(9);
+    const CURRENT: FeatureLevel = FeatureLevel::GRACE_SETTING;
 
     pub(crate) fn of(incarnation: u64) -> FeatureLevel {
         FeatureLevel(incarnation >> RANDOM_BITS)

@@ -220,6 +220,12 @@ impl MetadataCache {
         self.live.values()
     }
 
+    /// How long this broker's bucket keeps a deleted topic that has no settings of its own; 0 without a bucket.
+    pub(crate) fn default_grace_ms(&self) -> u64 {
+        let of_bucket = |_| crate::settings::tier::grace_ms(|_| None, &self.node.settings);
+        self.settings().tier.url.as_ref().map_or(0, of_bucket)
+    }
+
     pub(crate) fn scenarios(&self) -> Option<&ArmedScenarios> {
         self.scenarios.as_deref()
     }

@@ -29,7 +29,8 @@ use crate::core::security::registry;
 use crate::protocol::native::ClusterId;
 use crate::server::store::embedded::Embedded;
 use crate::settings::etcd::EtcdConfig;
-use crate::settings::{TopicConfig, TopicSettings};
+use crate::settings::tier::CopyTag;
+use crate::settings::{Config, TopicConfig, TopicSettings};
 
 /// Refuses to serve a member's directory as a single node, which would look empty and acknowledge records that the cluster never gets.
 pub(crate) fn refuse_member(data: &Path, store: &Embedded) -> Result<(), ServeError> {
@@ -49,11 +50,11 @@ pub(crate) fn refuse_member(data: &Path, store: &Embedded) -> Result<(), ServeEr
 pub(crate) fn prepare(
     data: &Path,
     etcd: &EtcdConfig,
-    node: u32,
+    config: &Config,
     catalog: &mut Catalog<Embedded>,
     boot: &Boot,
 ) -> Result<(), ServeError> {
-    let own = ClusterId(boot.cluster_id);
+    let own = CopyTag::swap(config.settings().tier.copy, ClusterId(boot.cluster_id));
     let found = create_or_join_cluster(etcd, OnEmptyEtcd::Recover(own), now().wall_ms)
         .map_err(ServeError::NoCluster)?;
     if found != own {
@@ -69,7 +70,7 @@ pub(crate) fn prepare(
     };
     let transaction = match stamp.epoch {
         0 => import_single_node(catalog, stamp, boot.epoch)?,
-        _ => import_logs(&data.join(LOGS), node, stamp)?,
+        _ => import_logs(&data.join(LOGS), config.node_id, stamp)?,
     };
     if !transaction.writes.is_empty() {
         let _applied = catalog.store_mut().commit(transaction)?;

@@ -55,7 +55,7 @@ pub(crate) fn limit_keys() -> impl Iterator<Item = &'static str> {
 }
 
 /// The deletions that a change starts in one topic.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Tightening {
     pub(crate) retention_ms: Option<u64>,
     pub(crate) retention_bytes: Option<u64>,
@@ -66,6 +66,8 @@ pub(crate) struct Tightening {
     pub(crate) deletes_topic: bool,
     /// The topic's size includes what it has in the bucket.
     pub(crate) is_tiered: bool,
+    /// Its leaders try to upload their newest records before they delete them.
+    pub(crate) uploads_first: bool,
 }
 
 /// What a topic's values have its logs do.

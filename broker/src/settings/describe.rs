@@ -191,12 +191,14 @@ impl BrokerEntry {
     }
 }
 
-/// With those of local retention, which lose no record and so need no agreement between brokers.
+/// With those of tiering, which lose no record and so need no agreement between brokers.
 fn defaults_of(topic_key: &str) -> impl Iterator<Item = &'static Key> {
-    let local = topic_key
-        .starts_with("local.retention.")
-        .then(|| Key::find(&format!("log.{topic_key}")));
-    Key::defaults_of(topic_key).chain(local.flatten())
+    let of_tiering = match topic_key {
+        super::tier::GRACE => Key::find(topic_key),
+        _ if topic_key.starts_with("local.retention.") => Key::find(&format!("log.{topic_key}")),
+        _ => None,
+    };
+    Key::defaults_of(topic_key).chain(of_tiering)
 }
 
 /// Describes settings, given those that were set for the broker.

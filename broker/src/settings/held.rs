@@ -196,7 +196,7 @@ impl TopicConfig {
         self.held_mut(cause).deletes_topic = true;
     }
 
-    fn chosen(&self, key: &str) -> Option<&str> {
+    pub(crate) fn chosen(&self, key: &str) -> Option<&str> {
         self.overrides()
             .find_map(|(name, value)| (name == key).then_some(value))
     }

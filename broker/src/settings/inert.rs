@@ -53,8 +53,8 @@ pub(super) const INERT_KEYS: &[InertKey] = &[
     // A throttle applies to all replicas (`leader.replication.throttled.rate`).
     key("leader.replication.throttled.replicas", "", Replicas),
     key("follower.replication.throttled.replicas", "", Replicas),
-    // It applies only to the objects of a tiered topic.
-    key(tier::DELETE_DELAY, "60000", LongFrom(0)),
+    // Files go by the broker's setting. See also `tier::grace_ms`.
+    key(tier::FILE_DELAY, "60000", LongFrom(0)),
     // The engine chooses the file layout.
     key("index.interval.bytes", "4096", IntFrom(0)),
     key("segment.index.bytes", "10485760", IntFrom(4)),

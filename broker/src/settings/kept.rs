@@ -209,6 +209,12 @@ mod tests {
                 "log.retention.bytes=5",
                 "log.retention.bytes=-1",
             ),
+            (
+                "remote.storage.delete.delay.ms=999999999",
+                "",
+                "remote.storage.delete.delay.ms=999999999",
+            ),
+            ("remote.storage.delete.delay.ms=0", "", ""),
             (FOREVER, "log.retention.hours=1", ""),
             (
                 "log.retention.ms=5 / log.retention.ms=-1",

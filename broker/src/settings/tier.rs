@@ -4,20 +4,37 @@ use std::fmt;
 use std::str::FromStr;
 
 use ringfence_engine::types::TopicId;
+use serde::{Deserialize, Serialize};
 
+use super::compaction::POLICY;
+use super::live::Overrides;
 use super::{Durability, TopicConfig, TopicConfigError, TopicSettings, is_internal_topic};
+use crate::protocol::native::ClusterId;
 
 pub(crate) const URL: &str = "remote.storage.url";
 pub(crate) const OPTIONS: &str = "remote.storage.options";
 pub(crate) const ENABLE: &str = "remote.storage.enable";
+pub(crate) const COPY_DISABLE: &str = "remote.log.copy.disable";
 pub(super) const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
 /// Holds a [`TierState`]. Only brokers and `topics restore` set it, and it is never described.
 pub(crate) const STATE: &str = "remote.storage.state";
-/// Where it is set, on a topic or else on the broker, it replaces [`DEFAULT_GRACE_MS`].
-pub(crate) const DELETE_DELAY: &str = "file.delete.delay.ms";
-/// How long the bucket keeps the objects of deleted records.
+/// How long the bucket keeps the objects of deleted records; of a topic, or else of the broker.
+pub(crate) const GRACE: &str = "remote.storage.delete.delay.ms";
 pub(crate) const DEFAULT_GRACE_MS: u64 = 86_400_000;
+/// Kafka's delay for local files.
+pub(super) const FILE_DELAY: &str = "file.delete.delay.ms";
+/// The settings that [`grace_ms`] reads.
+pub(crate) const GRACE_KEYS: [&str; 2] = [GRACE, FILE_DELAY];
 const SCHEMES: [&str; 4] = ["s3", "gs", "az", "file"];
+
+/// The grace period under a topic's `own` settings and its broker's. Kafka's delay can only lengthen the default.
+pub(crate) fn grace_ms<'a>(own: impl Fn(&str) -> Option<&'a str>, broker: &'a Overrides) -> u64 {
+    let number = |key: &str| {
+        let text = own(key).or_else(|| broker.get(key).map(String::as_str))?;
+        text.trim().parse::<u64>().ok()
+    };
+    number(GRACE).unwrap_or_else(|| number(FILE_DELAY).unwrap_or(0).max(DEFAULT_GRACE_MS))
+}
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TierConfig {
@@ -29,6 +46,26 @@ pub(crate) struct TierConfig {
     pub(crate) fetch_rate: u64,
     pub(super) local_ms: LocalLimit,
     pub(super) local_bytes: LocalLimit,
+    pub(super) grace_ms: u64,
+    pub(crate) copy: Option<CopyTag>,
+}
+
+/// A checksum of `cluster.copy.name`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CopyTag(pub(crate) u32);
+
+impl CopyTag {
+    pub(crate) fn of(name: &str) -> Option<CopyTag> {
+        (!name.is_empty()).then(|| CopyTag(crc32fast::hash(name.as_bytes())))
+    }
+
+    /// Turns the id on a copy's disks and in its bucket into the one that etcd, brokers and clients see, and back.
+    ///
+    /// So the brokers of a copy agree on its id without a word, and none of their files changes.
+    pub(crate) fn swap(tag: Option<CopyTag>, ClusterId(id): ClusterId) -> ClusterId {
+        let mask = tag.map_or(0, |it| it.0).to_be_bytes();
+        ClusterId(std::array::from_fn(|at| id[at] ^ mask[at % mask.len()]))
+    }
 }
 
 impl TierConfig {
@@ -139,6 +176,7 @@ pub(crate) struct TierOptions {
     pub(crate) is_enabled: bool,
     pub(crate) is_copy_disabled: bool,
     pub(super) deletes_on_disable: bool,
+    pub(super) grace_ms: u64,
     pub(super) local_ms: LocalLimit,
     pub(super) local_bytes: LocalLimit,
 }
@@ -166,6 +204,13 @@ impl fmt::Display for BucketId {
     }
 }
 
+/// One request to delete a tiered topic. A report for an earlier one does not count, because the topic has taken records since.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClosingId {
+    pub(crate) term: u64,
+    pub(crate) count: u64,
+}
+
 /// What the metadata knows about a topic's place in the bucket.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct TierState {
@@ -179,6 +224,37 @@ pub(crate) struct TierState {
     pub(crate) bucket: Option<BucketId>,
     /// The highest revision of the settings that the descriptor may have. It follows the third `@`, where 0.5.0 does not look.
     pub(crate) revision: Option<u32>,
+    /// The own settings of a restored topic that only stand in for its former cluster's defaults. It follows the fourth `@`.
+    pub(crate) stand_ins: Limits,
+}
+
+/// Some of the settings that decide what a tiered topic keeps, with a bit for each.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Limits(u8);
+
+impl Limits {
+    const KEYS: [&str; 3] = ["retention.ms", "retention.bytes", POLICY];
+
+    pub(crate) fn such_that(has: impl Fn(&str) -> bool) -> Limits {
+        Limits(
+            (0..)
+                .zip(Limits::KEYS)
+                .filter(|(_, key)| has(key))
+                .map(|(bit, _)| 1 << bit)
+                .sum(),
+        )
+    }
+
+    pub(crate) fn keys(self) -> impl Iterator<Item = &'static str> {
+        (0..)
+            .zip(Limits::KEYS)
+            .filter(move |(bit, _)| self.0 & 1 << bit != 0)
+            .map(|(_, key)| key)
+    }
+
+    pub(crate) fn has(self, key: &str) -> bool {
+        self.keys().any(|it| it == key)
+    }
 }
 
 impl TierState {
@@ -187,6 +263,7 @@ impl TierState {
         let state = TierState {
             bucket: text.split('@').nth(2).and_then(BucketId::parse),
             revision: text.split('@').nth(3).and_then(|it| it.parse().ok()),
+            stand_ins: Limits(text.split('@').nth(4).and_then(|it| it.parse().ok()).unwrap_or(0)),
             generation: fields.next()?.parse::<u16>().ok()?.into(),
             is_created: fields.next()?.parse().ok()?,
             restored: match fields.next() {
@@ -206,6 +283,7 @@ impl TierState {
             is_created: true,
             bucket: None,
             revision: None,
+            stand_ins: Limits::default(),
             ..self
         };
         format!("{known}@{id}{}", self.suffix())
@@ -213,12 +291,13 @@ impl TierState {
 
     /// The fields that earlier releases ignore.
     fn suffix(self) -> String {
-        let bucket = self.bucket.map(|it| it.to_string());
-        match (bucket, self.revision) {
-            (bucket, Some(revision)) => format!("@{}@{revision}", bucket.unwrap_or_default()),
-            (Some(bucket), None) => format!("@{bucket}"),
-            (None, None) => String::new(),
-        }
+        let fields = [
+            self.bucket.map(|it| it.to_string()),
+            self.revision.map(|it| it.to_string()),
+            (self.stand_ins.0 != 0).then(|| self.stand_ins.0.to_string()),
+        ];
+        let text = format!("@{}", fields.map(Option::unwrap_or_default).join("@"));
+        text.trim_end_matches('@').to_owned()
     }
 
     /// A report only adds to what is known. Returns whether it counts, which means that the topic is tiered.
@@ -287,11 +366,9 @@ impl TopicConfig {
             .unwrap_or_default()
     }
 
-    /// The topic's own [`DELETE_DELAY`].
-    pub(crate) fn delete_delay(&self) -> Option<&str> {
-        self.overrides()
-            .find(|(key, _)| *key == DELETE_DELAY)
-            .map(|it| it.1)
+    /// Whether a release without [`GRACE`] would discard these settings.
+    pub(crate) fn has_own_grace(&self) -> bool {
+        self.is_chosen(GRACE)
     }
 
     /// Whether the bucket may hold records that the brokers lack.
@@ -317,7 +394,8 @@ impl TopicConfig {
     /// Checks a change from `before`, and derives the state. A request can only carry a report, because
     /// AlterConfigs removes every setting that it does not name.
     fn follow_tier_change(&mut self, id: TopicId, before: &TopicConfig) -> Result<(), TopicConfigError> {
-        let mut state = before.tier_state();
+        let (mut state, left) = (before.tier_state(), self.tier_state().stand_ins);
+        state.stand_ins.0 &= left.0;
         let report = self.overrides().find(|(key, _)| *key == STATE);
         if report.is_some_and(|(_, it)| state.apply_report(id, it)) && !before.tier().is_enabled {
             self.set(ENABLE, "true")?;
@@ -338,6 +416,40 @@ impl TopicConfig {
         }
     }
 
+    /// An operator has set or removed a setting, so it no longer stands in for a default.
+    pub(super) fn end_stand_in(&mut self, key: &str) -> Result<(), TopicConfigError> {
+        let mut state = self.tier_state();
+        if !state.stand_ins.has(key) {
+            return Ok(());
+        }
+        state.stand_ins = Limits::such_that(|it| it != key && state.stand_ins.has(it));
+        self.set(STATE, &state.to_string())
+    }
+
+    /// The stand-ins for which this broker has a default that keeps as much.
+    pub(crate) fn needless_stand_ins(&self, broker: TierSupport) -> Limits {
+        let stand_ins = self.tier_state().stand_ins;
+        let keeps = |key: &str, default: Option<u64>| {
+            let own = self.chosen(key).and_then(|it| it.parse::<i64>().ok());
+            // -1 is unlimited.
+            own.map(i64::cast_unsigned) <= Some(default.unwrap_or(u64::MAX))
+        };
+        Limits::such_that(|key| match key {
+            _ if !stand_ins.has(key) || !broker.has_url => false,
+            POLICY => !broker.compacts_by_default,
+            "retention.ms" => keeps(key, broker.retention.ms),
+            _ => keeps(key, broker.retention.bytes),
+        })
+    }
+
+    fn drop_needless_stand_ins(&mut self, broker: TierSupport) -> Result<(), TopicConfigError> {
+        for key in self.needless_stand_ins(broker).keys() {
+            self.unset(key)?;
+            self.end_stand_in(key)?;
+        }
+        Ok(())
+    }
+
     /// Checks a new topic. Returns its id if it comes from the bucket.
     pub(crate) fn begin_tier(
         &mut self,
@@ -347,7 +459,7 @@ impl TopicConfig {
     ) -> Result<Option<TopicId>, TopicConfigError> {
         self.check_tier(name, settings, Some(broker))?;
         match self.tier_state().restored.filter(|_| self.is_tiered()) {
-            Some((id, _)) => Ok(Some(id)),
+            Some((id, _)) => self.drop_needless_stand_ins(broker).map(|()| Some(id)),
             None => self.unset(STATE).map(|_| None),
         }
     }
@@ -361,6 +473,7 @@ impl TopicConfig {
         broker: TierSupport,
     ) -> Result<(), TopicConfigError> {
         self.follow_tier_change(id, before)?;
+        self.drop_needless_stand_ins(broker)?;
         self.check_tier(name, settings, (!before.tier().is_enabled).then_some(broker))
     }
 
@@ -379,9 +492,7 @@ impl TopicConfig {
             }
             _ if is_internal_topic(name) => "internal topics cannot be tiered",
             _ if self.compacts_by_choice()
-                || broker.is_some_and(|it| {
-                    it.compacts_by_default && !self.is_chosen(super::compaction::POLICY)
-                }) =>
+                || broker.is_some_and(|it| it.compacts_by_default && !self.is_chosen(POLICY)) =>
             {
                 "compacted topics cannot be tiered; set cleanup.policy=delete"
             }
@@ -399,6 +510,8 @@ impl TopicConfig {
 pub(crate) struct TierSupport {
     has_url: bool,
     compacts_by_default: bool,
+    /// That of its cluster keeps at least as much.
+    retention: Retention,
 }
 
 impl TierSupport {
@@ -406,6 +519,10 @@ impl TierSupport {
         TierSupport {
             has_url: settings.tier.url.is_some(),
             compacts_by_default: TopicConfig::default().cleanup(&settings.topic.options).compacts,
+            retention: Retention {
+                ms: settings.topic.settings.retention_ms,
+                bytes: settings.topic.settings.retention_bytes,
+            },
         }
     }
 }
@@ -505,6 +622,58 @@ mod tests {
                 (after.is_tiered(), after.tier_state().to_string()),
                 (expected.0, with_id(expected.1))
             );
+        }
+    }
+
+    #[test]
+    fn a_stand_in_yields_to_a_default_that_keeps_as_much_unless_it_was_chosen_since() {
+        const KEY: &str = "retention.ms";
+        let state = TierState {
+            is_created: true,
+            stand_ins: Limits::such_that(|it| it == KEY),
+            ..TierState::default()
+        };
+        let before = TopicConfig::new([(ENABLE, "true"), (KEY, "30"), (STATE, &*state.to_string())]).unwrap();
+        for (default_ms, change, expected) in [
+            (Some(29), ("segment.ms", "5"), Some("30")),
+            (Some(30), ("segment.ms", "5"), None),
+            (None, (STATE, &*state.report(TopicId::default())), None),
+            (None, (KEY, "30"), Some("30")),
+        ] {
+            let broker = TierSupport {
+                has_url: true,
+                compacts_by_default: false,
+                retention: Retention {
+                    ms: default_ms,
+                    bytes: None,
+                },
+            };
+            let (mut after, topic) = (before.clone(), (TopicId::default(), "t"));
+            after.alter([change], []).unwrap();
+            after
+                .change_tier(topic, &before, &TopicSettings::default(), broker)
+                .unwrap();
+            assert_eq!(after.chosen(KEY), expected, "{default_ms:?} and {change:?}");
+            assert_eq!(after.tier_state().stand_ins.has(KEY), default_ms == Some(29));
+        }
+    }
+
+    #[test]
+    fn only_its_own_setting_shortens_the_grace_period() {
+        const DAY: u64 = DEFAULT_GRACE_MS;
+        for (of_topic, of_broker, expected) in [
+            (None, None, DAY),
+            (Some((FILE_DELAY, 0)), None, DAY),
+            (None, Some((FILE_DELAY, 60_000)), DAY),
+            (None, Some((FILE_DELAY, 7 * DAY)), 7 * DAY),
+            (Some((FILE_DELAY, 7 * DAY)), Some((GRACE, 5)), 5),
+            (Some((FILE_DELAY, 0)), Some((GRACE, 2 * DAY)), 2 * DAY),
+            (Some((GRACE, 0)), Some((GRACE, 2 * DAY)), 0),
+        ] {
+            let [own, broker] = [of_topic, of_broker]
+                .map(|it| Overrides::from_iter(it.map(|(key, ms)| (key.to_owned(), ms.to_string()))));
+            let found = grace_ms(|key| own.get(key).map(String::as_str), &broker);
+            assert_eq!(found, expected, "{own:?} over {broker:?}");
         }
     }
 

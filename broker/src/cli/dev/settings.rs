@@ -16,13 +16,14 @@ pub(super) const IO_DRIVER: &str = "io.driver";
 
 /// In MiB, small for a fast start. The journal is the smallest that takes batches of Kafka's default maximum.
 const SIZES: [(&str, usize); 2] = [("log.journal.bytes", 42), ("log.memory.bytes", 16)];
-const DEFAULTS: [(&str, &str); 3] = [
+const DEFAULTS: [(&str, &str); 4] = [
     // Leaders move only for injected faults, and `fault clear` brings them back.
     ("auto.leader.rebalance.enable", "false"),
     // A test would wait three seconds for each new group.
     ("group.initial.rebalance.delay.ms", "0"),
     // Nobody recovers a topic here, and the temporary directory may be small.
     ("file.delete.delay.ms", "0"),
+    (crate::settings::tier::GRACE, "0"),
 ];
 
 /// Prefixes of the settings that would let data last, or other hosts connect.

@@ -125,17 +125,19 @@ impl Recorded {
             absolute(&config.data_dir).display().to_string(),
         );
         let claim = bucket.claim(self.cluster).await?;
-        Ok(match claim.filter(|it| !it.may_be_home(etcd.as_ref(), &path)) {
-            Some(claim) => report(
-                Verdict::Warn,
-                format!(
-                    "it has what this broker has recorded, but is held by {}",
-                    claim.holder()
+        Ok(
+            match claim.filter(|it| !it.may_be_home(etcd.as_ref(), &path, config.settings().tier.copy)) {
+                Some(claim) => report(
+                    Verdict::Warn,
+                    format!(
+                        "it has what this broker has recorded, but is held by {}",
+                        claim.holder()
+                    ),
+                    "if this is a copy of that, give it a bucket of its own; the one that should write needs `ringfence topics take-over`",
                 ),
-                "if this is a copy of that, give it a bucket of its own; the one that should write needs `ringfence topics take-over`",
-            ),
-            None => report(Verdict::Ok, "it has what this broker has recorded", ""),
-        })
+                None => report(Verdict::Ok, "it has what this broker has recorded", ""),
+            },
+        )
     }
 }
 

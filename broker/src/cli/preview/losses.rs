@@ -8,8 +8,9 @@ use serde::Serialize;
 
 use crate::cli::cluster::REQUEST_TIMEOUT;
 use crate::cli::output::CliError;
+use crate::client::groups::Positions;
 use crate::client::{Client, ClientError, ClusterView, Lookups};
-use crate::core::tier::{EARLIEST_LOCAL, Usage};
+use crate::core::tier::{EARLIEST_LOCAL, LATEST_TIERED, Usage};
 use crate::ordered::Tree;
 use crate::protocol::native::PartitionStatus;
 use crate::settings::deletion::Tightening;
@@ -38,6 +39,9 @@ pub(super) struct Loss {
     offline_partitions: u32,
     /// How long the bucket keeps a tiered topic's deleted records.
     pub(super) grace_ms: Option<u64>,
+    /// Those of a tiered topic's `at_most` that the bucket does not have now, and those of them that it will not get.
+    pub(super) not_uploaded: u64,
+    pub(super) unrestorable: u64,
 }
 
 /// A partition as its leader reports it.
@@ -101,6 +105,9 @@ struct Found {
     /// Such records expire by the time of their arrival, which no request tells.
     has_future_records: bool,
     first_local: Option<u64>,
+    /// The end of the records in the bucket, and of those that it is going to get before the change.
+    uploaded_end: u64,
+    restorable_end: u64,
 }
 
 /// `part` in `whole` of `amount`, rounded up.
@@ -123,6 +130,7 @@ fn causes(
         elects_unclean,
         deletes_topic,
         is_tiered: _,
+        uploads_first: _,
     } = *change;
     let (all, expired, remote) = (
         log.records,
@@ -162,6 +170,15 @@ impl Loss {
         }
         self.records += records;
         self.at_most += at_most;
+        let beyond = |end| {
+            if change.is_tiered {
+                at_most.saturating_sub(known.records_below(Some(end)))
+            } else {
+                0
+            }
+        };
+        self.not_uploaded += beyond(found.uploaded_end);
+        self.unrestorable += beyond(found.uploaded_end.max(found.restorable_end));
         self.of_records += known.records;
         self.bytes += share(known.bytes, records, known.records);
         self.unknown_partitions += u32::from(is_affected && log.is_none());
@@ -216,18 +233,32 @@ pub(super) async fn estimate(
             grace_ms: usage.and_then(|it| it.grace_ms),
             ..Loss::default()
         };
+        let uploads = change.uploads_first && usage.is_some_and(|it| it.failing_partitions == 0);
+        let stable_ends = match uploads {
+            true => stable_ends(client, name, partitions.len()).await,
+            false => Positions::new(),
+        };
         for (status, log) in partitions {
             let log = log.map(|log| usage.map_or(log, |usage| log.with_bucket(usage, records)));
-            loss.add(
-                change,
-                status,
-                log,
-                found.get(&status.partition).copied().unwrap_or_default(),
-            );
+            let stable_end = stable_ends.get(&(name.clone(), status.partition.index.cast_signed()));
+            let found = Found {
+                restorable_end: stable_end.map_or(0, |it| it.unsigned_abs()),
+                ..found.get(&status.partition).copied().unwrap_or_default()
+            };
+            loss.add(change, status, log, found);
         }
         losses.extend((!loss.causes.is_empty()).then_some(loss));
     }
     Ok(losses)
+}
+
+/// An open transaction holds back the upload of all later records.
+async fn stable_ends(client: &Client, topic: &str, partitions: usize) -> Positions {
+    let all = Vec::from_iter((0..partitions as i32).map(|index| (topic.to_owned(), index)));
+    let found = crate::cli::groups::connect(client)
+        .stable_offsets(all.iter())
+        .await;
+    found.unwrap_or_default()
 }
 
 async fn search_all(
@@ -239,10 +270,7 @@ async fn search_all(
     loop {
         let room = MAX_LOOKUPS - lookups.pending().len();
         for (at, change) in wanted.by_ref().take(room) {
-            lookups.begin(
-                at,
-                search(client.clone(), at, change.retention_ms, change.empties_bucket),
-            );
+            lookups.begin(at, search(client.clone(), at, *change));
         }
         match tokio::time::timeout_at(deadline, lookups.next()).await {
             Ok(Some((at, result))) => found.extend(result.ok().map(|it| (at, it))),
@@ -251,18 +279,13 @@ async fn search_all(
     }
 }
 
-async fn search(
-    client: Client,
-    at: PartitionId,
-    retention_ms: Option<u64>,
-    empties_bucket: bool,
-) -> Result<Found, ClientError> {
+async fn search(client: Client, at: PartitionId, change: Tightening) -> Result<Found, ClientError> {
     let now_ms = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()
         .as_millis() as u64;
     let mut found = Found::default();
-    if let Some(retention_ms) = retention_ms {
+    if let Some(retention_ms) = change.retention_ms {
         let since = now_ms.saturating_sub(retention_ms).cast_signed();
         found.first_retained = client.offset_for(at, since).await?.map(|it| it.0);
         found.has_future_records = client
@@ -270,7 +293,13 @@ async fn search(
             .await?
             .is_some();
     }
-    if empties_bucket {
+    if change.is_tiered {
+        found.uploaded_end = client
+            .offset_for(at, LATEST_TIERED)
+            .await?
+            .map_or(0, |it| it.0 + 1);
+    }
+    if change.empties_bucket {
         found.first_local = client.offset_for(at, EARLIEST_LOCAL).await?.map(|it| it.0);
     }
     Ok(found)

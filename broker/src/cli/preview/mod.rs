@@ -82,11 +82,11 @@ pub(super) fn grace_note(grace_ms: u64) -> String {
     match grace_ms {
         0 => format!(
             "The bucket deletes them at once too, because {} is 0.",
-            tier::DELETE_DELAY
+            tier::GRACE
         ),
         _ => format!(
             "The bucket keeps those that were uploaded for {}. Until then, `ringfence topics restore` can bring them back.",
-            units::readable(tier::DELETE_DELAY, &grace_ms.to_string())
+            units::readable(tier::GRACE, &grace_ms.to_string())
         ),
     }
 }
@@ -112,6 +112,7 @@ fn deletion_of(topic: &TopicDescription) -> Tightening {
     Tightening {
         deletes_topic: true,
         is_tiered: has_flag(topic, tier::ENABLE),
+        uploads_first: !has_flag(topic, tier::COPY_DISABLE),
         ..Tightening::default()
     }
 }
@@ -232,9 +233,9 @@ struct Report {
 impl Report {
     async fn of(endpoint: &Endpoint, resource: Resource<'_>, edit: &Edit) -> Result<Report, CliError> {
         let mut report = Report::count(&endpoint.client, forecast(endpoint, resource, edit).await?).await?;
-        if edit.keys().any(|it| it == tier::DELETE_DELAY) {
+        if edit.keys().any(|it| it == tier::GRACE) {
             // Without a value of its own, the topic follows brokers whose setting is not known here.
-            let delay = edit.set.iter().find(|(key, _)| key == tier::DELETE_DELAY);
+            let delay = edit.set.iter().find(|(key, _)| key == tier::GRACE);
             let grace_ms = delay.and_then(|(_, value)| value.parse().ok());
             report
                 .losses
@@ -296,7 +297,29 @@ impl Report {
         }
         let grace = self.losses.iter().filter_map(|it| it.grace_ms).min();
         let grace = grace.map(|it| grace_note(it) + "\n").unwrap_or_default();
-        format!("{text}{}{}\n{grace}", table.text(), self.summary())
+        format!(
+            "{text}{}{}\n{grace}{}",
+            table.text(),
+            self.summary(),
+            self.tails()
+        )
+    }
+
+    /// What becomes of the records that the bucket does not have.
+    fn tails(&self) -> String {
+        let with_grace = || self.losses.iter().filter(|it| it.grace_ms > Some(0));
+        let lost: u64 = with_grace().map(|it| it.unrestorable).sum();
+        let pending = with_grace().map(|it| it.not_uploaded).sum::<u64>() - lost;
+        let mut text = String::new();
+        if lost > 0 {
+            text += &format!("Up to {lost} records are not in the bucket, and cannot be brought back.\n");
+        }
+        if pending > 0 {
+            text += &format!(
+                "{pending} records are uploaded first. If the bucket fails meanwhile, they cannot be brought back.\n"
+            );
+        }
+        text
     }
 
     fn summary(&self) -> String {

@@ -94,6 +94,10 @@ impl ArchivedTopic {
     }
 }
 
+pub(super) fn now_ms() -> i64 {
+    UNIX_EPOCH.elapsed().map_or(0, |it| it.as_millis() as i64)
+}
+
 /// The numbers of the directories in one, in order.
 async fn numbered(requests: &Requests, directory: String) -> Result<Vec<u32>, TierError> {
     let names = requests.names(Op::Directories(directory)).await?;
@@ -230,8 +234,7 @@ impl Archive {
     }
 
     pub(super) async fn mark_deleted(&self, topic: &ArchivedTopic) -> Result<(), TierError> {
-        let now_ms = UNIX_EPOCH.elapsed().map_or(0, |it| it.as_millis() as i64);
-        let edit = |it: &mut Descriptor| it.deleted_ms = it.deleted_ms.or(Some(now_ms));
+        let edit = |it: &mut Descriptor| it.deleted_ms = it.deleted_ms.or(Some(now_ms()));
         self.requests
             .change(topic.prefix.descriptors(), &edit)
             .await

@@ -1,7 +1,6 @@
 //! What retention deletes as soon as a topic is restored.
 
-use std::time::UNIX_EPOCH;
-
+use super::archive::now_ms;
 use super::requests::Requests;
 use crate::cli::output::CliError;
 use crate::core::tier::{Entry, Index, Manifest, Prefix, TierError, exceeds};
@@ -26,7 +25,7 @@ pub(super) async fn first_retained(
     manifest: &Manifest,
     retention: Retention,
 ) -> Result<u64, TierError> {
-    let now_ms = UNIX_EPOCH.elapsed().map_or(0, |it| it.as_millis() as i64);
+    let now_ms = now_ms();
     let is_kept = |it: &Entry| !exceeds(it, retention, manifest.end_position(), now_ms);
     let mut entries = manifest.entries.clone();
     while let Some(entry) = entries.iter().copied().find(is_kept) {

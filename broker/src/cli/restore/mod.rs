@@ -1,8 +1,10 @@
 //! `ringfence topics restore`: creates topics from the bucket of tiered storage, or takes them back from another cluster.
 
 mod archive;
+mod discards;
 mod expiry;
 mod partitions;
+mod positions;
 mod purge;
 mod rebuild;
 mod report;
@@ -29,11 +31,12 @@ use crate::client::{ClusterView, NewTopic};
 use crate::core::tier::{Descriptor, TopicPrefix};
 use crate::server::control::random_id;
 use crate::settings::goal::MIN_ISR;
-use crate::settings::tier::{self, TierState};
+use crate::settings::tier::{self, Limits, TierState};
 
 /// Clients may have seen leader epochs that never reached the bucket, and ignore lower ones.
 const EPOCH_MARGIN: u32 = 1_000;
-const NOT_RESTORED: &str = "Not in the bucket: records from END on, topics that were not tiered, offsets of groups, users, ACLs and quotas.\nA transaction near the end may be restored only in part.";
+const UNLIMITED_RETENTION: [(&str, &str); 2] = [("retention.ms", "-1"), ("retention.bytes", "-1")];
+const NOT_RESTORED: &str = "Not in the bucket: records from END on, topics that were not tiered, offsets of groups, users, ACLs and quotas.\nA cluster keeps the offsets in a topic that it has deleted. A transaction near the end may be restored only in part.";
 const UNCHANGED: &str = "Nothing was changed. With --execute, this cluster takes the topics over from their owner, even if that still runs.";
 const UNDO: &str = "To undo this, run the same command on the former owner. Deleting a topic here before that deletes its objects.";
 
@@ -86,6 +89,13 @@ impl Restore {
         let archive = &Archive::open(&self.source)?;
         let target = &Target::of(self.remote.connect().await?).await?;
         let mut report = Report::of(target);
+        if self.execute && self.copy_name.is_none() && !self.source.names.is_empty() {
+            // The brokers may be about to mark a topic as deleted.
+            let is_named = |name: &String| self.source.names.contains(name);
+            target
+                .await_deletions(|it| is_named(&it.name) || is_named(&it.id.to_string()))
+                .await?;
+        }
         let topics = archive.select(&self.source.names, &mut report).await?;
         let mismatch = target.mismatch(archive).await?;
         if let Some(cause) = &mismatch {
@@ -176,12 +186,10 @@ impl Restore {
             ));
         }
         // A broker from a backup has a topic that was deleted since.
-        if topic.is_deleted() && topic.descriptor.cluster == cx.target.view.info.cluster.to_string() {
+        if topic.is_deleted() && topic.descriptor.cluster == cx.target.id().to_string() {
             let found = cx.partitions.run(task).await?;
             if cx.writes {
-                cx.archive
-                    .set_owner(topic, cx.target.view.info.cluster, None)
-                    .await?;
+                cx.archive.set_owner(topic, cx.target.id(), None).await?;
             }
             return Ok((if cx.writes { "restored" } else { "restorable" }, found));
         }
@@ -216,12 +224,12 @@ impl Restore {
             .transpose()?;
         let new = copy.as_ref().unwrap_or(topic);
         // Before the old cluster loses the topic.
-        client.check_topic(self.definition(view, new, 0)).await?;
+        cx.target.check_topic(&self.definition(view, new, 0)).await?;
         if let Some(copy) = &copy {
             cx.archive.describe(copy).await?;
             cx.partitions.copy(topic, copy.prefix).await?;
         }
-        let restores = Some(cx.archive.set_owner(new, view.info.cluster, None).await?);
+        let restores = Some(cx.archive.set_owner(new, cx.target.id(), None).await?);
         let partitions = cx
             .partitions
             .run(Task {
@@ -232,6 +240,9 @@ impl Restore {
             .await?;
         let epoch = partitions.iter().map(PartitionReport::epoch).max().unwrap_or(0);
         client.create_topic(self.definition(view, new, epoch)).await?;
+        if copy.is_none() && topic.is_deleted() {
+            positions::limit_to_ends(client, &topic.descriptor.name, &partitions).await;
+        }
         Ok(("restored", partitions))
     }
 
@@ -246,8 +257,17 @@ impl Restore {
                 "this cluster has another topic of that name; stop its clients and delete it first, or choose a name with --as",
             ));
         }
-        if self.copy_name.is_none() && cx.writes {
-            cx.target.await_deletion(topic).await?;
+        // A restore gives it the same id.
+        if self.copy_name.is_none()
+            && cx.writes
+            && !cx
+                .target
+                .await_deletions(|it| it.id == topic.prefix.topic)
+                .await?
+        {
+            return Err(CliError::failed(
+                "its deletion has not finished; start the brokers that `ringfence topics list` names, or restore a copy with --as NAME",
+            ));
         }
         if self.replication_factor.is_none() && usize::from(had) > brokers && cx.writes == self.execute {
             eprintln!(
@@ -259,7 +279,7 @@ impl Restore {
 
     /// The descriptor changes last, because this cluster's leaders must not load a manifest with the other's records.
     async fn take_back(&self, cx: &Context<'_>, task: Task<'_>) -> Outcome {
-        let cluster = cx.target.view.info.cluster;
+        let cluster = cx.target.id();
         let action = Action::TakeBack {
             cluster: &cluster.to_string(),
             may_discard: self.discard_uploads || !self.execute,
@@ -268,6 +288,7 @@ impl Restore {
         if !cx.writes {
             return Ok(("returnable", found));
         }
+        discards::save((cx.archive, cx.target, &cx.partitions), task.topic, &found).await?;
         cx.partitions.count_again(task.topic);
         let restores = Some(task.topic.descriptor.restores + 1);
         let partitions = cx
@@ -295,7 +316,13 @@ impl Restore {
         let replication_factor = self
             .replication_factor
             .unwrap_or(descriptor.replication_factor.min(view.live.len() as u16));
+        // The brokers drop these once their own defaults keep as much.
+        let is_default = |key: &str| {
+            descriptor.defaults.iter().any(|it| it == key) || !descriptor.settings.contains_key(key)
+        };
+        let is_chosen = |key: &str| self.copy_name.is_some() || self.config.iter().any(|(it, _)| it == key);
         let state = TierState {
+            stand_ins: Limits::such_that(|key| is_default(key) && !is_chosen(key)),
             generation: prefix.generation,
             is_created: true,
             bucket: None,
@@ -310,7 +337,7 @@ impl Restore {
             .entry(crate::settings::compaction::POLICY.to_owned())
             .or_insert_with(|| "delete".to_owned());
         if self.copy_name.is_some() {
-            settings.extend(["retention.ms", "retention.bytes"].map(|key| (key.to_owned(), "-1".to_owned())));
+            settings.extend(UNLIMITED_RETENTION.map(|(key, value)| (key.to_owned(), value.to_owned())));
         }
         settings.extend(self.config.clone());
         settings.extend([
@@ -348,7 +375,7 @@ fn copy_of(topic: &ArchivedTopic, name: &str, target: &Target) -> Result<Archive
             generation: 0,
         },
         descriptor: Descriptor {
-            cluster: target.view.info.cluster.to_string(),
+            cluster: target.id().to_string(),
             name: name.to_owned(),
             deleted_ms: None,
             ..topic.descriptor.clone()

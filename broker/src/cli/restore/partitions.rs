@@ -2,20 +2,25 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::ops::Range;
+use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, try_join_all};
 use indicatif::{ProgressBar, ProgressStyle};
+use ringfence_engine::types::TopicId;
 use tokio::sync::Semaphore;
 
-use super::archive::ArchivedTopic;
+use super::archive::{ArchivedTopic, now_ms};
 use super::expiry::first_retained;
 use super::report::PartitionReport;
 use super::requests::{ATTEMPTS, Requests};
 use crate::cli::output::CliError;
+use crate::core::tier::claim::Place;
 use crate::core::tier::rebuild::{Condition, Goal, Inventory, Plan, Remembered, Versions};
 use crate::core::tier::register::{self, Register};
-use crate::core::tier::{LISTING_KEYS, Manifest, Op, Prefix, TierError, TopicPrefix, Writer};
+use crate::core::tier::{
+    Discarded, LISTING_KEYS, Manifest, Name, Op, Prefix, TierError, TopicPrefix, Writer, parse_object,
+};
 use crate::settings::tier::Retention;
 
 const PARTITIONS_AT_ONCE: usize = 64;
@@ -43,6 +48,10 @@ pub(super) enum Action<'a> {
     /// The same for a bucket that a copy of this cluster has held.
     Rewind {
         may_discard: bool,
+        /// Of this cluster's brokers. What an earlier takeover has discarded of theirs returns.
+        own: &'a [Place],
+        /// The topic that has saved what is discarded now, and the brokers that have uploaded that.
+        saved: Option<(TopicId, &'a [Place])>,
     },
 }
 
@@ -99,6 +108,31 @@ impl<'a> Task<'a> {
                 revives_from: goal.leader.start,
                 ..goal
             },
+        })
+    }
+
+    /// The first offset and the saved copy of this cluster's uploads, if a takeover has discarded them.
+    fn lost_uploads(&self, goal: &Goal, stored: &Manifest) -> Option<(u64, TopicId)> {
+        let (Action::Rewind { own, .. }, Some(discarded)) = (self.action, &stored.discarded) else {
+            return None;
+        };
+        let is_own = own.iter().any(|it| discarded.is_of(*it, goal.limit.unwrap_or(0)));
+        is_own.then_some((discarded.first, TopicId::parse(&discarded.topic)?))
+    }
+
+    /// What the next manifest says about the offsets that this task discards.
+    fn record_of(&self, discarded: Option<Range<u64>>) -> Option<Discarded> {
+        let Action::Rewind {
+            saved: Some((topic, holders)),
+            ..
+        } = self.action
+        else {
+            return None;
+        };
+        Some(Discarded {
+            first: discarded?.start,
+            topic: topic.to_string(),
+            holders: holders.to_vec(),
         })
     }
 
@@ -202,19 +236,58 @@ impl<'a> Partitions<'a> {
     /// Copies a topic's objects to another. One that is deleted meanwhile becomes a gap.
     pub(super) async fn copy(&self, topic: &ArchivedTopic, to: TopicPrefix) -> Result<(), TierError> {
         for index in 0..topic.descriptor.partitions {
-            let [source, target] = [topic.prefix, to].map(|it| it.partition(index).objects());
-            for keys in self.requests.keys(source.clone()).await?.chunks(LISTING_KEYS) {
-                let copies = keys.iter().map(async |key| {
-                    let _turn = self.transfers.acquire().await;
-                    if let Some(bytes) = Box::pin(self.requests.get(key.clone())).await? {
-                        let creation = Op::Create(key.replacen(&source, &target, 1), vec![bytes]);
-                        Box::pin(self.requests.execute(&creation)).await?;
-                    }
-                    self.on_downloaded();
-                    Ok::<(), TierError>(())
-                });
-                try_join_all(copies).await?;
-            }
+            self.copy_objects([topic.prefix, to].map(|it| it.partition(index)), &Some)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Copies the objects for which `rename` has a name.
+    pub(super) async fn copy_objects(
+        &self,
+        [source, target]: [Prefix; 2],
+        rename: &dyn Fn(Name) -> Option<Name>,
+    ) -> Result<(), TierError> {
+        for keys in self.requests.keys(source.objects()).await?.chunks(LISTING_KEYS) {
+            let wanted = keys
+                .iter()
+                .filter_map(|key| Some((key, rename(parse_object(key)?)?)));
+            let copies = wanted.map(async |(key, (first, number))| {
+                let _turn = self.transfers.acquire().await;
+                if let Some(bytes) = Box::pin(self.requests.get(key.clone())).await? {
+                    let creation = Op::Create(target.object(first, number), vec![bytes]);
+                    Box::pin(self.requests.execute(&creation)).await?;
+                }
+                self.on_downloaded();
+                Ok::<(), TierError>(())
+            });
+            try_join_all(copies).await?;
+        }
+        Ok(())
+    }
+
+    /// Puts saved objects back under the highest numbers, by which they replace those at the same offsets.
+    async fn put_back(
+        &self,
+        (task, index): (Task<'_>, u32),
+        (first, topic): (u64, TopicId),
+        inventory: &mut Inventory,
+    ) -> Result<(), CliError> {
+        let [saved, prefix] =
+            [TopicPrefix { topic, generation: 0 }, task.topic.prefix].map(|it| it.partition(index));
+        if self.requests.keys(saved.objects()).await?.is_empty() {
+            return Err(CliError::failed(format!(
+                "a takeover has discarded this cluster's records of partition {index} from offset {first} on, and their grace period is over; --keep-uploads adopts the other cluster's records instead"
+            )));
+        }
+        if task.restores.is_some() {
+            let highest = inventory.highest();
+            self.copy_objects([saved, prefix], &|(first, number)| {
+                Some((first, highest + number))
+            })
+            .await?;
+            self.list(prefix, inventory).await?;
+            inventory.reopen_from(first);
         }
         Ok(())
     }
@@ -232,12 +305,20 @@ impl<'a> Partitions<'a> {
                 task.goal(index, &inventory.versions().manifest)?,
                 inventory.versions().manifest.end(),
             );
-            let mut plan = self.plan(prefix, &mut inventory, &goal).await?;
-            if let Action::TakeBack { may_discard, .. } | Action::Rewind { may_discard } = task.action {
-                check_return(index, &plan, &goal, stored_end, may_discard)?;
-                prepare_return(&mut plan, &goal);
+            let lost = task.lost_uploads(&goal, &inventory.versions().manifest);
+            if let Some(lost) = lost {
+                self.put_back((task, index), lost, &mut inventory).await?;
             }
-            let mut report = PartitionReport::new(prefix, index, &plan, &goal, stored_end);
+            let shared_end = lost.map(|(first, _)| first).or(goal.limit);
+            let discarded = shared_end.map(|end| end..stored_end).filter(|it| !it.is_empty());
+            let mut plan = self.plan(prefix, &mut inventory, &goal).await?;
+            if let Action::TakeBack { may_discard, .. } | Action::Rewind { may_discard, .. } = task.action {
+                check_return(index, &plan, &goal, discarded.clone().filter(|_| !may_discard))?;
+                prepare_return(&mut plan, &goal);
+                let earlier = plan.manifest.discarded.take().filter(|_| lost.is_none());
+                plan.manifest.discarded = task.record_of(discarded.clone()).or(earlier);
+            }
+            let mut report = PartitionReport::new(prefix, index, &plan, &goal, discarded);
             report.set_first_retained(
                 first_retained(self.requests, prefix, &plan.manifest, task.retention).await?,
             );
@@ -315,7 +396,7 @@ impl<'a> Partitions<'a> {
     }
 
     async fn plan(&self, prefix: Prefix, inventory: &mut Inventory, goal: &Goal) -> Result<Plan, TierError> {
-        let now_ms = UNIX_EPOCH.elapsed().map_or(0, |it| it.as_millis() as i64);
+        let now_ms = now_ms();
         let inventory = RefCell::new(inventory);
         loop {
             let wanted = match inventory.borrow().plan(goal) {
@@ -363,10 +444,9 @@ fn check_return(
     index: u32,
     plan: &Plan,
     goal: &Goal,
-    stored_end: u64,
-    may_discard: bool,
+    unwanted_loss: Option<Range<u64>>,
 ) -> Result<(), CliError> {
-    let end = goal.limit.unwrap_or(stored_end);
+    let end = goal.limit.unwrap_or(u64::MAX);
     Err(CliError::failed(match plan.condition {
         // Its first manifest is yet to be written.
         Condition::Missing if goal.leader.confirmed == Some(0) && plan.manifest.end() == 0 => return Ok(()),
@@ -378,10 +458,13 @@ fn check_return(
                 "the bucket no longer has this cluster's records of partition {index} from offset {end} on; delete the topic here, and restore it"
             )
         }
-        _ if end < stored_end && !may_discard => format!(
-            "its present owner has uploaded offsets {end} to {} of partition {index}; copy those records out of that cluster, and add --discard-uploads",
-            stored_end - 1
-        ),
-        _ => return Ok(()),
+        _ => match unwanted_loss {
+            Some(offsets) => format!(
+                "its present owner has uploaded offsets {} to {} of partition {index}; copy those records out of that cluster, and add --discard-uploads",
+                offsets.start,
+                offsets.end - 1
+            ),
+            None => return Ok(()),
+        },
     }))
 }

@@ -15,7 +15,7 @@ use crate::core::tier::{LISTING_KEYS, Op};
 #[command(after_help = "Examples:
   ringfence topics purge orders --broker-config /etc/ringfence/ringfence.toml --execute
 
-This also works while the bucket is full. For a topic that still exists, set file.delete.delay.ms=0 on it instead.")]
+This also works while the bucket is full. For a topic that still exists, set remote.storage.delete.delay.ms=0 on it instead.")]
 pub(in crate::cli) struct Purge {
     #[command(flatten)]
     source: Source,
@@ -76,7 +76,7 @@ impl Purge {
         let mut topics = archive.all(&mut problems).await?;
         topics.retain(|it| {
             let is_gone = match target.name_of(it) {
-                None => it.is_deleted() || it.descriptor.cluster == target.view.info.cluster.to_string(),
+                None => it.is_deleted() || it.descriptor.cluster == target.id().to_string(),
                 Some(_) => it.is_deleted(),
             };
             is_gone && self.source.names.iter().any(|name| it.is_named(name))
@@ -88,7 +88,7 @@ impl Purge {
             .find(|name| !topics.iter().any(|it| it.is_named(name)))
         {
             Some(name) => {
-                problems.push(format!("the bucket has no objects of a deleted topic {name}; to free those of an existing topic, set file.delete.delay.ms=0 on it"));
+                problems.push(format!("the bucket has no objects of a deleted topic {name}; to free those of an existing topic, set remote.storage.delete.delay.ms=0 on it"));
                 Err(CliError::failed(problems.join("\n")))
             }
             None => Ok(topics),

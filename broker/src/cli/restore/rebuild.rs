@@ -57,7 +57,7 @@ impl Rebuild {
             Err(error) => error.to_string(),
             Ok(client) => {
                 let target = Target::of(client).await?;
-                report.cluster = Some(target.view.info.cluster.to_string());
+                report.cluster = Some(target.id().to_string());
                 match target.mismatch(archive).await? {
                     Some(cause) => cause,
                     None => return Ok(Some(target)),

@@ -45,12 +45,15 @@ pub(super) struct PartitionReport {
     /// Offsets whose objects are gone.
     missing: Vec<Range<u64>>,
     /// What another cluster has uploaded or deleted since it took the topic from this one.
-    discarded: Option<Range<u64>>,
+    pub(super) discarded: Option<Range<u64>>,
     deleted: Option<Range<u64>>,
     /// What retention deletes at once, and what `--stop-at-gap` gives up.
     expired: Option<Range<u64>>,
     cut_off: Option<Range<u64>>,
     unreadable: Vec<String>,
+    /// See [`Manifest::location`].
+    #[serde(skip)]
+    location: Option<u32>,
     /// The manifest is made from the objects on purpose.
     #[serde(skip)]
     is_revived: bool,
@@ -66,14 +69,15 @@ impl PartitionReport {
         partition: u32,
         plan: &Plan,
         goal: &Goal,
-        stored_end: u64,
+        discarded: Option<Range<u64>>,
     ) -> PartitionReport {
         PartitionReport {
             partition,
             extent: Extent::of(&plan.manifest),
             manifest: plan.condition,
             missing: plan.missing.clone(),
-            discarded: goal.limit.map(|end| end..stored_end).filter(|it| !it.is_empty()),
+            discarded,
+            location: plan.manifest.location,
             deleted: goal
                 .limit
                 .and(goal.leader.start)
@@ -104,6 +108,10 @@ impl PartitionReport {
 
     pub(super) fn on_written(&mut self, manifest: &Manifest) {
         (self.extent, self.is_written) = (Extent::of(manifest), true);
+    }
+
+    pub(super) fn end(&self) -> u64 {
+        self.extent.end
     }
 
     pub(super) fn epoch(&self) -> u32 {
@@ -176,12 +184,15 @@ pub(super) struct Report {
     /// Those of the problems that are about missing objects.
     #[serde(skip)]
     damage: Vec<String>,
+    /// Those of the warnings that are about what another cluster has uploaded or deleted.
+    #[serde(skip)]
+    of_other_cluster: Vec<String>,
 }
 
 impl Report {
     pub(super) fn of(target: &Target) -> Report {
         Report {
-            cluster: Some(target.view.info.cluster.to_string()),
+            cluster: Some(target.id().to_string()),
             ..Report::default()
         }
     }
@@ -190,6 +201,19 @@ impl Report {
     pub(super) fn downgrade_damage(&mut self) {
         self.problems.retain(|it| !self.damage.contains(it));
         self.warnings.append(&mut self.damage);
+    }
+
+    /// In a copy of its bucket, the other cluster's changes are expected, and it loses nothing.
+    pub(super) fn ignore_other_cluster(&mut self) {
+        self.warnings.retain(|it| !self.of_other_cluster.contains(it));
+    }
+
+    /// Where the manifests were written.
+    pub(super) fn locations(&self) -> impl Iterator<Item = u32> {
+        self.topics
+            .iter()
+            .flat_map(|it| &it.partitions)
+            .filter_map(|it| it.location)
     }
 
     fn count(&self, of: fn(&PartitionReport) -> &Option<Range<u64>>) -> u64 {
@@ -260,6 +284,7 @@ impl Report {
                 .iter()
                 .map(|key| format!("{name}: {key} is corrupt, and is left out")),
         );
+        let known = self.warnings.len();
         self.warnings.extend(found.discarded.iter().map(|it| format!("{name}: the other cluster has uploaded {}, which --discard-uploads gives up for this cluster's own records", offsets(it))));
         self.warnings.extend(
             found
@@ -267,6 +292,7 @@ impl Report {
                 .iter()
                 .map(|it| format!("{name}: the other cluster has deleted {}", offsets(it))),
         );
+        self.of_other_cluster.extend_from_slice(&self.warnings[known..]);
         self.warnings.extend(found.expired.iter().map(|it| {
             format!("{name}: retention deletes {} at once; --config retention.ms=-1 and --config retention.bytes=-1 keep them", offsets(it))
         }));

@@ -7,14 +7,15 @@ use clap::Args;
 use futures_util::future::join_all;
 
 use super::archive::{Archive, ArchivedTopic, Location, TOPICS_AT_ONCE};
+use super::discards;
 use super::partitions::{Action, Partitions, Task};
 use super::report::{Outcome, Report};
-use super::target::Target;
+use super::target::{Target, normalize};
 use crate::cli::Remote;
 use crate::cli::confirmation::{Confirmation, ask};
 use crate::cli::output::{CliError, line};
 use crate::core::tier::TierError;
-use crate::core::tier::claim::Claim;
+use crate::core::tier::claim::{Claim, Site};
 use crate::core::tuning::TierTuning;
 
 /// Let this cluster write to a bucket that a copy of it, or its original, holds
@@ -22,9 +23,10 @@ use crate::core::tuning::TierTuning;
 #[command(after_help = "Examples:
   ringfence topics take-over --broker-config /etc/ringfence/ringfence.toml
   ringfence topics take-over --url s3://logs/staging --discard-uploads --execute
+  ringfence topics take-over --url s3://logs/prod --holder-is-gone --keep-uploads --execute
 
 Of two clusters that descend from the same disks, only one writes to a bucket or deletes from it. The other only reads.
-A staging copy needs its own copy of the bucket. Run this on it only once it has one.")]
+A staging copy needs its own copy of the bucket, under another URL.")]
 pub(in crate::cli) struct TakeOver {
     #[command(flatten)]
     location: Location,
@@ -34,6 +36,9 @@ pub(in crate::cli) struct TakeOver {
     /// Keep those records, as when this is a backup of a broker that is lost
     #[arg(long, conflicts_with = "discard_uploads")]
     keep_uploads: bool,
+    /// The cluster that uses this very bucket is lost, or has stopped for good
+    #[arg(long)]
+    holder_is_gone: bool,
     /// Take the bucket over; without this, only show what that would do
     #[arg(long)]
     execute: bool,
@@ -56,12 +61,26 @@ impl TakeOver {
             };
         };
         let topics = own_topics(archive, target).await?;
-        let preview = self.visit(archive, target, &topics, false).await?;
-        let effect = format!(
-            "{} is held by {}, which could then neither write to it nor delete from it.",
-            archive.url,
-            claim.holder()
-        );
+        let mut preview = self.visit(archive, target, &topics, None).await?;
+        let (url, holder) = (&archive.url, claim.holder());
+        let is_copy = is_copy_of_bucket(archive, target, &claim, &preview);
+        let effect = if is_copy {
+            preview.ignore_other_cluster();
+            let later = match preview.discarded() {
+                0 => String::new(),
+                records => format!(" --discard-uploads drops {records} later records from the copy."),
+            };
+            format!("{url} is a copy of the bucket of {holder}, which keeps its own.{later}")
+        } else {
+            format!(
+                "{url} is the very bucket that {holder} uses, which could then neither write to it nor delete from it."
+            )
+        };
+        if self.execute && !is_copy && !self.holder_is_gone {
+            return Err(CliError::failed(format!(
+                "{effect} Nothing was changed. Give a staging copy a copy of the bucket under another URL. Only if that cluster is lost or has stopped for good, add --holder-is-gone"
+            )));
+        }
         if !self.execute || !preview.problems.is_empty() {
             eprintln!("Nothing was changed. {effect}");
             return preview.finish(self.remote.json, &[]);
@@ -72,12 +91,17 @@ impl TakeOver {
                 "the other cluster has uploaded records that this one lacks; choose --keep-uploads or --discard-uploads",
             ));
         }
-        if self.confirmation.is_needed(self.remote.json) {
+        if !is_copy && self.confirmation.is_needed(self.remote.json) {
             preview.show()?;
             eprintln!("{effect} This cluster's retention applies to it at once.");
             ask("Take the bucket over?")?;
         }
-        self.apply(archive, target, &topics, &claim).await
+        let mut report = self.apply(archive, target, &topics, &claim).await?;
+        if is_copy {
+            report.ignore_other_cluster();
+        }
+        let advice = "Restart a single broker now, so that its logs continue at the end of the bucket.";
+        report.finish(self.remote.json, self.keep_uploads.then_some(advice).as_slice())
     }
 
     /// `None` if the cluster holds the bucket.
@@ -108,7 +132,7 @@ impl TakeOver {
         target: &Target,
         topics: &[ArchivedTopic],
         claim: &Claim,
-    ) -> Result<(), CliError> {
+    ) -> Result<Report, CliError> {
         let (prefix, pause) = (
             target.prefix(),
             Duration::from_millis(2 * TierTuning::default().proof_ms()),
@@ -119,7 +143,7 @@ impl TakeOver {
             .await?;
         // The former holder relies on its last look at the claim for so long.
         tokio::time::sleep(pause).await;
-        let mut report = self.visit(archive, target, topics, true).await?;
+        let mut report = self.visit(archive, target, topics, Some(claim)).await?;
         if report.problems.is_empty() || self.keep_uploads {
             // So does a leader here on the manifest that it has loaded.
             tokio::time::sleep(pause).await;
@@ -132,22 +156,22 @@ impl TakeOver {
                 .problems
                 .push("no cluster holds the bucket now; run this again".to_owned());
         }
-        let advice = "Restart a single broker now, so that its logs continue at the end of the bucket.";
-        report.finish(self.remote.json, self.keep_uploads.then_some(advice).as_slice())
+        Ok(report)
     }
 
+    /// Only a preview lacks the claim that was `revoked`.
     async fn visit(
         &self,
         archive: &Archive,
         target: &Target,
         topics: &[ArchivedTopic],
-        writes: bool,
+        revoked: Option<&Claim>,
     ) -> Result<Report, CliError> {
         let (partitions, mut report) = (Partitions::new(&archive.requests, topics), Report::of(target));
         for some in topics.chunks(TOPICS_AT_ONCE) {
             let visits = some
                 .iter()
-                .map(|it| self.topic((archive, target, &partitions), it, writes));
+                .map(|it| self.topic((archive, target, &partitions), it, revoked));
             for (topic, outcome) in some.iter().zip(join_all(visits).await) {
                 report.add(topic, outcome)?;
             }
@@ -161,30 +185,63 @@ impl TakeOver {
         &self,
         (archive, target, partitions): (&Archive, &Target, &Partitions<'_>),
         topic: &ArchivedTopic,
-        writes: bool,
+        revoked: Option<&Claim>,
     ) -> Outcome {
-        let task = match self.keep_uploads {
-            true => Task::new(topic, Action::Inspect),
-            false => Task {
-                leaders: &target.remembered(topic).await?,
-                restores: writes.then_some(topic.descriptor.restores + 1),
-                ..Task::new(
-                    topic,
-                    Action::Rewind {
-                        may_discard: self.discard_uploads || !writes,
-                    },
-                )
-            },
+        let (own, leaders) = match self.keep_uploads {
+            true => Default::default(),
+            false => (target.places(), target.remembered(topic).await?),
         };
-        let found = partitions.run(task).await?;
-        if !writes {
+        let rewind = |saved| Action::Rewind {
+            may_discard: self.discard_uploads || revoked.is_none(),
+            own: &own,
+            saved,
+        };
+        let task = Task {
+            leaders: &leaders,
+            ..Task::new(
+                topic,
+                if self.keep_uploads {
+                    Action::Inspect
+                } else {
+                    rewind(None)
+                },
+            )
+        };
+        let mut found = partitions.run(task).await?;
+        let Some(holders) = revoked.map(Claim::places) else {
             return Ok(("held elsewhere", found));
+        };
+        if !self.keep_uploads {
+            let saved = discards::save((archive, target, partitions), topic, &found).await?;
+            let task = Task {
+                action: rewind(saved.map(|it| (it.prefix.topic, &holders[..]))),
+                restores: Some(topic.descriptor.restores + 1),
+                ..task
+            };
+            partitions.count_again(topic);
+            found = partitions.run(task).await?;
         }
         // That lets this cluster's leaders succeed the other's, whatever their epochs.
-        let count = (!self.keep_uploads).then_some(task.leaders.len() as u32);
-        archive.set_owner(topic, target.view.info.cluster, count).await?;
+        let count = (!self.keep_uploads).then_some(leaders.len() as u32);
+        archive.set_owner(topic, target.id(), count).await?;
         Ok(("taken over", found))
     }
+}
+
+/// Whether the holder uses another bucket, of which this is a copy. One that is idle or down shows no life, so its URL decides.
+fn is_copy_of_bucket(archive: &Archive, target: &Target, claim: &Claim, preview: &Report) -> bool {
+    let own = normalize(&archive.url.to_string());
+    let mut locations = preview.locations().peekable();
+    let was_written_elsewhere = locations.peek().is_some() && !locations.any(|it| target.has_location(it));
+    let is_elsewhere = |site: &Site| {
+        site.url
+            .as_ref()
+            .map_or(was_written_elsewhere, |it| normalize(it) != own)
+    };
+    claim
+        .sites_without(&target.incarnations())
+        .into_iter()
+        .all(is_elsewhere)
 }
 
 /// The latest generation of each of the cluster's topics, even if the other cluster has deleted it.
@@ -192,7 +249,7 @@ async fn own_topics(archive: &Archive, target: &Target) -> Result<Vec<ArchivedTo
     let (mut problems, mut own) = (Vec::new(), Vec::new());
     for topic in archive.all(&mut problems).await? {
         if topic.is_latest
-            && topic.descriptor.cluster == target.view.info.cluster.to_string()
+            && topic.descriptor.cluster == target.id().to_string()
             && target.name_of(&topic).is_some()
             && (!topic.is_deleted() || target.is_tiered(&topic).await?)
         {

@@ -8,16 +8,19 @@ use ringfence_engine::types::TopicId;
 use super::archive::{Archive, ArchivedTopic};
 use crate::cli::output::CliError;
 use crate::cli::preview::{Endpoint, Resource, has_flag};
-use crate::client::{Client, ClusterView};
+use crate::client::{Client, ClusterView, NewTopic};
+use crate::core::tier::claim::Place;
 use crate::core::tier::rebuild::Remembered;
 use crate::core::tier::{
-    ClusterPrefix, DISPLACED, EARLIEST_LOCAL, INCARNATION, LATEST_TIERED, Marks, TierError,
+    COPY, ClusterPrefix, DISPLACED, EARLIEST_LOCAL, INCARNATION, LATEST_TIERED, LOCATION, Marks, PLACE,
+    TierError,
 };
 use crate::ordered::{CollectTree, Tree};
+use crate::protocol::error::WireError;
 use crate::protocol::kafka::Api;
 use crate::protocol::kafka::offsets::{ListOffsetsRequest, ListOffsetsResponse, PartitionTime, TopicTimes};
-use crate::protocol::native::{NodeId, ShardStatus, TIMESTAMP_EARLIEST};
-use crate::settings::tier;
+use crate::protocol::native::{ClusterId, NodeId, ShardStatus, TIMESTAMP_EARLIEST, TopicDeletion};
+use crate::settings::tier::{self, CopyTag};
 
 /// A broker that has just started needs a moment for its mark.
 const MARK_WAIT: Duration = Duration::from_secs(10);
@@ -47,8 +50,14 @@ impl Target {
         Ok(Target { client, view, topics })
     }
 
+    /// The id by which the bucket knows the cluster.
+    pub(super) fn id(&self) -> ClusterId {
+        let tag = self.figures(COPY).into_values().next();
+        CopyTag::swap(tag.map(|it| CopyTag(it as u32)), self.view.info.cluster)
+    }
+
     pub(super) fn prefix(&self) -> ClusterPrefix {
-        ClusterPrefix(self.view.info.cluster)
+        ClusterPrefix(self.id())
     }
 
     pub(super) fn has_name(&self, name: &str) -> bool {
@@ -61,7 +70,7 @@ impl Target {
     }
 
     pub(super) fn owns(&self, topic: &ArchivedTopic) -> bool {
-        self.name_of(topic).is_some() && topic.descriptor.check_owner(self.view.info.cluster).is_ok()
+        self.name_of(topic).is_some() && topic.descriptor.check_owner(self.id()).is_ok()
     }
 
     /// Whether the cluster has the topic, with tiering enabled.
@@ -72,24 +81,34 @@ impl Target {
         })
     }
 
-    /// Waits until no broker is deleting the topic any longer, because a restore gives it the same id.
-    pub(super) async fn await_deletion(&self, topic: &ArchivedTopic) -> Result<(), CliError> {
+    /// Waits a while until no broker is deleting these topics any longer. Returns whether that is so.
+    pub(super) async fn await_deletions(
+        &self,
+        is_meant: impl Fn(&TopicDeletion) -> bool,
+    ) -> Result<bool, CliError> {
         let began = Instant::now();
-        while self
-            .client
-            .deletions()
-            .await?
-            .iter()
-            .any(|it| it.id == topic.prefix.topic)
-        {
+        while self.client.deletions().await?.iter().any(&is_meant) {
             if began.elapsed() > MARK_WAIT {
-                return Err(CliError::failed(
-                    "its deletion has not finished; start the brokers that `ringfence topics list` names, or restore a copy with --as NAME",
-                ));
+                return Ok(false);
             }
             tokio::time::sleep(MARK_PAUSE).await;
         }
-        Ok(())
+        Ok(true)
+    }
+
+    /// Fails as the creation would. The id of a deleted topic is free only once its tombstone is removed, just after its deletion.
+    pub(super) async fn check_topic(&self, topic: &NewTopic) -> Result<(), CliError> {
+        let began = Instant::now();
+        loop {
+            match self.client.check_topic(topic.clone()).await {
+                Err(error)
+                    if error.wire() == Some(WireError::TopicAlreadyExists) && began.elapsed() < MARK_WAIT =>
+                {
+                    tokio::time::sleep(MARK_PAUSE).await;
+                }
+                result => return Ok(result?),
+            }
+        }
     }
 
     /// By broker.
@@ -107,6 +126,20 @@ impl Target {
     /// Of the brokers that respond and have a bucket.
     pub(super) fn incarnations(&self) -> BTreeMap<u32, u64> {
         self.figures(INCARNATION)
+    }
+
+    pub(super) fn places(&self) -> Vec<Place> {
+        self.figures(PLACE)
+            .into_values()
+            .map(|it| Place(it as u32))
+            .collect()
+    }
+
+    /// Whether a manifest with this location was written under the address by which this cluster knows its bucket.
+    pub(super) fn has_location(&self, location: u32) -> bool {
+        self.figures(LOCATION)
+            .into_values()
+            .any(|it| it == u64::from(location))
     }
 
     /// The brokers that respond, with their addresses.
@@ -269,7 +302,8 @@ fn lookup(name: &str, indexes: &[u32], timestamp: i64) -> ListOffsetsRequest {
     }
 }
 
-fn normalize(url: &str) -> std::path::PathBuf {
+/// Without surplus slashes and symbolic links.
+pub(super) fn normalize(url: &str) -> std::path::PathBuf {
     url.strip_prefix("file://")
         .and_then(|path| std::fs::canonicalize(path).ok())
         .unwrap_or_else(|| url.into())

@@ -22,6 +22,7 @@ pub(crate) use self::relay::TopicChange;
 use crate::canary::Mutant;
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::metadata::catalog::Catalog;
+use crate::core::metadata::closing::Closings;
 use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::page::MetadataPage;
 use crate::core::metadata::producer_ids::ProducerIds;
@@ -39,8 +40,8 @@ use crate::core::wire::Update;
 use crate::ordered::CollectTree;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
-    ControllerEpoch, FailedReplica, MetricValue, NodeId, PartitionStatus, PartitionsDropped, Refusal,
-    Response, ShardStatus,
+    ControllerEpoch, DeleteTopic, FailedReplica, MetricValue, NodeId, PartitionStatus, PartitionsDropped,
+    Refusal, Response, ShardStatus,
 };
 use crate::settings::TRANSACTIONS_TOPIC;
 use crate::settings::goal::Factors;
@@ -62,6 +63,8 @@ enum Job {
     Start,
     /// The shards have applied a metadata update from the controller.
     Records,
+    /// The shards know whether a topic is closed.
+    Closing,
     /// Respond to a request.
     Respond {
         origin: RequestOrigin,
@@ -109,6 +112,8 @@ pub(crate) struct AdminService<S> {
     joined: bool,
     /// The controller with which this broker has a session.
     controller: Option<NodeId>,
+    /// The last one that the shards were told.
+    term: Option<crate::core::metadata::stamp::Term>,
     /// The stored controller epoch and store revision that this data directory last followed.
     followed: FollowedRecord,
     copy: MetadataCopy,
@@ -124,6 +129,9 @@ pub(crate) struct AdminService<S> {
     /// Chosen when the first block is needed.
     producer_ids: Option<ProducerIds>,
     relay: Relay,
+    /// A single node's tiered topics that are about to be deleted, and the requests that wait for that.
+    closings: Closings,
+    waiting_deletions: Vec<(RequestOrigin, DeleteTopic)>,
     node: NodeInfo,
     /// The owners and the connection shards.
     shard_count: u16,
@@ -159,6 +167,7 @@ impl<S: MetadataStore> AdminService<S> {
             records: None,
             joined: false,
             controller: None,
+            term: None,
             followed: FollowedRecord::default(),
             copy: MetadataCopy::default(),
             problems: Vec::new(),
@@ -169,6 +178,8 @@ impl<S: MetadataStore> AdminService<S> {
             is_verified: false,
             producer_ids: None,
             relay: Relay::default(),
+            closings: Closings::default(),
+            waiting_deletions: Vec::new(),
             shard_count: node.shards,
             shard_load: None,
             own_throttle: 0,
@@ -295,7 +306,12 @@ impl<S: MetadataStore> AdminService<S> {
         }
     }
 
-    fn send_topics(&mut self, job: Job, topics: Vec<Arc<Topic>>, commands: &mut Commands) {
+    fn send_topics(&mut self, job: Job, mut topics: Vec<Arc<Topic>>, commands: &mut Commands) {
+        for topic in &mut topics {
+            if let Some(closing) = self.closings.id(topic.id) {
+                Arc::make_mut(topic).config.closing = Some(closing);
+            }
+        }
         self.held.on_changed(&topics);
         self.thin.on_changed(&topics);
         let token = self.open(job);
@@ -430,6 +446,13 @@ impl<S: MetadataStore> AdminService<S> {
             return Err(MetadataError::Storage(reason.to_owned()));
         }
         let shards = self.shard_count;
+        if let Some(term) = records
+            .stamp()
+            .term()
+            .filter(|it| self.term.replace(*it) != Some(*it))
+        {
+            commands.extend(to_all(shards, || ControlCommand::Term(term)));
+        }
         if *records.unreached() != were_unreached {
             commands.extend(to_all(shards, || {
                 ControlCommand::Unreached(records.unreached().clone())
@@ -781,6 +804,7 @@ impl<S: MetadataStore> AdminService<S> {
     fn close(&mut self, open: PendingJob, commands: &mut Commands) {
         match open.job {
             Job::Start => self.serving = true,
+            Job::Closing => {}
             Job::Records => {
                 self.joined = true;
                 self.release_responses(commands);

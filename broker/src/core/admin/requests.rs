@@ -10,6 +10,7 @@ use super::{AdminService, Commands, Job, RequestOrigin, refused, respond};
 use crate::core::metadata::MetadataStore;
 use crate::core::metadata::assignment::{Assignable, check_drives, id_on_working_drives, of_new};
 use crate::core::metadata::catalog::NewTopic;
+use crate::core::metadata::closing::TailReport;
 use crate::core::metadata::records::{SHARE_GROUPS_FORMAT, UPGRADED_FORMAT};
 use crate::core::metadata::shard_load::ShardLoad;
 use crate::core::metadata::topic::Topic;
@@ -38,7 +39,13 @@ impl<S: MetadataStore> AdminService<S> {
         let result = match request {
             Request::CreateTopic(request) => self.create(origin, &request, fresh_id, now_ms, commands),
             Request::DeleteTopic(request) => self.delete(origin, &request, now_ms, commands),
-            Request::AlterTopic(request) => self.alter(origin, &request, commands),
+            Request::AlterTopic(request) => match TailReport::of(&request) {
+                Some(report) => {
+                    self.on_tail_report(&request.name, report, now_ms, commands);
+                    return respond(origin, Response::AlterTopic, commands);
+                }
+                None => self.alter(origin, &request, commands),
+            },
             Request::AddPartitions(request) => self.grow(origin, &request, commands),
             Request::ListTopics => self.list().map(|response| respond(origin, response, commands)),
             Request::ListDeletions => self
@@ -203,6 +210,14 @@ impl<S: MetadataStore> AdminService<S> {
         commands: &mut Commands,
     ) -> Result<(), TopicError> {
         let wanted = Some(request.id).filter(|id| *id != TopicId::default());
+        let (topic, _) = self.catalog.deletable(&request.name, wanted)?;
+        if self.closings.close(&topic, now_ms.unsigned_abs()) {
+            self.send_topics(Job::Closing, vec![Arc::new(topic.clone())], commands);
+        }
+        if self.closings.holds(&topic, now_ms.unsigned_abs()) {
+            self.waiting_deletions.push((origin, request.clone()));
+            return Ok(());
+        }
         let topic = self.catalog.delete(&request.name, wanted, now_ms);
         self.follow_shard_load(topic.as_deref().ok(), topic.as_ref().map(|_| None));
         let topic = topic?;
@@ -228,6 +243,25 @@ impl<S: MetadataStore> AdminService<S> {
             self.send_topics(Job::Respond { origin, response }, Vec::new(), commands);
         }
         Ok(())
+    }
+
+    /// Tries the waiting deletions again. The first shard keeps reporting, so they need no timer.
+    fn on_tail_report(&mut self, name: &str, report: TailReport, now_ms: i64, commands: &mut Commands) {
+        if let Ok(topic) = self.catalog.topic(name) {
+            self.closings.on_report(&topic, report, now_ms.unsigned_abs());
+        }
+        let waiting = Vec::from_iter(self.waiting_deletions.extract_if(.., |(_, it)| it.name == name));
+        for (origin, request) in waiting {
+            if let Err(error) = self.delete(origin, &request, now_ms, commands) {
+                respond(origin, refused(&error), commands);
+            }
+        }
+        let is_awaited = |_, name: &str| self.waiting_deletions.iter().any(|(_, it)| it.name == name);
+        if !self.closings.reopen_unless(is_awaited).is_empty()
+            && let Ok(topic) = self.catalog.topic(name)
+        {
+            self.send_topics(Job::Closing, vec![topic], commands);
+        }
     }
 
     pub(super) fn alter(

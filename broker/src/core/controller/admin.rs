@@ -5,6 +5,7 @@ use ringfence_engine::types::{Now, TopicId};
 
 use super::{Controller, Outbox, StoredTopic, respond};
 use crate::core::metadata::assignment::Assignable;
+use crate::core::metadata::closing::TailReport;
 use crate::core::metadata::validation::TopicError;
 use crate::core::planner::Availability;
 use crate::protocol::error::WireError;
@@ -51,7 +52,10 @@ impl Controller {
         let outcome = match &request {
             Request::CreateTopic(request) => self.create(now, call, request, fresh, out),
             Request::DeleteTopic(request) => self.delete(now, call, request, out),
-            Request::AlterTopic(request) => self.alter(call, request, out),
+            Request::AlterTopic(request) => match TailReport::of(request) {
+                Some(report) => self.on_tail_report(&request.name, report),
+                None => self.alter(call, request, out),
+            },
             Request::AddPartitions(request) => self.grow(call, request, out),
             Request::Elect(request) => self.elect(call, request),
             Request::Reassign(request) => self.reassign(call, request, out),

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::canary::Mutant;
 use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::records::{decode, encode, topic_id};
+pub(super) use crate::core::metadata::stamp::Term;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{MetadataError, Transaction, Versioned};
 use crate::protocol::native::AlterTopic;
@@ -19,13 +20,6 @@ const PREFIX: &str = "altered/";
 struct AlteredRecord {
     /// The term in which each setting was last set or removed.
     terms: BTreeMap<String, Term>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Term {
-    pub(super) epoch: u32,
-    /// The wall clock at its start.
-    pub(super) id: u64,
 }
 
 impl Term {

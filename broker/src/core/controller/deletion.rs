@@ -10,11 +10,14 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::types::{PartitionId, TopicId};
 
-use super::Controller;
+use super::admin::{Outcome, Result};
+use super::changes::Item;
 use super::replica_machine::ReplicaStage;
+use super::{Controller, MS};
+use crate::core::metadata::closing::TailReport;
 use crate::core::metadata::records::Tombstone;
 use crate::ordered::CollectTree;
-use crate::protocol::native::{NodeId, PartitionsDropped, TopicDeletion};
+use crate::protocol::native::{NodeId, PartitionsDropped, Request, Response, TopicDeletion};
 
 /// A deletion in progress.
 #[derive(Debug)]
@@ -120,6 +123,35 @@ impl Deletion {
 }
 
 impl Controller {
+    /// Whether a request to delete the topic must wait for its leaders' [last uploads](crate::core::metadata::closing).
+    pub(super) fn awaits_uploads(&mut self, id: TopicId) -> bool {
+        let (topic, now_ms) = (&self.topics[&id].topic, self.stepped_at / MS);
+        if self.closings.close(topic, now_ms) {
+            self.changes.note(Item::Topic(id));
+        }
+        self.closings.holds(topic, now_ms)
+    }
+
+    pub(super) fn on_tail_report(&mut self, name: &str, report: TailReport) -> Result<Outcome> {
+        let id = self.find(name)?.topic.id;
+        self.closings
+            .on_report(&self.topics[&id].topic, report, self.stepped_at / MS);
+        Ok(Outcome::Ready(Response::AlterTopic))
+    }
+
+    /// A topic takes records again once its deletion was refused.
+    pub(super) fn reopen_topics(&mut self) {
+        let ended = self.closings.reopen_unless(|id, name| {
+            let deletes =
+                |request: &Request<_>| matches!(request, Request::DeleteTopic(it) if it.name == name);
+            let is_requested = || self.delayed.iter().any(|(_, request, _)| deletes(request));
+            self.topics.get(&id).is_some_and(|it| it.busy || is_requested())
+        });
+        for id in ended.into_iter().filter(|it| self.topics.contains_key(it)) {
+            self.changes.note(Item::Topic(id));
+        }
+    }
+
     /// The unfinished deletions, with the brokers that still have files.
     pub(super) fn deletions_left(&self) -> Vec<TopicDeletion> {
         let open = self.deletions.iter().filter(|(_, deletion)| !deletion.is_done());

@@ -392,6 +392,8 @@ impl Controller {
                     .held
                     .clone()
                     .filter(|_| self.brokers.newcomers().reads_extension(node)),
+                // Every release with tiered topics reads the extension.
+                closing: self.closings.id(id),
                 ..self.defaults.topic_for(node, &stored.topic)
             });
             if let Some(index) = index {

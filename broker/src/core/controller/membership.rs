@@ -141,6 +141,9 @@ impl Controller {
         if level < FeatureLevel::RECORD_LIMIT && self.topics().any(|it| it.config.has_record_limit()) {
             return Some(crate::settings::RECORD_LIMIT);
         }
+        if level < FeatureLevel::GRACE_SETTING && self.topics().any(|it| it.config.has_own_grace()) {
+            return Some(crate::settings::tier::GRACE);
+        }
         if level < FeatureLevel::CAPPED_MIN_ISR && self.topics().any(Topic::lacks_replicas_for_min_isr) {
             return Some(crate::core::features::CAPPED_MIN_ISR);
         }

@@ -59,6 +59,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use crate::canary::{self, Canary, Mutant};
+use crate::core::metadata::closing::Closings;
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::topic_memory::TopicBudget;
@@ -243,6 +244,7 @@ pub struct Controller {
     topics: BTreeMap<TopicId, StoredTopic>,
     names: BTreeMap<String, TopicId>,
     deletions: BTreeMap<TopicId, Deletion>,
+    closings: Closings,
     alterations: Alterations,
     registrar: Registrar,
     /// The settings of this node, with the registrar's stored ones; `None` until there are any.
@@ -318,6 +320,7 @@ impl Controller {
             topics: BTreeMap::new(),
             names: BTreeMap::new(),
             deletions: BTreeMap::new(),
+            closings: Closings::new(lineage.term()),
             alterations: Alterations::load(&records)?,
             registrar: Registrar::new(lineage.term(), &records)?,
             live: None,
@@ -560,6 +563,7 @@ impl Controller {
         for (call, request, fresh) in std::mem::take(&mut self.delayed) {
             self.on_admin_request(now, call, request, fresh, out);
         }
+        self.reopen_topics();
         self.expire_sessions(now.mono, out);
         self.try_complete_takeover(now.mono, out);
         if self.is_term_over {

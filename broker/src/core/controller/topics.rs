@@ -300,6 +300,9 @@ impl Controller {
                 WireError::InvalidConfig,
             )?;
         }
+        if config.has_own_grace() {
+            self.require(FeatureLevel::GRACE_SETTING, tier::GRACE, WireError::InvalidConfig)?;
+        }
         if config.has_share_groups() {
             self.require(
                 FeatureLevel::SHARE_GROUPS,
@@ -566,6 +569,12 @@ impl Controller {
                 found: topic.id,
             }));
         }
+        let id = topic.id;
+        if self.awaits_uploads(id) {
+            return Ok(Outcome::Busy);
+        }
+        let stored = &self.topics[&id];
+        let topic = &stored.topic;
         let chunks = (0..stored.chunks.len() as u32).map(|chunk| (topic.id, chunk));
         let chunks: Vec<ChunkId> = chunks.collect();
         // The tombstone must list replicas that are just being added, and none may be added later. Otherwise their
@@ -574,7 +583,6 @@ impl Controller {
             return Ok(Outcome::Busy);
         }
         let tombstone = tombstone_of(topic, now.wall_ms);
-        let id = topic.id;
         let mut transaction = Transaction::default();
         transaction.guard(topic_key(&topic.name), stored.version);
         transaction.remove(topic_key(&topic.name));

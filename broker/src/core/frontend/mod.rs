@@ -262,6 +262,7 @@ impl Frontend {
         }
         self.end_waits(None, out);
         self.router.abandon_share_calls();
+        self.router.abandon_tiered_deletions();
     }
 
     pub(crate) fn close_all(&mut self, abort: bool, out: &mut Outbox) {

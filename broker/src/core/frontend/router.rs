@@ -199,6 +199,8 @@ pub(super) struct Router {
     forwarded: Vec<Forwarded>,
     deferred: VecDeque<(ShardId, Work)>,
     admin_calls: usize,
+    /// Those of them that delete a tiered topic, and so may wait for the bucket.
+    tiered_deletions: Vec<u64>,
     producer_calls: VecDeque<ProducerCall>,
     producer_ids: Range<i64>,
     outputs: VecDeque<Output>,
@@ -216,6 +218,7 @@ impl Router {
             forwarded: vec![Forwarded::default(); usize::from(shards)],
             deferred: VecDeque::new(),
             admin_calls: 0,
+            tiered_deletions: Vec::new(),
             producer_calls: VecDeque::new(),
             producer_ids: 0..0,
             outputs: VecDeque::new(),
@@ -296,7 +299,18 @@ impl Router {
             Operation::TransactionalProducerId { index, partitions } => {
                 self.init_producer(cx, key, index, partitions);
             }
-            Operation::Admin(request, deadline) => self.call_control(key, request, deadline, cx.out),
+            Operation::Admin(request, deadline) => {
+                if let Request::DeleteTopic(topic) = &*request
+                    && cx
+                        .metadata
+                        .named(&topic.name)
+                        .is_some_and(|it| it.config.tier().is_enabled)
+                {
+                    self.tiered_deletions.retain(|it| self.calls.get(*it).is_some());
+                    self.tiered_deletions.push(key);
+                }
+                self.call_control(key, request, deadline, cx.out);
+            }
             Operation::CreateInternalTopic(name, factor) => self.call_control(
                 key,
                 Box::new(Request::CreateTopic(topic::creation(name, factor))),
@@ -764,6 +778,15 @@ impl Router {
             {
                 self.complete(key, OperationResult::refused(WireError::ShuttingDown));
             }
+        }
+    }
+
+    /// A shard that stops uploads nothing more. On this error, clients repeat their request at another broker.
+    pub(super) fn abandon_tiered_deletions(&mut self) {
+        let message = "the broker is stopping; the topic may still exist, so check or repeat the request";
+        for key in std::mem::take(&mut self.tiered_deletions) {
+            let refusal = crate::protocol::native::Refusal::because(WireError::NotController, message);
+            self.admin_done(key, Response::Refused(refusal));
         }
     }
 

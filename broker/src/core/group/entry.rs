@@ -3,7 +3,7 @@
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::clock::Correction;
 use ringfence_engine::transactions::Marker;
@@ -233,6 +233,7 @@ impl Group {
     ) {
         let existed = self.exists();
         let (state, mut cx) = self.open(env, effects);
+        state.offsets.unshelve(&mut cx);
         let admitted = if existed {
             Ok(())
         } else {
@@ -253,19 +254,30 @@ impl Group {
         state.membership.downgrade_if_due(&mut cx);
     }
 
-    pub(super) fn forget_topics(&mut self, env: Env<'_>, effects: &mut Effects, deleted: &BTreeSet<TopicId>) {
+    /// `deleted` has the grace period of each topic.
+    pub(super) fn forget_offsets(
+        &mut self,
+        env: Env<'_>,
+        effects: &mut Effects,
+        deleted: &BTreeMap<TopicId, u64>,
+    ) {
         let (state, mut cx) = self.open(env, effects);
-        if let Membership::Share(_) = state.membership {
-            deleted
-                .iter()
-                .for_each(|topic| _ = share::states::delete(&mut cx, *topic));
+        state.offsets.forget_topics(&mut cx, deleted);
+    }
+
+    /// The topics in which a share group has a state, once for each partition.
+    pub(super) fn shared_topics(&self) -> impl Iterator<Item = TopicId> {
+        self.stored.keys().filter_map(|key| match key {
+            Key::ShareState(topic, _) => Some(*topic),
+            _ => None,
+        })
+    }
+
+    pub(super) fn forget_share_states(&mut self, env: Env<'_>, effects: &mut Effects, topics: &[TopicId]) {
+        let (_, mut cx) = self.open(env, effects);
+        for topic in topics {
+            share::states::delete(&mut cx, *topic);
         }
-        state
-            .offsets
-            .delete_where(&mut cx, |topic, value| match value.topic_id {
-                Some(id) => deleted.contains(&id),
-                None => env.metadata.named(topic).is_none(),
-            });
     }
 
     pub(super) fn correct_times(&mut self, env: Env<'_>, effects: &mut Effects, correction: &Correction) {
@@ -279,6 +291,7 @@ impl Group {
     /// Offsets expire when no member subscribes to their topic (KIP-211); a group without members and offsets goes too.
     pub(super) fn expire_offsets(&mut self, env: Env<'_>, effects: &mut Effects) {
         let (state, mut cx) = self.open(env, effects);
+        state.offsets.unshelve(&mut cx);
         let (empty_since, is_settled) = match &state.membership {
             Membership::Classic(group) => (group.empty_since_ms(), !group.is_rebalancing()),
             Membership::Consumer(_) => (None, true),

@@ -116,10 +116,10 @@ impl GroupCoordinator {
         self.responses.push((ticket, Err(GroupError::NOT_COORDINATOR)));
     }
 
-    /// Removes the offsets of a topic.
-    pub(crate) fn topic_deleted(&mut self, topic: TopicId) {
+    /// Removes the offsets of a topic. They apply again if it returns under its id within `grace_ms`.
+    pub(crate) fn topic_deleted(&mut self, topic: TopicId, grace_ms: u64) {
         for partition in self.partitions.values_mut() {
-            partition.topic_deleted(topic);
+            partition.topic_deleted(topic, grace_ms);
             self.wake_at = Some(0);
         }
     }

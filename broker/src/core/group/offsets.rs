@@ -2,11 +2,16 @@
 //!
 //! Of the records for one partition that are not aborted, the last in the log prevails, whenever its transaction commits.
 //! Compaction has the same rule.
+//!
+//! While the bucket can bring a deleted topic back, its offsets are *shelved* under a name that no topic can have. So the commits
+//! for a new topic of the same name do not replace them, and every release can load them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use ringfence_engine::clock::Correction;
 use ringfence_engine::transactions::Marker;
+use ringfence_engine::types::TopicId;
 
 use super::account::NO_ROOM_FOR_OFFSETS;
 use super::context::Context;
@@ -22,6 +27,9 @@ use crate::protocol::kafka::groups::{
 
 /// Upper bound of an offset's key and value, without their strings.
 const FIXED_BYTES: usize = 56;
+
+/// It precedes the topic's id in the name of shelved offsets.
+const SHELF: &str = "/";
 
 /// By topic name and partition.
 #[derive(Debug, Default)]
@@ -54,8 +62,12 @@ impl Total {
 
 impl OffsetValue {
     /// What the commit chose instead of `offsets.retention.minutes`.
-    pub(super) fn own_retention_ms(&self) -> Option<i64> {
+    fn chosen_retention_ms(&self) -> Option<i64> {
         (self.expire_ms != -1).then(|| self.expire_ms.saturating_sub(self.commit_ms))
+    }
+
+    pub(super) fn own_retention_ms(&self) -> Option<i64> {
+        self.grace_ms.or(self.chosen_retention_ms())
     }
 }
 
@@ -221,6 +233,7 @@ impl Offsets {
                     commit_ms,
                     expire_ms,
                     topic_id: Some(topic.id),
+                    grace_ms: None,
                 };
                 records
                     .push(Key::Offset(topic.name.clone(), part.index).record(cx.group, Some(value.encode())));
@@ -263,11 +276,75 @@ impl Offsets {
         }
     }
 
+    /// Removes the offsets of these topics, and shelves those with a grace period.
+    pub(super) fn forget_topics(&mut self, cx: &mut Context<'_>, grace_periods: &BTreeMap<TopicId, u64>) {
+        let mut shelved = Vec::new();
+        for (index, value) in self
+            .committed
+            .values()
+            .flatten()
+            .filter(|(_, it)| it.grace_ms.is_none())
+        {
+            if let Some((id, &grace_ms @ 1..)) =
+                value.topic_id.and_then(|id| grace_periods.get_key_value(&id))
+            {
+                shelved.push((format!("{SHELF}{id}"), *index, value.clone(), grace_ms));
+            }
+        }
+        for (name, index, value, grace_ms) in shelved {
+            self.put(cx, (name, index), value, Some(grace_ms.cast_signed()));
+        }
+        let metadata = cx.env.metadata;
+        self.delete_where(cx, |topic, value| match value.topic_id {
+            Some(id) => grace_periods.contains_key(&id) && value.grace_ms.is_none(),
+            None => metadata.named(topic).is_none(),
+        });
+    }
+
+    /// Gives restored topics their shelved offsets back.
+    pub(super) fn unshelve(&mut self, cx: &mut Context<'_>) {
+        let (metadata, from) = (cx.env.metadata, (Bound::Included(SHELF), Bound::Unbounded));
+        let ids = self
+            .committed
+            .range::<str, _>(from)
+            .map_while(|(name, _)| name.strip_prefix(SHELF));
+        for topic in Vec::from_iter(ids.filter_map(|id| metadata.topic(TopicId::parse(id)?))) {
+            let shelf = format!("{SHELF}{}", topic.id);
+            for (index, value) in self.committed[&shelf].clone() {
+                // A coordinator of 0.6.0 may have taken a later commit.
+                let present = self.committed.get(&topic.name).and_then(|it| it.get(&index));
+                if present.is_none_or(|it| it.topic_id.is_some_and(|id| id != topic.id)) {
+                    self.put(cx, (topic.name.clone(), index), value, None);
+                }
+                self.remove(&shelf, index);
+                cx.append(&Key::Offset(shelf.clone(), index), None);
+            }
+        }
+    }
+
+    /// Stores a known offset under another name. Its expiry begins again.
+    fn put(
+        &mut self,
+        cx: &mut Context<'_>,
+        (name, index): (String, i32),
+        value: OffsetValue,
+        grace_ms: Option<i64>,
+    ) {
+        let value = OffsetValue {
+            commit_ms: cx.env.time.stamp(),
+            expire_ms: -1,
+            grace_ms,
+            ..value
+        };
+        cx.append(&Key::Offset(name.clone(), index), Some(value.encode()));
+        self.insert(name, index, value, None);
+    }
+
     /// Stores the offsets again whose times change.
     pub(super) fn correct_times(&mut self, cx: &mut Context<'_>, correction: &Correction) {
         for (topic, partitions) in &mut self.committed {
             for (index, value) in partitions {
-                let retention = value.own_retention_ms();
+                let retention = value.chosen_retention_ms();
                 if correction.apply(&mut value.commit_ms) {
                     value.expire_ms = retention.map_or(-1, |ms| value.commit_ms.saturating_add(ms));
                     // A new record would supersede the pending ones.

@@ -5,7 +5,7 @@ mod groups;
 mod invariants;
 
 use std::cell::Cell;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use ringfence_engine::clock::Clock;
@@ -52,7 +52,10 @@ pub(super) struct OffsetsPartition {
     expire_offsets_at: u64,
     /// Starts with the first event of this term: the stored times are from other hosts.
     clock: Option<Clock>,
-    deleted_topics: BTreeSet<TopicId>,
+    /// With their grace periods, until the next sweep.
+    deleted_topics: BTreeMap<TopicId, u64>,
+    /// When the share groups' states in each go, unless it has returned. They are stored by topic id, and so can stay in place.
+    restorable_topics: BTreeMap<TopicId, u64>,
 }
 
 impl OffsetsPartition {
@@ -77,7 +80,8 @@ impl OffsetsPartition {
             assigning: VecDeque::new(),
             expire_offsets_at: 0,
             clock: None,
-            deleted_topics: BTreeSet::new(),
+            deleted_topics: BTreeMap::new(),
+            restorable_topics: BTreeMap::new(),
         }
     }
 
@@ -128,8 +132,8 @@ impl OffsetsPartition {
         self.effects.max_batch_bytes = bytes;
     }
 
-    pub(super) fn topic_deleted(&mut self, topic: TopicId) {
-        self.deleted_topics.insert(topic);
+    pub(super) fn topic_deleted(&mut self, topic: TopicId, grace_ms: u64) {
+        self.deleted_topics.entry(topic).or_insert(grace_ms);
     }
 
     pub(super) fn fail_waiting(&mut self, error: GroupError, out: &mut Responses) {
@@ -329,7 +333,22 @@ impl OffsetsPartition {
         let deleted = std::mem::take(&mut self.deleted_topics);
         if !deleted.is_empty() {
             self.update_all(env, |group, env, effects| {
-                group.forget_topics(env, effects, &deleted);
+                group.forget_offsets(env, effects, &deleted);
+            });
+        }
+        let ends = deleted
+            .iter()
+            .map(|(id, grace_ms)| (*id, env.now.after_ms(*grace_ms)));
+        self.restorable_topics.extend(ends);
+        let mut gone = Vec::new();
+        self.restorable_topics.retain(|id, end| {
+            let is_over = *end <= env.now.mono;
+            gone.extend((is_over && env.metadata.topic(*id).is_none()).then_some(*id));
+            !is_over
+        });
+        if !gone.is_empty() {
+            self.update_all(env, |group, env, effects| {
+                group.forget_share_states(env, effects, &gone);
             });
         }
         if self.expire_offsets_at <= env.now.mono {
@@ -341,6 +360,15 @@ impl OffsetsPartition {
                 }),
                 None => self.update_all(env, |group, env, effects| group.expire_offsets(env, effects)),
             }
+        }
+    }
+
+    /// The previous coordinator has not stored when their grace periods end.
+    fn find_restorable_topics(&mut self, env: Env<'_>) {
+        let grace_ms = env.metadata.default_grace_ms();
+        let topics = self.groups.by_id.values().flat_map(Group::shared_topics);
+        for id in topics.filter(|id| grace_ms > 0 && env.metadata.topic(*id).is_none()) {
+            self.restorable_topics.insert(id, env.now.after_ms(grace_ms));
         }
     }
 
@@ -357,6 +385,7 @@ impl OffsetsPartition {
             (Some(loader), result) => {
                 if loader.complete(env.now, result, &mut self.groups) {
                     self.loader = None;
+                    self.find_restorable_topics(env);
                     self.expire_offsets_at = env.now.after_ms(env.config.retention_check_ms);
                     self.update_all(env, |group, env, _| group.renew_sessions(env));
                     self.effects.charge.budget().on_loaded();

@@ -109,6 +109,8 @@ messages! {
         expire_ms: i64 [1..=1] = -1,
         @tagged {
             0 => topic_id: TopicId [4..],
+            /// How long after `commit_ms` the offset of a deleted topic is kept. The tag is far above Kafka's.
+            1_000 => grace_ms: i64 [4..],
         }
     }
 

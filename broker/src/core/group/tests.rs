@@ -508,10 +508,39 @@ fn offsets_end_with_their_topic() {
     rig.metadata.put_topic(recreated);
     assert_eq!(rig.committed("g"), -1);
     rig.metadata.remove_topic(TopicId([2; 16]));
-    rig.coordinator.topic_deleted(TOPIC);
+    rig.coordinator.topic_deleted(TOPIC, 0);
     rig.run(0);
     rig.fail_over();
     assert_eq!(rig.committed("g"), -1);
+}
+
+#[test]
+fn offsets_return_with_their_topic_during_its_grace_period_and_never_go_to_another() {
+    const GRACE_MS: u64 = 3_600_000;
+    for (absent_ms, expected) in [(GRACE_MS - 1_000, 3), (2 * GRACE_MS, -1)] {
+        let mut rig = Rig::new(&[]);
+        rig.commit("g", OUTSIDER, 3).unwrap();
+        let original = Arc::clone(rig.metadata.topic(TOPIC).unwrap());
+        rig.metadata.remove_topic(TOPIC);
+        // The controller repeats a deletion.
+        for grace_ms in [GRACE_MS, 0] {
+            rig.coordinator.topic_deleted(TOPIC, grace_ms);
+            rig.run(0);
+        }
+        assert_eq!(rig.committed("g"), -1);
+        let mut namesake = Arc::clone(&original);
+        Arc::make_mut(&mut namesake).id = TopicId([2; 16]);
+        rig.metadata.put_topic(namesake);
+        rig.fail_over();
+        assert_eq!(rig.committed("g"), -1);
+        rig.run(absent_ms);
+        rig.metadata.remove_topic(TopicId([2; 16]));
+        rig.metadata.put_topic(original);
+        assert_eq!(rig.committed("g"), expected);
+        rig.run(2 * GRACE_MS);
+        rig.fail_over();
+        assert_eq!(rig.committed("g"), expected);
+    }
 }
 
 #[test]
@@ -527,7 +556,7 @@ fn a_sweep_of_many_groups_yields_between_their_partitions() {
             .for_each(|group| rig.commit(&group.to_string(), OUTSIDER, 3).unwrap());
     }
     rig.metadata.remove_topic(TOPIC);
-    rig.coordinator.topic_deleted(TOPIC);
+    rig.coordinator.topic_deleted(TOPIC, 0);
     for term in terms {
         let operations = rig.coordinator.poll(rig.now, &rig.metadata);
         assert!(matches!(operations[..], [(swept, LogOperation::Append(_))] if swept == term));

@@ -11,8 +11,8 @@ use ringfence_engine::types::{LeaderEpoch, TopicId};
 use super::assignment::{Assignable, check_added};
 use super::records::{
     BOOT, BootRecord, CHUNK, CLEAN_SHUTDOWN, CLUSTER, CleanShutdownRecord, FOLLOWED, FollowedRecord,
-    PRODUCER_IDS, PartitionChunk, PartitionRecord, ProducerIdRecord, THROTTLE, TOMBSTONES,
-    TOPIC_SETTINGS_FORMAT, TOPICS, ThrottleRecord, Tombstone, TopicRecord, decode, encode, fetch,
+    GRACE_SETTING_FORMAT, PRODUCER_IDS, PartitionChunk, PartitionRecord, ProducerIdRecord, THROTTLE,
+    TOMBSTONES, TOPIC_SETTINGS_FORMAT, TOPICS, ThrottleRecord, Tombstone, TopicRecord, decode, encode, fetch,
     partitions_key, partitions_prefix, raise_cluster_format, tombstone_key, topic_id, topic_key,
 };
 use super::shutdown::{LastShutdown, StoppedLogs};
@@ -228,17 +228,7 @@ impl<S: MetadataStore> Catalog<S> {
         wanted: Option<TopicId>,
         now_ms: i64,
     ) -> Result<Arc<Topic>, TopicError> {
-        self.limits.check_deletion()?;
-        let (record, version) = self.record(name)?;
-        let topic = self.assemble(name, record)?;
-        authorize_deletion(&topic)?;
-        if let Some(wanted) = wanted.filter(|wanted| *wanted != topic.id) {
-            return Err(TopicError::OtherId {
-                name: name.to_owned(),
-                wanted,
-                found: topic.id,
-            });
-        }
+        let (topic, version) = self.deletable(name, wanted)?;
         self.total.on_deletion();
         let partitions = topic.partitions.len() as u32;
         let mut transaction = Transaction::default();
@@ -258,6 +248,26 @@ impl<S: MetadataStore> Catalog<S> {
         );
         self.apply(transaction)?;
         Ok(Arc::new(topic))
+    }
+
+    /// The topic and the version of its record, unless its deletion would be refused.
+    pub(crate) fn deletable(
+        &self,
+        name: &str,
+        wanted: Option<TopicId>,
+    ) -> Result<(Topic, Version), TopicError> {
+        self.limits.check_deletion()?;
+        let (record, version) = self.record(name)?;
+        let topic = self.assemble(name, record)?;
+        authorize_deletion(&topic)?;
+        match wanted.filter(|wanted| *wanted != topic.id) {
+            Some(wanted) => Err(TopicError::OtherId {
+                name: name.to_owned(),
+                wanted,
+                found: topic.id,
+            }),
+            None => Ok((topic, version)),
+        }
     }
 
     /// Removes the tombstone of a deletion that every shard has made durable.
@@ -441,6 +451,7 @@ impl<S: MetadataStore> Catalog<S> {
 
     pub(crate) fn note_settings(&mut self, config: &TopicConfig) -> Result<(), MetadataError> {
         match config.needs_tiering() || config.has_record_limit() {
+            _ if config.has_own_grace() => self.bar_downgrade(GRACE_SETTING_FORMAT),
             true => self.bar_downgrade(TOPIC_SETTINGS_FORMAT),
             false => Ok(()),
         }
@@ -582,12 +593,15 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_with_a_record_limit_keeps_earlier_releases_out() {
+    fn a_topic_with_a_later_setting_keeps_earlier_releases_out() {
         let dir = tempfile::tempdir().unwrap();
         let (_, mut catalog) = start(&dir.path().join("metadata.redb"));
         catalog.create(new("orders", 1, 1), 5, false).unwrap();
-        for (limit, format) in [("2147483639", 1), ("1000", TOPIC_SETTINGS_FORMAT)] {
-            let setting = (crate::settings::RECORD_LIMIT, limit);
+        for (setting, format) in [
+            ((crate::settings::RECORD_LIMIT, "2147483639"), 1),
+            ((crate::settings::RECORD_LIMIT, "1000"), TOPIC_SETTINGS_FORMAT),
+            ((crate::settings::tier::GRACE, "0"), GRACE_SETTING_FORMAT),
+        ] {
             catalog.alter("orders", [setting], []).unwrap();
             let stored = catalog.store.read(CLUSTER).unwrap().unwrap();
             let record: serde_json::Value = serde_json::from_slice(&stored.value).unwrap();

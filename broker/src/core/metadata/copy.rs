@@ -74,7 +74,7 @@ pub(crate) struct CopiedTopic {
 impl CopiedTopic {
     fn of(topic: &Topic) -> CopiedTopic {
         let mut settings = topic.config.clone();
-        settings.is_suspended = false;
+        (settings.is_suspended, settings.closing) = (false, None);
         CopiedTopic {
             name: topic.name.clone(),
             record: TopicRecord {

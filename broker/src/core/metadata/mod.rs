@@ -8,6 +8,7 @@
 pub(crate) mod assignment;
 pub(crate) mod boot;
 pub(crate) mod catalog;
+pub(crate) mod closing;
 pub(crate) mod copy;
 pub(crate) mod directory;
 pub(crate) mod drives;

@@ -64,6 +64,7 @@ pub(crate) struct TopicUpdate {
     pub(crate) fallbacks: Vec<(String, Inherited)>,
     pub(crate) goal: Option<ReplicaGoal>,
     pub(crate) held: Option<Box<HeldChange>>,
+    pub(crate) closing: Option<crate::settings::tier::ClosingId>,
     pub(crate) partition_count: u32,
     /// By index.
     pub(crate) partitions: Vec<(u32, PartitionRecord)>,
@@ -100,7 +101,7 @@ impl TopicUpdate {
             tracing::warn!(topic = %self.name, %error, "invalid topic settings from the controller");
             TopicConfig::default()
         });
-        (config.goal, config.held) = (self.goal, self.held);
+        (config.goal, config.held, config.closing) = (self.goal, self.held, self.closing);
         config.fallbacks = self.fallbacks.into_iter().collect_tree();
         config.replace_inherited(self.inherited.into_iter().collect_tree());
         let mut partitions = known.map_or_else(Vec::new, |known| known.partitions);

@@ -441,6 +441,8 @@ pub(crate) const CLEANUP_DEFAULT_FORMAT: u32 = 4;
 /// The same once a topic is tiered. 0.4.0, which wrote 5 for that, cannot read the remote spans in the journal.
 /// Also once a topic has `max.decompressed.message.bytes`: 0.4.0 would discard all its settings, and so its retention.
 pub(crate) const TOPIC_SETTINGS_FORMAT: u32 = 6;
+/// The same once a topic has `remote.storage.delete.delay.ms`, for which 0.6.0 would discard all its settings.
+pub(crate) const GRACE_SETTING_FORMAT: u32 = 7;
 
 /// The bytes of a record.
 #[must_use]
@@ -479,7 +481,7 @@ pub fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, Metadat
     // Two passes, because a flattened field is first buffered as a tree, which doubles a new controller's load time.
     let label: Label = serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;
     let latest = match key {
-        CLUSTER => TOPIC_SETTINGS_FORMAT,
+        CLUSTER => GRACE_SETTING_FORMAT,
         _ if key.starts_with(PARTITIONS) || key.starts_with(BROKERS) => UPGRADED_FORMAT,
         _ => FORMAT,
     };

@@ -13,7 +13,21 @@ pub(crate) struct Stamp {
     pub(crate) revision: u64,
 }
 
+/// One controller's time in office.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Term {
+    pub(crate) epoch: u32,
+    /// The wall clock at its start.
+    pub(crate) id: u64,
+}
+
 impl Stamp {
+    /// `None` unless a controller has named its term.
+    pub(crate) fn term(self) -> Option<Term> {
+        let (epoch, id) = (self.epoch, self.term);
+        (id != 0).then_some(Term { epoch, id })
+    }
+
     /// Orders the stamps of one history.
     pub(crate) fn position(self) -> (u32, u64) {
         (self.epoch, self.revision)

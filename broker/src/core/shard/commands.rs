@@ -96,6 +96,7 @@ impl Shard {
                 self.drop_partitions(now, token, (topic, &partitions), forget, out);
             }
             ControlCommand::ReportLogEnds(requests) => self.on_log_ends_request(now, &requests, out),
+            ControlCommand::Term(term) => self.tier.on_term(term),
             ControlCommand::Brokers { brokers, controller } => {
                 self.metadata.set_controller(controller);
                 self.metadata.set_fenced_brokers(now, brokers.fenced);

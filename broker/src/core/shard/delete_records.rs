@@ -2,18 +2,18 @@
 //!
 //! As in Kafka (KIP-107), a deletion is acknowledged when the low watermark, the lowest log start of the live replicas,
 //! has reached its offset. Replicas that a clean election may choose count even while they are down. A retriable
-//! error leaves the outcome open.
+//! error leaves the outcome open. A tiered log first uploads the records, so that the bucket's grace period covers them.
 
 use ringfence_engine::error::CommandError;
-use ringfence_engine::types::{Now, Offset, PartitionId};
+use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::{Shard, StoreCall, Task};
 use crate::canary::Mutant;
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
-use crate::ordered::CollectTree;
-
+use crate::core::tier::Tail;
 use crate::core::work::{ProducersResult, WorkResult};
+use crate::ordered::CollectTree;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{PartitionProducers, ProducerStatus, RecordDeletion, RecordsDeleted};
 
@@ -34,6 +34,18 @@ struct DeleteRecordsPart {
     target: Offset,
     /// A timeout error until the part completes.
     result: RecordsDeleted,
+    upload: Option<AwaitedUpload>,
+}
+
+/// How long a deletion waits for an upload that is stuck.
+const UPLOAD_PATIENCE_MS: u64 = 2_000;
+
+#[derive(Debug, Clone, Copy)]
+struct AwaitedUpload {
+    epoch: LeaderEpoch,
+    /// The offset that was to be uploaded next when the wait began.
+    first: Offset,
+    gives_up_at: u64,
 }
 
 impl Shard {
@@ -56,6 +68,7 @@ impl Shard {
                 index: *index,
                 target: target.unwrap_or_default(),
                 result: RecordsDeleted::failed(deletion.partition, WireError::RequestTimedOut),
+                upload: None,
             });
         let task = self.tasks.insert(Task::DeleteRecords(DeleteRecordsTask {
             call,
@@ -66,9 +79,74 @@ impl Shard {
         self.deadlines.insert((deadline, task));
         for (part, ((_, deletion), target)) in (0u32..).zip(deletions.into_iter().zip(targets)) {
             match target {
+                Ok(before) if self.await_upload(now, (deletion.partition, task, part), before) => {}
                 Ok(before) => self.raise_starts(now, (task, part), deletion.partition, before, out),
                 Err(error) => self.settle_deletion(now, task, part, Err(error), out),
             }
+        }
+    }
+
+    /// Parks a deletion of records that the bucket is yet to get. Returns whether it does.
+    fn await_upload(&mut self, now: Now, (id, task, part): (PartitionId, u64, u32), before: Offset) -> bool {
+        let leader = self.partitions.get(&id).and_then(|it| it.leader());
+        let Some(leader) =
+            leader.filter(|it| before <= it.high_watermark() && !Mutant::TrimSkipsUpload.is_on())
+        else {
+            return false;
+        };
+        let Some(first) = self.tier.flush(&self.store, &self.metadata, id, before).next() else {
+            return false;
+        };
+        let upload = AwaitedUpload {
+            epoch: leader.epoch(),
+            first,
+            gives_up_at: now.after_ms(UPLOAD_PATIENCE_MS),
+        };
+        self.set_upload(task, part, Some(upload));
+        self.follower_sessions.parked_deletions.insert((id, task, part))
+    }
+
+    fn set_upload(&mut self, task: u64, part: u32, upload: Option<AwaitedUpload>) {
+        if let Some(Task::DeleteRecords(task)) = self.tasks.get_mut(task) {
+            task.parts[part as usize].upload = upload;
+        }
+    }
+
+    /// `Err` if this leader can no longer delete the records.
+    fn tail_of(&mut self, id: PartitionId, before: Offset, upload: AwaitedUpload) -> Result<Tail, WireError> {
+        match self.leading(id, Some(upload.epoch)).is_ok() && !self.is_stopping() {
+            true => Ok(self.tier.flush(&self.store, &self.metadata, id, before)),
+            false => Err(WireError::NotLeaderOrFollower),
+        }
+    }
+
+    fn check_upload(
+        &mut self,
+        now: Now,
+        (id, task, part): (PartitionId, u64, u32),
+        (before, upload): (Offset, AwaitedUpload),
+        out: &mut Outbox,
+    ) {
+        let tail = self.tail_of(id, before, upload);
+        match tail {
+            Ok(Tail::Uploading(_)) => {
+                let gives_up_at = now.after_ms(UPLOAD_PATIENCE_MS);
+                return self.set_upload(
+                    task,
+                    part,
+                    Some(AwaitedUpload {
+                        gives_up_at,
+                        ..upload
+                    }),
+                );
+            }
+            Ok(Tail::Stuck(_)) if now.mono < upload.gives_up_at => return,
+            _ => self.set_upload(task, part, None),
+        }
+        self.follower_sessions.parked_deletions.remove(&(id, task, part));
+        match tail {
+            Ok(_) => self.raise_starts(now, (task, part), id, before, out),
+            Err(error) => self.settle_deletion(now, task, part, Err(error), out),
         }
     }
 
@@ -158,9 +236,15 @@ impl Shard {
         (id, task, part): (PartitionId, u64, u32),
         out: &mut Outbox,
     ) {
-        let Some(target) = self.delete_from_partition(task, part).map(|part| part.target) else {
+        let Some((target, upload)) = self
+            .delete_from_partition(task, part)
+            .map(|it| (it.target, it.upload))
+        else {
             return;
         };
+        if let Some(upload) = upload {
+            return self.check_upload(now, (id, task, part), (target, upload), out);
+        }
         let result = match self.low_watermark(now, id) {
             // During shutdown the followers' reports are rejected, so the wait could not end.
             Ok(low) if low < target && self.is_stopping() => Err(WireError::NotLeaderOrFollower),
@@ -254,9 +338,15 @@ impl Shard {
         };
         self.deadlines.remove(&(task.deadline, key));
         for (number, part) in (0u32..).zip(&task.parts) {
-            self.follower_sessions
-                .parked_deletions
-                .remove(&(part.result.partition, key, number));
+            let id = part.result.partition;
+            self.follower_sessions.parked_deletions.remove(&(id, key, number));
+            // A bucket that hangs must not keep a disk full. While uploads advance, the deletion is left to the client's retry.
+            if let Some(upload) = part.upload
+                && let Ok(tail) = self.tail_of(id, part.target, upload)
+                && tail.next().is_none_or(|next| next == upload.first)
+            {
+                self.raise_starts(now, (key, number), id, part.target, out);
+            }
         }
         let results = task.parts.into_iter().map(|part| (part.index, part.result));
         self.finish(now, task.call, WorkResult::DeleteRecords(results.collect()), out);

@@ -9,6 +9,7 @@ use super::{Shard, StoreCall};
 use crate::canary::Mutant;
 use crate::core::event::Outbox;
 use crate::core::in_doubt::InDoubt;
+use crate::core::tier;
 
 /// One control command's deletion of one replica.
 #[derive(Debug, Clone, Copy)]
@@ -31,10 +32,19 @@ impl Shard {
         purges
     }
 
+    /// How long the bucket can bring a deleted topic back.
+    fn restorable_ms(&self, topic: TopicId) -> u64 {
+        match self.metadata.topic(topic) {
+            Some(last) if last.config.is_tiered() => tier::grace_of(&self.metadata, last),
+            Some(_) => 0,
+            None => self.metadata.default_grace_ms(),
+        }
+    }
+
     pub(super) fn forget_topic(&mut self, now: Now, topic: TopicId, out: &mut Outbox) {
+        self.groups.topic_deleted(topic, self.restorable_ms(topic));
         self.metadata.remove_topic(topic);
         self.tier.forget_topic(topic);
-        self.groups.topic_deleted(topic);
         self.frontend.topic_deleted(topic);
         self.stats.events.topic_deleted(topic);
         self.repairs.on_metadata(topic);

@@ -64,6 +64,8 @@ pub(super) struct Partition {
     log: Option<LogHandle>,
     /// The bucket may hold records below the log's start.
     is_tiered: bool,
+    /// Its topic is [about to be deleted](crate::core::metadata::closing), and takes only the markers of transactions.
+    is_closed: bool,
     role: Role,
     /// The newest leader epoch assigned by the controller.
     assigned_epoch: LeaderEpoch,
@@ -100,6 +102,7 @@ impl Partition {
             slot,
             log: None,
             is_tiered: false,
+            is_closed: false,
             role: Role::BecomingLeader,
             assigned_epoch: LeaderEpoch(0),
             led_epoch: None,
@@ -149,6 +152,15 @@ impl Partition {
     pub(super) fn set_tiered(&mut self, is_tiered: bool) {
         self.is_tiered = is_tiered;
         self.tier.is_behind &= is_tiered;
+    }
+
+    #[inline]
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
+    pub(super) fn set_closed(&mut self, is_closed: bool) {
+        self.is_closed = is_closed;
     }
 
     /// The log start that clients see. A replica that was tiered by 0.4.0 may not know it yet.

@@ -65,6 +65,7 @@ impl Partitions {
         self.has_had_tiered |= config.tier().is_enabled;
         if let Some(state) = self.get_mut(&id) {
             state.set_tiered(config.is_tiered());
+            state.set_closed(config.closing.is_some());
         }
     }
 

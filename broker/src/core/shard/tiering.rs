@@ -1,7 +1,7 @@
 //! Routes between [`Tier`] and the rest of the shard.
 
 use ringfence_engine::scheduler::IoClass;
-use ringfence_engine::store::ReadRequest;
+use ringfence_engine::store::{ReadRequest, Store};
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::partition::{Partition, Role};
@@ -49,6 +49,12 @@ impl Replicas for ShardReplicas<'_> {
         candidates
             .map(|it| leader.log_starts.remote_of(*it).unwrap_or_default().0)
             .fold(Offset(u64::MAX), Offset::min)
+    }
+
+    fn final_end(&self, id: PartitionId, store: &Store) -> Option<Offset> {
+        let state = self.partitions.get(&id)?;
+        (state.is_closed() && state.role() == Role::Leading && state.pending == 0).then_some(())?;
+        Some(store.view(id)?.log_end)
     }
 }
 

@@ -1,7 +1,8 @@
 //! Decides which of two clusters that descend from the same disks may change the bucket.
 //!
 //! Both have the same cluster id. So the bucket has a *claim*, in which each broker records at every start its incarnation and where
-//! it runs. A broker may renew it if it runs in the same place, or if it continues the recorded incarnation. Any other only reads.
+//! it runs. A broker may renew it if it follows the same controller as the holders, if it continues the recorded incarnation, or if it
+//! was restored in its place. Any other only reads.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,7 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::canary::Mutant;
 use crate::core::metadata::directory::Directory;
+use crate::core::metadata::stamp::Term;
 use crate::settings::MetadataChoice;
+use crate::settings::tier::CopyTag;
 
 /// Where a cluster keeps its metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,12 +49,21 @@ pub(crate) struct Site {
     /// Of the data directory.
     pub(crate) path: String,
     pub(crate) etcd: Option<Etcd>,
+    /// Its `remote.storage.url`, which tells the bucket from a copy of it. 0.6.0 records none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) url: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) copy: Option<CopyTag>,
 }
 
 impl Site {
     /// How many of the address and the path differ. A container gets a new host name whenever it is created.
     fn differences(&self, other: &Site) -> usize {
         usize::from(self.address != other.address) + usize::from(self.path != other.path)
+    }
+
+    fn is_same_place(&self, other: &Site) -> bool {
+        self.host_name == other.host_name && self.differences(other) == 0
     }
 }
 
@@ -66,6 +78,19 @@ impl fmt::Display for Site {
             ),
             None => write!(f, "the broker in {} on {}", self.path, self.host_name),
         }
+    }
+}
+
+/// A checksum of a broker's directory, address and path. It stays the same across restarts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Place(pub(crate) u32);
+
+impl Place {
+    fn of(directory: u64, site: &Site) -> Place {
+        let copy = site.copy.map_or(0, |it| it.0);
+        Place(crc32fast::hash(
+            format!("{directory} {copy} {} {}", site.address, site.path).as_bytes(),
+        ))
     }
 }
 
@@ -86,14 +111,30 @@ pub(crate) struct Claim {
     /// The incarnation that wrote its first version. A claim with another id is in another bucket.
     id: u64,
     brokers: BTreeMap<u32, Holder>,
+    /// The latest that a holder has followed. Members share it however they name their etcd, and a copy has its own controller.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    term: Option<Term>,
+    /// The holders before an operator's takeover. An interrupted one needs them again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    former: Vec<Place>,
 }
 
 impl Claim {
+    /// Of the holders, or of the last ones that had renewed the claim.
+    pub(crate) fn places(&self) -> Vec<Place> {
+        let of_holder = |it: &Holder| Some(Place::of(it.directory, it.site.as_ref()?));
+        match Vec::from_iter(self.brokers.values().filter_map(of_holder)) {
+            places if places.is_empty() => self.former.clone(),
+            places => places,
+        }
+    }
+
     /// The next version, which only these incarnations hold.
     pub(crate) fn granted_to(&self, incarnations: &BTreeMap<u32, u64>) -> Claim {
         let mut next = Claim {
             id: self.id,
-            brokers: BTreeMap::new(),
+            former: self.places(),
+            ..Claim::default()
         };
         for (&node, &incarnation) in incarnations {
             next.brokers.entry(node).or_default().incarnation = incarnation;
@@ -116,19 +157,36 @@ impl Claim {
     }
 
     /// Whether a broker at this site belongs to the holder, or was restored in its place.
-    fn is_home(&self, site: &Site) -> bool {
-        self.sites().any(|other| match (&site.etcd, &other.etcd) {
-            (Some(own), Some(other)) => own.is_same(other),
-            _ => site == other,
+    fn is_home(&self, node: u32, site: &Site, term: Option<Term>) -> bool {
+        if term.is_some() && term == self.term {
+            return true;
+        }
+        // A copy may have an etcd of the same name. A replaced member is known by the term, where the holders record that.
+        let earlier = self.brokers.get(&node).and_then(|it| it.site.as_ref());
+        let has_moved = self.term.is_some() && earlier.is_some_and(|it| !it.is_same_place(site));
+        let mut peers = self.sites().filter(|it| it.copy == site.copy);
+        peers.any(|other| match (&site.etcd, &other.etcd) {
+            (Some(own), Some(other)) => own.is_same(other) && !has_moved,
+            (own, its) => own == its && site.is_same_place(other),
         })
     }
 
     /// The same, as far as a configuration file tells.
-    pub(crate) fn may_be_home(&self, etcd: Option<&Etcd>, path: &str) -> bool {
-        self.sites().any(|other| match (etcd, &other.etcd) {
+    pub(crate) fn may_be_home(&self, etcd: Option<&Etcd>, path: &str, copy: Option<CopyTag>) -> bool {
+        let mut peers = self.sites().filter(|it| it.copy == copy);
+        peers.any(|other| match (etcd, &other.etcd) {
             (Some(own), Some(other)) => own.is_same(other),
             _ => other.path == path,
         })
+    }
+
+    /// Where the holders run, apart from these incarnations.
+    pub(crate) fn sites_without(&self, own: &BTreeMap<u32, u64>) -> Vec<&Site> {
+        let others = self
+            .brokers
+            .iter()
+            .filter(|(node, it)| own.get(node) != Some(&it.incarnation));
+        others.filter_map(|(_, it)| it.site.as_ref()).collect()
     }
 
     /// For messages.
@@ -158,6 +216,7 @@ pub(super) enum Standing {
 #[derive(Debug, Default)]
 struct Progress {
     held: Option<Version>,
+    term: Option<Term>,
     /// The monotonic time from which the shards may change the bucket; `None` until the first has tried to renew the claim.
     ready_at: Option<u64>,
 }
@@ -192,6 +251,20 @@ impl Claimant {
         self.directory
     }
 
+    pub(super) fn place(&self) -> Place {
+        Place::of(self.directory.fingerprint, &self.site)
+    }
+
+    pub(super) fn copy(&self) -> Option<CopyTag> {
+        self.site.copy
+    }
+
+    /// Each shard reports it, and some do so late.
+    pub(super) fn on_term(&self, term: Term) {
+        let mut progress = self.progress();
+        progress.term = progress.term.max(Some(term));
+    }
+
     fn progress(&self) -> MutexGuard<'_, Progress> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -224,19 +297,19 @@ impl Claimant {
         let Some((number, claim)) = found else {
             let first = Claim {
                 id: self.incarnation(),
-                brokers: BTreeMap::new(),
+                ..Claim::default()
             };
             return self.renew(first, true);
         };
-        let holder = claim.brokers.get(&self.node);
+        let (holder, term) = (claim.brokers.get(&self.node), self.progress().term);
         if claim.is_held_by(self.node, self.incarnation()) {
-            return match holder.is_some_and(|it| it.site.is_some()) {
+            return match holder.is_some_and(|it| it.site.as_ref() == Some(&self.site)) && term <= claim.term {
                 true => Standing::Holds,
                 false => self.renew(claim.clone(), true),
             };
         }
         let continues = holder.is_some_and(|it| self.continues(it, has_majority));
-        if !continues && !claim.is_home(&self.site) && !Mutant::CopySharesBucket.is_on() {
+        if !continues && !claim.is_home(self.node, &self.site, term) && !Mutant::CopySharesBucket.is_on() {
             return Standing::Displaced(None);
         }
         let was_displaced = holder
@@ -256,7 +329,9 @@ impl Claimant {
         match &holder.site {
             _ if self.position(holder.incarnation).is_none() => false,
             None => true,
-            Some(_) if holder.directory != self.directory.fingerprint => false,
+            Some(site) if holder.directory != self.directory.fingerprint || site.copy != self.site.copy => {
+                false
+            }
             Some(site) => match (&self.site.etcd, &site.etcd) {
                 (Some(own), Some(other)) if own.is_same(other) => true,
                 // A broker that moves to another etcd alone has left its cluster.
@@ -270,6 +345,7 @@ impl Claimant {
         let holder = next.brokers.entry(self.node).or_default();
         (holder.incarnation, holder.directory) = (self.incarnation(), self.directory.fingerprint);
         holder.site = Some(self.site.clone());
+        (next.term, next.former) = (self.progress().term, Vec::new());
         Standing::Renews { next, is_restart }
     }
 
@@ -291,6 +367,24 @@ mod tests {
         incarnations: Vec<u64>,
         node: u32,
         has_majority: bool,
+        /// The id of its controller's term. Incarnation 1 has followed term 1.
+        term: u64,
+    }
+
+    fn claimant(start: &Start) -> Claimant {
+        let claimant = Claimant::new(
+            start.node,
+            start.incarnations.clone(),
+            start.directory,
+            start.site.clone(),
+        );
+        if start.site.etcd.is_some() {
+            claimant.on_term(Term {
+                epoch: 1,
+                id: start.term,
+            });
+        }
+        claimant
     }
 
     fn etcd(endpoints: &[&str]) -> Option<Etcd> {
@@ -300,32 +394,60 @@ mod tests {
         })
     }
 
-    fn is_admitted(etcd: Option<Etcd>, change: fn(&mut Start)) -> bool {
-        let mut start = Start {
+    fn first_start(etcd: Option<Etcd>) -> (Start, Claim) {
+        let start = Start {
             site: Site {
                 etcd,
                 ..Site::default()
             },
             directory: Directory::default(),
-            incarnations: vec![1, 2],
+            incarnations: vec![1],
             node: 1,
             has_majority: true,
+            term: 1,
         };
-        let first = Claimant::new(1, vec![1], start.directory, start.site.clone());
-        let Standing::Renews { next, .. } = first.standing(None, None, &|| true) else {
-            panic!("the first broker claims the bucket");
-        };
+        match claimant(&start).standing(None, None, &|| true) {
+            Standing::Renews { next, .. } => (start, next),
+            other => panic!("the first broker is {other:?}"),
+        }
+    }
+
+    fn is_admitted(etcd: Option<Etcd>, change: fn(&mut Start)) -> bool {
+        let (mut start, claim) = first_start(etcd);
+        (start.incarnations, start.term) = (vec![1, 2], 2);
         change(&mut start);
-        let later = Claimant::new(start.node, start.incarnations, start.directory, start.site);
-        let standing = later.standing(Some(&(1, next)), None, &|| start.has_majority);
+        let standing = claimant(&start).standing(Some(&(1, claim)), None, &|| start.has_majority);
         matches!(standing, Standing::Renews { .. })
+    }
+
+    #[test]
+    fn a_holder_records_a_later_term_once() {
+        let (mut start, claim) = first_start(etcd(&["a"]));
+        let standing = |start: &Start, claim: &Claim| {
+            claimant(start).standing(Some(&(1, claim.clone())), None, &|| true)
+        };
+        assert_eq!(standing(&start, &claim), Standing::Holds);
+        start.term = 2;
+        let Standing::Renews { next, .. } = standing(&start, &claim) else {
+            panic!("the claim keeps the earlier term");
+        };
+        for term in [1, 2] {
+            start.term = term;
+            assert_eq!(standing(&start, &next), Standing::Holds);
+        }
     }
 
     type Case = (&'static str, bool, fn(&mut Start));
 
     #[test]
     fn a_single_broker_is_admitted_in_its_place_and_a_copy_is_not() {
-        let cases: [Case; 9] = [
+        let cases: [Case; 11] = [
+            ("another spelling of the URL", true, |it| {
+                (it.incarnations, it.site.url) = (vec![5], Some("s3://b/".into()));
+            }),
+            ("a named copy in the same place", false, |it| {
+                it.site.copy = CopyTag::of("staging");
+            }),
             ("a restart", true, |_| {}),
             ("a new container", true, |it| it.site.host_name += "b"),
             ("a restore in place", true, |it| {
@@ -357,12 +479,27 @@ mod tests {
 
     #[test]
     fn a_cluster_admits_its_members_and_moves_to_another_etcd_only_as_a_whole() {
-        let cases: [Case; 7] = [
+        let cases: [Case; 12] = [
+            ("a member with another name for etcd", true, |it| {
+                (it.node, it.site.etcd, it.term) = (2, etcd(&["localhost"]), 1);
+            }),
+            ("a member whose etcd and address have moved", true, |it| {
+                (it.site.etcd, it.site.address, it.term) = (etcd(&["c"]), "b".into(), 1);
+            }),
+            ("a restore in place", true, |it| {
+                (it.directory.fingerprint, it.incarnations, it.site.etcd) = (9, vec![5], etcd(&["b"]));
+            }),
+            ("a copy with an etcd of the same name", false, |it| {
+                (it.site.host_name, it.directory.fingerprint) = ("b".into(), 9);
+            }),
+            ("a named copy in the same place", false, |it| {
+                it.site.copy = CopyTag::of("staging");
+            }),
             ("an added broker", true, |it| {
                 (it.node, it.site.address) = (4, "b".into());
             }),
             ("a replaced broker", true, |it| {
-                (it.incarnations, it.site.address) = (vec![5], "b".into());
+                (it.incarnations, it.site.address, it.term) = (vec![5], "b".into(), 1);
             }),
             ("a replaced member of etcd", true, |it| {
                 (it.node, it.site.etcd) = (4, etcd(&["b", "c"]));

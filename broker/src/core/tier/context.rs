@@ -14,13 +14,14 @@ use super::identity::Identity;
 use super::manifest::{Manifest, Settings};
 use super::reader::{Caches, Reader};
 use super::rollback::Rollback;
+use crate::core::metadata::closing::TailReport;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::stats::ShardStats;
 use crate::core::tuning::TierTuning;
-use crate::protocol::native::{AlterTopic, Setting};
+use crate::protocol::native::{AlterTopic, ClusterId, Setting};
 use crate::settings::TopicOptions;
-use crate::settings::tier::{STATE, TierState};
+use crate::settings::tier::{CopyTag, STATE, TierState};
 
 const MIN_BACKOFF_MS: u64 = 100;
 const MAX_BACKOFF_MS: u64 = 5_000;
@@ -45,6 +46,9 @@ pub(crate) trait Replicas {
 
     /// All replicas that could be elected know that the records below this are deleted.
     fn replicated_start(&self, id: PartitionId) -> Offset;
+
+    /// The end of a leader's log, once its topic is closed and no record is on its way into it.
+    fn final_end(&self, id: PartitionId, store: &Store) -> Option<Offset>;
 }
 
 #[derive(Clone, Copy)]
@@ -59,6 +63,13 @@ pub(crate) struct Env<'a> {
     pub(crate) replicas: &'a dyn Replicas,
     /// Differs between a data directory and a copy of it.
     pub(crate) directory: u64,
+}
+
+impl Env<'_> {
+    /// The id by which the bucket knows the cluster. A copy goes by that of its original.
+    pub(super) fn cluster(&self) -> ClusterId {
+        CopyTag::swap(self.metadata.settings().tier.copy, self.metadata.node().cluster)
+    }
 }
 
 /// What the jobs of a shard share.
@@ -151,6 +162,14 @@ impl Output {
     pub(super) fn keep(topic: &Topic, settings: &Settings) -> Output {
         let settings = serde_json::to_string(settings).expect("its keys are strings");
         Output::alter(topic, KEEP, format!("{} {settings}", topic.id))
+    }
+
+    pub(super) fn tail(topic: &Topic, report: &TailReport) -> Output {
+        Output::alter(
+            topic,
+            TailReport::KEY,
+            serde_json::to_string(report).expect("it has no maps"),
+        )
     }
 
     pub(super) fn alter(topic: &Topic, key: &str, value: String) -> Output {

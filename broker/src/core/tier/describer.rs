@@ -10,11 +10,13 @@ use super::register::{Progress, Register};
 use super::rollback;
 use crate::core::metadata::topic::Topic;
 use crate::ordered::CollectTree;
-use crate::settings::tier::{STATE, TierState};
+use crate::settings::tier::{Limits, STATE, TierState, TierSupport};
 
 pub(super) const REPORT_RETRY_MS: u64 = 1_000;
 /// A controller of an earlier release ignores parts of a report, for as long as the upgrade takes.
 const MAX_REPORT_RETRY_MS: u64 = 60_000;
+/// The controller may still have a shorter default.
+const STAND_IN_RETRY_MS: u64 = 10_000;
 pub(super) const FIRST_REVISION: u32 = 1;
 
 #[derive(Debug)]
@@ -28,6 +30,8 @@ pub(super) struct Describer {
     reserved: Option<(u32, Settings)>,
     /// Until the next look, while the metadata lacks what was reported.
     pause_ms: u64,
+    /// When the topic's [stand-ins](TierState::stand_ins) may next be reported as needless.
+    stand_ins_due: u64,
     backoff: Backoff,
 }
 
@@ -40,6 +44,7 @@ impl Describer {
             due: 0,
             reserved: None,
             pause_ms: REPORT_RETRY_MS,
+            stand_ins_due: 0,
             backoff: Backoff::default(),
         }
     }
@@ -59,6 +64,7 @@ impl Describer {
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Option<Op> {
         let env = cx.env;
         let topic = env.metadata.topic(self.prefix.topic)?;
+        self.review_stand_ins(cx, topic);
         // The other cluster may change the descriptor before this one holds the bucket again.
         if cx.identity.displacement().is_some() {
             self.due = 0;
@@ -78,6 +84,20 @@ impl Describer {
         }
         (self.is_busy, self.due) = (true, env.now.after_ms(cx.tuning.sweep_ms));
         Some(self.register.load())
+    }
+
+    /// Any change of the topic drops those that the defaults have made needless, and so does a report.
+    fn review_stand_ins(&mut self, cx: &mut Context<'_>, topic: &Topic) {
+        let (state, broker) = (topic.config.tier_state(), || {
+            TierSupport::of(cx.env.metadata.settings())
+        });
+        if state.stand_ins != Limits::default()
+            && self.stand_ins_due <= cx.env.now.mono
+            && topic.config.needless_stand_ins(broker()) != Limits::default()
+        {
+            self.stand_ins_due = cx.env.now.after_ms(STAND_IN_RETRY_MS);
+            cx.outputs.push_back(Output::report(topic, state));
+        }
     }
 
     fn on_error(&mut self, env: &Env<'_>, error: &TierError) {
@@ -106,7 +126,7 @@ impl Describer {
         topic: &Topic,
         reply: Reply,
     ) -> Result<Option<Op>, TierError> {
-        let (cluster, is_tiered) = (cx.env.metadata.node().cluster, topic.config.is_tiered());
+        let (cluster, is_tiered) = (cx.env.cluster(), topic.config.is_tiered());
         match self.register.on_reply(reply)? {
             Progress::Next(op) => Ok(Some(op)),
             // Earlier versions stay until the topic is deleted.
@@ -223,7 +243,10 @@ pub(super) fn describe(env: &Env<'_>, topic: &Topic) -> Descriptor {
         .overrides()
         .filter(|(key, _)| *key != STATE)
         .map(|(key, value)| (key, value.to_owned()));
+    let stand_ins = topic.config.tier_state().stand_ins;
+    let defaults = Limits::such_that(|key| !topic.config.is_chosen(key) || stand_ins.has(key));
     Descriptor {
+        defaults: defaults.keys().map(str::to_owned).collect(),
         name: topic.name.clone(),
         partitions: topic.partitions.len() as u32,
         replication_factor: topic.max_replica_count(),

@@ -7,25 +7,20 @@ use super::context::Env;
 use super::manifest::{Descriptor, Entry, Manifest};
 use crate::canary::Mutant;
 use crate::core::metadata::topic::Topic;
-use crate::settings::tier::{DEFAULT_GRACE_MS, DELETE_DELAY};
+use crate::core::metadata_cache::MetadataCache;
+use crate::settings::tier::grace_ms;
 
 /// Releases within the same part of the grace period are merged, so an object stays that much longer at most.
 const PARTS: u64 = 24;
 const MAX_RELEASES: usize = 32;
 
-/// The grace period under a topic's own `file.delete.delay.ms`, or else the broker's.
-pub(super) fn period_ms(env: &Env<'_>, own: Option<&str>) -> u64 {
-    let of_broker = || env.metadata.node().settings.get(DELETE_DELAY).map(String::as_str);
-    let chosen = own.or_else(of_broker).and_then(|it| it.trim().parse().ok());
-    chosen.unwrap_or(DEFAULT_GRACE_MS)
+pub(crate) fn of_topic(metadata: &MetadataCache, topic: &Topic) -> u64 {
+    grace_ms(|key| topic.config.chosen(key), &metadata.node().settings)
 }
 
-pub(super) fn of_topic(env: &Env<'_>, topic: &Topic) -> u64 {
-    period_ms(env, topic.config.delete_delay())
-}
-
-pub(super) fn of_descriptor(env: &Env<'_>, descriptor: &Descriptor) -> u64 {
-    period_ms(env, descriptor.settings.get(DELETE_DELAY).map(String::as_str))
+pub(super) fn of_descriptor(metadata: &MetadataCache, descriptor: &Descriptor) -> u64 {
+    let own = |key: &str| descriptor.settings.get(key).map(String::as_str);
+    grace_ms(own, &metadata.node().settings)
 }
 
 /// The time since a release that any broker has stamped. It is 0 while the stamp lies in the future.

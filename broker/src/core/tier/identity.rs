@@ -16,6 +16,7 @@ use super::claim::{Claim, Claimant, Standing, Version};
 use super::context::{Backoff, Env};
 use super::register::{self, Progress, Register};
 use crate::canary::Mutant;
+use crate::core::metadata::stamp::Term;
 use crate::core::metadata::topic::Topic;
 use crate::core::tuning::TierTuning;
 use crate::ordered::{CollectTree, Tree};
@@ -137,6 +138,14 @@ impl Identity {
             (self.due, self.recent_until) = (0, 0);
         }
         true
+    }
+
+    /// The claim must get it, because new members are known by it.
+    pub(super) fn on_term(&mut self, term: Term) {
+        self.claimant.on_term(term);
+        if self.is_first_shard {
+            self.due = 0;
+        }
     }
 
     pub(super) fn forget_topic(&mut self, topic: TopicId) -> bool {
@@ -440,7 +449,7 @@ impl Identity {
 }
 
 fn prefix(env: &Env<'_>) -> ClusterPrefix {
-    ClusterPrefix(env.metadata.node().cluster)
+    ClusterPrefix(env.cluster())
 }
 
 fn mark(key: String) -> (Step, Op) {

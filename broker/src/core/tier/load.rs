@@ -61,7 +61,7 @@ impl Load {
             Step::Descriptor(register) => match register.on_reply(reply)? {
                 Progress::Next(op) => Continue(op),
                 Progress::Loaded(Some(descriptor)) => {
-                    descriptor.check_owner(env.metadata.node().cluster)?;
+                    descriptor.check_owner(env.cluster())?;
                     cx.rollback
                         .on_descriptor(&env, self.prefix.topic, &descriptor, cx.outputs);
                     (self.step, self.restores) = (Step::Manifest, descriptor.restores);

@@ -8,6 +8,7 @@ use ringfence_engine::types::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
 
 use super::bucket::{Prefix, TierError};
+use super::claim::Place;
 use super::grace::Release;
 use crate::canary::Mutant;
 use crate::protocol::native::ClusterId;
@@ -24,6 +25,9 @@ pub(crate) struct Descriptor {
     pub(crate) partitions: u32,
     pub(crate) replication_factor: u16,
     pub(crate) settings: Settings,
+    /// Those of the settings that are only the cluster's defaults.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) defaults: Vec<String>,
     /// Of the settings. See [`TierState::revision`](crate::settings::tier::TierState::revision).
     #[serde(default)]
     pub(crate) revision: u32,
@@ -182,6 +186,22 @@ pub(super) struct Chunk {
     pub(super) crc: u32,
 }
 
+/// The uploads of a bucket's former holder that `topics take-over` has taken out of a history.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Discarded {
+    pub(crate) first: u64,
+    /// The id of the deleted topic that has them for the grace period.
+    pub(crate) topic: String,
+    pub(crate) holders: Vec<Place>,
+}
+
+impl Discarded {
+    /// Whether they belong to a broker that has confirmed records up to `end`. The history then has others at their offsets.
+    pub(crate) fn is_of(&self, place: Place, end: u64) -> bool {
+        self.first < end && self.holders.contains(&place)
+    }
+}
+
 /// A partition's history. Older entries move to pages, so its size follows the logarithm of their number.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
@@ -208,7 +228,9 @@ pub(crate) struct Manifest {
     pub(super) released: Vec<Release>,
     /// A checksum of the bucket's address when all objects were last known to exist. A copy of the bucket has another address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) location: Option<u32>,
+    pub(crate) location: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) discarded: Option<Discarded>,
 }
 
 impl Manifest {

@@ -32,6 +32,7 @@ mod remote_log;
 mod report;
 mod retention;
 mod rollback;
+mod tail;
 mod upload;
 mod usage;
 mod wait;
@@ -43,7 +44,9 @@ use ringfence_engine::store::Store;
 use ringfence_engine::tiering::RemoteSpan;
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, ShardId, TopicId};
 
-pub(crate) use self::bucket::{ClusterPrefix, LISTING_KEYS, Op, Prefix, Reply, TierError, TopicPrefix};
+pub(crate) use self::bucket::{
+    ClusterPrefix, LISTING_KEYS, Op, Prefix, Reply, TierError, TopicPrefix, parse_object,
+};
 pub(crate) use self::cache::Miss;
 use self::cache::{Cache, Location};
 use self::claim::Claimant;
@@ -60,15 +63,20 @@ use self::jobs::{Job, Jobs, Purpose};
 pub(crate) use self::wait::Reason;
 use self::wait::Wait;
 
-pub(crate) use self::manifest::{Descriptor, Entry, Index, Manifest, Writer};
+pub(crate) use self::grace::of_topic as grace_of;
+pub(crate) use self::manifest::{Descriptor, Discarded, Entry, Index, Manifest, Name, Writer};
 pub(crate) use self::policy::exceeds;
 use self::purge::Purge;
 use self::reader::{Caches, RemoteRead};
 use self::remote_log::RemoteLog;
 use self::rollback::Rollback;
-pub(crate) use self::usage::{DISPLACED, INCARNATION, Usage};
+use self::tail::ClosedTopics;
+pub(crate) use self::tail::Tail;
+pub(crate) use self::usage::{COPY, DISPLACED, INCARNATION, LOCATION, PLACE, Usage};
 use crate::canary::Mutant;
+use crate::core::metadata::stamp::Term;
 use crate::core::metadata::topic::Topic;
+use crate::core::metadata_cache::MetadataCache;
 use crate::core::tuning::{Threshold, TierTuning};
 use crate::settings::tier::TierConfig;
 
@@ -93,6 +101,7 @@ pub(crate) struct Tier {
     logs: BTreeMap<PartitionId, RemoteLog>,
     describers: BTreeMap<TopicId, Describer>,
     purges: BTreeMap<TopicId, Purge>,
+    closed: ClosedTopics,
     jobs: Jobs,
     caches: Caches,
     download_failures: Backoff,
@@ -133,6 +142,7 @@ impl Tier {
             logs: BTreeMap::new(),
             describers: BTreeMap::new(),
             purges: BTreeMap::new(),
+            closed: ClosedTopics::default(),
             jobs: Jobs::new(half / tuning.object_bytes as usize),
             caches: Caches {
                 indexes: Cache::new(half / 8),
@@ -302,12 +312,21 @@ impl Tier {
                 self.search_soon();
             }
         }
+        self.closed.on_topic_changed(topic);
+        if topic.config.closing.is_some() {
+            (self.review_at, self.wake_at) = (0, 0);
+        }
         self.purges
             .entry(topic.id)
             .and_modify(|it| it.on_topic_changed(topic));
         self.describers
             .entry(topic.id)
             .and_modify(Describer::on_topic_changed);
+    }
+
+    pub(crate) fn on_term(&mut self, term: Term) {
+        self.identity.on_term(term);
+        self.wake_at = 0;
     }
 
     fn stop_describing(&mut self, topic: TopicId) {
@@ -328,6 +347,7 @@ impl Tier {
         if self.identity.forget_topic(topic) {
             self.search_soon();
         }
+        self.closed.forget(topic);
         self.rollback.forget(topic, &mut self.outputs);
         self.jobs.abandon(Job::Compare(topic));
         let [first, last] = [0, u32::MAX].map(|index| PartitionId { topic, index });
@@ -368,6 +388,25 @@ impl Tier {
             log.hurry(now);
             self.queue(Job::Log(id));
         }
+    }
+
+    /// Has a leader upload its records below `end` at once, because a client wants to delete them.
+    pub(crate) fn flush(
+        &mut self,
+        store: &Store,
+        metadata: &MetadataCache,
+        id: PartitionId,
+        end: Offset,
+    ) -> Tail {
+        let Some(log) = self.logs.get_mut(&id) else {
+            return Tail::Settled;
+        };
+        let tail = Tail::of(log, store, metadata, end);
+        if tail != Tail::Settled {
+            log.flush(end);
+            self.queue(Job::Log(id));
+        }
+        tail
     }
 
     /// The start in the manifest, if this shard keeps one for the partition.
@@ -538,6 +577,7 @@ impl Tier {
             && self.followers.is_empty()
             && self.describers.is_empty()
             && self.purges.is_empty()
+            && self.closed.is_empty()
             && self.rollback.is_idle()
     }
 
@@ -553,6 +593,8 @@ impl Tier {
         let is_displaced = self.identity.displacement().is_some();
         self.rollback
             .review(env, self.tuning, is_displaced, &mut self.outputs);
+        self.outputs
+            .extend(self.closed.review(env, &mut self.logs, self.is_first_shard));
         self.queue_dependents();
         let first_broker = env.metadata.brokers().keys().next();
         self.is_searcher =

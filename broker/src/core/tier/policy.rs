@@ -90,7 +90,7 @@ impl Policy {
             is_durable: settings.durability == Durability::Sync,
             ages_from_upload: config.ages_from_append(env.topic_defaults),
             may_delete,
-            grace_ms: grace::of_topic(env, topic),
+            grace_ms: grace::of_topic(env.metadata, topic),
             total: if may_delete { total } else { Retention::default() },
             local: if may_delete && uploads {
                 local

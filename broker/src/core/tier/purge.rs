@@ -12,12 +12,13 @@ use super::bucket::{Op, Reply, TierError, TopicPrefix};
 use super::context::{Backoff, Env};
 use super::grace;
 use super::identity::Identity;
-use super::manifest::{Descriptor, Manifest};
+use super::manifest::{Descriptor, Manifest, Settings};
 use super::register::{Progress, Register};
 use crate::canary::Mutant;
 use crate::core::metadata::topic::Topic;
 use crate::core::tuning::TierTuning;
-use crate::settings::tier::DELETE_DELAY;
+use crate::ordered::CollectTree;
+use crate::settings::tier::{self, GRACE_KEYS};
 
 /// The pause between two looks at a stray topic grows with each, up to this many.
 const MAX_STRAY_PASSES: u32 = 10;
@@ -44,20 +45,13 @@ struct Kept {
     measured: u64,
 }
 
-/// What a topic's `file.delete.delay.ms` was when it was deleted. Its descriptor may not have that yet.
-#[derive(Debug, Default)]
-enum LastDelay {
-    #[default]
-    Unknown,
-    Known(Option<String>),
-}
-
 #[derive(Debug)]
 pub(super) struct Purge {
     topic: TopicId,
     /// Generations below this are still to be marked as deleted. Those that have the mark already are emptied in any case.
     below: u32,
-    last_delay: LastDelay,
+    /// The topic's own [`GRACE_KEYS`] when it was deleted, if they are known. Its descriptor may not have them yet.
+    last_grace: Option<Settings>,
     /// The control commands that wait for the marks.
     commands: Vec<u64>,
     step: Step,
@@ -81,7 +75,7 @@ impl Purge {
         Purge {
             topic,
             below: 0,
-            last_delay: LastDelay::Unknown,
+            last_grace: None,
             commands: Vec::new(),
             step: Step::Idle,
             generations: Vec::new(),
@@ -116,7 +110,14 @@ impl Purge {
             (self.below, self.due) = (below, Some(0));
         }
         if let Some(topic) = topic {
-            self.last_delay = LastDelay::Known(topic.config.delete_delay().map(str::to_owned));
+            let own = topic
+                .config
+                .overrides()
+                .filter(|(key, _)| GRACE_KEYS.contains(key));
+            self.last_grace = Some(
+                own.map(|(key, it)| (key.to_owned(), it.to_owned()))
+                    .collect_tree(),
+            );
         }
         self.commands.extend(command);
     }
@@ -284,16 +285,13 @@ impl Purge {
     }
 
     fn is_to_be_marked(&self, env: &Env<'_>, prefix: TopicPrefix, found: &Descriptor) -> bool {
-        found.check_owner(env.metadata.node().cluster).is_ok()
-            && prefix.generation < self.below
-            && !is_in_use(env, prefix)
+        found.check_owner(env.cluster()).is_ok() && prefix.generation < self.below && !is_in_use(env, prefix)
     }
 
     fn mark(&mut self, env: &Env<'_>, prefix: TopicPrefix, mut descriptor: Descriptor) -> Descriptor {
-        if let LastDelay::Known(delay) = &self.last_delay {
-            descriptor.settings.remove(DELETE_DELAY);
-            let setting = delay.clone().map(|it| (DELETE_DELAY.to_owned(), it));
-            descriptor.settings.extend(setting);
+        if let Some(own) = &self.last_grace {
+            descriptor.settings.retain(|key, _| !GRACE_KEYS.contains(&&**key));
+            descriptor.settings.extend(own.clone());
         }
         self.marking = Some((prefix, self.grace_ms(env, &descriptor)));
         self.marking_since.get_or_insert(env.now);
@@ -305,14 +303,12 @@ impl Purge {
 
     /// After the end of its tiering, a topic can still be given another.
     fn grace_ms(&self, env: &Env<'_>, descriptor: &Descriptor) -> u64 {
-        let own = env
-            .metadata
-            .topic(self.topic)
-            .and_then(|it| it.config.delete_delay());
-        grace::period_ms(
-            env,
-            own.or(descriptor.settings.get(DELETE_DELAY).map(String::as_str)),
-        )
+        let topic = env.metadata.topic(self.topic);
+        let own = |key: &str| {
+            let described = descriptor.settings.get(key).map(String::as_str);
+            topic.and_then(|it| it.config.chosen(key)).or(described)
+        };
+        tier::grace_ms(own, &env.metadata.node().settings)
     }
 
     /// The directories to empty now. Plans the next pass for the rest.
@@ -324,7 +320,7 @@ impl Purge {
         found: &Descriptor,
     ) -> Vec<String> {
         let earlier = self.kept.remove(&prefix.generation);
-        if found.cluster != env.metadata.node().cluster.to_string() || is_in_use(env, prefix) {
+        if found.cluster != env.cluster().to_string() || is_in_use(env, prefix) {
             return Vec::new();
         }
         let Some(deleted_ms) = found.deleted_ms else {

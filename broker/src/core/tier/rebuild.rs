@@ -189,6 +189,22 @@ impl Inventory {
         );
     }
 
+    /// Has the history from this offset on made from the objects alone, because newer ones were put in for it.
+    pub(crate) fn reopen_from(&mut self, offset: u64) {
+        let manifest = &mut self.versions.manifest;
+        manifest.entries.retain(|it| it.next <= offset);
+        manifest.epochs.retain(|(_, first)| *first < offset);
+        manifest.start = manifest.start.min(offset);
+    }
+
+    /// No object or manifest has a higher number.
+    pub(crate) fn highest(&self) -> u64 {
+        self.names
+            .iter()
+            .map(|it| it.1)
+            .fold(self.versions.highest, u64::max)
+    }
+
     pub(crate) fn versions(&self) -> &Versions {
         &self.versions
     }
@@ -230,11 +246,7 @@ impl Inventory {
                 .map(|(name, _)| *name)
                 .collect(),
             promised_end,
-            highest: self
-                .names
-                .iter()
-                .map(|it| it.1)
-                .fold(self.versions.highest, u64::max),
+            highest: self.highest(),
             manifest,
         })
     }

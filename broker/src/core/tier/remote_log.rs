@@ -58,6 +58,8 @@ pub(super) struct RemoteLog {
     /// The last one that was loaded or confirmed.
     manifest: Option<Manifest>,
     is_accepted: bool,
+    /// A takeover has discarded this broker's uploads, so the manifest may have another cluster's records at their offsets.
+    is_of_successor: bool,
     /// `None` if it must be loaded again.
     loaded_at: Option<Now>,
     before_write: BeforeWrite,
@@ -73,6 +75,8 @@ pub(super) struct RemoteLog {
     dropped: Vec<Entry>,
     /// Since when records wait for their upload.
     waiting_since: Option<Now>,
+    /// Records below this do not wait, because a command is about to delete them.
+    flush_to: Offset,
     /// Until then another upload is likely, whose manifest can carry a new start.
     streaming_until: u64,
     /// A client waits for the new start.
@@ -98,6 +102,7 @@ impl RemoteLog {
             register: Register::new(prefix.manifests()),
             manifest: None,
             is_accepted: false,
+            is_of_successor: false,
             loaded_at: None,
             before_write: if reason == Some(Reason::Election) {
                 BeforeWrite::Fence
@@ -113,13 +118,14 @@ impl RemoteLog {
             orphans: Orphans::new(now, prefix, tuning),
             dropped: Vec::new(),
             waiting_since: None,
+            flush_to: Offset(0),
             streaming_until: 0,
             is_hurried: false,
             awaits_room: false,
         }
     }
 
-    fn id(&self) -> PartitionId {
+    pub(super) fn id(&self) -> PartitionId {
         self.prefix.id()
     }
 
@@ -136,7 +142,8 @@ impl RemoteLog {
     }
 
     pub(super) fn manifest(&self) -> Result<&Manifest, Miss> {
-        self.manifest.as_ref().ok_or(self.miss())
+        let is_readable = self.is_accepted || !self.is_of_successor;
+        self.manifest.as_ref().filter(|_| is_readable).ok_or(self.miss())
     }
 
     pub(super) fn accepted(&self) -> Result<&Manifest, Miss> {
@@ -181,6 +188,18 @@ impl RemoteLog {
 
     pub(super) fn has_failed(&self) -> bool {
         self.backoff.has_failed()
+    }
+
+    /// Whether the bucket is not this cluster's to write to.
+    pub(super) fn is_shut_out(&self) -> bool {
+        matches!(
+            self.backoff.error(),
+            Some(TierError::Displaced(_) | TierError::Foreign(_) | TierError::Deleted)
+        )
+    }
+
+    pub(super) fn flush(&mut self, end: Offset) {
+        self.flush_to = self.flush_to.max(end);
     }
 
     /// Whether its operation in flight holds an object in memory.
@@ -416,6 +435,14 @@ impl RemoteLog {
             self.orphans.abandon_sweep(cx.env.now, cx.tuning);
             self.orphans.grace_mut().on_other_manifest(&manifest);
         }
+        let (place, span) = (
+            cx.identity.claimant().place(),
+            cx.env.store.remote_span(self.id()).unwrap_or_default(),
+        );
+        self.is_of_successor = manifest
+            .discarded
+            .as_ref()
+            .is_some_and(|it| it.is_of(place, span.end.0));
         (self.manifest, self.loaded_at, self.writer.restores) = (Some(manifest), Some(cx.env.now), restores);
         cx.outputs.push_back(Output::Wake(self.id()));
         missing.map_or(Ok(None), |it| {
@@ -576,7 +603,8 @@ impl RemoteLog {
         self.waiting_since =
             (policy.uploads && end < policy.stable_end).then(|| self.waiting_since.unwrap_or(now));
         self.waiting_since.is_some_and(|since| {
-            since.after_ms(policy.max_wait_ms) <= now.mono
+            end < self.flush_to
+                || since.after_ms(policy.max_wait_ms) <= now.mono
                 || cx.env.store.bytes_between(self.id(), end, policy.stable_end) >= policy.object_bytes
         })
     }

@@ -9,13 +9,13 @@ use super::context::{Backoff, Env};
 use super::describer::Describer;
 use super::purge::Purge;
 use super::remote_log::RemoteLog;
-use super::usage::{DISPLACED, INCARNATION, Usage};
+use super::usage::{COPY, DISPLACED, INCARNATION, LOCATION, PLACE, Usage};
 use super::{Tier, TierError, grace, orphans};
 use crate::core::health::Impact;
 use crate::protocol::native::MetricValue;
 
 const UPLOADS_FAIL: &str = "uploads to the bucket fail, so records stay on the disks";
-const IF_FULL: &str = ". If the bucket is full, free the objects of deleted records: set file.delete.delay.ms=0 on a topic, and run `ringfence topics purge` for a deleted one";
+const IF_FULL: &str = ". If the bucket is full, free the objects of deleted records: set remote.storage.delete.delay.ms=0 on a topic, and run `ringfence topics purge` for a deleted one";
 
 impl Tier {
     fn by_topic(&self) -> BTreeMap<TopicId, Usage> {
@@ -103,10 +103,13 @@ impl Tier {
     pub(crate) fn figures(&self) -> impl Iterator<Item = MetricValue> {
         let own = [
             (INCARNATION, self.identity.claimant().incarnation()),
+            (PLACE, self.identity.claimant().place().0.into()),
+            (LOCATION, self.location.into()),
             (DISPLACED, self.identity.displacement().is_some().into()),
         ];
         let has_bucket = self.search_at != u64::MAX;
-        let own = own.into_iter().filter(move |_| has_bucket);
+        let copy = self.identity.claimant().copy().map(|it| (COPY, it.0.into()));
+        let own = own.into_iter().chain(copy).filter(move |_| has_bucket);
         let topics = self.by_topic().into_iter();
         topics
             .flat_map(|(id, usage)| usage.figures(id))
@@ -144,6 +147,6 @@ pub(super) fn measure(env: &Env<'_>, id: PartitionId, log: &RemoteLog) -> Option
         upload_lag_bytes: env.store.bytes_between(id, uploaded, view.high_watermark),
         failing_partitions: log.has_failed().into(),
         pending_deletion_bytes: log.pending_bytes(),
-        grace_ms: Some(grace::of_topic(env, env.metadata.topic(id.topic)?)),
+        grace_ms: Some(grace::of_topic(env.metadata, env.metadata.topic(id.topic)?)),
     })
 }

@@ -20,7 +20,7 @@ use crate::canary::Mutant;
 use crate::core::metadata::topic::Topic;
 use crate::core::tuning::TierTuning;
 use crate::settings::is_internal_topic;
-use crate::settings::tier::{DELETE_DELAY, TierState};
+use crate::settings::tier::{GRACE, TierState};
 
 /// In what the bucket is ahead of a topic's metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl Advance {
     fn of(env: &Env<'_>, topic: &Topic, generation: u32, found: &Descriptor) -> Option<Advance> {
         let state = topic.config.tier_state();
         if generation < state.generation
-            || found.cluster != env.metadata.node().cluster.to_string()
+            || found.cluster != env.cluster().to_string()
             || Mutant::BackupOverrulesBucket.is_on()
         {
             return None;
@@ -61,10 +61,10 @@ pub(super) fn requests_to_keep(
     let retains_more = ["retention.ms", "retention.bytes"]
         .into_iter()
         .any(|key| limit(&found.settings, key) > limit(&own, key));
-    let grace_ms = grace::of_descriptor(env, found);
+    let grace_ms = grace::of_descriptor(env.metadata, found);
     let keep = retains_more.then(|| Output::keep(topic, &found.settings));
-    let extend = (grace_ms > grace::of_topic(env, topic))
-        .then(|| Output::alter(topic, DELETE_DELAY, grace_ms.to_string()));
+    let extend = (grace_ms > grace::of_topic(env.metadata, topic))
+        .then(|| Output::alter(topic, GRACE, grace_ms.to_string()));
     keep.into_iter().chain(extend)
 }
 

@@ -22,6 +22,11 @@ pub(crate) struct Usage {
 /// The figures by which a broker's first shard reports its incarnation id, and whether a copy of its cluster holds the bucket.
 pub(crate) const INCARNATION: &str = "tier_incarnation";
 pub(crate) const DISPLACED: &str = "tier_displaced";
+/// Its [`Place`](super::claim::Place), and the checksum of its bucket's address.
+pub(crate) const PLACE: &str = "tier_place";
+pub(crate) const LOCATION: &str = "tier_location";
+/// Its [`CopyTag`](crate::settings::tier::CopyTag), if it has one.
+pub(crate) const COPY: &str = "tier_copy";
 const GRACE: &str = "tier_grace_ms";
 
 impl Usage {

@@ -14,6 +14,7 @@ use crate::core::metadata::unreached::UnreachedBrokers;
 use crate::ordered::CollectTree;
 use crate::protocol::native::NodeId;
 use crate::settings::held::HeldChange;
+use crate::settings::tier::ClosingId;
 
 /// Controllers before 0.4.0 ignore it.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,6 +77,9 @@ pub(super) struct UpdateExtension {
     /// By the name of a topic in the page.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     held: BTreeMap<String, Box<HeldChange>>,
+    /// Likewise.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    closing: BTreeMap<String, ClosingId>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     handovers: Vec<TopicHandovers>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -124,14 +128,21 @@ impl UpdateExtension {
         let held: BTreeMap<_, _> = topics
             .filter_map(|it| it.held.clone().map(|held| (it.name.clone(), held)))
             .collect_tree();
+        let closed = page
+            .topics
+            .iter()
+            .filter_map(|it| it.closing.map(|id| (it.name.clone(), id)));
+        let closing: BTreeMap<_, _> = closed.collect_tree();
         let by_topic = page
             .handovers
             .chunk_by(|a, b| a.partition.topic == b.partition.topic);
-        let is_empty = page.unreached.is_empty() && held.is_empty() && page.handovers.is_empty();
+        let is_empty =
+            page.unreached.is_empty() && held.is_empty() && closing.is_empty() && page.handovers.is_empty();
         (!is_empty || slow_broker_keeps_rack || time.is_some()).then(|| UpdateExtension {
             time: *time,
             handovers: by_topic.map(TopicHandovers::of).collect(),
             held,
+            closing,
             slow_broker_keeps_rack,
             unreached: page.unreached.clone(),
         })
@@ -146,6 +157,7 @@ impl UpdateExtension {
         *time = self.time;
         for topic in &mut page.topics {
             topic.held = self.held.remove(&topic.name);
+            topic.closing = self.closing.remove(&topic.name);
         }
         page.unreached = self.unreached;
         page.handovers = Vec::from_iter(

@@ -682,6 +682,7 @@ impl From<TopicState> for TopicUpdate {
             fallbacks: take_json(&mut topic.settings, FALLBACK),
             goal: take_json(&mut topic.settings, GOAL).pop().map(|(_, goal)| goal),
             held: None,
+            closing: None,
             settings: topic.settings,
             partition_count: topic.count,
             partitions: partitions.collect(),

@@ -109,8 +109,8 @@ async fn found(store: &Etcd, cluster: ClusterId, created_ms: i64) -> Result<(), 
 
 pub(crate) fn other_cluster(found: ClusterId, own: ClusterId) -> String {
     format!(
-        "etcd has the metadata of cluster {found}, this node belongs to {own}: name the right etcd, or start \
-         with another --data-dir"
+        "etcd has the metadata of cluster {found}, this node belongs to {own}: name the right etcd and, for a copy, its \
+         cluster.copy.name, or start with another --data-dir"
     )
 }
 

@@ -82,6 +82,7 @@ use crate::protocol::native::{ClusterId, DiskId, NodeId};
 use crate::server::control::settings::{DefaultsGate, Host, SettingsService};
 use crate::server::store::embedded::Embedded;
 use crate::settings::live::{LiveSettings, StoredSettings};
+use crate::settings::tier::CopyTag;
 use crate::settings::{Config, MetadataChoice, durability, is_loopback};
 
 /// Nice value of the control thread: it gets nine times a shard's CPU share when they compete for a core.
@@ -265,7 +266,7 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     catalog.set_defaults(config.topic_defaults.clone());
     catalog.set_budget(TopicBudget::new(&budgets));
     if let (true, MetadataChoice::Etcd(etcd)) = (recovers, &config.metadata) {
-        recovery::prepare(data.path(), etcd, config.node_id, &mut catalog, &boot)?;
+        recovery::prepare(data.path(), etcd, config, &mut catalog, &boot)?;
     }
     drop(probes);
     let mut membership = membership(data, config, &catalog, (disk, &boot), &mut binder)?;
@@ -581,9 +582,9 @@ fn open_metadata(
     };
     let fresh_id = match (&config.metadata, cluster_id(&store)?) {
         (MetadataChoice::Etcd(etcd), None) => {
-            create_or_join_cluster(etcd, founding, now().wall_ms)
-                .map_err(ServeError::NoCluster)?
-                .0
+            let found =
+                create_or_join_cluster(etcd, founding, now().wall_ms).map_err(ServeError::NoCluster)?;
+            CopyTag::swap(config.settings().tier.copy, found).0
         }
         _ => random("generating a cluster id")?,
     };
@@ -672,13 +673,15 @@ fn membership(
 }
 
 fn site(config: &Config, node: &NodeInfo) -> Site {
-    let host_name = ports::host_name();
+    let (host_name, tier) = (ports::host_name(), config.settings().tier);
     let host = Some(&*node.host).filter(|it| *it != host_name);
     Site {
         address: format!("{}:{}", host.unwrap_or_default(), node.port),
         host_name,
         path: node.data_dir.clone(),
         etcd: Etcd::of(&config.metadata),
+        url: tier.url.map(|it| it.to_string()),
+        copy: tier.copy,
     }
 }
 
@@ -697,7 +700,7 @@ fn node_info(
         tracing::warn!(%kafka, "the advertised Kafka address is loopback, which other hosts cannot reach; set --kafka or --advertised-kafka");
     }
     NodeInfo {
-        cluster: ClusterId(boot.cluster_id),
+        cluster: CopyTag::swap(config.settings().tier.copy, ClusterId(boot.cluster_id)),
         node: NodeId(config.node_id),
         generation: match config.metadata {
             MetadataChoice::Etcd(_) => boot.generation(),

@@ -56,6 +56,9 @@ pub struct TopicConfig {
     /// Retention and compaction wait: the metadata was restored, and a missing broker may know newer settings.
     #[serde(skip)]
     pub(crate) is_suspended: bool,
+    /// The topic takes no more records, and is deleted once the bucket has all. Sent like the goal, but never stored.
+    #[serde(skip)]
+    pub(crate) closing: Option<crate::settings::tier::ClosingId>,
 }
 
 impl<'de> Deserialize<'de> for TopicConfig {
@@ -79,6 +82,7 @@ impl fmt::Debug for TopicConfig {
             .field("goal", &self.goal)
             .field("held", &self.held)
             .field("is_suspended", &self.is_suspended)
+            .field("closing", &self.closing)
             .finish()
     }
 }
@@ -153,10 +157,12 @@ impl TopicConfig {
         for key in unset {
             self.unset(key)?;
             self.release(key);
+            self.end_stand_in(key)?;
         }
         for (key, value) in set {
             self.set(key, value)?;
             self.release(key);
+            self.end_stand_in(key)?;
         }
         Ok(())
     }

@@ -12,16 +12,14 @@ use super::refusals::upload;
 use super::restore::{assert_continues, command, empty, topic};
 use super::trust::await_problem;
 use super::{
-    TIERED, VALUE_BYTES, assert_reads, await_local_start, files, filled, in_directory, kafka, produce,
+    GRACE, TIERED, VALUE_BYTES, assert_reads, await_local_start, files, filled, in_directory, kafka, produce,
 };
 use crate::log_start::{leader_client, patient};
 use crate::setting_effects::{assert_asks, on_terminal};
 use crate::{Fixture, assert_refused, json};
 
-const DELAY: &str = "file.delete.delay.ms";
-
 pub(super) fn with_default_grace(setup: Setup) -> Setup {
-    setup.without(DELAY)
+    setup.without(GRACE)
 }
 
 /// Waits until the metric shows at least so many records.
@@ -80,7 +78,7 @@ fn a_shortened_topic_is_brought_back_as_a_copy() {
             assert!(found["start"] == 0 && found["end"] == 40, "{mistake}: {found}");
         }
         let copied = objects(bucket.path()) - before;
-        f.broker.run(&format!("topics alter t --config {DELAY}=0"), "");
+        f.broker.run(&format!("topics alter t --config {GRACE}=0"), "");
         wait_until("the deletion", || objects(bucket.path()) - copied < before);
         assert_eq!(lines(&f.broker, "u"), 40);
     }
@@ -107,7 +105,7 @@ fn a_deleted_topic_is_restored_and_outlasts_the_end_of_its_grace_period() {
         json(broker, &command("restore --execute", bucket.path()))["topics"][0],
         serde_json::Value::Null
     );
-    let restore = format!("restore t --execute --config {DELAY}=0");
+    let restore = format!("restore t --execute --config {GRACE}=0");
     assert_eq!(topic(broker, &restore, bucket.path())["state"], "restored");
     wait_until("the end of the deletion", || {
         broker.metric("ringfence_remote_pending_deletion_bytes") == 0.0
@@ -121,9 +119,26 @@ fn a_deleted_topic_is_restored_and_outlasts_the_end_of_its_grace_period() {
 }
 
 #[test]
+fn kafkas_delay_for_files_does_not_shorten_the_grace_period() {
+    let bucket = scratch();
+    let (f, _) = filled(bucket.path(), 20, |setup| {
+        with_default_grace(setup)
+            .without("file.delete.delay.ms")
+            .config("log.segment.delete.delay.ms", "0")
+    });
+    f.broker.run("topics alter t --config file.delete.delay.ms=0", "");
+    let described = json(&f.broker, "topics describe t");
+    assert_eq!(described["settings"][GRACE]["value"], "86400000");
+    f.broker.run("topics delete t", "");
+    await_pending(&f.broker, 20);
+    f.broker.run(&command("restore t --execute", bucket.path()), "");
+    assert_continues(&f.broker, 0, 20);
+}
+
+#[test]
 fn an_explicit_delay_counts_from_the_release() {
     let bucket = scratch();
-    let (mut f, _) = filled(bucket.path(), 20, |setup| setup.config(DELAY, "3000"));
+    let (mut f, _) = filled(bucket.path(), 20, |setup| setup.config(GRACE, "3000"));
     for (words, end) in [
         ("topics trim t --before end --execute", 30),
         ("topics delete t", 0),
@@ -157,11 +172,11 @@ fn a_full_bucket_keeps_the_grace_period_until_an_operator_ends_it() {
         f.broker.metric("ringfence_remote_errors_total") > 8.0
     });
     assert_eq!(s3.state().count("/objects/"), before);
-    f.broker.run(&format!("topics alter t --config {DELAY}=0"), "");
+    f.broker.run(&format!("topics alter t --config {GRACE}=0"), "");
     upload(&f, 40..41);
 
     f.broker
-        .run(&format!("topics alter t --delete-config {DELAY}"), "");
+        .run(&format!("topics alter t --delete-config {GRACE}"), "");
     s3.state().quota = Some(3 * VALUE_BYTES);
     let file = dir.path().join("server.properties");
     let settings = format!(

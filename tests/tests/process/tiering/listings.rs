@@ -139,7 +139,7 @@ fn a_store_that_lists_in_no_order_shows_no_gap_and_is_freed() {
     );
     assert_eq!(found["topics"][0]["state"], "sound");
     f.broker
-        .run("topics alter t --config file.delete.delay.ms=2000", "");
+        .run("topics alter t --config remote.storage.delete.delay.ms=2000", "");
     f.broker.run("topics trim t --before end --execute", "");
     wait_until("the deletion", || s3.state().count("/objects/0") == 0);
 }

@@ -81,6 +81,7 @@ impl Mock {
     pub(super) fn configure(&self, setup: Setup, more: &str) -> Setup {
         let setup = setup.small().wrapper(&["env", "-i"]);
         setup
+            .config(super::GRACE, "0")
             .text("remote.storage.url", URL)
             .text("remote.storage.options", self.options(more))
     }

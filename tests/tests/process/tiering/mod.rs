@@ -3,6 +3,7 @@
 mod backups;
 mod cluster;
 mod copies;
+mod deletions;
 mod grace;
 mod listings;
 mod mock;
@@ -30,6 +31,8 @@ use super::{Fixture, assert_refused, json};
 
 const OFFSET_OUT_OF_RANGE: i16 = 1;
 const KAFKA_STORAGE_ERROR: i16 = 56;
+/// The tests set it to 0, and wait for objects to go.
+const GRACE: &str = "remote.storage.delete.delay.ms";
 const SEGMENT_BYTES: usize = 65_536;
 const VALUE_BYTES: usize = 8_000;
 /// Records leave the disk within seconds.
@@ -43,6 +46,7 @@ fn in_directory(setup: Setup, bucket: &Path) -> Setup {
     setup
         .small()
         .text("remote.storage.url", url(bucket))
+        .config(GRACE, "0")
         .args(&["--enable-fault-injection"])
 }
 

@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
 use ringfence_harness::batch::{self, Producer};
-use ringfence_harness::process::{Broker, scratch, wait_until};
+use ringfence_harness::process::{Broker, Setup, scratch, wait_until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -44,7 +44,7 @@ pub(super) fn remove(paths: &[PathBuf]) {
         .expect("it is writable");
 }
 
-fn first_offset(object: &Path) -> i64 {
+pub(super) fn first_offset(object: &Path) -> i64 {
     object.file_name().expect("a name").to_string_lossy()[..20]
         .parse()
         .expect("an offset")
@@ -253,4 +253,34 @@ fn a_refused_request_is_repeated() {
     let restore = format!("topics restore --broker-config {}", file.display());
     assert_refused(&empty(dir.path()).broker, &restore, "the bucket has no topics");
     server.join().expect("it has answered");
+}
+
+#[test]
+fn a_restored_topic_keeps_its_former_default_until_the_new_one_keeps_as_much() {
+    const DAY_MS: u64 = 86_400_000;
+    let bucket = scratch();
+    let with_days = |setup: Setup, days: u64| setup.config("log.retention.ms", &(days * DAY_MS).to_string());
+    let old = Fixture::with(|setup| with_days(in_directory(setup, bucket.path()), 30));
+    for (name, own) in [("t", "segment.ms=5000"), ("chosen", "retention.ms=30d")] {
+        old.broker.run(
+            &format!("topics create {name} --config remote.storage.enable=true --config {own}"),
+            "",
+        );
+    }
+    wait_until("the manifests", || files(bucket.path(), "/manifests/").len() >= 2);
+    drop(old);
+    let days = |broker: &Broker, name: &str| {
+        let described = crate::json(broker, &format!("topics describe {name}"));
+        let text = described["settings"]["retention.ms"]["value"].as_str();
+        text.and_then(|it| it.parse::<u64>().ok()).expect("a number") / DAY_MS
+    };
+    let mut new = Fixture::with(|setup| with_days(in_directory(setup, bucket.path()), 7));
+    new.broker.run(&command("restore --execute", bucket.path()), "");
+    assert_eq!(days(&new.broker, "t"), 30);
+    for default in [365, 40] {
+        new.broker.kill();
+        new.broker = with_days(new.broker.setup.clone(), default).start();
+        wait_until("the new default", || days(&new.broker, "t") == default);
+        assert_eq!(days(&new.broker, "chosen"), 30);
+    }
 }

@@ -119,6 +119,7 @@ fn records_outlast_killed_leaders_and_a_killed_server() {
     let Some(mut cluster) = Members::start(test, 3, |setup| {
         setup
             .small()
+            .config(super::GRACE, "0")
             .text("remote.storage.url", URL)
             .text("remote.storage.options", server.options(SECRET))
             .args(&["--enable-fault-injection"])

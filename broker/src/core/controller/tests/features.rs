@@ -91,3 +91,14 @@ fn a_record_limit_waits_for_every_broker_and_then_keeps_old_ones_out() {
     rig.create("t", 1, &[(KEY, "1000")]);
     assert_keeps_out(&mut rig, 3, &format!("uses {KEY}"));
 }
+
+#[test]
+fn a_grace_period_waits_for_every_broker_and_then_keeps_old_ones_out() {
+    use crate::settings::tier::GRACE;
+    let mut rig = Rig::new(3);
+    let (_, message) = refusal(rig.response(create("t", 1, &[(GRACE, "0")]))).unwrap();
+    assert!(message.contains(&format!("without {GRACE}")), "{message}");
+    (1..=3).for_each(|node| restart(&mut rig, node, true));
+    rig.create("t", 1, &[(GRACE, "0")]);
+    assert_keeps_out(&mut rig, 3, &format!("uses {GRACE}"));
+}

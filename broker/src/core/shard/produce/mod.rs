@@ -432,6 +432,13 @@ impl Produces {
         append: &Append,
         batch: &Checked<'_>,
     ) -> Result<Progress, Refusal> {
+        if state.is_closed() && !batch.header().is_marker() {
+            return Err(refusal::because(
+                state.id(),
+                WireError::NotLeaderOrFollower,
+                refusal::CLOSED,
+            ));
+        }
         match cx.store.append_at(cx.now, append.log, batch, cx.disk) {
             Poll::Ready(Ok(ref appended)) => {
                 self.await_acks(cx, state, append, appended);

@@ -15,6 +15,8 @@ pub(super) const AWAITS_REPAIR: &str =
 pub(super) const BEHIND_BUCKET: &str =
     "the bucket has later records than this broker, which may come from a backup; see `ringfence cluster`";
 
+pub(super) const CLOSED: &str = "the topic is being deleted";
+
 /// Boxed, so that the results of the checks stay small.
 pub(super) type Refusal = Box<ProduceResult>;
 

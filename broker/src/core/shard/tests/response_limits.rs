@@ -181,8 +181,8 @@ fn a_topics_settings_are_described_once_and_weigh_less_than_the_topic() {
     let response: DescribeConfigsResponse = rig.call_kafka(Api::DescribeConfigs, 4, &request);
     assert_eq!(response.resources.len(), 1);
     let bytes: usize = response.resources[0].settings.iter().map(weight).sum();
-    // What a topic and one replica take of `topic.memory.bytes`.
-    assert!((1..12 * 1024).contains(&bytes), "{bytes}");
+    // What a topic with one partition and one replica takes of `topic.memory.bytes`.
+    assert!((1..12 * 1024 + 512).contains(&bytes), "{bytes}");
 }
 
 #[test]

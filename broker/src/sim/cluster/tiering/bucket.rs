@@ -158,6 +158,11 @@ impl Bucket {
             .any(|(it, next)| it.0 == id && *next <= offset)
     }
 
+    pub(super) fn has_record(&self, id: PartitionId, offset: u64) -> bool {
+        let mut objects = self.history.iter();
+        objects.any(|(&(at, first, _), &next)| at == id && (first..next).contains(&offset))
+    }
+
     /// Returns the descriptor that a restore leaves.
     pub(super) fn remove_deletion_mark(&mut self, topic: TopicId) -> Result<Descriptor, Violation> {
         let directory = TopicPrefix { topic, generation: 0 }.descriptors();

@@ -69,11 +69,7 @@ pub(in crate::sim::cluster) fn restored_topic(cluster: &mut Cluster) -> Result<(
     expect(cluster, "more records are uploaded", |it| {
         it.tiering.bucket.end(id) > end
     })?;
-    upload_all(cluster)?;
-
-    cluster.judge.suspend();
-    cluster.judge.has_lost_producers = true;
-    delete_topic(cluster)?;
+    delete_in_failover(cluster, id)?;
     let node = 1 + cluster.rng.below(3) as u32;
     cluster.crash(node, Crash::Kill);
     cluster.start(node);
@@ -86,14 +82,52 @@ pub(in crate::sim::cluster) fn restored_topic(cluster: &mut Cluster) -> Result<(
     Ok(())
 }
 
+/// Stalls the bucket for a while. Returns the end of the acknowledged records, of which the newest are then only on the disks.
+fn outrun_bucket(cluster: &mut Cluster, id: PartitionId) -> Result<u64, Violation> {
+    cluster.tiering.service.stall(cluster.now + 3 * SECOND);
+    let end = cluster.judge.deletions.get(id).end();
+    expect(cluster, "records wait for their upload", |it| {
+        it.judge.deletions.get(id).end() > end + 20
+    })?;
+    Ok(cluster.judge.deletions.get(id).end())
+}
+
+/// The grace period covers all that a command deletes.
+fn check_restorable(cluster: &Cluster, id: PartitionId, end: u64) -> Result<(), Violation> {
+    match end == 0 || cluster.tiering.bucket.has_record(id, end - 1) {
+        true => Ok(()),
+        false => Err(Violation(format!(
+            "{id}: records below {end} were deleted before their upload"
+        ))),
+    }
+}
+
+/// The leader dies while it uploads its last records, and its successor takes over.
+fn delete_in_failover(cluster: &mut Cluster, id: PartitionId) -> Result<(), Violation> {
+    outrun_bucket(cluster, id)?;
+    cluster.clients.finish();
+    cluster.await_idle_clients()?;
+    cluster.judge.suspend();
+    cluster.judge.has_lost_producers = true;
+    let old = leader(cluster, id);
+    cluster.delete_topic();
+    cluster.run_for(300 * MS)?;
+    cluster.crash(old, Crash::Kill);
+    cluster.start(old);
+    delete_topic(cluster)?;
+    let mut partitions = cluster.tiering.bucket.partitions().into_iter();
+    partitions.try_for_each(|id| check_restorable(cluster, id, cluster.judge.deletions.get(id).end()))
+}
+
 /// The next leader neither shortens the grace period nor begins it again.
 fn fail_over_in_grace_period(cluster: &mut Cluster, id: PartitionId) -> Result<(), Violation> {
-    let start = cluster.tiering.bucket.end(id);
+    let start = outrun_bucket(cluster, id)?;
     cluster.judge.deletions.of(id).request(start);
     trim(cluster, id, start);
     expect(cluster, "the objects are released", |it| {
         it.tiering.bucket.start(id) >= start
     })?;
+    check_restorable(cluster, id, start)?;
     cluster.run_for(GRACE_NS / 2)?;
     let old = leader(cluster, id);
     cluster.crash(old, Crash::Power);

@@ -29,10 +29,8 @@ use crate::core::tier::claim::{Etcd, Site};
 use crate::core::tier::{Manifest, Op, TierError};
 use crate::core::tuning::TierTuning;
 use crate::protocol::native::{self, AlterTopic, Setting};
-use crate::settings::tier;
+use crate::settings::tier::{self, COPY_DISABLE};
 use crate::sim::Violation;
-
-const COPY_DISABLE: &str = "remote.log.copy.disable";
 
 pub(super) const TUNING: TierTuning = TierTuning {
     chunk_bytes: 12_000,
@@ -50,7 +48,7 @@ pub(super) fn broker_settings(plan: Plan) -> impl Iterator<Item = (&'static str,
         ("remote.storage.memory.bytes", "262144"),
     ]
     .into_iter()
-    .chain(delete_delay(plan).map(|it| (tier::DELETE_DELAY, it)))
+    .chain(delete_delay(plan).map(|it| (tier::GRACE, it)))
     .filter(move |_| plan.is_tiered())
 }
 
@@ -82,6 +80,8 @@ pub(super) struct Tiering {
     ledger: Ledger,
     /// The brokers that start now are copies, on other hosts and with another store.
     is_copy: bool,
+    /// Each broker names the store's member on its own host. A failing controller may then make one look like a copy for a moment.
+    has_local_etcd: bool,
     violation: Option<Violation>,
 }
 
@@ -97,6 +97,7 @@ impl Tiering {
             inherited: InheritedStarts::default(),
             ledger: Ledger::new(grace_ms),
             is_copy: false,
+            has_local_etcd: plan.scenario == Some(Scenario::OrdinaryDay),
             violation: None,
         }
     }
@@ -107,14 +108,16 @@ impl Tiering {
 
     pub(super) fn site(&self, node: u32) -> Site {
         let domain = if self.is_copy { "staging" } else { "production" };
+        let member = if self.has_local_etcd { node } else { 0 };
         Site {
             host_name: format!("node-{node}"),
             address: format!("node-{node}.{domain}:9192"),
             path: "/data".to_owned(),
             etcd: Some(Etcd {
-                endpoints: vec![format!("etcd.{domain}:2379")],
+                endpoints: vec![format!("etcd-{member}.{domain}:2379")],
                 prefix: String::new(),
             }),
+            ..Site::default()
         }
     }
 
