@@ -37,7 +37,16 @@ fn of_crate() -> Option<String> {
 fn of_checkout() -> Option<String> {
     // Each run of this script recompiles the library, so a commit that changes no code keeps the former hash.
     // Builds that are published name theirs in the variable.
-    ["src", "../engine/src", "../Cargo.lock"].iter().for_each(watch);
+    [
+        "src",
+        "protocol",
+        "client",
+        "core",
+        "../engine/src",
+        "../Cargo.lock",
+    ]
+    .iter()
+    .for_each(watch);
     abbreviate(&git(&["rev-parse", "HEAD"])?)
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use ringfence_engine::batch::{BatchBuilder, NewRecord};
+use ringfence_engine::formats::batch::{BatchBuilder, NewRecord};
 use ringfence_engine::io::buf::BufSlice;
 
 use crate::device::noise;

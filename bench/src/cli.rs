@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
-use ringfence_broker::client::Credentials;
+use ringfence_client::Credentials;
 
 use crate::{
     codecs, compare, disk, interrupt, kafka_load, load, log, merge, model, report, subject, torture,

@@ -5,12 +5,12 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use ringfence_engine::batch::{self, BatchBuilder, NewRecord};
+use ringfence_engine::formats::batch::{self, BatchBuilder, NewRecord};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::sim::Rng;
 use ringfence_engine::store::AppendRequest;
+use ringfence_engine::store::validation::{Rules, Validator};
 use ringfence_engine::types::{LeaderEpoch, PartitionId};
-use ringfence_engine::validation::{Rules, Validator};
 
 use crate::figure::{Figure, Report};
 use crate::flags;

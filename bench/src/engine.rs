@@ -6,9 +6,9 @@ use std::collections::{HashMap, VecDeque};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use ringfence_engine::batch::TimestampType;
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::error::{AppendError, CommandError, FenceReason};
+use ringfence_engine::formats::batch::TimestampType;
 use ringfence_engine::io::buf::{BufSlice, limit_memory};
 use ringfence_engine::io::uring::{IoEvent, Reactor, RingConfig, RingError};
 use ringfence_engine::recovery::RecoverError;

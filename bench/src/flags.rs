@@ -1,6 +1,6 @@
 //! Parsers of flags with units.
 
-pub(crate) use ringfence_broker::config::units::{duration, seconds, size};
+pub(crate) use ringfence_core::settings::units::{duration, seconds, size};
 
 /// A size in `UNIT` bytes within a range.
 pub(crate) fn size_within<T: TryFrom<u128>, const UNIT: u128, const LEAST: u128, const MOST: u128>(

@@ -12,12 +12,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use ringfence_broker::client::Credentials;
-use ringfence_broker::native::Acks;
+use ringfence_client::Credentials;
 use ringfence_engine::types::{PartitionId, ShardId};
 use ringfence_harness::batch::{at, i32_at};
 use ringfence_harness::native::Native;
 use ringfence_harness::process::cpu_time;
+use ringfence_protocol::native::Acks;
 use serde::Serialize;
 
 use crate::batches::batch;

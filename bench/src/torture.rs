@@ -28,9 +28,8 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use ringfence_broker::client::{Client, ClientConfig, NewTopic, Topic};
-use ringfence_broker::executor;
-use ringfence_broker::native::BrokerInfo;
+use ringfence_client::{Client, ClientConfig, NewTopic, Topic, executor};
+use ringfence_protocol::native::BrokerInfo;
 use tokio::task::JoinHandle;
 
 use crate::flags;
@@ -276,7 +275,7 @@ fn setting(text: &str) -> Result<(String, String), String> {
     }
     Ok((
         key.to_owned(),
-        ringfence_broker::config::units::normalize(key, value)?,
+        ringfence_core::settings::units::normalize(key, value)?,
     ))
 }
 

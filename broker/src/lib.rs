@@ -1,29 +1,34 @@
-//! The Ringfence broker, its client library and its command line.
+//! The Ringfence broker and its command line.
 //!
-//! - To produce, consume and administer topics, start with [`client::Client`].
 //! - To run a broker inside a program, pass a [`config::Config`] to [`shell::runtime::serve`].
+//! - To produce, consume and administer topics, start with [`client::Client`]. The crate `ringfence-client` has it without the broker.
 //! - To simulate a cluster under faults, enable the feature `sim` and call `sim::run`.
-//!
-//! The other modules are kept for compatibility, and get no new items. `broker/README.md` is the code map.
 
 #![forbid(unsafe_code)]
 
-pub mod canary;
 mod cli;
-pub mod client;
-mod compat;
-mod core;
-mod ordered;
-mod protocol;
-mod server;
-mod settings;
-#[cfg(feature = "sim")]
-pub mod sim;
-mod tls;
+// The tests and the benchmark open its stores and directories.
+#[doc(hidden)]
+pub mod server;
 mod version;
 
-#[cfg(not(costs))]
+#[doc(hidden)]
 pub use cli::main;
-pub use compat::*;
-#[cfg(costs)]
-use core::shard::tests::costs::main;
+#[doc(no_inline)]
+pub use ringfence_client::{self as client, executor};
+#[cfg(feature = "sim")]
+#[doc(no_inline)]
+pub use ringfence_sim as sim;
+
+/// A broker's settings.
+pub mod config {
+    pub use ringfence_core::settings::{Config, ConfigError, Layer, Source};
+}
+
+/// Runs a broker.
+pub mod shell {
+    /// The broker's threads.
+    pub mod runtime {
+        pub use crate::server::runtime::{ServeError, serve};
+    }
+}

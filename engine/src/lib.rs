@@ -42,17 +42,14 @@ pub mod config;
 mod embedded;
 pub mod error;
 mod extents;
-mod formats;
+pub mod formats;
 pub mod io;
 pub mod journal;
 pub mod limits;
-mod maintenance;
+pub mod maintenance;
 pub mod names;
-mod partition;
-mod paths;
+pub mod partition;
 pub mod recovery;
-#[cfg(not(test))]
-mod renamed;
 mod stats;
 pub mod store;
 pub mod types;
@@ -60,5 +57,4 @@ pub mod types;
 pub use embedded::{
     Batch, Engine, EngineError, EngineStats, Fetched, LogHandle, LogStatus, Options, Pending,
 };
-pub use paths::*;
 pub use types::{LeaderEpoch, Offset};

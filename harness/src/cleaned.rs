@@ -4,9 +4,9 @@
 
 use std::ops::Range;
 
-use ringfence_broker::native::{Acks, Api, Request, Response};
-use ringfence_engine::batch::BatchHeader;
+use ringfence_engine::formats::batch::BatchHeader;
 use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_protocol::native::{Acks, Api, Request, Response};
 
 use crate::batch::Producer;
 use crate::keyed::{self, EAGER, Keyed};

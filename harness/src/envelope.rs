@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 
 use crc_fast::{CrcAlgorithm, checksum};
-use ringfence_broker::native::{Api, FLAG_REFUSED, PREFIX, Response};
+use ringfence_protocol::native::{Api, FLAG_REFUSED, PREFIX, Response};
 
 use crate::native::next_frame;
 use crate::transport::Transport;

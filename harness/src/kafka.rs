@@ -22,7 +22,7 @@ use kafka_protocol::messages::{
     ListOffsetsRequest, ProduceRequest, RequestHeader, ResponseHeader, TopicName,
 };
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
-use ringfence_broker::client::Credentials;
+use ringfence_client::Credentials;
 
 use crate::process::PATIENCE;
 use crate::security::Identity;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use ringfence_broker::native::{Request, Response};
-use ringfence_engine::batch::{self, BatchBuilder, BatchHeader, NewRecord};
+use ringfence_engine::formats::batch::{self, BatchBuilder, BatchHeader, NewRecord};
 use ringfence_engine::names::SegmentName;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::{Request, Response};
 
 use crate::batch::Producer;
 use crate::native::{self, From, Native};

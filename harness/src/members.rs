@@ -10,14 +10,14 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use ringfence_broker::error::WireError;
-use ringfence_broker::metadata::MetadataStore;
-use ringfence_broker::metadata::records::{
+use ringfence_core::metadata::MetadataStore;
+use ringfence_core::metadata::records::{
     BROKERS, CHUNK, CONTROLLER_EPOCH, ControllerEpochRecord, PartitionChunk, PartitionRecord, TopicRecord,
     fetch, partitions_key, topic_key,
 };
-use ringfence_broker::native::TIMESTAMP_LATEST;
 use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::TIMESTAMP_LATEST;
 use tempfile::TempDir;
 
 use crate::etcd::{Blocking, Etcd, UNSYNCED};

@@ -4,15 +4,15 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use ringfence_broker::error::WireError;
-use ringfence_broker::native::{
-    Acks, Api, ClusterId, CreateTopic, DEFAULT_MAX_FRAME, DeleteTopic, FetchPartition, FetchRequest,
-    FetchedPartition, Frame, Header, HelloAnswer, HelloRequest, Isolation, MetadataRequest, OffsetFound,
-    OffsetQuestion, ProduceBatch, ProduceRequest, ProducedPartition, Refusal, Request, Response, Role, Scope,
-    Setting, TopicInfo,
-};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{Offset, PartitionId, ShardId, TopicId};
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{
+    Acks, Api, ClusterId, CreateTopic, DEFAULT_MAX_FRAME, DeleteTopic, FetchPartition, FetchRequest,
+    FetchedPartition, Frame, Header, HelloRequest, HelloResponse, Isolation, MetadataRequest, OffsetFound,
+    OffsetLookup, ProduceBatch, ProduceRequest, ProducedPartition, Refusal, Request, Response, Role, Scope,
+    Setting, TopicInfo,
+};
 
 use crate::batch;
 use crate::envelope::Envelope;
@@ -28,7 +28,7 @@ pub struct Native {
     stream: Transport,
     correlation: u64,
     /// What the broker said about itself.
-    pub hello: HelloAnswer,
+    pub hello: HelloResponse,
 }
 
 /// Where to read.
@@ -349,7 +349,7 @@ impl Native {
 
     /// The first offset at or after a time (or `TIMESTAMP_EARLIEST`, `TIMESTAMP_LATEST`).
     pub fn offset_at(&mut self, partition: PartitionId, timestamp: i64) -> OffsetFound {
-        let question = OffsetQuestion {
+        let question = OffsetLookup {
             partition,
             current: None,
             timestamp,

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ringfence_broker::client::Credentials;
+use ringfence_client::Credentials;
 
 use crate::certificates::{Authority, CLUSTER, Subject};
 use crate::process::{Broker, Setup};

@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 
-use ringfence_broker::client::Credentials;
+use ringfence_client::Credentials;
 use rustls::{ClientConnection, Stream};
 
 /// A socket and its TLS session, if any.

@@ -5,16 +5,15 @@
 //! number of shards changes at some starts; every few crashes a new topic takes the load and the oldest one is deleted.
 //! The seed fixes the workload and the plan; where exactly a crash lands is up to the machine.
 
-use std::mem;
 use std::path::Path;
 use std::sync::mpsc::channel;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{mem, thread};
 
-use ringfence_broker::error::WireError;
 use ringfence_engine::io::sim::Rng;
 use ringfence_engine::types::{LeaderEpoch, PartitionId};
 use ringfence_harness::transactions::Router;
+use ringfence_protocol::error::WireError;
 
 use crate::native::Native;
 use crate::process::{Broker, Setup, http_get, wait_until};

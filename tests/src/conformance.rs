@@ -1,6 +1,6 @@
 //! What every metadata store must do: one suite for the file of a single node, etcd, and whatever comes.
 
-use ringfence_broker::metadata::{Commit, MetadataStore, Transaction, Version, Versioned};
+use ringfence_core::metadata::{Commit, MetadataStore, Transaction, Version, Versioned};
 
 /// Runs the whole suite on an empty store.
 ///

@@ -37,23 +37,15 @@ const ENGINE: Layers = Layers {
         "recovery",
         "embedded",
     ],
-    facade: &["paths", "renamed", "lib"],
-};
-
-const BROKER: Layers = Layers {
-    package: "broker",
-    parent: &[],
-    order: &[
-        "canary", "version", "ordered", "protocol", "settings", "core", "tls", "client", "server", "cli",
-        "sim",
-    ],
-    facade: &["compat", "lib", "main"],
+    facade: &["lib"],
 };
 
 const BROKER_CORE: Layers = Layers {
-    package: "broker",
-    parent: &["core"],
+    package: "broker/core",
+    parent: &[],
     order: &[
+        "canary",
+        "settings",
         "table",
         "tuning",
         "text",
@@ -96,7 +88,7 @@ const BROKER_CORE: Layers = Layers {
         "peers",
         "shard",
     ],
-    facade: &["mod"],
+    facade: &["lib"],
 };
 
 impl Layers {

@@ -15,9 +15,9 @@ pub mod stream;
 pub mod transaction_load;
 pub mod writer;
 
-use ringfence_broker::sim::shared_disk;
-pub use ringfence_broker::sim::{self as cluster, model};
 pub use ringfence_harness::{batch, etcd, faulty_dir, kafka, members, native, process, relay, volume};
+use ringfence_sim::shared_disk;
+pub use ringfence_sim::{self as cluster, model};
 
 /// For every simulator and model: they allocate all the time.
 #[global_allocator]

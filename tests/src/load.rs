@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use ringfence_broker::client::{Client, ClientConfig, OutgoingRecord, Producer, ProducerConfig};
-use ringfence_broker::executor;
+use ringfence_client::{Client, ClientConfig, OutgoingRecord, Producer, ProducerConfig, executor};
 use ringfence_engine::types::PartitionId;
 
 use crate::batch;

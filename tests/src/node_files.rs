@@ -8,10 +8,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Mutex;
 
-use ringfence_broker::metadata::embedded::Embedded;
-use ringfence_broker::metadata::{Commit, MetadataStore, Transaction, Version, Versioned};
-use ringfence_broker::shell::datadir::DataDir;
-use ringfence_engine::meta::NodeMeta;
+use ringfence_broker::server::datadir::DataDir;
+use ringfence_broker::server::store::embedded::Embedded;
+use ringfence_core::metadata::{Commit, MetadataStore, Transaction, Version, Versioned};
+use ringfence_engine::formats::meta::NodeMeta;
 use tempfile::TempDir;
 
 use crate::sim::flips::{ImageFile, Outcome};

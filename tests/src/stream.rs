@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 
-use ringfence_broker::error::WireError;
-use ringfence_broker::native::{Api, Response};
 use ringfence_engine::io::sim::Rng;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{Api, Response};
 
 use crate::native::Native;
 use crate::writer::Writer;

@@ -6,11 +6,11 @@
 
 use std::collections::VecDeque;
 
-use ringfence_broker::error::WireError;
-use ringfence_broker::native::{Acks, ProducedPartition, Request, Response};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::sim::Rng;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{Acks, ProducedPartition, Request, Response};
 
 use crate::batch::{self, Producer, Record};
 use crate::native::{self, From, Native};

@@ -9,21 +9,22 @@ mod seeds;
 
 use std::sync::Arc;
 
-use ringfence_broker::canary::{self, Canary as Replica, Mutant};
-use ringfence_broker::config::{TopicConfig, TopicSettings};
-use ringfence_broker::controller::election::begin_reassignment;
-use ringfence_broker::controller::suspects::Suspects;
-use ringfence_broker::error::WireError;
-use ringfence_broker::metadata::catalog::Topic;
-use ringfence_broker::metadata::records::PartitionRecord;
-use ringfence_broker::native::FetchedPartition;
-use ringfence_broker::replica::follower::{Follower, Stage, Step};
-use ringfence_broker::replica::leader::{Asker, Leader};
-use ringfence_broker::replica::strangers::Strangers;
+use ringfence_core::canary::{self, Canary as Replica, Mutant};
+use ringfence_core::controller::elections::rules::begin_reassignment;
+use ringfence_core::metadata::records::PartitionRecord;
+use ringfence_core::metadata::topic::Topic;
+use ringfence_core::replica::failed::FailedReplicas;
+use ringfence_core::replica::follower::{Follower, Stage, Step};
+use ringfence_core::replica::leader::{FollowerIdentity, Leader};
+use ringfence_core::replica::unknown_producers::UnknownProducers;
+use ringfence_core::settings::{TopicConfig, TopicSettings};
 use ringfence_engine::canary::{Canary as Store, Mutant as Engine};
 use ringfence_engine::store::PartitionView;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::FetchedPartition;
 use ringfence_tests::cluster::{Canary, Compaction, Plan, Scenario, Transactions};
+
 use seeds::{PANIC, assert_catches};
 
 /// Faults of a simulated run.
@@ -64,12 +65,12 @@ fn leader(log_end: u64, high_watermark: u64) -> Leader {
         ..TopicSettings::default()
     };
     let leader = Leader::new(LeaderEpoch(6), Offset(log_end), Offset(log_end), &settings);
-    leader.among(0, 1, &record, Offset(high_watermark))
+    leader.with_replicas(0, 1, &record, Offset(high_watermark))
 }
 
 /// A follower has everything below `end` on its disk.
 fn has(leader: &mut Leader, now: u64, node: u32, end: u64) {
-    let asker = Asker {
+    let asker = FollowerIdentity {
         node,
         generation: 1,
         session: u64::from(node),
@@ -81,7 +82,7 @@ fn has(leader: &mut Leader, now: u64, node: u32, end: u64) {
 fn joins_below_epoch_start() -> Result<(), String> {
     let mut leader = leader(110, 100);
     has(&mut leader, 1, 3, 100);
-    match leader.review(2, LAG) {
+    match leader.propose_isr(2, LAG) {
         Some(isr) if isr.contains(&3) => Err("node 3 joins without 100..110".to_owned()),
         _ => Ok(()),
     }
@@ -93,11 +94,11 @@ fn forgotten_proposal() -> Result<(), String> {
     let mut leader = leader(100, 100);
     has(&mut leader, 1, 2, 100);
     has(&mut leader, 1, 3, 100);
-    let asked = leader.review(2, LAG);
+    let asked = leader.propose_isr(2, LAG);
     assert_eq!(asked, Some(vec![1, 2, 3]), "it asks for node 3");
     leader.durable(Offset(120));
     has(&mut leader, 2 * LAG, 2, 120);
-    let asked = leader.review(2 * LAG, LAG);
+    let asked = leader.propose_isr(2 * LAG, LAG);
     assert_eq!(asked, Some(vec![1, 2]), "it asks to leave it out again");
     has(&mut leader, 2 * LAG + 1, 2, 120);
     match leader.high_watermark() {
@@ -112,7 +113,7 @@ fn forgotten_proposal() -> Result<(), String> {
 fn unmatched_ack() -> Result<(), String> {
     let mut leader = leader(120, 100);
     has(&mut leader, 1, 2, 100);
-    let late = Asker {
+    let late = FollowerIdentity {
         node: 2,
         generation: 1,
         session: 2,
@@ -147,7 +148,7 @@ fn dropped_copy_counts() -> Result<(), String> {
     let mut leader = leader(100, 100);
     has(&mut leader, 1, 3, 100);
     has(&mut leader, 2, 3, 0);
-    match leader.review(3, LAG) {
+    match leader.propose_isr(3, LAG) {
         Some(isr) if isr.contains(&3) => Err("node 3 joins with an empty copy".to_owned()),
         _ => Ok(()),
     }
@@ -162,8 +163,8 @@ fn watermark_outlives_cut() -> Result<(), String> {
     };
     let mut follower = Follower::new(2, &record, Offset(300), false);
     follower.enter(Stage::Asking(Offset(300)));
-    follower.cut(Offset(200));
-    follower.grew(Offset(250));
+    follower.begin_truncation(Offset(200));
+    follower.on_appended(Offset(250));
     match follower.high_watermark() {
         Offset(200) => Ok(()),
         moved => Err(format!(
@@ -175,14 +176,14 @@ fn watermark_outlives_cut() -> Result<(), String> {
 /// A new producer's first batch is refused by a broker that leads no longer; the second one comes to its successor before it.
 fn strangers_at_once() -> Result<(), String> {
     let (at, first, second) = (PartitionId::default(), (7, 0), (7, 10));
-    let mut strangers = Strangers::default();
-    if strangers.may_begin(1, at, second) {
+    let mut strangers = UnknownProducers::default();
+    if strangers.may_start_at(1, at, second) {
         return Err("the second batch shuts out the first".to_owned());
     }
-    strangers.refused(1, at, second);
+    strangers.on_rejected(1, at, second);
     // The first one begins anyway; were it refused here, too, the second would go on waiting.
-    strangers.refused(2, at, first);
-    match strangers.may_begin(3 * LAG, at, second) {
+    strangers.on_rejected(2, at, first);
+    match strangers.may_start_at(3 * LAG, at, second) {
         true => Err("the second batch shuts out the first, later".to_owned()),
         false => Ok(()),
     }
@@ -206,7 +207,7 @@ fn late_answer() -> Result<(), String> {
         epoch: LeaderEpoch(4),
         fenced: None,
     };
-    match follower.judge(&answer, &own, |_| None) {
+    match follower.next_step(&answer, &own, |_| None) {
         Step::Again => Ok(()),
         step => Err(format!("{step:?}: records of the old leader get into the log")),
     }
@@ -236,7 +237,7 @@ fn gap_below_start() -> Result<(), String> {
         epoch: LeaderEpoch(5),
         fenced: None,
     };
-    match follower.judge(&answer, &own, |epoch| Some((epoch, Offset(300)))) {
+    match follower.next_step(&answer, &own, |epoch| Some((epoch, Offset(300)))) {
         Step::StartAt(Offset(0)) => Ok(()),
         step => Err(format!("{step:?}: 150..200 will be missing")),
     }
@@ -255,7 +256,7 @@ fn deep_cut_in_sync() -> Result<(), String> {
             ..PartitionRecord::single(1, LeaderEpoch(6))
         };
         let follower = Follower::new(2, &record, Offset(300), false);
-        if follower.may_cut_deeper() != may {
+        if follower.may_truncate_further() != may {
             return Err(format!("{record:?}: committed records will be missing"));
         }
     }
@@ -276,9 +277,9 @@ fn anew_where_it_spoke() -> Result<(), String> {
         settings: TopicSettings::default(),
         partitions: vec![record],
     };
-    let mut suspects = Suspects::default();
-    suspects.found(at, 5);
-    match suspects.begin_anew(2, &[Arc::new(topic)]).is_empty() {
+    let mut suspects = FailedReplicas::default();
+    suspects.mark_failed(at, 5);
+    match suspects.begin_resyncs(2, &[Arc::new(topic)]).is_empty() {
         true => Ok(()),
         false => Err("node 2 is taken for in sync with an empty copy".to_owned()),
     }

@@ -5,14 +5,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
-use ringfence_broker::executor;
-use ringfence_broker::metadata::embedded::Embedded;
-use ringfence_broker::metadata::etcd::{
-    Campaign, Controller, Etcd, EtcdConfig, EtcdTls, EtcdUser, Leadership, MAX_BYTES, MAX_OPERATIONS, Renewal,
+use ringfence_broker::server::store::embedded::Embedded;
+use ringfence_broker::server::store::etcd::{
+    Campaign, Controller, Etcd, Leadership, MAX_BYTES, MAX_OPERATIONS, Renewal,
 };
-use ringfence_broker::metadata::memory::Memory;
-use ringfence_broker::metadata::records::{CONTROLLER, CONTROLLER_EPOCH};
-use ringfence_broker::metadata::{Commit, ControllerEpoch, MetadataError, Transaction, Version};
+use ringfence_client::executor;
+use ringfence_core::metadata::memory::Memory;
+use ringfence_core::metadata::records::{CONTROLLER, CONTROLLER_EPOCH};
+use ringfence_core::metadata::{Commit, MetadataError, Transaction, Version};
+use ringfence_core::settings::etcd::{EtcdConfig, EtcdUser};
+use ringfence_protocol::connection::security::EtcdTls;
+use ringfence_protocol::native::ControllerEpoch;
 use ringfence_tests::conformance;
 use ringfence_tests::etcd::{Blocking, Etcd as Process};
 use ringfence_tests::process::{PATIENCE, own_address, scratch};

@@ -15,7 +15,7 @@ use kafka_protocol::messages::{
     ListOffsetsRequest, MetadataRequest, MetadataResponse,
 };
 use kafka_protocol::protocol::Request;
-use ringfence_broker::client::Credentials;
+use ringfence_client::Credentials;
 use ringfence_harness::kafka::{LATEST, text, topic_name};
 
 use super::endpoint::Endpoint;

@@ -4,7 +4,7 @@ use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Instant;
 use std::{fmt, io};
 
-use ringfence_broker::client::Credentials;
+use ringfence_client::Credentials;
 use ringfence_harness::transport::Transport;
 
 use super::stream::TIMEOUT;

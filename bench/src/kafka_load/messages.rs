@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use ringfence_engine::batch::{BatchBuilder, NewRecord, compress};
+use ringfence_engine::formats::batch::{BatchBuilder, NewRecord, compress};
 use ringfence_harness::batch::{Producer, at, i32_at, i64_at, put, seal};
 use ringfence_harness::kafka::{encode, produce_request};
 

@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::thread;
 
-use ringfence_broker::client::Credentials;
+use ringfence_client::Credentials;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::uring::{IoEvent, Reactor, RingConfig};
 use ringfence_engine::io::{ConnId, NetEvent, NetOp};

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Instant;
 
-use ringfence_broker::client::Credentials;
+use ringfence_client::Credentials;
 use ringfence_harness::transport::Transport;
 use rustls::ClientConnection;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kafka_protocol::protocol::Request;
-use ringfence_broker::client::Credentials;
+use ringfence_client::Credentials;
 use ringfence_harness::kafka::{decode, encode};
 
 use super::endpoint::Endpoint;

@@ -8,9 +8,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use ringfence_broker::native::Acks;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, ShardId};
+use ringfence_protocol::native::Acks;
 use rustix::event::{Timespec, poll};
 use rustix::io::Errno;
 use thiserror::Error;
@@ -94,7 +94,7 @@ pub enum LoadError {
     #[error("a connection of the load failed: {0}")]
     Connection(#[from] io::Error),
     #[error("the broker refused a batch for good: {0}")]
-    Refused(ringfence_broker::error::WireError),
+    Refused(ringfence_protocol::error::WireError),
     #[error("a batch was not acknowledged within {STALLED:?}")]
     Stalled,
     #[error("there is no partition to send to")]

@@ -8,16 +8,16 @@ use std::io::{self, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use ringfence_broker::error::WireError;
-use ringfence_broker::kafka;
-use ringfence_broker::kafka::records::{PartitionProduced, ProduceResponse, TopicProduced};
-use ringfence_broker::kafka::wire::Records;
-use ringfence_broker::native::{
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::{PartitionId, ShardId};
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::kafka;
+use ringfence_protocol::kafka::records::{PartitionProduced, ProduceResponse, TopicProduced};
+use ringfence_protocol::kafka::wire::Records;
+use ringfence_protocol::native::{
     Acks, Api, ClusterId, DEFAULT_MAX_FRAME, Frame, Header, HelloRequest, ProduceBatch, ProduceRequest,
     Request, Response, Role,
 };
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{PartitionId, ShardId};
 use rustix::event::{PollFd, PollFlags};
 
 /// Milliseconds after which the broker answers a batch that is still not acknowledged.
@@ -191,7 +191,7 @@ impl Wire {
                 ..TopicProduced::default()
             }],
         };
-        kafka::request(&kafka_header(self.correlation as i32), &request)
+        kafka_header(self.correlation as i32).encode_request(&request)
     }
 
     /// Hands as much to the kernel as it takes.
@@ -281,8 +281,9 @@ impl Wire {
             .pending
             .pop_front()
             .ok_or_else(|| io::Error::other("an answer too many"))?;
-        let (correlation, answer): (i32, ProduceResponse) =
-            kafka::read_answer(&kafka_header(0), &frame).map_err(io::Error::other)?;
+        let (correlation, answer): (i32, ProduceResponse) = kafka_header(0)
+            .decode_response(&frame)
+            .map_err(io::Error::other)?;
         if correlation != pending.correlation as i32 {
             return Err(io::Error::other("an answer out of order"));
         }
@@ -294,13 +295,12 @@ impl Wire {
     }
 }
 
-fn kafka_header(correlation: i32) -> kafka::Header {
+fn kafka_header(correlation: i32) -> kafka::RequestHeader {
     let api = kafka::Api::Produce;
-    kafka::Header {
-        api,
-        version: api.versions().1,
+    kafka::RequestHeader {
         correlation,
         client: Some("ringfence-bench".into()),
+        ..api.header(api.versions().1)
     }
 }
 

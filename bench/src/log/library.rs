@@ -66,7 +66,7 @@ fn mb_per_s(dir: &Path, work: &Work) -> Outcome<f64> {
         .map(|number| engine.log(number).wait())
         .collect::<Result<Vec<LogHandle>, _>>()?;
     let batch = Batch::of_values(
-        ringfence_engine::batch::records(&work.batches[0])?.filter_map(|record| record.ok()?.value),
+        ringfence_engine::formats::batch::records(&work.batches[0])?.filter_map(|record| record.ok()?.value),
     )?;
     let count = work.total as usize / batch.size();
     pin(load_core())?;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, HashMap};
 
 use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::io::scheduler::DeviceQueue;
 use ringfence_engine::io::sim::SimDisk;
 use ringfence_engine::io::{Completion, Disk, DiskOp, Done, FileId, OpId};
-use ringfence_engine::scheduler::DeviceQueue;
 use ringfence_engine::types::TopicId;
 
 use super::device::{Device, Service, Spec};

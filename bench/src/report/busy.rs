@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use ringfence_broker::native::Acks;
 use ringfence_engine::types::PartitionId;
 use ringfence_harness::members::Members;
+use ringfence_protocol::native::Acks;
 
 use crate::batches::batch;
 use crate::load::generator::{self, Load};

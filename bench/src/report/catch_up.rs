@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringfence_broker::native::Acks;
 use ringfence_engine::types::PartitionId;
 use ringfence_harness::members::Members;
 use ringfence_harness::process::wait_until;
+use ringfence_protocol::native::Acks;
 
 use super::Plan;
 use super::replication::{load, partition};

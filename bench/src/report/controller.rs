@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use ringfence_broker::client::{Client, ClientConfig, OutgoingRecord, Producer, ProducerConfig};
-use ringfence_broker::executor;
-use ringfence_broker::native::{
-    Acks, MetadataRequest, PartitionInfo, ProduceBatch, ProduceRequest, Request, Response, Scope,
-};
+use ringfence_client::{Client, ClientConfig, OutgoingRecord, Producer, ProducerConfig, executor};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_harness::members::Members;
 use ringfence_harness::native::Native;
 use ringfence_harness::process::{Broker, http_get};
+use ringfence_protocol::native::{
+    Acks, MetadataRequest, PartitionInfo, ProduceBatch, ProduceRequest, Request, Response, Scope,
+};
 
 use super::Plan;
 use super::busy::Busy;
@@ -499,7 +498,7 @@ async fn write(
     bootstrap: String,
     topic: TopicId,
     stopped: std::sync::mpsc::Receiver<()>,
-) -> Result<(Vec<f64>, usize), ringfence_broker::client::ClientError> {
+) -> Result<(Vec<f64>, usize), ringfence_client::ClientError> {
     let client = Client::connect(ClientConfig::new(&bootstrap)).await?;
     client.topic("rolling").await?;
     let config = ProducerConfig {

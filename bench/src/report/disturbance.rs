@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringfence_broker::native::{Acks, AlterTopic, Request, Response, Setting};
 use ringfence_harness::native::Native;
+use ringfence_protocol::native::{Acks, AlterTopic, Request, Response, Setting};
 
 use super::Plan;
 use super::partitions::MANY;

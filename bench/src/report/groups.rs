@@ -196,7 +196,8 @@ fn cpu_per_record(plan: &Plan, partitions: i32) -> Outcome<f64> {
         plan.scaled(20_000) as i32,
         subject.broker.cpu_time()?,
     );
-    let per_batch = ringfence_engine::batch::peek(&records).map_or(1, |header| i64::from(header.count));
+    let per_batch =
+        ringfence_engine::formats::batch::peek(&records).map_or(1, |header| i64::from(header.count));
     let mut moved = (0, 0);
     for number in 0..count {
         let request = fetch_request("t", &[moved])

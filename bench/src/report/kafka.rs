@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringfence_broker::native::Acks;
 use ringfence_harness::process::cpu_time;
+use ringfence_protocol::native::Acks;
 
 use super::Plan;
 use crate::batches::batch;

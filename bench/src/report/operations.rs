@@ -5,7 +5,7 @@ pub(super) mod dev;
 pub(super) mod quotas;
 mod steady;
 
-use ringfence_broker::client::Credentials;
+use ringfence_client::Credentials;
 use ringfence_harness::process::{Broker, Setup};
 use tempfile::TempDir;
 

@@ -4,12 +4,12 @@ use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use ringfence_broker::kafka;
-use ringfence_broker::kafka::records::{FetchRequest, PartitionWanted, TopicWanted};
-use ringfence_broker::native::Acks;
 use ringfence_engine::io::probe::raise_descriptor_limit;
 use ringfence_engine::types::PartitionId;
 use ringfence_harness::process::PATIENCE;
+use ringfence_protocol::kafka;
+use ringfence_protocol::kafka::records::{FetchRequest, FetchTopic, FetchTopicPartition};
+use ringfence_protocol::native::Acks;
 use tokio::net::TcpSocket;
 
 use super::Plan;
@@ -137,25 +137,25 @@ fn long_poll(partition: PartitionId) -> Vec<u8> {
     let request = FetchRequest {
         max_wait_ms: WAIT.as_millis() as i32,
         min_bytes: 1,
-        topics: vec![TopicWanted {
+        topics: vec![FetchTopic {
             id: partition.topic,
-            partitions: vec![PartitionWanted {
+            partitions: vec![FetchTopicPartition {
                 index: partition.index.cast_signed(),
                 max_bytes: MIB as i32,
-                ..PartitionWanted::default()
+                ..FetchTopicPartition::default()
             }],
-            ..TopicWanted::default()
+            ..FetchTopic::default()
         }],
         ..FetchRequest::default()
     };
     let api = kafka::Api::Fetch;
-    let header = kafka::Header {
-        api,
-        version: api.versions().1,
+    let header = kafka::RequestHeader {
         correlation: 1,
         client: Some("ringfence-bench".into()),
+        ..api.header(api.versions().1)
     };
-    kafka::request(&header, &request)
+    header
+        .encode_request(&request)
         .iter()
         .flat_map(|piece| piece.to_vec())
         .collect()

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use ringfence_broker::native::Acks;
+use ringfence_protocol::native::Acks;
 
 use super::Plan;
 use super::throughput::sustained;

@@ -4,12 +4,12 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use ringfence_broker::kafka::records::{FetchRequest, PartitionWanted, TopicWanted};
-use ringfence_broker::kafka::{self, Api, Header};
-use ringfence_broker::native::Acks;
-use ringfence_engine::batch;
+use ringfence_engine::formats::batch;
 use ringfence_engine::types::PartitionId;
 use ringfence_harness::native::{self, From, Native};
+use ringfence_protocol::kafka::records::{FetchRequest, FetchTopic, FetchTopicPartition};
+use ringfence_protocol::kafka::{Api, RequestHeader};
+use ringfence_protocol::native::Acks;
 
 use super::Plan;
 use crate::batches;
@@ -69,27 +69,26 @@ fn from(partition: PartitionId, offset: u64) -> From {
 const VERSION: i16 = 12;
 
 fn kafka_fetch(partition: PartitionId, offset: u64) -> Vec<u8> {
-    let header = Header {
-        api: Api::Fetch,
-        version: VERSION,
+    let header = RequestHeader {
         correlation: 7,
         client: None,
+        ..Api::Fetch.header(VERSION)
     };
     let request = FetchRequest {
         max_bytes: AT_ONCE as i32,
-        topics: vec![TopicWanted {
+        topics: vec![FetchTopic {
             name: TOPIC.to_owned(),
-            partitions: vec![PartitionWanted {
+            partitions: vec![FetchTopicPartition {
                 index: partition.index as i32,
                 offset: offset as i64,
                 max_bytes: AT_ONCE as i32,
-                ..PartitionWanted::default()
+                ..FetchTopicPartition::default()
             }],
-            ..TopicWanted::default()
+            ..FetchTopic::default()
         }],
         ..FetchRequest::default()
     };
-    let frame = kafka::request(&header, &request);
+    let frame = header.encode_request(&request);
     frame.iter().flat_map(|piece| piece.to_vec()).collect()
 }
 

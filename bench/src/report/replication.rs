@@ -8,10 +8,10 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringfence_broker::native::Acks;
 use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_harness::members::Members;
 use ringfence_harness::native::Native;
+use ringfence_protocol::native::Acks;
 
 use super::Plan;
 use crate::batches::batch;

@@ -1,14 +1,13 @@
 //! SIGKILL under load, when the journal is as full as it gets and 10,000 partitions are dirty: time until the broker is ready again.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::{Duration, SystemTime};
+use std::{fs, thread};
 
-use ringfence_broker::native::Acks;
-use ringfence_engine::snapshot::SNAPSHOT_FILES;
+use ringfence_engine::partition::snapshot::SNAPSHOT_FILES;
+use ringfence_protocol::native::Acks;
 
 use super::Plan;
 use super::partitions::MANY;

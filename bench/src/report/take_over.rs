@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use ringfence_broker::config::TopicConfig;
-use ringfence_broker::metadata::records::{
+use ringfence_core::metadata::records::{
     CONTROLLER, PartitionChunk, PartitionRecord, TopicRecord, encode, partitions_key, topic_key,
 };
-use ringfence_broker::metadata::{MetadataStore, Transaction};
+use ringfence_core::metadata::{MetadataStore, Transaction};
+use ringfence_core::settings::TopicConfig;
 use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_harness::etcd::Blocking;
 use ringfence_harness::members::Members;
@@ -150,7 +150,7 @@ fn put_topic(transaction: &mut Transaction, number: u64) {
         created_ms: 0,
     };
     let replicas = (0..3).map(|turn| 1 + ((number + turn) % 3) as u32).collect();
-    let partitions = vec![PartitionRecord::unled(replicas)];
+    let partitions = vec![PartitionRecord::without_leader(replicas)];
     transaction.put(topic_key(&format!("topic-{number}")), encode(topic));
     transaction.put(partitions_key(id, 0), encode(PartitionChunk { partitions }));
 }

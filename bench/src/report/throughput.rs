@@ -1,6 +1,6 @@
 //! Four producers at full speed, and one at a low rate.
 
-use ringfence_broker::native::Acks;
+use ringfence_protocol::native::Acks;
 
 use super::Plan;
 use crate::batches::batch;

@@ -7,10 +7,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ringfence_broker::client::{
-    Client, ClientConfig, ClientError, OutgoingRecord, Producer, ProducerConfig, Topic,
-};
-use ringfence_broker::native::Acks;
+use ringfence_client::{Client, ClientConfig, ClientError, OutgoingRecord, Producer, ProducerConfig, Topic};
+use ringfence_protocol::native::Acks;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::desk::Desk;

@@ -3,13 +3,13 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use ringfence_broker::client::{
+use ringfence_client::{
     Client, ClientConfig, ClientError, Consumer, ConsumerConfig, Fetched, StartAt, Topic,
 };
-use ringfence_broker::error::WireError;
-use ringfence_broker::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
-use ringfence_engine::batch::{self, BatchHeader};
+use ringfence_engine::formats::batch::{self, BatchHeader};
 use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
 
 use super::desk::Desk;
 use super::event::{Event, Found, Identity, Reader};

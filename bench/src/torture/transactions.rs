@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringfence_broker::client::Credentials;
-use ringfence_broker::native::BrokerInfo;
+use ringfence_client::Credentials;
 use ringfence_harness::kafka::CLIENT_ID;
 use ringfence_harness::transactions::{self, Event, Router, Workers, Workload};
+use ringfence_protocol::native::BrokerInfo;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::{spawn_blocking, spawn_local};
 

@@ -1,20 +1,20 @@
 //! `ringfence acls`: add, list and remove ACLs.
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use ringfence_core::security::Caller;
+use ringfence_protocol::acl::{
+    ALLOW, ANY, AclOperation, CLUSTER_NAME, DENY, LITERAL, PREFIXED, ResourceType, WILDCARD,
+};
+use ringfence_protocol::kafka::Api;
+use ringfence_protocol::kafka::security::{
+    AclBinding, AclFilter, CreateAclsRequest, CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse,
+    DescribeAclsResponse,
+};
+use ringfence_protocol::ordered::SharedSort;
 
 use super::Remote;
 use super::groups::printable;
 use super::output::{self, CliError, Table};
-use crate::core::security::Caller;
-use crate::ordered::SharedSort;
-use crate::protocol::acl::{
-    ALLOW, ANY, AclOperation, CLUSTER_NAME, DENY, LITERAL, PREFIXED, ResourceType, WILDCARD,
-};
-use crate::protocol::kafka::Api;
-use crate::protocol::kafka::security::{
-    AclBinding, AclFilter, CreateAclsRequest, CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse,
-    DescribeAclsResponse,
-};
 
 const VERSION: i16 = 3;
 const COLUMNS: [&str; 7] = [

@@ -1,17 +1,18 @@
 //! `ringfence config`: the settings of running brokers.
 
 use clap::{Args, Subcommand};
+use ringfence_core::settings::forecast::{Edit, meaning};
+use ringfence_core::settings::{is_alias, live};
+use ringfence_protocol::connection::spelling::suggestion;
+use ringfence_protocol::kafka::topics::SettingDescribed;
+use ringfence_protocol::ordered::SharedSort;
+use ringfence_protocol::origin::Origin;
 use serde_json::json;
 
 use super::Remote;
 use super::groups::printable;
 use super::output::{self, CliError, Done, Table, or_dash};
 use super::preview::{Endpoint, Preview, Resource, source};
-use crate::ordered::SharedSort;
-use crate::protocol::kafka::topics::SettingDescribed;
-use crate::settings::describe::Origin;
-use crate::settings::forecast::{Edit, meaning};
-use crate::settings::{is_alias, live, suggestion};
 
 const CATCH_UP_RATE: &str = "leader.replication.throttled.rate";
 
@@ -158,7 +159,7 @@ impl Target {
         }
         let mut settings = Vec::from_iter(&described);
         if let Some(key) = keys.iter().find(|key| settings.iter().all(|it| it.name != **key)) {
-            let hint = suggestion(key, crate::settings::KEYS.iter().map(|known| known.name));
+            let hint = suggestion(key, ringfence_core::settings::KEYS.iter().map(|known| known.name));
             return Err(CliError::failed(format!(
                 "unknown broker setting '{}'{hint}",
                 printable(key)

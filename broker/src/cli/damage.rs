@@ -2,13 +2,13 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use ringfence_client::{Client, ClientError};
 use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{Inspected, Inspection, Loss};
 use serde_json::{Value, json};
 
 use super::output::{CliError, Table};
-use crate::client::{Client, ClientError};
-use crate::protocol::error::WireError;
-use crate::protocol::native::{Inspected, Inspection, Loss};
 
 /// Partitions per request.
 const PARTITIONS_PER_REQUEST: usize = 5000;

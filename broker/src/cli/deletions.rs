@@ -2,13 +2,13 @@
 //!
 //! A name can be reused at once, so it may belong to a live topic and to several pending deletions.
 
+use ringfence_client::Client;
+use ringfence_core::text::joined;
+use ringfence_protocol::native::{NodeId, TopicDeletion};
 use serde_json::{Value, json};
 
 use super::cluster::REQUEST_TIMEOUT;
 use super::output::Table;
-use crate::client::Client;
-use crate::core::text::joined;
-use crate::protocol::native::{NodeId, TopicDeletion};
 
 /// All pending deletions. Only the controller knows them; if it does not respond, this warns on stderr and returns
 /// none.

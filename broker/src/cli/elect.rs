@@ -1,17 +1,16 @@
 //! `ringfence elect`: preferred and unclean leader elections.
 
 use clap::{Args, ValueEnum};
+use ringfence_client::{Client, ClientError, ClusterView, Topic};
+use ringfence_core::settings::COMMIT_RULE;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{ElectionKind, ElectionResult, NodeId, PartitionStatus};
+use ringfence_protocol::ordered::SharedSort;
 use serde_json::{Value, json};
 
-use super::Remote;
-use super::cluster;
 use super::confirmation::{Confirmation, ask};
 use super::output::{self, CliError, Table, line, or_dash};
-use crate::client::{Client, ClientError, ClusterView, Topic};
-use crate::ordered::SharedSort;
-use crate::protocol::error::WireError;
-use crate::protocol::native::{ElectionKind, ElectionResult, NodeId, PartitionStatus};
-use crate::settings::COMMIT_RULE;
+use super::{Remote, cluster};
 
 /// Elect leaders of partitions
 #[derive(Debug, Args)]

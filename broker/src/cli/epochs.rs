@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use clap::Args;
+use ringfence_core::text::joined;
+use ringfence_protocol::history::{Detail, Timeline};
+use ringfence_protocol::ordered::CollectTree;
+use ringfence_protocol::timeline::ReplicaLog;
 
 use super::Remote;
 use super::cluster::REQUEST_TIMEOUT;
 use super::damage::time;
 use super::output::{self, CliError, Table, or_dash};
-use crate::core::text::joined;
-use crate::core::timeline::{Detail, Timeline};
-use crate::ordered::CollectTree;
-use crate::protocol::timeline::ReplicaLog;
 
 /// Offsets on the axis; older ones are left to `--json`.
 const MAX_TICKS: usize = 10;

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringfence_protocol::native::{ClusterInfo, ShardStatus};
+use ringfence_protocol::ordered::{CollectTree, Tree};
+use ringfence_protocol::slow_broker::SlowBroker;
 use serde_json::{Map, Value, json};
 
 use super::output::Table;
-use crate::core::metadata::slowness::SlowBroker;
-use crate::ordered::{CollectTree, Tree};
-use crate::protocol::native::{ClusterInfo, ShardStatus};
 use crate::server::partition_state::out_of_sync;
 
 /// Under load a healthy follower always lacks the newest records, but only for a round trip or so.
@@ -105,8 +105,9 @@ pub(super) fn objects(shards: &[ShardStatus]) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use ringfence_protocol::native::{MetricValue, NodeId};
+
     use super::*;
-    use crate::protocol::native::{MetricValue, NodeId};
 
     #[test]
     fn metrics_are_aggregated_by_node() {

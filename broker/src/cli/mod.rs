@@ -50,13 +50,12 @@ use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
+use ringfence_client::{Client, ClientConfig, ClientError, Credentials, executor};
+use ringfence_core::fault::Plan;
+use ringfence_core::settings::units;
+use ringfence_protocol::kafka::RequestHeader;
+use ringfence_protocol::kafka::wire::Field;
 
-use crate::client::executor;
-use crate::client::{Client, ClientConfig, ClientError, Credentials};
-use crate::core::fault::Plan;
-use crate::protocol::kafka::RequestHeader;
-use crate::protocol::kafka::wire::Field;
-use crate::settings::units;
 use crate::version::VERSION;
 use output::CliError;
 
@@ -138,7 +137,7 @@ struct Remote {
 impl Remote {
     async fn connect(&self) -> Result<Client, ClientError> {
         Client::connect_with(
-            ClientConfig::of(crate::protocol::native::scenario::COMMANDS, &self.bootstrap),
+            ClientConfig::of(ringfence_protocol::native::scenario::COMMANDS, &self.bootstrap),
             self.command_config.clone().unwrap_or_default(),
         )
         .await
@@ -241,7 +240,7 @@ fn on_runtime(command: impl Future<Output = Result<(), CliError>>) -> Result<(),
 /// Reads a file with a fault plan.
 fn read_plan(path: &Path) -> Result<Plan, CliError> {
     let name = path.display();
-    let text = crate::settings::text::read(path)
+    let text = ringfence_protocol::connection::text::read(path)
         .map_err(|error| CliError::failed(format!("cannot read the fault plan {name}: {error}")))?;
     Plan::from_toml(&text)
         .map_err(|error| CliError::failed(format!("{name}: {error}; see `ringfence fault add --help`")))

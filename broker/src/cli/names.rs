@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
+use ringfence_protocol::topic_name::{check_topic_name, is_internal_topic};
 
 use super::groups::printable;
 use super::output::{self, CliError, Done};
-use crate::settings::{check_topic_name, is_internal_topic};
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]

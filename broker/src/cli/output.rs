@@ -3,9 +3,8 @@
 use std::fmt::Write as _;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 
+use ringfence_client::ClientError;
 use serde::Serialize;
-
-use crate::client::ClientError;
 
 /// One long name, which a client may choose, does not widen all rows.
 const MAX_COLUMN_WIDTH: usize = 255;

@@ -7,14 +7,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::{Args, Parser};
+use ringfence_core::settings::{Config, Layer};
+use ringfence_protocol::native::cause::RefusalCause;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::output::CliError;
 use super::serve::{Serve, read_settings};
-use crate::protocol::native::cause::RefusalCause;
 use crate::server::http::Standby;
 use crate::server::tls::Gateway;
-use crate::settings::{Config, Layer};
 
 const RACK: &str = "RINGFENCE_BROKER_RACK";
 const DECOMMISSIONED: &str =

@@ -2,10 +2,10 @@
 
 use std::str::FromStr;
 
+use ringfence_client::{Client, ClientError, StartAt};
 use ringfence_engine::types::{Offset, PartitionId};
 
 use crate::cli::timestamp;
-use crate::client::{Client, ClientError, StartAt};
 
 /// From here on a number could be a date such as 20261201, or seconds or milliseconds since 1970.
 pub(super) const LEAST_NUMERIC_TIME: i64 = 19_700_101;

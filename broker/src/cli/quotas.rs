@@ -1,19 +1,19 @@
 //! `ringfence quotas`: limits on the bytes and the request time of clients.
 
 use clap::{ArgGroup, Args, Subcommand};
+use ringfence_core::quota::Resource;
+use ringfence_core::settings::units::{percent, rate};
+use ringfence_protocol::kafka::Api;
+use ringfence_protocol::kafka::security::{
+    AlterQuotasRequest, AlterQuotasResponse, DescribeQuotasRequest, DescribeQuotasResponse, EntityPart,
+    QuotaChange, QuotaEntry, QuotaOperation,
+};
+use ringfence_protocol::ordered::SharedSort;
 use serde_json::{Map, json};
 
 use super::Remote;
 use super::groups::printable;
 use super::output::{self, CliError, Table, line, or_dash};
-use crate::core::quota::Resource;
-use crate::ordered::SharedSort;
-use crate::protocol::kafka::Api;
-use crate::protocol::kafka::security::{
-    AlterQuotasRequest, AlterQuotasResponse, DescribeQuotasRequest, DescribeQuotasResponse, EntityPart,
-    QuotaChange, QuotaEntry, QuotaOperation,
-};
-use crate::settings::units::{percent, rate};
 
 const ENTITY_TYPES: [&str; 2] = ["user", "client-id"];
 

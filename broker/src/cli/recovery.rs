@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
+use ringfence_client::Client;
+use ringfence_core::health::{Held, Target};
+use ringfence_core::settings::forecast::{Edit, meaning};
+use ringfence_core::settings::held::{CONFIRM, DISCARD, HeldChange};
+use ringfence_core::settings::{agreement, tier, units};
 use ringfence_engine::types::TopicId;
+use ringfence_protocol::native::held::HeldDefaults;
 use serde_json::json;
 
 use super::Remote;
 use super::confirmation::Confirmation;
 use super::output::{CliError, Done, Table};
 use super::preview::{Endpoint, Plan, Resource};
-use crate::client::Client;
-use crate::core::health::{Held, Target};
-use crate::protocol::native::held::HeldDefaults;
-use crate::settings::forecast::{Edit, meaning};
-use crate::settings::held::{CONFIRM, DISCARD, HeldChange};
-use crate::settings::{agreement, tier, units};
 
 /// A broker that takes longer counts as down.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(5);

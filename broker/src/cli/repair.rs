@@ -8,15 +8,15 @@ mod transactions;
 use std::ops::Range;
 
 use clap::{ArgGroup, Args};
+use ringfence_client::{Client, ClientError};
 use ringfence_engine::types::Offset;
+use ringfence_protocol::native::{LossReport, Neighbour, NodeId, RepairCommand, RepairKind, Repaired};
 use serde_json::{Value, json};
 
 use super::Remote;
 use super::confirmation::{Confirmation, ask};
 use super::damage::{loss_object, time};
 use super::output::{self, CliError, line};
-use crate::client::{Client, ClientError};
-use crate::protocol::native::{LossReport, Neighbour, NodeId, RepairCommand, RepairKind, Repaired};
 use survey::Survey;
 
 /// Report lost records of a partition, and give them up so that clients can continue

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
+use ringfence_client::{Client, ClientError};
+use ringfence_protocol::native::{Inspected, Inspection};
 use serde_json::json;
 
 use super::Remote;
 use super::damage::{self, Named};
 use super::output::{self, CliError, line};
-use crate::client::{Client, ClientError};
-use crate::protocol::native::{Inspected, Inspection};
 
 /// Poll intervals: short at first, for small topics.
 const PAUSES: [Duration; 4] = [

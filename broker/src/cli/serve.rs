@@ -5,18 +5,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
+use ringfence_core::fault::Plan;
+use ringfence_core::settings::log_levels::LogLevels;
+use ringfence_core::settings::{Config, ConfigError, KEYS, Layer, MetadataChoice, Source};
 use ringfence_engine::io::probe::{self, Finding};
 use tracing_subscriber::EnvFilter;
 
 use super::log_writer::LogWriter;
 use super::output::CliError;
 use super::read_plan;
-use crate::core::fault::Plan;
 use crate::server::control::settings::Host;
 use crate::server::datadir::DataDirError;
 use crate::server::runtime::{self, ServeError};
-use crate::settings::log_levels::LogLevels;
-use crate::settings::{Config, ConfigError, KEYS, Layer, MetadataChoice, Source};
 
 /// Run a broker until SIGTERM or SIGINT; SIGHUP rereads its configuration file
 #[derive(Debug, Args)]

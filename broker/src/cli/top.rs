@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use indicatif::HumanBytes;
+use ringfence_client::{Client, ClientError};
+use ringfence_protocol::native::traffic::{
+    MAX_ROWS, Row, ShardActivity, Sort, Source, Traffic, TrafficRequest, Usage,
+};
 use serde_json::json;
 
 use super::Remote;
 use super::cluster::{REQUEST_TIMEOUT, redraw};
 use super::groups::printable;
 use super::output::{self, CliError, Table, or_dash};
-use crate::client::{Client, ClientError};
-use crate::protocol::native::traffic::{
-    MAX_ROWS, Row, ShardActivity, Sort, Source, Traffic, TrafficRequest, Usage,
-};
 
 const REFRESH: Duration = Duration::from_secs(2);
 const MAX_NAME_CHARS: usize = 60;

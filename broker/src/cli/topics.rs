@@ -3,7 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
+use ringfence_client::{Client, ClientError, ClusterView, NewTopic};
+use ringfence_core::settings::MAX_MESSAGE_BYTES;
+use ringfence_core::settings::forecast::{Edit, Forecast};
+use ringfence_core::text::joined;
+use ringfence_core::tier::Usage;
 use ringfence_engine::types::TopicId;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::kafka::topics::SettingDescribed;
+use ringfence_protocol::native::{
+    Inspected, Inspection, NodeId, PartitionInfo, PartitionStatus, TopicDeletion, TopicDescription,
+    TopicListed, TopicSetting,
+};
+use ringfence_protocol::ordered::CollectTree;
 use serde_json::{Value, json};
 
 use super::cluster::{self, state};
@@ -13,18 +25,6 @@ use super::names::{TopicNames, for_each};
 use super::output::{CliError, Done, Table, line, or_dash};
 use super::preview::{Endpoint, Preview, Resource, confirm_deletion, source};
 use super::{Remote, deletions, key_value, output};
-use crate::client::{Client, ClientError, ClusterView, NewTopic};
-use crate::core::text::joined;
-use crate::core::tier::Usage;
-use crate::ordered::CollectTree;
-use crate::protocol::error::WireError;
-use crate::protocol::kafka::topics::SettingDescribed;
-use crate::protocol::native::{
-    Inspected, Inspection, NodeId, PartitionInfo, PartitionStatus, TopicDeletion, TopicDescription,
-    TopicListed, TopicSetting,
-};
-use crate::settings::MAX_MESSAGE_BYTES;
-use crate::settings::forecast::{Edit, Forecast};
 
 /// Create, list, describe, change, trim, delete and restore topics
 #[derive(Debug, Args)]

@@ -1,18 +1,18 @@
 //! `ringfence transactions`: transactional ids and their open transactions.
 
 use clap::{Args, Subcommand};
+use ringfence_client::groups::{GroupClient, ONGOING, only_open};
+use ringfence_core::text::joined;
+use ringfence_protocol::group_error::GroupError;
+use ringfence_protocol::kafka::transactions::{
+    DescribedTransaction, ListTransactionsRequest, ListedTransaction,
+};
 use serde_json::json;
 
 use super::Remote;
 use super::damage::time;
 use super::groups::{connect, printable};
 use super::output::{self, CliError, Table};
-use crate::client::groups::{GroupClient, ONGOING, only_open};
-use crate::core::text::joined;
-use crate::protocol::group_error::GroupError;
-use crate::protocol::kafka::transactions::{
-    DescribedTransaction, ListTransactionsRequest, ListedTransaction,
-};
 
 /// List, describe and abort transactions
 #[derive(Debug, Args)]

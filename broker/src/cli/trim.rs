@@ -3,8 +3,13 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use ringfence_client::{Client, ClientError, Lookups, StartAt};
+use ringfence_core::settings::tier;
+use ringfence_core::tier::Usage;
 use ringfence_engine::limits::MIN_FREED_BYTES;
 use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_protocol::native::TopicDescription;
+use ringfence_protocol::topic_name::is_internal_topic;
 use serde_json::json;
 
 use super::Remote;
@@ -14,10 +19,6 @@ use super::names::TopicName;
 use super::output::{self, CliError, Table, or_dash};
 use super::position::Position;
 use super::preview::{grace_note, has_flag, is_protected};
-use crate::client::{Client, ClientError, Lookups, StartAt};
-use crate::core::tier::Usage;
-use crate::protocol::native::TopicDescription;
-use crate::settings::{is_internal_topic, tier};
 
 /// Delete the records before an offset or a time
 #[derive(Debug, Args)]

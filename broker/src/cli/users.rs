@@ -3,21 +3,21 @@
 use std::io::IsTerminal;
 
 use clap::{Args, Subcommand};
+use ringfence_protocol::connection::text;
+use ringfence_protocol::kafka::Api;
+use ringfence_protocol::kafka::security::{
+    AlterUsersRequest, AlterUsersResponse, CredentialDeletion, CredentialUpsertion, DescribeUsersRequest,
+    DescribeUsersResponse, DescribedUser,
+};
+use ringfence_protocol::kafka::wire::Blob;
+use ringfence_protocol::sasl::{Hash, Mechanism};
+use ringfence_protocol::scram::{self, ITERATIONS};
 use serde_json::json;
 use zeroize::Zeroizing;
 
 use super::Remote;
 use super::groups::printable;
 use super::output::{self, CliError, Table};
-use crate::core::security::sasl::Mechanism;
-use crate::core::security::scram::{self, Hash, ITERATIONS};
-use crate::protocol::kafka::Api;
-use crate::protocol::kafka::security::{
-    AlterUsersRequest, AlterUsersResponse, CredentialDeletion, CredentialUpsertion, DescribeUsersRequest,
-    DescribeUsersResponse, DescribedUser,
-};
-use crate::protocol::kafka::wire::Blob;
-use crate::settings::text;
 
 const NOT_FOUND: i16 = 91;
 const DUPLICATE: i16 = 92;

@@ -3,7 +3,7 @@
 pub(crate) mod bucket;
 mod console;
 pub(crate) mod control;
-pub(crate) mod datadir;
+pub mod datadir;
 pub(crate) mod http;
 pub(crate) mod oauth;
 pub(crate) mod partition_state;
@@ -14,5 +14,5 @@ pub(crate) mod scenarios;
 pub(crate) mod secrets;
 pub(crate) mod sizing;
 pub(crate) mod socket_buffers;
-pub(crate) mod store;
+pub mod store;
 pub(crate) mod tls;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::core::metadata::records::awaited_replicas;
-use crate::core::text::joined;
-use crate::ordered::Tree;
-use crate::protocol::native::{NodeId, PartitionStatus};
+use ringfence_core::metadata::records::awaited_replicas;
+use ringfence_core::text::joined;
+use ringfence_protocol::native::{NodeId, PartitionStatus};
+use ringfence_protocol::ordered::Tree;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum State {

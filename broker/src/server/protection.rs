@@ -1,12 +1,13 @@
-//! Stores the [protection](crate::settings::protection) of a broker's last start, and refuses a start that has lost it.
+//! Stores the [protection](ringfence_core::settings::protection) of a broker's last start, and refuses a start that has lost it.
 
 use std::path::{Path, PathBuf};
 
+use ringfence_core::metadata::records::{decode, encode};
+use ringfence_core::security::SecurityState;
+use ringfence_core::settings::Config;
+use ringfence_core::settings::protection::Protection;
+
 use super::datadir::{read_if_present, replace};
-use crate::core::metadata::records::{decode, encode};
-use crate::core::security::SecurityState;
-use crate::settings::Config;
-use crate::settings::protection::Protection;
 
 const FILE: &str = "protection.json";
 

@@ -1,36 +1,36 @@
 //! `serve --recover-metadata`: rebuilds the metadata of this directory's cluster in an empty etcd.
 //!
-//! The controller merges the brokers' [copies](crate::core::metadata::copy), as after a restore. If the directory has no
+//! The controller merges the brokers' [copies](ringfence_core::metadata::copy), as after a restore. If the directory has no
 //! copy, this module builds one: from the local topics of a single node, or else from the logs.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use ringfence_engine::epochs::decode_checkpoint;
+use ringfence_core::controller::restored::LEADER_EPOCH_STEP;
+use ringfence_core::coordinator;
+use ringfence_core::metadata::boot::Boot;
+use ringfence_core::metadata::catalog::Catalog;
+use ringfence_core::metadata::copy::{Head, MetadataCopy};
+use ringfence_core::metadata::records::{FOLLOWED, PARTITIONS, PartitionRecord, TOPICS};
+use ringfence_core::metadata::stamp::Stamp;
+use ringfence_core::metadata::topic::Topic;
+use ringfence_core::metadata::{MetadataStore, Transaction};
+use ringfence_core::security::registry;
+use ringfence_core::settings::etcd::EtcdConfig;
+use ringfence_core::settings::tier::CopyTag;
+use ringfence_core::settings::{Config, TopicConfig, TopicSettings};
+use ringfence_engine::formats::epochs::decode_checkpoint;
+use ringfence_engine::formats::meta::PartitionMeta;
 use ringfence_engine::io::uring::now;
-use ringfence_engine::meta::PartitionMeta;
 use ringfence_engine::names::LOGS;
 use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
+use ringfence_protocol::native::ClusterId;
 
 use super::control::entry::{OnEmptyEtcd, create_or_join_cluster, other_cluster};
 use super::datadir::{if_present, read_if_present};
 use super::runtime::ServeError;
-use crate::core::controller::restored::LEADER_EPOCH_STEP;
-use crate::core::coordinator;
-use crate::core::metadata::boot::Boot;
-use crate::core::metadata::catalog::Catalog;
-use crate::core::metadata::copy::{Head, MetadataCopy};
-use crate::core::metadata::records::{FOLLOWED, PARTITIONS, PartitionRecord, TOPICS};
-use crate::core::metadata::stamp::Stamp;
-use crate::core::metadata::topic::Topic;
-use crate::core::metadata::{MetadataStore, Transaction};
-use crate::core::security::registry;
-use crate::protocol::native::ClusterId;
 use crate::server::store::embedded::Embedded;
-use crate::settings::etcd::EtcdConfig;
-use crate::settings::tier::CopyTag;
-use crate::settings::{Config, TopicConfig, TopicSettings};
 
 /// Refuses to serve a member's directory as a single node, which would look empty and acknowledge records that the cluster never gets.
 pub(crate) fn refuse_member(data: &Path, store: &Embedded) -> Result<(), ServeError> {
@@ -146,7 +146,7 @@ fn import_logs(logs: &Path, node: u32, stamp: Stamp) -> Result<Transaction, Serv
 fn found_topic(id: TopicId, meta: Option<Vec<u8>>) -> Topic {
     let meta = meta.and_then(|file| PartitionMeta::decode(&file).ok());
     let name = meta.map_or_else(|| format!("recovered-{id}"), |meta| meta.topic_name);
-    let (settings, partitions) = match crate::settings::is_internal_topic(&name) {
+    let (settings, partitions) = match ringfence_protocol::topic_name::is_internal_topic(&name) {
         true => (&coordinator::topic::SETTINGS[..], coordinator::topic::PARTITIONS),
         false => (&[("retention.ms", "-1"), ("retention.bytes", "-1")][..], 0),
     };

@@ -3,10 +3,9 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use ringfence_core::settings::Layer;
 use rustix::fs::Mode;
 use rustix::process::umask;
-
-use crate::settings::Layer;
 
 /// What 640 and 750 leave out.
 const PRIVATE_MASK: u32 = 0o027;
@@ -47,7 +46,7 @@ pub(crate) fn check_configuration(path: &Path, layer: &Layer) {
     if let Some((key, _)) = layer
         .entries
         .iter()
-        .find(|(key, _)| key.ends_with(".password") || key == crate::settings::tier::OPTIONS)
+        .find(|(key, _)| key.ends_with(".password") || key == ringfence_core::settings::tier::OPTIONS)
     {
         check_file(path, key);
     }

@@ -3,9 +3,8 @@
 use std::os::fd::AsFd;
 use std::sync::Once;
 
+use ringfence_core::settings::BrokerSettings;
 use socket2::SockRef;
-
-use crate::settings::BrokerSettings;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct SocketBuffers {

@@ -18,7 +18,7 @@ mod dense;
 pub(crate) mod empty;
 mod encoder;
 pub(crate) mod filter;
-pub(crate) mod marker;
+pub mod marker;
 pub(crate) mod pieces;
 pub(crate) mod recompress;
 mod records;

@@ -7,5 +7,5 @@ pub mod epochs;
 pub mod index;
 pub mod meta;
 pub mod producers;
-pub(crate) mod remote_span;
-pub(crate) mod transactions;
+pub mod remote_span;
+pub mod transactions;

@@ -19,7 +19,7 @@ use crate::io::buf::BufSlice;
 use crate::io::scheduler::DeviceQueue;
 use crate::io::{DiskOp, FileId, OpId};
 use crate::journal::{
-    Body, Directory, FRAME_HEADER_BYTES, FileHeader, FrameStamp, Group, Limits, Record, RedoRecord,
+    Body, Directory, FRAME_HEADER_BYTES, FileHeader, FrameStamp, Group, Limits, RedoRecord,
 };
 use crate::limits::MAX_FRAMES_IN_FLIGHT;
 use crate::types::LogNo;
@@ -385,10 +385,6 @@ impl Commit {
     }
 
     /// Adds a record to the group.
-    pub fn push(&mut self, now: Now, record: Record, body: Body, effect: Effect) {
-        self.push_record(now, record.into(), body, effect);
-    }
-
     pub(crate) fn push_record(&mut self, now: Now, record: RedoRecord, body: Body, effect: Effect) {
         self.push_pieces(now, record, body.into_pieces(), effect);
     }

@@ -7,7 +7,6 @@
 
 mod group;
 mod record;
-mod released;
 pub(crate) mod watermarks;
 mod writer;
 
@@ -20,9 +19,9 @@ use crate::formats::codec::{Put, Reader};
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::limits::{BLOCK, FORMAT_VERSION};
 use crate::types::{Lsn, Offset, PartitionId, Pos, Term};
+pub use group::encode_frame;
 pub(crate) use group::{Group, Limits, body_room};
 pub use record::RedoRecord;
-pub use released::{Record, encode_frame, frame_len};
 
 const FILE_MAGIC: u32 = u32::from_le_bytes(*b"RFJH");
 const FRAME_MAGIC: u32 = u32::from_le_bytes(*b"RFJF");

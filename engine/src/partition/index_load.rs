@@ -592,7 +592,7 @@ pub(crate) fn gap_after(log: &Log, base: Offset) -> Option<Damage> {
 
 /// The largest timestamp of a segment whose index is loaded.
 #[must_use]
-pub fn newest_time(index: &IndexState) -> Option<i64> {
+pub(crate) fn newest_time(index: &IndexState) -> Option<i64> {
     match index {
         IndexState::Ready(builder) => Some(builder.max_timestamp()),
         IndexState::Unloaded | IndexState::Loading(_) => None,
@@ -601,6 +601,6 @@ pub fn newest_time(index: &IndexState) -> Option<i64> {
 
 /// An empty index for a new segment.
 #[must_use]
-pub fn empty_index(key: SegmentKey) -> IndexState {
+pub(crate) fn empty_index(key: SegmentKey) -> IndexState {
     IndexState::Ready(IndexBuilder::resume(SegmentIndex::new(key)))
 }

@@ -3,7 +3,7 @@
 pub(crate) mod append;
 pub(crate) mod append_times;
 pub(crate) mod checks;
-pub(crate) mod compaction;
+pub mod compaction;
 pub mod damage;
 pub(crate) mod deleted_prefix;
 pub(crate) mod excerpt;
@@ -13,7 +13,7 @@ pub(crate) mod index_load;
 pub mod log;
 pub(crate) mod old_epochs;
 pub(crate) mod producer_rebuild;
-pub(crate) mod repair;
+pub mod repair;
 pub(crate) mod requests;
 pub(crate) mod returned;
 mod salvage;

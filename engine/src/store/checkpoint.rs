@@ -43,7 +43,7 @@ const SNAPSHOT_WEIGHT: u64 = 16;
 
 /// The phase of a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Phase {
+pub(crate) enum Phase {
     /// No checkpoint is running.
     Idle,
     /// Entries are being captured; `next` is the next partition.
@@ -78,7 +78,7 @@ impl Phase {
 
 /// Checkpoints of one shard.
 #[derive(Debug)]
-pub struct Checkpointer {
+pub(crate) struct Checkpointer {
     files: [FileId; SNAPSHOT_FILES.len()],
     /// Bytes allocated in each file.
     allocated: [u64; SNAPSHOT_FILES.len()],
@@ -142,7 +142,7 @@ pub struct Checkpointer {
 impl Checkpointer {
     /// Continues after recovery: `newer` is the index of the file with the newest valid snapshot.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         files: [FileId; SNAPSHOT_FILES.len()],
         allocated: [u64; SNAPSHOT_FILES.len()],
         newer: usize,
@@ -280,13 +280,13 @@ impl Checkpointer {
 
     /// Whether the last checkpoint was abandoned because the disk was full.
     #[must_use]
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.full
     }
 
     /// The current phase.
     #[must_use]
-    pub fn phase(&self) -> Phase {
+    pub(crate) fn phase(&self) -> Phase {
         self.phase
     }
 
@@ -310,13 +310,13 @@ impl Checkpointer {
     /// Checkpoints completed in this run. A record is below both snapshots once two checkpoints that began after it
     /// have completed.
     #[must_use]
-    pub fn completed(&self) -> u64 {
+    pub(crate) fn completed(&self) -> u64 {
         self.completed
     }
 
     /// Checkpoints begun in this run.
     #[must_use]
-    pub fn begun(&self) -> u64 {
+    pub(crate) fn begun(&self) -> u64 {
         self.completed + u64::from(self.phase != Phase::Idle)
     }
 

@@ -27,7 +27,7 @@
 pub(crate) mod allocation;
 pub(crate) mod append;
 pub(crate) mod checkpoint;
-pub(crate) mod compaction;
+pub mod compaction;
 mod damage;
 mod deletion;
 mod descriptors;
@@ -47,12 +47,12 @@ mod segment_files;
 pub(crate) mod shortage;
 pub(crate) mod shutdown;
 pub(crate) mod small_files;
-pub(crate) mod stall;
+pub mod stall;
 mod time;
 pub(crate) mod truncate;
 #[doc(hidden)]
 pub mod upkeep;
-pub(crate) mod validation;
+pub mod validation;
 pub(crate) mod view;
 mod watermarks;
 pub(crate) mod writeback;

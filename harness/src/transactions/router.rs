@@ -8,7 +8,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{FindCoordinatorRequest, MetadataRequest};
 use kafka_protocol::protocol::Request;
-use ringfence_broker::client::Credentials;
+use ringfence_client::Credentials;
 
 use crate::kafka::{Client, text, topic_name};
 use crate::process::{Broker, PATIENCE};

@@ -14,11 +14,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use clap::Parser;
 use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
-use ringfence_broker::client::{
+use ringfence_client::{
     Client, ClientConfig, Consumer, ConsumerConfig, Delivery, NewTopic, OutgoingRecord, Producer,
-    ProducerConfig, StartAt, Topic,
+    ProducerConfig, StartAt, Topic, executor,
 };
-use ringfence_broker::executor;
 use ringfence_tests::process::{Broker, Setup, scratch};
 
 const TOPIC: &str = "demo";

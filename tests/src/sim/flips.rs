@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use ringfence_engine::batch::TimestampType;
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::error::ReadError;
+use ringfence_engine::formats::batch::TimestampType;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::sim::{Crash, SimConfig, SimDisk};
 use ringfence_engine::journal::{FileHeader, Frame, FrameHeader, RedoRecord};

@@ -534,7 +534,7 @@ fn explains_gaps(state: &State, seen: &Observed) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use ringfence_engine::batch::TimestampType;
+    use ringfence_engine::formats::batch::TimestampType;
     use ringfence_engine::types::TopicId;
 
     use super::*;

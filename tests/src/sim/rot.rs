@@ -2,7 +2,7 @@
 
 use ringfence_engine::io::sim::{Rng, SimDisk};
 use ringfence_engine::journal::{FileHeader, Frame, FrameHeader, RedoRecord};
-use ringfence_engine::snapshot::SnapshotHeader;
+use ringfence_engine::partition::snapshot::SnapshotHeader;
 
 /// The target of a bit flip.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

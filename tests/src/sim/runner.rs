@@ -596,7 +596,7 @@ impl Runner {
                 Ok(mut node) => {
                     // Like `is_spread`, this takes no random number.
                     if self.plan.seed % 64 >= 32 && self.plan.script.is_none() {
-                        let device = ringfence_engine::scheduler::DeviceQueue::default();
+                        let device = ringfence_engine::io::scheduler::DeviceQueue::default();
                         device.set_small_writes_per_second(2_000);
                         node.call_all(|store, _, _| {
                             store.share_device(device.clone());

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use ringfence_engine::batch::TimestampType;
 use ringfence_engine::config::StoreConfig;
+use ringfence_engine::formats::batch::TimestampType;
 use ringfence_engine::io::sim::{Crash, When};
 use ringfence_engine::store::LogSettings;
 use ringfence_engine::types::ShardId;

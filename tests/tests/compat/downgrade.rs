@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use ringfence_broker::metadata::MetadataStore;
+use ringfence_core::metadata::MetadataStore;
 use ringfence_engine::types::PartitionId;
 use ringfence_harness::certificates::Authority;
 use ringfence_harness::etcd::Blocking;

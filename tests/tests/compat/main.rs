@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 use kafka_protocol::messages::FindCoordinatorRequest;
-use ringfence_broker::native::TIMESTAMP_EARLIEST;
 use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_harness::certificates::Authority;
 use ringfence_harness::cleaned::{self, CleanedTopic};
 use ringfence_harness::keyed::{self, Keyed};
 use ringfence_harness::security::Identity;
+use ringfence_protocol::native::TIMESTAMP_EARLIEST;
 use ringfence_tests::batch::{self, Producer};
 use ringfence_tests::kafka::{Client, text};
 use ringfence_tests::members::Members;

@@ -9,8 +9,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ringfence_broker::native::TIMESTAMP_EARLIEST;
 use ringfence_harness::transactions::{Producer, Protocol, Router};
+use ringfence_protocol::native::TIMESTAMP_EARLIEST;
 use ringfence_tests::members::Members;
 use ringfence_tests::process::{Broker, Setup, program, scratch, wait_until};
 use ringfence_tests::share::{self, ShareConsumer};

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use ringfence_broker::config::TopicSettings;
+use ringfence_core::settings::TopicSettings;
 
 use crate::repository;
 

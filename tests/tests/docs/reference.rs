@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use ringfence_broker::config::{KEYS, TopicSettings};
+use ringfence_core::settings::{KEYS, TopicSettings};
 use ringfence_tests::members::Members;
 use ringfence_tests::process::wait_until;
 

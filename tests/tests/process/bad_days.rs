@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use ringfence_engine::meta::{COPY_AT, META_BYTES};
+use ringfence_engine::formats::meta::{COPY_AT, META_BYTES};
 use ringfence_tests::process::{Setup, is_root, program, scratch, skip};
 use tempfile::TempDir;
 

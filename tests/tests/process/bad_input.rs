@@ -5,9 +5,9 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use ringfence_broker::error::WireError;
-use ringfence_broker::native::{Acks, Api, HEADER, PREFIX, Request, Response};
 use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{Acks, Api, HEADER, PREFIX, Request, Response};
 use ringfence_tests::batch::{self, at};
 use ringfence_tests::native::{self, From, Native};
 
@@ -49,7 +49,7 @@ impl Witness {
     fn is_unchanged(&mut self) {
         let mut native = self.fixture.connect();
         assert_eq!(values(&mut native, self.partition), [b"first"]);
-        let latest = native.offset_at(self.partition, ringfence_broker::native::TIMESTAMP_LATEST);
+        let latest = native.offset_at(self.partition, ringfence_protocol::native::TIMESTAMP_LATEST);
         assert_eq!(latest.offset.map(|offset| offset.0), Some(1));
     }
 
@@ -75,7 +75,7 @@ fn assert_rejected(stream: &mut TcpStream) {
         Err(error) => panic!("not closed: {error}"),
     }
     if answer.len() >= HEADER {
-        let refused = ringfence_broker::native::FLAG_REFUSED.to_le_bytes()[0];
+        let refused = ringfence_protocol::native::FLAG_REFUSED.to_le_bytes()[0];
         assert_ne!(
             answer[6] & refused,
             0,

@@ -3,8 +3,8 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use kafka_protocol::messages::ProduceRequest;
-use ringfence_broker::error::WireError;
-use ringfence_engine::batch::{BatchBuilder, HEADER_BYTES, NewRecord, compress};
+use ringfence_engine::formats::batch::{BatchBuilder, HEADER_BYTES, NewRecord, compress};
+use ringfence_protocol::error::WireError;
 use ringfence_tests::batch::{self, Producer, at};
 use ringfence_tests::kafka::{Client, EARLIEST, LATEST, PRODUCE_VERSION, produce_request};
 use ringfence_tests::process::wait_until;
@@ -254,7 +254,7 @@ fn a_topic_stores_its_own_codec() {
         assert_eq!(batches.len(), 5, "{name}");
         for bytes in batches {
             assert_eq!(bytes[at::ATTRIBUTES + 1], codec, "{name}");
-            let opened = ringfence_engine::batch::plain(bytes, 1000).expect("a valid batch");
+            let opened = ringfence_engine::formats::batch::plain(bytes, 1000).expect("a valid batch");
             assert_eq!(opened[HEADER_BYTES..], from_producer(0, 0)[HEADER_BYTES..]);
         }
         let settings = fixture.broker.cli(&["topics", "describe", name], b"").stdout;

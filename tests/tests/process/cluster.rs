@@ -6,18 +6,18 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringfence_broker::error::WireError;
-use ringfence_broker::kafka::Api;
-use ringfence_broker::kafka::offsets::TopicIndexes;
-use ringfence_broker::kafka::replicas::{
+use ringfence_engine::types::Offset;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::kafka::Api;
+use ringfence_protocol::kafka::offsets::TopicIndexes;
+use ringfence_protocol::kafka::replicas::{
     AlterReassignmentsRequest, AlterReassignmentsResponse, ElectLeadersRequest, ElectLeadersResponse,
     ListReassignmentsRequest, ListReassignmentsResponse, PartitionToMove, TopicToMove,
 };
-use ringfence_broker::kafka::topics::{
+use ringfence_protocol::kafka::topics::{
     AlterConfigsResponse, IncrementalAlterConfigsRequest, ResourceToAlter, SettingChange,
 };
-use ringfence_broker::native::{RecordsCut, Request, Response, TIMESTAMP_EARLIEST};
-use ringfence_engine::types::Offset;
+use ringfence_protocol::native::{RecordDeletion, Request, Response, TIMESTAMP_EARLIEST};
 use ringfence_tests::batch;
 use ringfence_tests::etcd::Etcd;
 use ringfence_tests::load::Load;
@@ -105,7 +105,7 @@ fn a_replica_that_was_offline_too_long_resyncs() {
     cluster.produce(leader, "short", 100..500);
     let address = cluster.node(leader).setup.native;
     let mut native = Native::connect(address, Some(0)).expect("the leader takes connections");
-    let all = RecordsCut {
+    let all = RecordDeletion {
         partition: p,
         before: None,
     };

@@ -1,6 +1,6 @@
 //! Which configuration files are accepted, and what `doctor` says of them.
 
-use ringfence_broker::config::{Config, KEYS, Layer};
+use ringfence_core::settings::{Config, KEYS, Layer};
 use ringfence_harness::process::{cli, program, scratch};
 
 fn read(key: &str, value: &str) -> Result<Config, String> {

@@ -4,8 +4,8 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::process::Command;
 
-use ringfence_broker::native::{Acks, TIMESTAMP_LATEST};
 use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_protocol::native::{Acks, TIMESTAMP_LATEST};
 use ringfence_tests::native::{self, Native};
 use ringfence_tests::process::wait_until;
 

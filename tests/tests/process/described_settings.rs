@@ -2,9 +2,10 @@
 
 use kafka_protocol::messages::alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
-use kafka_protocol::messages::incremental_alter_configs_request as incremental;
-use kafka_protocol::messages::{AlterConfigsRequest, DescribeConfigsRequest};
-use ringfence_broker::config::{Config, KEYS, Layer};
+use kafka_protocol::messages::{
+    AlterConfigsRequest, DescribeConfigsRequest, incremental_alter_configs_request as incremental,
+};
+use ringfence_core::settings::{Config, KEYS, Layer};
 use ringfence_harness::kafka::{Client, text};
 use ringfence_harness::members::Members;
 use ringfence_harness::process::{Broker, free_address, wait_until};
@@ -268,7 +269,8 @@ fn kafkas_lists_and_limits_take_effect() {
     }
 
     let produce = |batch: &[u8]| connect(&f.broker).produce("t", 0, batch).error_code;
-    let gzip = |bytes| ringfence_engine::batch::compress(&plain(&[&vec![7; bytes]]), 1).expect("a batch");
+    let gzip =
+        |bytes| ringfence_engine::formats::batch::compress(&plain(&[&vec![7; bytes]]), 1).expect("a batch");
     change(
         &f.broker,
         ALL_BROKERS,

@@ -8,7 +8,7 @@ mod restore;
 mod store;
 
 use etcd_client::{Client, ConnectOptions, Permission};
-use ringfence_broker::executor;
+use ringfence_client::executor;
 use ringfence_tests::etcd::{Etcd, UNSYNCED};
 use ringfence_tests::process::{PATIENCE, Setup, scratch};
 

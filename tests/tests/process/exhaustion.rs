@@ -2,7 +2,7 @@
 
 use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use kafka_protocol::messages::{AlterClientQuotasRequest, DescribeClientQuotasRequest};
-use ringfence_broker::error::WireError;
+use ringfence_protocol::error::WireError;
 use ringfence_tests::kafka::{Client, EARLIEST, fetch_request, text};
 use ringfence_tests::members::Members;
 use ringfence_tests::process::{Broker, wait_until};

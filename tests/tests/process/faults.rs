@@ -4,9 +4,9 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use ringfence_broker::error::WireError;
-use ringfence_broker::native::{Acks, Api, Response};
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{Acks, Api, Response};
 use ringfence_tests::batch;
 use ringfence_tests::native::{self, From, Native};
 use ringfence_tests::process::{Broker, PATIENCE, http_get, scratch, wait_until};

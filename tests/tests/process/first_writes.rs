@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use ringfence_broker::error::WireError;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::error::WireError;
 use ringfence_tests::process::{Broker, wait_until};
 
 use super::faults::{ENABLED, append, create, fired};

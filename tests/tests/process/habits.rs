@@ -1,6 +1,6 @@
 //! The commands as someone types them who knows kcat, rpk or Kafka's tools.
 
-use ringfence_engine::batch::BatchHeader;
+use ringfence_engine::formats::batch::BatchHeader;
 use ringfence_tests::members::Members;
 use ringfence_tests::process::{Broker, Setup, wait_until};
 use serde_json::{Value, json};

@@ -3,21 +3,21 @@
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
-use ringfence_broker::error::WireError;
-use ringfence_broker::kafka::metadata::{MetadataRequest, MetadataResponse};
-use ringfence_broker::kafka::offsets::{
+use ringfence_engine::formats::batch::compress;
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::TopicId;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::kafka::metadata::{MetadataRequest, MetadataResponse};
+use ringfence_protocol::kafka::offsets::{
     EpochEndsRequest, EpochEndsResponse, ListOffsetsRequest, ListOffsetsResponse, PartitionEpoch,
     PartitionTime, TopicEpochs, TopicTimes,
 };
-use ringfence_broker::kafka::records::{
-    FetchRequest, FetchResponse, PartitionProduced, PartitionWanted, ProduceRequest, ProduceResponse,
-    ReplicaState, TopicProduced, TopicWanted,
+use ringfence_protocol::kafka::records::{
+    FetchRequest, FetchResponse, FetchTopic, FetchTopicPartition, PartitionProduced, ProduceRequest,
+    ProduceResponse, ReplicaState, TopicProduced,
 };
-use ringfence_broker::kafka::wire::{Field, Records};
-use ringfence_broker::kafka::{self, Api, Header, LENGTH};
-use ringfence_engine::batch::compress;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::TopicId;
+use ringfence_protocol::kafka::wire::{Field, Records};
+use ringfence_protocol::kafka::{self, Api, LENGTH, RequestHeader};
 use ringfence_tests::batch::{self, Producer, at};
 
 use super::Fixture;
@@ -26,13 +26,12 @@ const TOPIC: &str = "topic";
 
 /// Asks one thing on a connection.
 pub(crate) fn ask<T: Field>(stream: &mut TcpStream, api: Api, version: i16, body: &dyn Field) -> T {
-    let header = Header {
-        api,
-        version,
+    let header = RequestHeader {
         correlation: 7,
         client: None,
+        ..api.header(version)
     };
-    for piece in kafka::request(&header, body) {
+    for piece in header.encode_request(body) {
         stream.write_all(&piece).expect("the broker reads");
     }
     let mut frame = vec![0; LENGTH];
@@ -40,7 +39,9 @@ pub(crate) fn ask<T: Field>(stream: &mut TcpStream, api: Api, version: i16, body
     let length = kafka::frame_len(&frame, 1 << 20).expect("a sound length");
     frame.resize(length.expect("the length is there"), 0);
     stream.read_exact(&mut frame[LENGTH..]).expect("a whole answer");
-    let (correlation, answer) = kafka::read_answer(&header, &BufSlice::copy_of(&frame)).expect("an answer");
+    let (correlation, answer) = header
+        .decode_response(&BufSlice::copy_of(&frame))
+        .expect("an answer");
     assert_eq!(correlation, 7);
     answer
 }
@@ -52,10 +53,10 @@ fn fetch(stream: &mut TcpStream, version: i16, topic: TopicId, replica: i32) -> 
             node: replica,
             epoch: 1,
         }),
-        topics: vec![TopicWanted {
+        topics: vec![FetchTopic {
             name: TOPIC.to_owned(),
             id: topic,
-            partitions: vec![PartitionWanted::default()],
+            partitions: vec![FetchTopicPartition::default()],
         }],
         ..FetchRequest::default()
     };
@@ -204,12 +205,12 @@ fn batches_pass_through_byte_for_byte() {
         let mut client = TcpStream::connect(fixture.broker.setup.kafka).expect("the broker listens");
         for version in [4, 12, 18] {
             let request = FetchRequest {
-                topics: vec![TopicWanted {
+                topics: vec![FetchTopic {
                     name: TOPIC.to_owned(),
                     id: topic,
-                    partitions: vec![PartitionWanted {
+                    partitions: vec![FetchTopicPartition {
                         max_bytes: 1 << 20,
-                        ..PartitionWanted::default()
+                        ..FetchTopicPartition::default()
                     }],
                 }],
                 ..FetchRequest::default()

@@ -3,9 +3,9 @@
 use std::thread;
 use std::time::Duration;
 
-use ringfence_broker::error::WireError;
 use ringfence_engine::io::sim::Rng;
 use ringfence_engine::types::TopicId;
+use ringfence_protocol::error::WireError;
 use ringfence_tests::batch::{self, Producer};
 use ringfence_tests::campaign::Campaign;
 use ringfence_tests::native::Native;

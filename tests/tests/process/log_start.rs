@@ -2,9 +2,9 @@
 
 use kafka_protocol::messages::DeleteRecordsRequest;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
-use ringfence_broker::error::WireError;
-use ringfence_broker::native::{Move, NodeId, ReassignRequest, Request, Response};
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{Move, NodeId, ReassignRequest, Request, Response};
 use ringfence_tests::batch::{self, Producer};
 use ringfence_tests::kafka::{Client, EARLIEST, topic_name};
 use ringfence_tests::members::Members;

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use kafka_protocol::ResponseError::{KafkaStorageError, NotCoordinator};
 use kafka_protocol::messages::{DescribeGroupsRequest, GroupId, MetadataRequest};
-use ringfence_broker::error::WireError;
-use ringfence_broker::native::{Acks, Request, Response};
 use ringfence_engine::types::PartitionId;
 use ringfence_harness::http;
 use ringfence_harness::kafka::{PRODUCE_VERSION, produce_request, topic_name};
 use ringfence_harness::native::{self, Native};
 use ringfence_harness::process::{cli, program, wait_until};
 use ringfence_harness::security::Identity;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{Acks, Request, Response};
 use serde_json::Value;
 
 use super::dev::Sandbox;

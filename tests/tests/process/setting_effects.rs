@@ -1,6 +1,6 @@
 //! A changed setting does what its user meant, and deletes no records by surprise.
 
-use ringfence_broker::config::KEYS;
+use ringfence_core::settings::KEYS;
 use ringfence_harness::kafka::{Client, EARLIEST};
 use ringfence_harness::members::Members;
 use ringfence_harness::process::{Broker, cli, wait_until};

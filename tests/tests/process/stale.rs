@@ -5,12 +5,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use ringfence_broker::metadata::records::{BrokerRecord, broker_key, fetch};
-use ringfence_broker::native::{Acks, NodeId, ReplicaEnd, Request, Response};
+use ringfence_core::metadata::records::{BrokerRecord, broker_key, fetch};
 use ringfence_engine::types::{Offset, PartitionId, TopicId};
 use ringfence_harness::etcd::Blocking;
 use ringfence_harness::native::open;
 use ringfence_harness::security::Identity;
+use ringfence_protocol::native::{Acks, NodeId, ReplicaEnd, Request, Response};
 use ringfence_tests::batch;
 use ringfence_tests::kafka::EARLIEST;
 use ringfence_tests::members::Members;

@@ -3,8 +3,8 @@
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use ringfence_broker::error::WireError;
-use ringfence_broker::native::{
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{
     AddPartitions, AlterTopic, DescribeTopic, Request, Response, Setting, TIMESTAMP_EARLIEST,
     TIMESTAMP_LATEST, TopicDescription,
 };

@@ -1,6 +1,6 @@
 //! `ringfence transactions` and `ringfence consume --isolation`.
 
-use ringfence_broker::client::{Client, ClientConfig, ClientError, Consumer, ConsumerConfig, StartAt};
+use ringfence_client::{Client, ClientConfig, ClientError, Consumer, ConsumerConfig, StartAt};
 use ringfence_harness::members::Members;
 use ringfence_harness::process::{Broker, wait_until};
 use ringfence_harness::transactions::{Error, Producer, Protocol, Router};
@@ -164,7 +164,7 @@ fn the_rust_client_reads_whole_committed_transactions() {
         }
         Ok::<_, ClientError>(firsts)
     };
-    let firsts = ringfence_broker::executor::run(read).expect("a runtime");
+    let firsts = ringfence_client::executor::run(read).expect("a runtime");
     assert_eq!(firsts, Ok(vec![Some(b"open".to_vec()); 2]));
 }
 

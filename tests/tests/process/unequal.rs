@@ -1,6 +1,6 @@
 //! Brokers with unequal settings: a topic behaves the same whichever of them leads.
 
-use ringfence_broker::error::WireError;
+use ringfence_protocol::error::WireError;
 use ringfence_tests::batch::{self, Producer};
 use ringfence_tests::members::Members;
 use ringfence_tests::native::Native;

@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::thread;
 
-use ringfence_broker::native::TIMESTAMP_LATEST;
 use ringfence_engine::names::SegmentName;
 use ringfence_engine::types::PartitionId;
 use ringfence_harness::batch::Producer;
@@ -11,6 +10,7 @@ use ringfence_harness::keyed::{self, EAGER, Keyed};
 use ringfence_harness::native::Native;
 use ringfence_harness::process::{Broker, Setup, cli, scratch, wait_until};
 use ringfence_harness::volume::{FileSystem, Volume};
+use ringfence_protocol::native::TIMESTAMP_LATEST;
 
 use super::can_have;
 

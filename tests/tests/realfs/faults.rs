@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::thread;
 
-use ringfence_broker::error::WireError;
-use ringfence_broker::native::{Api, Response};
 use ringfence_engine::io::sim::Rng;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{Api, Response};
 use ringfence_tests::faulty_dir::FaultyDir;
 use ringfence_tests::faulty_dir::fault::{Effect, Fault, Operation, Thaw};
 use ringfence_tests::native::{From, Native};

@@ -5,8 +5,8 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ringfence_broker::error::WireError;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::error::WireError;
 use ringfence_tests::batch::{self, Producer};
 use ringfence_tests::stream::Stop;
 use ringfence_tests::volume::FileSystem;

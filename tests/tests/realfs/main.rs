@@ -19,8 +19,8 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringfence_broker::error::WireError;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::error::WireError;
 use ringfence_tests::native::Native;
 use ringfence_tests::process::{Broker, PATIENCE, Setup, scratch, skip};
 use ringfence_tests::stream::{Stop, Stream};

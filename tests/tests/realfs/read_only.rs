@@ -3,7 +3,7 @@
 use std::sync::mpsc::channel;
 use std::thread;
 
-use ringfence_broker::error::WireError;
+use ringfence_protocol::error::WireError;
 use ringfence_tests::stream::{Stop, Trigger};
 use ringfence_tests::volume::FileSystem;
 

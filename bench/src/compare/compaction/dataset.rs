@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::{fmt, mem};
 
-use ringfence_engine::batch::{BatchBuilder, NewRecord, compress};
+use ringfence_engine::formats::batch::{BatchBuilder, NewRecord, compress};
 use ringfence_engine::io::sim::Rng;
 
 use crate::kafka_load::Compression;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, io, thread};
 
 use kafka_protocol::messages::ProduceRequest;
-use ringfence_engine::batch;
+use ringfence_engine::formats::batch;
 use ringfence_harness::kafka::{Client, FETCH_VERSION, PRODUCE_VERSION, fetch_request, produce_request};
 
 use super::IDLE_WAIT;

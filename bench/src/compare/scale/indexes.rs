@@ -6,7 +6,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use ringfence_engine::index::{INTERVAL_BYTES, IndexBuilder, SegmentKey, walk};
+use ringfence_engine::formats::index::{INTERVAL_BYTES, IndexBuilder, SegmentKey, walk};
 use ringfence_engine::types::{Offset, PartitionId, Pos, TopicId};
 use ringfence_harness::batch::{self, Producer, at};
 use ringfence_harness::kafka::Client;

@@ -4,14 +4,14 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::HumanBytes;
+use ringfence_client::Client;
+use ringfence_protocol::native::NodeId;
+use ringfence_protocol::native::balance::{BalanceRequest, BalanceStatus};
 
 use super::REQUEST_TIMEOUT;
 use crate::cli::Remote;
 use crate::cli::groups::printable;
 use crate::cli::output::{self, CliError, Table, line, or_dash};
-use crate::client::Client;
-use crate::protocol::native::NodeId;
-use crate::protocol::native::balance::{BalanceRequest, BalanceStatus};
 
 const POLL: Duration = Duration::from_millis(250);
 const REPORT_EVERY: Duration = Duration::from_secs(2);
@@ -47,7 +47,7 @@ pub(super) struct Moving {
     #[arg(long)]
     pub(super) wait: bool,
     /// What each broker may send to new replicas; 0 is unlimited [default: balance.throttled.rate]
-    #[arg(long, value_name = "BYTES_PER_SECOND", value_parser = crate::settings::units::rate)]
+    #[arg(long, value_name = "BYTES_PER_SECOND", value_parser = ringfence_core::settings::units::rate)]
     pub(super) throttle: Option<u64>,
 }
 

@@ -1,11 +1,11 @@
 //! `ringfence cluster forget`: removes a permanently stopped broker from the metadata.
 
 use clap::Args;
+use ringfence_protocol::native::NodeId;
 use serde_json::json;
 
 use super::super::Remote;
 use super::super::output::{self, CliError, line};
-use crate::protocol::native::NodeId;
 
 /// Remove a permanently stopped broker from the cluster
 #[derive(Debug, Args)]

@@ -14,13 +14,13 @@ use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use ringfence_client::{Client, ClusterView};
 use ringfence_engine::types::TopicId;
+use ringfence_protocol::native::{ClusterInfo, Inspected, Inspection, PartitionStatus};
 
 use super::Remote;
 use super::damage::{self, Named};
 use super::output::{self, CliError};
-use crate::client::{Client, ClusterView};
-use crate::protocol::native::{ClusterInfo, Inspected, Inspection, PartitionStatus};
 
 /// A broker that takes longer to respond is shown as unresponsive.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,7 +54,7 @@ pub(super) struct Cluster {
     #[arg(long, short)]
     watch: bool,
     /// Seconds between refreshes
-    #[arg(long, value_name = "S", default_value_t = 1, requires = "watch", value_parser = |text: &str| crate::settings::units::duration::<u64, 1_000_000>(text).and_then(super::positive))]
+    #[arg(long, value_name = "S", default_value_t = 1, requires = "watch", value_parser = |text: &str| ringfence_core::settings::units::duration::<u64, 1_000_000>(text).and_then(super::positive))]
     interval: u64,
     /// Also show the metrics of every shard
     #[arg(long)]
@@ -224,7 +224,9 @@ pub(super) async fn look(client: &Client) -> Result<ClusterView, CliError> {
 /// As [`look`], but `None` without DESCRIBE on the cluster.
 pub(super) async fn look_if_allowed(client: &Client) -> Result<Option<ClusterView>, CliError> {
     match client.look(REQUEST_TIMEOUT).await {
-        Err(error) if error.wire() == Some(crate::protocol::error::WireError::TopicAuthorizationFailed) => {
+        Err(error)
+            if error.wire() == Some(ringfence_protocol::error::WireError::TopicAuthorizationFailed) =>
+        {
             eprintln!("Reassignments and damage are not shown: {error}");
             Ok(None)
         }

@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringfence_client::ClusterView;
+use ringfence_core::text::joined;
+use ringfence_protocol::ordered::Tree;
+use ringfence_protocol::topic_name::is_internal_topic;
+
 use super::text::{self, Row};
 use crate::cli::followers;
 use crate::cli::output::Table;
-use crate::client::ClusterView;
-use crate::core::text::joined;
-use crate::ordered::Tree;
 use crate::server::partition_state::State;
-use crate::settings::is_internal_topic;
 
 /// Of unhealthy partitions and healthy topics together.
 const MAX_ROWS: usize = 12;

@@ -5,6 +5,12 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::HumanBytes;
+use ringfence_client::{Client, ClusterView};
+use ringfence_core::planner::{self, Availability, Healing, Layout, Move, Scope};
+use ringfence_core::text::joined;
+use ringfence_protocol::native::PartitionStatus;
+use ringfence_protocol::native::balance::{BalanceRequest, BalanceStatus, BrokerStatus};
+use ringfence_protocol::ordered::{CollectTree, SharedSort};
 use serde::Serialize;
 use serde_json::json;
 
@@ -12,12 +18,6 @@ use super::balance::{Moving, report, wait};
 use crate::cli::Remote;
 use crate::cli::output::{self, CliError, Table, line};
 use crate::cli::reassign::target;
-use crate::client::{Client, ClusterView};
-use crate::core::planner::{self, Availability, Healing, Layout, Move, Scope};
-use crate::core::text::joined;
-use crate::ordered::{CollectTree, SharedSort};
-use crate::protocol::native::PartitionStatus;
-use crate::protocol::native::balance::{BalanceRequest, BalanceStatus, BrokerStatus};
 
 /// Enough for brokers with very many partitions.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(10);

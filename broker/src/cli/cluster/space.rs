@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use indicatif::HumanBytes;
+use ringfence_client::broker_state::metric;
+use ringfence_client::{Client, ClusterView};
+use ringfence_core::planner::Broker;
+use ringfence_protocol::native::balance::BalanceStatus;
+use ringfence_protocol::native::traffic::{Traffic, TrafficRequest};
+use ringfence_protocol::native::{NodeId, PartitionStatus};
 
 use super::REQUEST_TIMEOUT;
 use crate::cli::output::CliError;
-use crate::client::broker_state::metric;
-use crate::client::{Client, ClusterView};
-use crate::core::planner::Broker;
-use crate::protocol::native::balance::BalanceStatus;
-use crate::protocol::native::traffic::{Traffic, TrafficRequest};
-use crate::protocol::native::{NodeId, PartitionStatus};
 
 /// One drive of a broker, or all of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringfence_client::ClusterView;
+use ringfence_client::broker_state::BrokerProblem;
+use ringfence_core::metadata::view::UNRECONCILED;
+use ringfence_core::text::joined;
+use ringfence_protocol::health::Subject;
+use ringfence_protocol::native::{ClusterInfo, NodeId, PartitionStatus, ShardStatus};
+use ringfence_protocol::ordered::{SharedSort, Tree};
+
 use super::super::followers;
 use super::super::output::{Table, or_dash};
 use super::{metric_total, names};
-use crate::client::ClusterView;
-use crate::client::broker_state::BrokerProblem;
-use crate::core::health::Subject;
-use crate::core::metadata::view::UNRECONCILED;
-use crate::core::text::joined;
-use crate::ordered::{SharedSort, Tree};
-use crate::protocol::native::{ClusterInfo, NodeId, PartitionStatus, ShardStatus};
 use crate::server::http::Blocker;
 use crate::server::partition_state::{State, is_moving, is_under_replicated, observed_state};
 

@@ -1,13 +1,13 @@
 //! The JSON output of `ringfence cluster`. Fields are only ever added.
 
+use ringfence_client::ClusterView;
+use ringfence_protocol::health::Problem;
+use ringfence_protocol::native::{BrokerInfo, Inspected, NodeId, PartitionStatus, ShardStatus};
 use serde_json::{Map, Value, json};
 
 use super::super::damage::{self, Named};
 use super::super::followers;
 use super::{metric_total, names};
-use crate::client::ClusterView;
-use crate::core::health::Problem;
-use crate::protocol::native::{BrokerInfo, Inspected, NodeId, PartitionStatus, ShardStatus};
 use crate::server::partition_state::{is_moving, is_under_replicated};
 
 pub(super) fn cluster(look: &ClusterView, found: &[(Named, Inspected)]) -> Value {

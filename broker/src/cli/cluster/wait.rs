@@ -3,18 +3,18 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use ringfence_client::{Client, ClientError, ClusterView};
+use ringfence_core::metadata::unreached::UnreachedBrokers;
+use ringfence_core::settings::units;
+use ringfence_protocol::health::Impact;
+use ringfence_protocol::native::{NodeId, PartitionStatus};
 use serde_json::json;
 
 use super::{REQUEST_TIMEOUT, names};
 use crate::cli::Remote;
 use crate::cli::output::{self, CliError, line};
-use crate::client::{Client, ClientError, ClusterView};
-use crate::core::health::Impact;
-use crate::core::metadata::unreached::UnreachedBrokers;
-use crate::protocol::native::{NodeId, PartitionStatus};
 use crate::server::http::Blocker;
 use crate::server::partition_state::{State, is_moving, out_of_sync, state};
-use crate::settings::units;
 
 const POLL: Duration = Duration::from_millis(250);
 /// Each poll makes every shard list its partitions, so a large cluster is asked less often.
@@ -49,7 +49,7 @@ impl Wait {
             .map_or_else(|| "the cluster".to_owned(), |node| format!("broker {node}"));
         let mut reason = format!(
             "{} does not respond",
-            crate::settings::redact(&self.remote.bootstrap)
+            ringfence_protocol::connection::redact(&self.remote.bootstrap)
         );
         let Ok(result) = tokio::time::timeout(limit, self.poll(&mut reason)).await else {
             return Err(CliError::failed(format!(

@@ -5,7 +5,7 @@ use std::str::{Chars, FromStr};
 use std::time::{Duration, UNIX_EPOCH};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use ringfence_engine::batch::Record;
+use ringfence_engine::formats::batch::Record;
 
 use crate::cli::escapes::escape;
 use crate::cli::hex;

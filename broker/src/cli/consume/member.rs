@@ -2,21 +2,20 @@
 
 use std::time::Duration;
 
+use ringfence_client::groups::{GroupClient, GroupClientError, Positions};
+use ringfence_client::{Client, StartAt, Topic};
 use ringfence_engine::types::Offset;
+use ringfence_protocol::group_error::GroupError;
+use ringfence_protocol::kafka::groups::{AssignedTopic, ConsumerHeartbeatRequest};
+use ringfence_protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until};
 
-use super::Printer;
 use super::reader::Reader;
-use super::{Isolation, Scope};
+use super::{Isolation, Printer, Scope};
 use crate::cli::output::CliError;
 use crate::cli::position::Position;
 use crate::cli::{groups, hex};
-use crate::client::groups::{GroupClient, GroupClientError, Positions};
-use crate::client::{Client, StartAt, Topic};
-use crate::protocol::group_error::GroupError;
-use crate::protocol::kafka::groups::{AssignedTopic, ConsumerHeartbeatRequest};
-use crate::protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
 use crate::server::control::random_id;
 
 const REBALANCE_TIMEOUT_MS: i32 = 300_000;

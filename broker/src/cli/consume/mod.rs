@@ -7,7 +7,8 @@ mod reader;
 use std::io::{BufWriter, Write};
 
 use clap::Args;
-use ringfence_engine::batch::Record;
+use ringfence_client::{Client, ClientError, Fetched, StartAt, TOPIC_MAX_AGE, Topic};
+use ringfence_engine::formats::batch::Record;
 use ringfence_engine::types::{Offset, PartitionId};
 use serde_json::{Map, Value, json};
 
@@ -16,7 +17,6 @@ use super::escapes::Separator;
 use super::names::TopicName;
 use super::output::CliError;
 use super::position::Position;
-use crate::client::{Client, ClientError, Fetched, StartAt, TOPIC_MAX_AGE, Topic};
 use format::Format;
 use member::Member;
 use reader::Reader;

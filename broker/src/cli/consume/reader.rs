@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringfence_client::{
+    Client, ClientError, Consumer, ConsumerConfig, Fetched, Lookups, StableOffsets, StartAt,
+};
+use ringfence_core::text::joined;
 use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_protocol::error::WireError;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{Isolation, Scope};
 use crate::cli::output::CliError;
 use crate::cli::position::{LEAST_NUMERIC_TIME, Position};
-use crate::client::{
-    Client, ClientError, Consumer, ConsumerConfig, Fetched, Lookups, StableOffsets, StartAt,
-};
-use crate::core::text::joined;
-use crate::protocol::error::WireError;
 
 /// Reading starts once no lookup has finished for this long. In a healthy cluster all are done by then, so a wrong
 /// `--from` is refused before anything is printed.

@@ -35,7 +35,7 @@ pub(super) struct Dev {
     brokers: u32,
     /// Create this topic; may be repeated
     #[arg(long = "topic", short, alias = "topics", value_name = "NAME[:PARTITIONS]", value_delimiter = ',', value_parser = topics::parse)]
-    topics: Vec<crate::client::NewTopic>,
+    topics: Vec<ringfence_client::NewTopic>,
     /// io_uring or portable [default: io_uring where it works]
     #[arg(long, value_name = "DRIVER")]
     io_driver: Option<String>,

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use ringfence_core::settings::{Config, Layer, TopicSettings};
 use ringfence_engine::io::uring::{Reactor, RingConfig};
+use ringfence_protocol::ordered::CollectTree;
 
 use super::Dev;
 use crate::cli::output::CliError;
-use crate::ordered::CollectTree;
 use crate::server::runtime::max_batch_bytes;
-use crate::settings::{Config, Layer, TopicSettings};
 
 pub(super) const IO_DRIVER: &str = "io.driver";
 
@@ -23,7 +23,7 @@ const DEFAULTS: [(&str, &str); 4] = [
     ("group.initial.rebalance.delay.ms", "0"),
     // Nobody recovers a topic here, and the temporary directory may be small.
     ("file.delete.delay.ms", "0"),
-    (crate::settings::tier::GRACE, "0"),
+    (ringfence_core::settings::tier::GRACE, "0"),
 ];
 
 /// Prefixes of the settings that would let data last, or other hosts connect.
@@ -55,7 +55,10 @@ pub(super) fn of(
     let bucket = std::path::absolute(directory.join("bucket"))
         .and_then(|path| std::fs::create_dir(&path).map(|()| path))
         .map_err(super::failed("create a directory"))?;
-    settings.push((crate::settings::tier::URL, format!("file://{}", bucket.display())));
+    settings.push((
+        ringfence_core::settings::tier::URL,
+        format!("file://{}", bucket.display()),
+    ));
     if let Some(store) = store {
         settings.extend([
             ("metadata.store", format!("etcd://{store}")),

@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use ringfence_client::{Client, ClientConfig, ClientError, NewTopic};
+
 use super::broker::Addresses;
 use crate::cli::output::CliError;
-use crate::client::{Client, ClientConfig, ClientError, NewTopic};
 
 const POLL: Duration = Duration::from_millis(2);
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -5,25 +5,25 @@ use std::error::Error;
 use std::time::Instant;
 
 use futures_util::future::join_all;
+use ringfence_client::executor;
+use ringfence_core::metadata::copy::MetadataCopy;
+use ringfence_core::metadata::records::{self, TOPICS, TopicRecord};
+use ringfence_core::metadata::{MetadataError, MetadataStore};
+use ringfence_core::settings::Config;
+use ringfence_core::settings::tier::BucketId;
+use ringfence_core::tier::claim::Etcd;
+use ringfence_core::tier::{ClusterPrefix, Marks, Op, TierError, TopicPrefix};
+use ringfence_engine::formats::meta::NodeMeta;
 use ringfence_engine::io::probe::{Finding, Verdict};
-use ringfence_engine::meta::NodeMeta;
+use ringfence_protocol::native::ClusterId;
 
 use super::finding;
 use crate::cli::output::CliError;
 use crate::cli::restore::{Requests, first_gap};
-use crate::client::executor;
-use crate::core::metadata::copy::MetadataCopy;
-use crate::core::metadata::records::{self, TOPICS, TopicRecord};
-use crate::core::metadata::{MetadataError, MetadataStore};
-use crate::core::tier::claim::Etcd;
-use crate::core::tier::{ClusterPrefix, Marks, Op, TierError, TopicPrefix};
-use crate::protocol::native::ClusterId;
 use crate::server::bucket::{Bucket, probe};
 use crate::server::datadir::drives::{absolute, find_home};
 use crate::server::datadir::{METADATA, NODE_META};
 use crate::server::store::embedded::Embedded;
-use crate::settings::Config;
-use crate::settings::tier::BucketId;
 
 const PARALLEL_LISTINGS: usize = 16;
 const CHECK_ACCESS: &str = "check that the bucket exists, the endpoint and credentials in remote.storage.options, and the rights to put, get, list and delete";

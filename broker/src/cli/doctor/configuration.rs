@@ -3,12 +3,12 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use ringfence_core::settings::{Config, ConfigError, Layer};
 use ringfence_engine::io::probe::{Finding, Verdict};
 
 use super::{Doctor, finding};
 use crate::cli::serve::read_settings;
 use crate::cli::warnings;
-use crate::settings::{Config, ConfigError, Layer};
 
 /// Runs a step of the broker's start. Its warnings and its error become findings.
 pub(super) fn checked<T, E: ToString>(

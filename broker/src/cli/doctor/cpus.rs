@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use ringfence_engine::io::probe::Finding;
+use ringfence_protocol::ordered::CollectTree;
 
 use super::advice::{Check, set};
 use super::devices::Device;
 use super::host::{Host, Ids, format_ids};
-use crate::ordered::CollectTree;
 
 const GOVERNOR: Check = Check("CPU governor");
 const NUMA: Check = Check("NUMA");

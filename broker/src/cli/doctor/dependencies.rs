@@ -1,24 +1,24 @@
-//! Tries each subject of a broker's [list of problems](crate::core::health), as a broker that started now would find it.
+//! Tries each subject of a broker's [list of problems](ringfence_core::health), as a broker that started now would find it.
 
 use std::error::Error;
 use std::path::Path;
 
+use ringfence_client::executor;
+use ringfence_core::clock::describe_step;
+use ringfence_core::settings::etcd::EtcdConfig;
+use ringfence_core::settings::{Config, MetadataChoice, durability};
 use ringfence_engine::clock::Clock;
 use ringfence_engine::io::probe::{Finding, Verdict};
 use ringfence_engine::io::uring::now;
+use ringfence_protocol::health::{Impact, Problem, Subject};
 
 use super::{bucket, finding};
-use crate::client::executor;
-use crate::core::clock::describe_step;
-use crate::core::health::{Impact, Problem, Subject};
 use crate::server::datadir::drives::{find_home, has_run};
 use crate::server::datadir::given_limits::GivenLimitsFile;
 use crate::server::datadir::last_time::LastTimeFile;
 use crate::server::oauth;
 use crate::server::store::etcd::Etcd;
 use crate::server::tls::Certificates;
-use crate::settings::etcd::EtcdConfig;
-use crate::settings::{Config, MetadataChoice, durability};
 
 /// `certificates` is `None` if they cannot be loaded, which has its own finding.
 pub(super) fn examine(

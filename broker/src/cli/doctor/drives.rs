@@ -2,15 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
+use ringfence_core::settings::Config;
 use ringfence_engine::io::probe::{Finding, Verdict};
+use ringfence_protocol::native::NodeId;
 
 use super::finding;
-use crate::protocol::native::NodeId;
 use crate::server::datadir::drives::{DrivesError, Survey};
 use crate::server::datadir::mount_guard::MountGuard;
 use crate::server::datadir::mount_memory::MountMemory;
 use crate::server::datadir::{layout, volatile};
-use crate::settings::Config;
 
 pub(super) fn examine_single(config: &Config, dir: &Path) -> Option<Finding> {
     let error = MountGuard::check(

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::ordered::SharedSort;
+use ringfence_protocol::ordered::SharedSort;
 
 /// Numbers of CPUs or of NUMA nodes.
 pub(super) type Ids = BTreeSet<u32>;

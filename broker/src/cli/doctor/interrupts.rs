@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use ringfence_engine::io::probe::Finding;
+use ringfence_protocol::ordered::CollectTree;
 
 use super::advice::{Check, set};
 use super::devices::Device;
 use super::host::{Host, Ids, format_ids};
-use crate::ordered::CollectTree;
 
 const INTERRUPTS: Check = Check("interrupts");
 

@@ -22,6 +22,7 @@ mod user;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use ringfence_core::settings::{Config, Exposure, MetadataChoice};
 use ringfence_engine::io::probe::{self, Finding, Needs, Verdict};
 use serde_json::{Value, json};
 
@@ -32,7 +33,6 @@ use crate::server::protection::ProtectionGate;
 use crate::server::runtime::{check_sizes, examine_host, needed_descriptors};
 use crate::server::sizing::{Machine, default_shards};
 use crate::server::tls::Certificates;
-use crate::settings::{Config, Exposure, MetadataChoice};
 use configuration::{checked, existing};
 use host::Host;
 use process::Process;

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use ringfence_engine::journal::RedoRecord;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::ordered::SharedSort;
 
 use super::{Kind, collect, journal, small};
-use crate::ordered::SharedSort;
 
 /// Read from the checkpoints and journals of a data directory when it is first needed.
 #[derive(Debug, Default)]

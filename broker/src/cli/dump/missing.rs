@@ -1,13 +1,12 @@
 //! Detects missing files from the files that refer to them.
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
-use ringfence_engine::index::Seal;
+use ringfence_engine::formats::index::Seal;
+use ringfence_engine::maintenance::removal::DELETE_SUFFIX;
 use ringfence_engine::names::{SegmentName, is_partition_file};
-use ringfence_engine::removal::DELETE_SUFFIX;
-use ringfence_engine::snapshot::Entry;
+use ringfence_engine::partition::snapshot::Entry;
 use ringfence_engine::types::Offset;
 
 use super::{DumpError, Report};
@@ -69,7 +68,8 @@ pub(super) fn of_snapshot(report: &mut Report, path: &Path, entries: &[Entry]) -
     for entry in entries {
         let is_needed =
             |report: &mut Report, offsets| !report.discarded.of(&data_dir, entry.id).covers(offsets);
-        let unsealed = |s: &&ringfence_engine::snapshot::SegmentEntry| s.end.0 > s.tail.len() as u64;
+        let unsealed =
+            |s: &&ringfence_engine::partition::snapshot::SegmentEntry| s.end.0 > s.tail.len() as u64;
         let mut needed: Vec<_> = entry.segments.iter().filter(unsealed).collect();
         let active = entry.segments.first().map_or(entry.log_start, |s| s.base);
         let dir = entry.id.dir_name();

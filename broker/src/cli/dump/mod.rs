@@ -20,9 +20,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use ringfence_engine::meta::PartitionMeta;
+use ringfence_engine::formats::meta::PartitionMeta;
 use ringfence_engine::names::{STAND_IN, SegmentName};
-use ringfence_engine::snapshot::SNAPSHOT_FILES;
+use ringfence_engine::partition::snapshot::SNAPSHOT_FILES;
 use ringfence_engine::types::{Offset, PartitionId};
 use serde_json::{Map, Value, json};
 

@@ -5,11 +5,11 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use ringfence_engine::batch::{self, BatchHeader, HEADER_BYTES};
-use ringfence_engine::index::{self, IndexBuilder, Seal, SegmentKey, WalkStop};
+use ringfence_engine::formats::batch::marker::Marker;
+use ringfence_engine::formats::batch::{self, BatchHeader, HEADER_BYTES};
+use ringfence_engine::formats::index::{self, IndexBuilder, Seal, SegmentKey, WalkStop};
 use ringfence_engine::limits::{BLOCK, MAX_BATCH_BYTES};
 use ringfence_engine::names::SegmentName;
-use ringfence_engine::transactions::Marker;
 use ringfence_engine::types::{Offset, PartitionId, Pos};
 use rustix::fs::{SeekFrom, seek};
 use serde_json::json;

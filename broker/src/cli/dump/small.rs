@@ -4,12 +4,12 @@ use std::fs;
 use std::path::Path;
 
 use ringfence_engine::config::StoreConfig;
-use ringfence_engine::epochs::decode_checkpoint;
-use ringfence_engine::index::{self, SegmentKey};
+use ringfence_engine::formats::epochs::decode_checkpoint;
+use ringfence_engine::formats::index::{self, SegmentKey};
+use ringfence_engine::formats::meta::{JournalSet, NodeMeta, PartitionMeta};
+use ringfence_engine::formats::producers::decode_file;
 use ringfence_engine::limits::BLOCK;
-use ringfence_engine::meta::{JournalSet, NodeMeta, PartitionMeta};
-use ringfence_engine::producers::decode_file;
-use ringfence_engine::snapshot::{Entry, SNAPSHOT_FILES, SnapshotHeader, decode_body};
+use ringfence_engine::partition::snapshot::{Entry, SNAPSHOT_FILES, SnapshotHeader, decode_body};
 use ringfence_engine::types::{Offset, ShardId};
 use serde_json::json;
 

@@ -2,13 +2,15 @@
 
 use std::path::Path;
 
-use ringfence_engine::batch::{self, BatchBuilder, NewRecord};
-use ringfence_engine::epochs::{EpochEntry, encode_checkpoint};
-use ringfence_engine::index::{IndexBuilder, SegmentKey, WalkStop, walk};
+use ringfence_engine::formats::batch::{self, BatchBuilder, NewRecord};
+use ringfence_engine::formats::epochs::{EpochEntry, encode_checkpoint};
+use ringfence_engine::formats::index::{IndexBuilder, SegmentKey, WalkStop, walk};
+use ringfence_engine::formats::meta::{NodeMeta, PartitionMeta};
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::journal::{Body, Directory, FileHeader, FrameStamp, PlacedBatch, Record, encode_frame};
+use ringfence_engine::journal::{
+    Body, Directory, FileHeader, FrameStamp, PlacedBatch, RedoRecord, encode_frame,
+};
 use ringfence_engine::limits::BLOCK;
-use ringfence_engine::meta::{NodeMeta, PartitionMeta};
 use ringfence_engine::types::{LeaderEpoch, Lsn, Offset, PartitionId, Pos, Term, TopicId};
 
 use super::*;
@@ -100,7 +102,7 @@ fn sealed_index(segment: &[u8]) -> Vec<u8> {
 }
 
 /// A journal file with three frames of one batch each, and their positions. The last frame also holds `last`.
-fn journal(last: Option<Record>) -> (Vec<u8>, Vec<usize>) {
+fn journal(last: Option<RedoRecord>) -> (Vec<u8>, Vec<usize>) {
     const GRAIN: usize = BLOCK;
     let file_bytes = 8 * GRAIN;
     let header = FileHeader {
@@ -135,7 +137,7 @@ fn journal(last: Option<Record>) -> (Vec<u8>, Vec<usize>) {
             crc: crc32fast::hash(batch::label(bytes)),
         };
         pos = batch.end();
-        let append = Record::Append { batch };
+        let append = RedoRecord::Append { batch };
         let stamp = FrameStamp {
             term: Term(2),
             incarnation: 4,
@@ -229,14 +231,10 @@ fn a_cleaned_segment_must_reach_the_end_in_its_name() {
 
 #[test]
 fn a_remote_span_adds_no_offsets_to_those_in_the_journal() {
-    let span = Record::Truncate {
+    let span = RedoRecord::RemoteSpan {
         partition: PARTITION,
-        offset: Offset(u64::MAX),
-        segment: Offset(u64::MAX),
-        pos: Pos(0),
-        prefix: vec![0; 45],
+        span: Default::default(),
     };
-    assert!(ringfence_engine::tiering::RemoteSpan::of(&span).is_some());
     let root = tempfile::tempdir().unwrap();
     let shard = root.path().join("journal/1/0");
     fs::create_dir_all(&shard).unwrap();

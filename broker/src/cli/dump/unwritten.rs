@@ -5,9 +5,9 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use ringfence_engine::names::{JOURNAL, LOGS};
+use ringfence_protocol::ordered::SharedSort;
 
 use super::{Discarded, Kind, collect};
-use crate::ordered::SharedSort;
 
 /// Where the batches of each dumped segment ended, unless they ended in damage.
 #[derive(Debug, Default)]

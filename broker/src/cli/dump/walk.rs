@@ -1,15 +1,14 @@
 //! Finds the files below a directory. Links under Ringfence's own names are followed; other people's directories are skipped.
 
 use std::collections::HashSet;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
+use ringfence_engine::maintenance::removal::DELETE_SUFFIX;
 use ringfence_engine::names::{self, SegmentName};
-use ringfence_engine::removal::DELETE_SUFFIX;
+use ringfence_protocol::ordered::SharedSort;
 
 use super::Kind;
-use crate::ordered::SharedSort;
 use crate::server::datadir;
 use crate::server::datadir::layout::{self, MARKER};
 

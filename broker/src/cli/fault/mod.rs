@@ -6,18 +6,18 @@ use std::path::PathBuf;
 
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
+use ringfence_client::Client;
+use ringfence_core::fault::{MAX_STALL_MS, bound, per_million, sentence};
+use ringfence_core::text::joined;
 use ringfence_engine::io::FileClass;
 use ringfence_engine::io::fault::{Effect, OpKind};
 use ringfence_engine::types::{PartitionId, ShardId};
+use ringfence_protocol::native::scenario::{Kind, ScenarioRequest};
+use ringfence_protocol::native::{FaultPlanInfo, FaultRule};
 use serde_json::json;
 
 use super::output::{self, CliError, Table, line};
 use super::{Remote, read_plan};
-use crate::client::Client;
-use crate::core::fault::{MAX_STALL_MS, bound, per_million, sentence};
-use crate::core::text::joined;
-use crate::protocol::native::scenario::{Kind, ScenarioRequest};
-use crate::protocol::native::{FaultPlanInfo, FaultRule};
 use crate::server::scenarios::listing::{self, why_unmatched};
 
 /// Inject faults into `ringfence dev`, or a broker that runs with --enable-fault-injection
@@ -83,7 +83,7 @@ struct Add {
     #[arg(long, value_name = "N", default_value_t = 0)]
     after: u64,
     /// Probability for each operation after those
-    #[arg(long, value_name = "P", default_value_t = 1.0, value_parser = crate::settings::units::fraction)]
+    #[arg(long, value_name = "P", default_value_t = 1.0, value_parser = ringfence_core::settings::units::fraction)]
     probability: f64,
     /// Fire at most this many times [default: unlimited]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
@@ -129,7 +129,7 @@ struct Clear {
 }
 
 fn stall_ms(text: &str) -> Result<u32, String> {
-    match crate::settings::units::duration::<u32, 1000>(text)? {
+    match ringfence_core::settings::units::duration::<u32, 1000>(text)? {
         ms @ 1..=MAX_STALL_MS => Ok(ms),
         _ => Err(format!("expected 1 to {MAX_STALL_MS} ms")),
     }
@@ -172,7 +172,7 @@ impl Add {
     }
 
     async fn rule(&self, client: &Client) -> Result<FaultRule, CliError> {
-        let usage = |error: crate::core::fault::RuleError| CliError::Usage(error.to_string());
+        let usage = |error: ringfence_core::fault::RuleError| CliError::Usage(error.to_string());
         let word = |word: &Option<String>| word.clone().unwrap_or_default();
         Ok(FaultRule {
             effect: word(&self.effect),
@@ -233,7 +233,7 @@ impl List {
         line(&format!("seed {}  rules {}", info.seed, info.rules.len()))?;
         let mut table = Table::new(&["RULE", "SEEN", "FIRED", "FAULT"]);
         for standing in &info.rules {
-            let sum = |get: fn(&crate::protocol::native::FaultCount) -> u64| -> u64 {
+            let sum = |get: fn(&ringfence_protocol::native::FaultCount) -> u64| -> u64 {
                 standing.counts.iter().map(get).sum()
             };
             table.row(vec![

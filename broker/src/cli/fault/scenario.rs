@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use clap::Args;
+use ringfence_client::scenarios::ScenarioClient;
+use ringfence_client::{Client, ClientConfig, ClientError};
+use ringfence_protocol::native::cause::RefusalCause;
+use ringfence_protocol::native::scenario::{LocalRequest, Scenario, ScenarioReport, ScenarioRequest};
 
 use crate::cli::Remote;
 use crate::cli::output::{self, CliError, Table, line};
-use crate::client::scenarios::ScenarioClient;
-use crate::client::{Client, ClientConfig, ClientError};
-use crate::protocol::native::cause::RefusalCause;
-use crate::protocol::native::scenario::{LocalRequest, Scenario, ScenarioReport, ScenarioRequest};
 use crate::server::scenarios::wait::{Unmet, Wait};
 
 /// A broker that a scenario has just taken down refuses connections for a moment.
@@ -40,7 +40,7 @@ pub(super) struct Start {
 
 impl Start {
     pub(super) async fn run(self) -> Result<(), CliError> {
-        let scenario = crate::core::scenario::complete(self.scenario)
+        let scenario = ringfence_core::scenario::complete(self.scenario)
             .map_err(|error| CliError::Usage(error.to_string()))?;
         let report = call(&self.remote, ScenarioRequest::Start(scenario.into())).await?;
         if self.remote.json {

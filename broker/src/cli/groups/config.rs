@@ -1,17 +1,17 @@
 //! `ringfence groups config`: the settings of one group, which need not exist yet.
 
 use clap::Args;
+use ringfence_client::Client;
+use ringfence_core::settings::forecast::Edit;
+use ringfence_core::settings::group::is_group_setting;
+use ringfence_protocol::kafka::topics::SettingDescribed;
+use ringfence_protocol::ordered::SharedSort;
 use serde_json::json;
 
 use super::{Named, printable};
 use crate::cli::key_value;
 use crate::cli::output::{self, CliError, Table, or_dash};
 use crate::cli::preview::{Endpoint, Resource, source};
-use crate::client::Client;
-use crate::ordered::SharedSort;
-use crate::protocol::kafka::topics::SettingDescribed;
-use crate::settings::forecast::Edit;
-use crate::settings::group::is_group_setting;
 
 #[derive(Debug, Args)]
 pub(super) struct Config {

@@ -1,14 +1,14 @@
 //! `ringfence groups delete-offsets`: a group forgets its position in one topic.
 
 use clap::Args;
+use ringfence_client::Client;
+use ringfence_client::groups::{GroupClient, Positions, SHARE};
+use ringfence_protocol::ordered::CollectTree;
 use serde_json::json;
 
 use super::Named;
 use crate::cli::consume::choose_partitions;
 use crate::cli::output::{self, CliError, Table};
-use crate::client::Client;
-use crate::client::groups::{GroupClient, Positions, SHARE};
-use crate::ordered::CollectTree;
 
 #[derive(Debug, Args)]
 pub(super) struct DeleteOffsets {

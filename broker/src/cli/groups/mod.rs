@@ -7,15 +7,15 @@ mod reset;
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
+use ringfence_client::Client;
+use ringfence_client::groups::{Description, GroupClient, GroupClientError, SHARE, TopicPartition};
+use ringfence_core::text::joined;
+use ringfence_protocol::ordered::CollectTree;
 use serde_json::{Value, json};
 
 use super::Remote;
 use super::names::for_each;
 use super::output::{self, CliError, Done, Table, or_dash};
-use crate::client::Client;
-use crate::client::groups::{Description, GroupClient, GroupClientError, SHARE, TopicPartition};
-use crate::core::text::joined;
-use crate::ordered::CollectTree;
 use config::Config;
 use delete_offsets::DeleteOffsets;
 use reset::Reset;

@@ -1,17 +1,17 @@
 //! `ringfence groups reset-offsets`: sets or shifts a group's offsets.
 
 use clap::{Args, ValueEnum};
+use ringfence_client::Client;
+use ringfence_client::groups::{GroupClient, Positions, QueueState, SHARE, TopicPartition};
+use ringfence_protocol::group_error::GroupError;
+use ringfence_protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
+use ringfence_protocol::ordered::CollectTree;
 use serde_json::json;
 
 use super::Named;
 use crate::cli::consume::choose_partitions;
 use crate::cli::output::{self, CliError, Table, or_dash};
 use crate::cli::position::LEAST_NUMERIC_TIME;
-use crate::client::Client;
-use crate::client::groups::{GroupClient, Positions, QueueState, SHARE, TopicPartition};
-use crate::ordered::CollectTree;
-use crate::protocol::group_error::GroupError;
-use crate::protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
 
 #[derive(Debug, Args)]
 pub(super) struct Reset {

@@ -2,18 +2,20 @@
 
 use std::time::Duration;
 
-use crate::cli::output::CliError;
-use crate::client::Client;
-use crate::client::executor::spawn_local;
-use crate::protocol::kafka::Api;
-use crate::protocol::kafka::topics::{
+use ringfence_client::Client;
+use ringfence_client::executor::spawn_local;
+use ringfence_core::settings::deletion::deleting_keys;
+use ringfence_core::settings::describe::remark;
+use ringfence_core::settings::forecast::{BrokerLayers, Edit, TopicView, meaning};
+use ringfence_protocol::kafka::Api;
+use ringfence_protocol::kafka::topics::{
     AlterConfigsResponse, ConfigResource, DescribeConfigsRequest, DescribeConfigsResponse,
     IncrementalAlterConfigsRequest, ResourceToAlter, SettingChange, SettingDescribed,
 };
-use crate::protocol::native::NodeId;
-use crate::settings::deletion::deleting_keys;
-use crate::settings::describe::{Origin, remark};
-use crate::settings::forecast::{BrokerLayers, Edit, TopicView, meaning};
+use ringfence_protocol::native::NodeId;
+use ringfence_protocol::origin::Origin;
+
+use crate::cli::output::CliError;
 
 /// Kafka's numbers for the operations.
 const SET: i8 = 0;

@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use ringfence_client::groups::Positions;
+use ringfence_client::{Client, ClientError, ClusterView, Lookups};
+use ringfence_core::settings::deletion::Tightening;
+use ringfence_core::tier::{EARLIEST_LOCAL, LATEST_TIERED, Usage};
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::PartitionStatus;
+use ringfence_protocol::ordered::Tree;
 use serde::Serialize;
 
 use crate::cli::cluster::REQUEST_TIMEOUT;
 use crate::cli::output::CliError;
-use crate::client::groups::Positions;
-use crate::client::{Client, ClientError, ClusterView, Lookups};
-use crate::core::tier::{EARLIEST_LOCAL, LATEST_TIERED, Usage};
-use crate::ordered::Tree;
-use crate::protocol::native::PartitionStatus;
-use crate::settings::deletion::Tightening;
 
 pub(super) const RETENTION: &str = "retention";
 /// A partition that has not been searched by then counts in full.

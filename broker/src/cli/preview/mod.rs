@@ -7,17 +7,18 @@ use std::time::Duration;
 
 use clap::Args;
 use indicatif::HumanBytes;
+use ringfence_client::Client;
+use ringfence_core::settings::deletion::{Tightening, deleting_keys, limit_keys};
+use ringfence_core::settings::forecast::{Edit, Forecast, TopicView, meaning};
+use ringfence_core::settings::{live, tier, units};
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::TopicDescription;
+use ringfence_protocol::topic_name::is_internal_topic;
 use serde_json::json;
 
 use super::confirmation::{Confirmation, ask};
 use super::groups::printable;
 use super::output::{CliError, Done, Table};
-use crate::client::Client;
-use crate::protocol::error::WireError;
-use crate::protocol::native::TopicDescription;
-use crate::settings::deletion::{Tightening, deleting_keys, limit_keys};
-use crate::settings::forecast::{Edit, Forecast, TopicView, meaning};
-use crate::settings::{is_internal_topic, live, tier, units};
 pub(super) use described::{Endpoint, Resource, source};
 use losses::Loss;
 

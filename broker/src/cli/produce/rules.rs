@@ -1,12 +1,12 @@
 //! What a topic demands of its records.
 
-use ringfence_engine::batch::{HEADER_BYTES, NewRecord};
+use ringfence_client::{Client, max_record_bytes};
+use ringfence_engine::formats::batch::{HEADER_BYTES, NewRecord};
 use ringfence_engine::limits::MAX_BATCH_BYTES;
+use ringfence_protocol::native::TopicDescription;
 
 use crate::cli::output::CliError;
 use crate::cli::preview::Endpoint;
-use crate::client::{Client, max_record_bytes};
-use crate::protocol::native::TopicDescription;
 
 pub(super) struct TopicRules {
     pub(super) max_batch_bytes: usize,

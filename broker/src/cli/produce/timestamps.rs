@@ -2,9 +2,10 @@
 
 use std::ops::Range;
 
+use ringfence_core::settings::units;
+
 use super::rules::TopicRules;
 use crate::cli::damage::time;
-use crate::settings::units;
 
 /// As seconds, the years 1973 to 5138. As milliseconds, they end in 1973.
 const SECONDS: Range<i64> = 100_000_000..100_000_000_000;

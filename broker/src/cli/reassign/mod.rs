@@ -11,18 +11,17 @@ use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Args};
 use indicatif::{ProgressBar, ProgressStyle};
+use ringfence_client::{Client, ClusterView};
+use ringfence_core::planner::shards::{Planned, Shards, avoidable_imbalance, balance_leaders};
+use ringfence_core::planner::{Availability, Broker, Partition};
+use ringfence_core::text::joined;
+use ringfence_protocol::native::balance::BalanceStatus;
+use ringfence_protocol::native::{Move, NodeId, PartitionStatus};
+use ringfence_protocol::ordered::{CollectTree, SharedSort, Tree};
 use serde_json::json;
 
-use super::Remote;
-use super::cluster;
 use super::output::{self, CliError, Table, line};
-use crate::client::{Client, ClusterView};
-use crate::core::planner::shards::{Planned, Shards, avoidable_imbalance, balance_leaders};
-use crate::core::planner::{Availability, Broker, Partition};
-use crate::core::text::joined;
-use crate::ordered::{CollectTree, SharedSort, Tree};
-use crate::protocol::native::balance::BalanceStatus;
-use crate::protocol::native::{Move, NodeId, PartitionStatus};
+use super::{Remote, cluster};
 use plan::{Assignment, Plan};
 use progress::{Progress, progress};
 use spread::{CurrentAssignment, Racks, fixed, spread};
@@ -90,7 +89,7 @@ pub(super) struct Reassign {
     wait: bool,
     /// Limit what each broker sends to new replicas, until --verify or --cancel finds no move in progress; on its
     /// own, changes the limit for running moves
-    #[arg(long, value_name = "BYTES_PER_SECOND", conflicts_with_all = ["generate", "verify", "cancel"], value_parser = |text: &str| crate::settings::units::rate(text).and_then(super::positive))]
+    #[arg(long, value_name = "BYTES_PER_SECOND", conflicts_with_all = ["generate", "verify", "cancel"], value_parser = |text: &str| ringfence_core::settings::units::rate(text).and_then(super::positive))]
     throttle: Option<u64>,
     #[command(flatten)]
     remote: Remote,

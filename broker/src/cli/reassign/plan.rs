@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::Path;
 
+use ringfence_protocol::connection::text;
+use ringfence_protocol::ordered::SharedSort;
 use serde::{Deserialize, Serialize};
 
 use super::super::output::CliError;
-use crate::ordered::SharedSort;
-use crate::settings::text;
 
 /// The only version there is.
 const VERSION: u32 = 1;

@@ -2,14 +2,14 @@
 
 use std::fmt;
 
+use ringfence_client::ClusterView;
+use ringfence_core::text::joined;
+use ringfence_protocol::native::{NodeId, PartitionStatus};
 use serde_json::{Value, json};
 
 use super::super::cluster::is_moving;
 use super::plan::Assignment;
 use super::target;
-use crate::client::ClusterView;
-use crate::core::text::joined;
-use crate::protocol::native::{NodeId, PartitionStatus};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Progress {

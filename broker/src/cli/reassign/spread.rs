@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use ringfence_core::planner::{self, Availability, Broker, Layout, Outage, Partition, Scope};
 use ringfence_engine::types::{PartitionId, TopicId};
-
-use crate::core::planner::{self, Availability, Broker, Layout, Outage, Partition, Scope};
-use crate::ordered::Tree;
+use ringfence_protocol::ordered::Tree;
 
 /// Brokers with their racks.
 pub(super) type Racks = BTreeMap<u32, String>;

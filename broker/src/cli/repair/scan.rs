@@ -2,12 +2,12 @@
 
 use std::ops::Range;
 
-use ringfence_engine::batch::{self, BatchError};
-use ringfence_engine::transactions::Marker;
+use ringfence_client::groups::{GroupClientError, StoredPartition};
+use ringfence_engine::formats::batch::marker::Marker;
+use ringfence_engine::formats::batch::{self, BatchError};
+use ringfence_protocol::native::Loss;
 
 use super::crossing::{Batch, Content};
-use crate::client::groups::{GroupClientError, StoredPartition};
-use crate::protocol::native::Loss;
 
 const MAX_BYTES_PER_SIDE: usize = 64 << 20;
 const FETCH_BYTES: i32 = 512 << 10;

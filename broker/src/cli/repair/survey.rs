@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use ringfence_client::groups::{GroupClient, StoredPartition};
+use ringfence_client::{Client, Topic};
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::kafka::transactions::ListTransactionsRequest;
+use ringfence_protocol::native::{Inspection, Loss};
 
 use super::crossing::{Crossing, Surroundings};
 use super::scan::Scan;
 use crate::cli::groups::connect;
-use crate::client::groups::{GroupClient, StoredPartition};
-use crate::client::{Client, Topic};
-use crate::protocol::kafka::transactions::ListTransactionsRequest;
-use crate::protocol::native::{Inspection, Loss};
 
 const MAX_RANGES: usize = 16;
 

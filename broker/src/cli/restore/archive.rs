@@ -5,18 +5,18 @@ use std::time::UNIX_EPOCH;
 
 use clap::Args;
 use futures_util::future::join_all;
+use ringfence_core::settings::Layer;
+use ringfence_core::settings::tier::{self, BucketUrl};
+use ringfence_core::tier::register::Register;
+use ringfence_core::tier::{Descriptor, Op, TierError, TopicPrefix};
 use ringfence_engine::types::TopicId;
+use ringfence_protocol::native::ClusterId;
+use ringfence_protocol::ordered::SharedSort;
 
 use super::report::Report;
 use super::requests::Requests;
 use crate::cli::output::CliError;
-use crate::core::tier::register::Register;
-use crate::core::tier::{Descriptor, Op, TierError, TopicPrefix};
-use crate::ordered::SharedSort;
-use crate::protocol::native::ClusterId;
 use crate::server::bucket::Bucket;
-use crate::settings::Layer;
-use crate::settings::tier::{self, BucketUrl};
 
 pub(super) const TOPICS_AT_ONCE: usize = 64;
 

@@ -1,12 +1,13 @@
 //! Saves the uploads that a command discards as a deleted topic, which gives them the grace period and `topics restore`.
 
+use ringfence_core::tier::Name;
+
 use super::archive::{Archive, ArchivedTopic, now_ms};
 use super::partitions::{Action, Partitions, Task};
 use super::report::PartitionReport;
 use super::target::Target;
 use super::{UNLIMITED_RETENTION, copy_of};
 use crate::cli::output::CliError;
-use crate::core::tier::Name;
 
 /// Returns the new topic, unless `found` discards nothing.
 pub(super) async fn save(

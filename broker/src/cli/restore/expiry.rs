@@ -1,11 +1,12 @@
 //! What retention deletes as soon as a topic is restored.
 
+use ringfence_core::settings::tier::Retention;
+use ringfence_core::settings::{TopicConfig, TopicOptions, TopicSettings};
+use ringfence_core::tier::{Entry, Index, Manifest, Prefix, TierError, exceeds};
+
 use super::archive::now_ms;
 use super::requests::Requests;
 use crate::cli::output::CliError;
-use crate::core::tier::{Entry, Index, Manifest, Prefix, TierError, exceeds};
-use crate::settings::tier::Retention;
-use crate::settings::{TopicConfig, TopicOptions, TopicSettings};
 
 /// The limits of a topic with these settings.
 pub(super) fn retention(settings: &[(String, String)]) -> Result<Retention, CliError> {

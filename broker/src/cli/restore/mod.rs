@@ -23,15 +23,16 @@ pub(super) use self::rebuild::Rebuild;
 use self::report::{Outcome, PartitionReport, Report};
 pub(super) use self::requests::Requests;
 pub(super) use self::take_over::TakeOver;
+use ringfence_client::{ClusterView, NewTopic};
+use ringfence_core::settings::goal::MIN_ISR;
+use ringfence_core::settings::tier::{self, Limits, TierState};
+use ringfence_core::tier::{Descriptor, TopicPrefix};
+
 use self::target::Target;
 use super::confirmation::{Confirmation, ask};
 use super::output::CliError;
 use super::{Remote, key_value};
-use crate::client::{ClusterView, NewTopic};
-use crate::core::tier::{Descriptor, TopicPrefix};
 use crate::server::control::random_id;
-use crate::settings::goal::MIN_ISR;
-use crate::settings::tier::{self, Limits, TierState};
 
 /// Clients may have seen leader epochs that never reached the bucket, and ignore lower ones.
 const EPOCH_MARGIN: u32 = 1_000;
@@ -334,7 +335,7 @@ impl Restore {
             key != MIN_ISR || value.parse().is_ok_and(|min: u16| min <= replication_factor)
         });
         settings
-            .entry(crate::settings::compaction::POLICY.to_owned())
+            .entry(ringfence_core::settings::compaction::POLICY.to_owned())
             .or_insert_with(|| "delete".to_owned());
         if self.copy_name.is_some() {
             settings.extend(UNLIMITED_RETENTION.map(|(key, value)| (key.to_owned(), value.to_owned())));

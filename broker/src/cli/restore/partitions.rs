@@ -7,6 +7,13 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, try_join_all};
 use indicatif::{ProgressBar, ProgressStyle};
+use ringfence_core::settings::tier::Retention;
+use ringfence_core::tier::claim::Place;
+use ringfence_core::tier::rebuild::{Condition, Goal, Inventory, Plan, Remembered, Versions};
+use ringfence_core::tier::register::{self, Register};
+use ringfence_core::tier::{
+    Discarded, LISTING_KEYS, Manifest, Name, Op, Prefix, TierError, TopicPrefix, Writer, parse_object,
+};
 use ringfence_engine::types::TopicId;
 use tokio::sync::Semaphore;
 
@@ -15,13 +22,6 @@ use super::expiry::first_retained;
 use super::report::PartitionReport;
 use super::requests::{ATTEMPTS, Requests};
 use crate::cli::output::CliError;
-use crate::core::tier::claim::Place;
-use crate::core::tier::rebuild::{Condition, Goal, Inventory, Plan, Remembered, Versions};
-use crate::core::tier::register::{self, Register};
-use crate::core::tier::{
-    Discarded, LISTING_KEYS, Manifest, Name, Op, Prefix, TierError, TopicPrefix, Writer, parse_object,
-};
-use crate::settings::tier::Retention;
 
 const PARTITIONS_AT_ONCE: usize = 64;
 /// Each may hold a whole object in memory.

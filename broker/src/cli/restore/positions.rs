@@ -1,10 +1,11 @@
 //! The groups' positions in a deleted topic that has returned without its newest records.
 
+use ringfence_client::Client;
+use ringfence_client::groups::Positions;
+use ringfence_protocol::ordered::CollectTree;
+
 use super::report::PartitionReport;
 use crate::cli::groups;
-use crate::client::Client;
-use crate::client::groups::Positions;
-use crate::ordered::CollectTree;
 
 /// Moves the groups that are beyond a partition's end back to it. They would skip the records that get those offsets next.
 pub(super) async fn limit_to_ends(client: &Client, topic: &str, partitions: &[PartitionReport]) {

@@ -1,6 +1,7 @@
 //! `ringfence topics purge`: deletes the objects of deleted topics without waiting for their grace period.
 
 use clap::Args;
+use ringfence_core::tier::{LISTING_KEYS, Op};
 use serde_json::json;
 
 use super::archive::{Archive, ArchivedTopic, Source};
@@ -8,7 +9,6 @@ use super::target::Target;
 use crate::cli::Remote;
 use crate::cli::confirmation::{Confirmation, ask};
 use crate::cli::output::{self, CliError, Table, line};
-use crate::core::tier::{LISTING_KEYS, Op};
 
 /// Delete the objects of a deleted tiered topic now, instead of after their grace period
 #[derive(Debug, Args)]

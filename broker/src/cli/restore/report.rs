@@ -3,13 +3,13 @@
 use std::ops::Range;
 use std::time::{Duration, UNIX_EPOCH};
 
+use ringfence_core::tier::rebuild::{Condition, Goal, Plan};
+use ringfence_core::tier::{Manifest, Prefix};
 use serde::Serialize;
 
 use super::archive::ArchivedTopic;
 use super::target::Target;
 use crate::cli::output::{self, CliError, Table, line, or_dash};
-use crate::core::tier::rebuild::{Condition, Goal, Plan};
-use crate::core::tier::{Manifest, Prefix};
 
 #[derive(Default, Serialize)]
 struct Extent {

@@ -3,13 +3,13 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
+use ringfence_core::tier::claim::Claim;
+use ringfence_core::tier::register::{self, Progress, Register};
+use ringfence_core::tier::{ClusterPrefix, Op, Reply, TierError};
 use ringfence_engine::io::buf::BufSlice;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::core::tier::claim::Claim;
-use crate::core::tier::register::{self, Progress, Register};
-use crate::core::tier::{ClusterPrefix, Op, Reply, TierError};
 use crate::server::bucket::Bucket;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(20);

@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
+use ringfence_core::tier::TierError;
+use ringfence_core::tier::claim::{Claim, Site};
+use ringfence_core::tuning::TierTuning;
 
 use super::archive::{Archive, ArchivedTopic, Location, TOPICS_AT_ONCE};
 use super::discards;
@@ -14,9 +17,6 @@ use super::target::{Target, normalize};
 use crate::cli::Remote;
 use crate::cli::confirmation::{Confirmation, ask};
 use crate::cli::output::{CliError, line};
-use crate::core::tier::TierError;
-use crate::core::tier::claim::{Claim, Site};
-use crate::core::tuning::TierTuning;
 
 /// Let this cluster write to a bucket that a copy of it, or its original, holds
 #[derive(Debug, Args)]

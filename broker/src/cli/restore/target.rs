@@ -3,24 +3,26 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ringfence_client::{Client, ClusterView, NewTopic};
+use ringfence_core::settings::tier::{self, CopyTag};
+use ringfence_core::tier::claim::Place;
+use ringfence_core::tier::rebuild::Remembered;
+use ringfence_core::tier::{
+    COPY, ClusterPrefix, DISPLACED, EARLIEST_LOCAL, INCARNATION, LATEST_TIERED, LOCATION, Marks, PLACE,
+    TierError,
+};
 use ringfence_engine::types::TopicId;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::kafka::Api;
+use ringfence_protocol::kafka::offsets::{
+    ListOffsetsRequest, ListOffsetsResponse, PartitionTime, TopicTimes,
+};
+use ringfence_protocol::native::{ClusterId, NodeId, ShardStatus, TIMESTAMP_EARLIEST, TopicDeletion};
+use ringfence_protocol::ordered::{CollectTree, Tree};
 
 use super::archive::{Archive, ArchivedTopic};
 use crate::cli::output::CliError;
 use crate::cli::preview::{Endpoint, Resource, has_flag};
-use crate::client::{Client, ClusterView, NewTopic};
-use crate::core::tier::claim::Place;
-use crate::core::tier::rebuild::Remembered;
-use crate::core::tier::{
-    COPY, ClusterPrefix, DISPLACED, EARLIEST_LOCAL, INCARNATION, LATEST_TIERED, LOCATION, Marks, PLACE,
-    TierError,
-};
-use crate::ordered::{CollectTree, Tree};
-use crate::protocol::error::WireError;
-use crate::protocol::kafka::Api;
-use crate::protocol::kafka::offsets::{ListOffsetsRequest, ListOffsetsResponse, PartitionTime, TopicTimes};
-use crate::protocol::native::{ClusterId, NodeId, ShardStatus, TIMESTAMP_EARLIEST, TopicDeletion};
-use crate::settings::tier::{self, CopyTag};
 
 /// A broker that has just started needs a moment for its mark.
 const MARK_WAIT: Duration = Duration::from_secs(10);

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use ringfence_core::tier::TierError;
 use ringfence_engine::types::TopicId;
 use tokio::task::spawn_blocking;
 
 use super::failure;
-use crate::core::tier::TierError;
 
 /// A temporary file that has not changed for this long is from a broker that was killed.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);

@@ -7,10 +7,11 @@ use std::os::unix::fs::FileExt;
 
 use crc32fast::Hasher;
 use object_store::{GetResult, GetResultPayload};
+use ringfence_core::tier::TierError;
 use ringfence_engine::io::buf::{AppendBuf, BufSlice};
 use tokio_stream::StreamExt;
 
-use crate::core::tier::TierError;
+use super::failure::tier_error;
 
 const PIECE_BYTES: usize = 64 << 10;
 
@@ -49,7 +50,7 @@ impl Download {
             }
             GetResultPayload::Stream(mut pieces) => {
                 let mut left = range.end - range.start;
-                while let Some(piece) = pieces.try_next().await? {
+                while let Some(piece) = pieces.try_next().await.map_err(tier_error)? {
                     left = left
                         .checked_sub(piece.len() as u64)
                         .ok_or(TierError::Unsuitable("returns more bytes than it announces"))?;

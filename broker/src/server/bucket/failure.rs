@@ -8,8 +8,7 @@ use std::sync::Once;
 use std::task::Poll;
 
 use object_store::Error;
-
-use crate::core::tier::TierError;
+use ringfence_core::tier::TierError;
 
 const MAX_MESSAGE_CHARS: usize = 600;
 /// Parts of the error codes with which a store says that another writer has the key.
@@ -21,12 +20,6 @@ const CONFLICT_CODES: [&str; 3] = [
 
 thread_local! {
     static IS_CATCHING: Cell<bool> = const { Cell::new(false) };
-}
-
-impl From<Error> for TierError {
-    fn from(error: Error) -> TierError {
-        TierError::Bucket(one_line(&describe(&error)))
-    }
 }
 
 /// The library takes every status 409 for an existing object, also that of an archived blob or a bucket that is being deleted.
@@ -41,7 +34,7 @@ pub(super) fn of_creation(error: Error) -> TierError {
         {
             TierError::Conflict
         }
-        other => other.into(),
+        other => tier_error(other),
     }
 }
 
@@ -58,6 +51,10 @@ pub(super) fn names_missing_bucket(cause: &str) -> bool {
 
 pub(super) fn root_cause(error: &Error) -> Option<&(dyn std::error::Error + 'static)> {
     std::iter::successors(std::error::Error::source(error), |it| it.source()).last()
+}
+
+pub(super) fn tier_error(error: Error) -> TierError {
+    TierError::Bucket(one_line(&describe(&error)))
 }
 
 pub(super) fn describe(error: &Error) -> String {
@@ -81,7 +78,7 @@ pub(super) fn describe(error: &Error) -> String {
 
 /// The library quotes URLs, with the password of an endpoint or a shared access signature.
 pub(super) fn one_line(text: &str) -> String {
-    crate::settings::redact(text)
+    ringfence_protocol::connection::redact(text)
         .chars()
         .filter(|it| !it.is_control())
         .take(MAX_MESSAGE_CHARS)

@@ -18,12 +18,12 @@ use object_store::client::{
     HttpService,
 };
 use reqwest::tls::Certificate;
+use ringfence_client::provider::is_loopback;
+use ringfence_core::tier::TierError;
 use tokio::time::{Sleep, sleep, timeout};
 
 use super::http;
 use super::options::Options;
-use crate::client::provider::is_loopback;
-use crate::core::tier::TierError;
 
 const MAX_SILENCE: Duration = Duration::from_secs(30);
 /// Of each upload, of which several share a link.

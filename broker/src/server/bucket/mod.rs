@@ -21,8 +21,9 @@ use tokio_stream::StreamExt;
 use self::directory::Directory;
 use self::download::Download;
 use self::failure::catch_panic;
+use self::failure::tier_error;
 pub(crate) use self::transfers::Transfers;
-use crate::core::tier::{LISTING_KEYS, Op, Reply, TierError};
+use ringfence_core::tier::{LISTING_KEYS, Op, Reply, TierError};
 
 /// Nothing that brokers store is larger.
 const MAX_OBJECT_BYTES: u64 = 1 << 30;
@@ -111,7 +112,7 @@ impl Bucket {
                 Err(error) if failure::is_missing_object(&error) => {
                     return Err(TierError::Missing(key.to_owned()));
                 }
-                found => found?,
+                found => found.map_err(tier_error)?,
             };
             match found.range.end - found.range.start {
                 bytes @ ..=MAX_OBJECT_BYTES => begin(bytes as usize).receive(found).await,
@@ -145,7 +146,7 @@ impl Bucket {
             // No store promises an order. The rest of a listing is skipped only if all of its keys so far have risen.
             let (mut keys, mut is_ordered) = (std::collections::BTreeSet::new(), self.directory.is_none());
             while (keys.len() < most || !is_ordered)
-                && let Some(object) = listing.try_next().await?
+                && let Some(object) = listing.try_next().await.map_err(tier_error)?
             {
                 let key = object.location.prefix_match(&self.root);
                 // Azurite ignores the offset.
@@ -168,7 +169,8 @@ impl Bucket {
             let listing = self
                 .store
                 .list_with_delimiter(Some(&self.path(directory)))
-                .await?;
+                .await
+                .map_err(tier_error)?;
             let names = listing.common_prefixes.iter().filter_map(Path::filename);
             Ok(names.map(str::to_owned).collect())
         })
@@ -181,7 +183,7 @@ impl Bucket {
             let mut results = self.store.delete_stream(Box::pin(tokio_stream::iter(paths)));
             while let Some(result) = results.next().await {
                 if !result.as_ref().is_err_and(failure::is_missing_object) {
-                    result?;
+                    result.map_err(tier_error)?;
                 }
             }
             Ok(())

@@ -9,13 +9,14 @@ use object_store::gcp::GoogleCloudStorageBuilder as Gcs;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, RetryConfig};
+use ringfence_core::settings::tier::{BucketOptions, BucketUrl, TierConfig};
+use ringfence_core::tier::TierError;
 
 use super::directory::Directory;
+use super::failure::tier_error;
 use super::link::Connector;
 use super::options::{Options, is_url};
 use super::{Bucket, failure};
-use crate::core::tier::TierError;
-use crate::settings::tier::{BucketOptions, BucketUrl, TierConfig};
 
 fn invalid(cause: impl ToString) -> TierError {
     TierError::Settings(cause.to_string())
@@ -66,7 +67,7 @@ fn in_cloud(url: &BucketUrl, settings: &BucketOptions) -> Result<Box<dyn ObjectS
         ));
     }
     // Fails only if it is installed already.
-    let _ = std::sync::Arc::unwrap_or_clone(crate::tls::provider()).install_default();
+    let _ = std::sync::Arc::unwrap_or_clone(ringfence_client::tls::provider()).install_default();
     let retry = RetryConfig {
         max_retries: 0,
         ..RetryConfig::default()
@@ -113,7 +114,8 @@ impl Bucket {
 
     fn in_directory(path: PathBuf) -> Result<Bucket, TierError> {
         let directory = Directory::open(path.clone())?;
-        let store = LocalFileSystem::new_with_prefix(path)?
+        let store = LocalFileSystem::new_with_prefix(path)
+            .map_err(tier_error)?
             .with_fsync(true)
             .with_automatic_cleanup(true);
         Ok(Bucket {

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::core::tier::TierError;
-use crate::settings::tier::BucketOptions;
+use ringfence_core::settings::tier::BucketOptions;
+use ringfence_core::tier::TierError;
 
 const ENDPOINTS: [&str; 4] = [
     "aws_endpoint_url_s3",

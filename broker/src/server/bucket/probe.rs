@@ -1,10 +1,10 @@
 //! Tries what fencing relies on: a second creation fails, and a listing shows the first.
 
+use ringfence_core::tier::{Op, TierError};
 use ringfence_engine::io::buf::BufSlice;
 
 use super::Bucket;
 use super::failure::names_missing_bucket;
-use crate::core::tier::{Op, TierError};
 use crate::server::control::random_id;
 
 const DIRECTORY: &str = "probe";

@@ -4,19 +4,19 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{io, thread};
 
+use ringfence_core::message::Message;
+use ringfence_core::scenario::ArmedScenarios;
+use ringfence_core::settings::tier::TierConfig;
+use ringfence_core::stats::ShardStats;
+use ringfence_core::tier::{Op, Reply, TierError};
 use ringfence_engine::io::mailbox::Waker;
 use ringfence_engine::io::uring::now;
+use ringfence_protocol::native::scenario::Kind;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{OnceCell, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::{Bucket, probe};
-use crate::core::message::Message;
-use crate::core::scenario::ArmedScenarios;
-use crate::core::stats::ShardStats;
-use crate::core::tier::{Op, Reply, TierError};
-use crate::protocol::native::scenario::Kind;
-use crate::settings::tier::TierConfig;
 
 const SLOW_AFTER: Duration = Duration::from_secs(10);
 /// For the files of a directory, and for name lookups.
@@ -100,9 +100,9 @@ impl Transfers {
     pub(crate) fn submit(&mut self, token: u64, op: Op) {
         let start = match &op {
             // A manifest is one piece, and does not queue behind records.
-            Op::Create(_, pieces) if pieces.len() > 1 => {
-                self.uploads.reserve(crate::core::pieces::length(pieces) as u64)
-            }
+            Op::Create(_, pieces) if pieces.len() > 1 => self
+                .uploads
+                .reserve(ringfence_core::pieces::length(pieces) as u64),
             Op::Get(_, Some(range)) => self.downloads.reserve(range.end - range.start),
             _ => Instant::now(),
         };

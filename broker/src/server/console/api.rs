@@ -1,5 +1,13 @@
 //! Routes, parameters and errors of the JSON API.
 
+use ringfence_client::ClientError;
+use ringfence_client::groups::GroupClientError;
+use ringfence_core::security::Access;
+use ringfence_protocol::acl::{AclOperation, ResourceType};
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::health::Problem;
+use ringfence_protocol::native::traffic::Sort;
+use ringfence_protocol::topic_name::{check_topic_name, is_internal_topic};
 use serde::Deserialize;
 use serde_json::Value;
 use thiserror::Error;
@@ -9,14 +17,6 @@ use super::topic_records::Order;
 use super::{
     API_PREFIX, brokers, groups, health, operations, records, topic_records, topics, traffic, transactions,
 };
-use crate::client::ClientError;
-use crate::client::groups::GroupClientError;
-use crate::core::health::Problem;
-use crate::core::security::Access;
-use crate::protocol::acl::{AclOperation, ResourceType};
-use crate::protocol::error::WireError;
-use crate::protocol::native::traffic::Sort;
-use crate::settings::{check_topic_name, is_internal_topic};
 
 const ROUTES: &str = "health, brokers, traffic, topics, topic, throughput, epochs, records, topic-records, \
                       groups, group, transactions, operations";

@@ -1,17 +1,17 @@
 //! Brokers with their disks and shards, and the progress of the balancer.
 
+use ringfence_client::broker_state::{BrokerProblem, metric};
+use ringfence_client::groups::address;
+use ringfence_core::security::Access;
+use ringfence_core::stats::stages::{STAGES, figure_names};
+use ringfence_protocol::native::balance::{BalanceStatus, BrokerStatus};
+use ringfence_protocol::native::traffic::{Disk, Sort};
+use ringfence_protocol::native::{NodeId, ShardStatus};
 use serde_json::{Value, json};
 
 use super::api::ApiError;
 use super::cluster::{Cluster, Snapshot};
 use super::health::Severity;
-use crate::client::broker_state::{BrokerProblem, metric};
-use crate::client::groups::address;
-use crate::core::security::Access;
-use crate::core::stats::stages::{STAGES, figure_names};
-use crate::protocol::native::balance::{BalanceStatus, BrokerStatus};
-use crate::protocol::native::traffic::{Disk, Sort};
-use crate::protocol::native::{NodeId, ShardStatus};
 
 pub(super) async fn list(cluster: &Cluster, access: &Access) -> Result<Value, ApiError> {
     let snapshot = cluster.snapshot().await?;

@@ -5,21 +5,21 @@ use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use ringfence_client::broker_state::metric;
+use ringfence_client::groups::{GroupClient, GroupLag, Listing, Positions, address};
+use ringfence_client::{Client, ClientConfig, ClusterView};
 use ringfence_engine::io::uring::now;
 use ringfence_engine::types::{ShardId, TopicId};
+use ringfence_protocol::kafka::transactions::DescribedTransaction;
+use ringfence_protocol::native::balance::BalanceStatus;
+use ringfence_protocol::native::traffic::{Sort, Traffic, TrafficRequest};
+use ringfence_protocol::native::{BrokerInfo, NodeId, PartitionStatus, ShardStatus, TopicSetting};
+use ringfence_protocol::ordered::CollectTree;
+use ringfence_protocol::topic_name::TRANSACTIONS_TOPIC;
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 
 use super::OwnBroker;
 use super::api::ApiError;
-use crate::client::broker_state::metric;
-use crate::client::groups::{GroupClient, GroupLag, Listing, Positions, address};
-use crate::client::{Client, ClientConfig, ClusterView};
-use crate::ordered::CollectTree;
-use crate::protocol::kafka::transactions::DescribedTransaction;
-use crate::protocol::native::balance::BalanceStatus;
-use crate::protocol::native::traffic::{Sort, Traffic, TrafficRequest};
-use crate::protocol::native::{BrokerInfo, NodeId, PartitionStatus, ShardStatus, TopicSetting};
-use crate::settings::TRANSACTIONS_TOPIC;
 
 /// How long a broker may take to respond.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -221,7 +221,7 @@ impl Cluster {
         let config = ClientConfig {
             connect_timeout: REQUEST_TIMEOUT,
             retry_deadline: REQUEST_TIMEOUT,
-            ..ClientConfig::of(crate::protocol::native::scenario::BROKER, &self.broker.address)
+            ..ClientConfig::of(ringfence_protocol::native::scenario::BROKER, &self.broker.address)
         };
         Ok(Client::connect_with(config, (self.broker.credentials)()).await?)
     }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use ringfence_client::groups::{Description, GroupClient, GroupLag, Member, SHARE, TopicPartition};
+use ringfence_core::security::Access;
+use ringfence_protocol::acl::{AclOperation, ResourceType};
+use ringfence_protocol::ordered::CollectTree;
 use serde_json::{Value, json};
 
 use super::api::{ApiError, Query};
 use super::cluster::Cluster;
-use crate::client::groups::{Description, GroupClient, GroupLag, Member, SHARE, TopicPartition};
-use crate::core::security::Access;
-use crate::ordered::CollectTree;
-use crate::protocol::acl::{AclOperation, ResourceType};
 
 pub(super) async fn list(cluster: &Cluster, access: &Access, query: &Query) -> Result<Value, ApiError> {
     let all = cluster.groups().await?;

@@ -1,18 +1,18 @@
 //! The cluster's problems, each with its cause and remedy.
 
+use ringfence_client::broker_state::BrokerProblem;
+use ringfence_core::security::Access;
+use ringfence_core::text::joined;
 use ringfence_engine::io::uring::now;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::health::{Impact, Subject};
+use ringfence_protocol::native::NodeId;
+use ringfence_protocol::ordered::SharedSort;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::api::ApiRequest;
 use super::cluster::{Cluster, Snapshot};
-use crate::client::broker_state::BrokerProblem;
-use crate::core::health::{self, Impact, Subject};
-use crate::core::security::Access;
-use crate::core::text::joined;
-use crate::ordered::SharedSort;
-use crate::protocol::native::NodeId;
 use crate::server::partition_state::{State, observed_state};
 
 const MAX_EXAMPLES: usize = 10;
@@ -134,7 +134,7 @@ fn of_lists(own: NodeId, request: &ApiRequest, snapshot: Option<&Snapshot>) -> V
         .iter()
         .find(|(_, it)| it.subject == Subject::Etcd)
         .map(|(node, _)| *node);
-    let describe = |(node, found): (NodeId, health::Problem)| {
+    let describe = |(node, found): (NodeId, ringfence_protocol::health::Problem)| {
         let title = match found.subject {
             Subject::Etcd if witness != Some(node) => return None,
             Subject::Etcd if node == own => "The cluster cannot fail over".to_owned(),

@@ -27,11 +27,10 @@ use tokio::sync::{mpsc, oneshot};
 use api::ApiError;
 pub(crate) use api::ApiRequest;
 pub(crate) use assets::asset;
-use cluster::Cluster;
+use ringfence_client::executor::spawn_local;
+use ringfence_client::{Credentials, executor};
 
-use crate::client::Credentials;
-use crate::client::executor;
-use crate::client::executor::spawn_local;
+use cluster::Cluster;
 
 pub(crate) const API_PREFIX: &str = "/api/v1/";
 /// Less than the admin port allows for a whole exchange.

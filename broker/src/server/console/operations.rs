@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
+use ringfence_client::{Bytes, ClientError};
+use ringfence_core::fault::sentence;
+use ringfence_core::security::Access;
 use ringfence_engine::types::ShardId;
+use ringfence_protocol::native::cause::RefusalCause;
+use ringfence_protocol::native::scenario::{LocalRequest, ScenarioReport, ScenarioRequest, Started};
+use ringfence_protocol::native::{InspectRequest, Inspection, NodeId, Request, Response};
+use ringfence_protocol::ordered::{CollectTree, SharedSort};
 use serde_json::{Value, json};
 
 use super::cluster::{REQUEST_TIMEOUT, Snapshot};
 use super::topics::ids;
-use crate::client::{Bytes, ClientError};
-use crate::core::fault::sentence;
-use crate::core::security::Access;
-use crate::ordered::{CollectTree, SharedSort};
-use crate::protocol::native::cause::RefusalCause;
-use crate::protocol::native::scenario::{LocalRequest, ScenarioReport, ScenarioRequest, Started};
-use crate::protocol::native::{InspectRequest, Inspection, NodeId, Request, Response};
 use crate::server::partition_state::is_moving;
 
 const MAX_ITEMS: usize = 1000;

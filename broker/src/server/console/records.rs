@@ -4,14 +4,14 @@ use std::ops::Range;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use ringfence_engine::batch::Record;
+use ringfence_client::groups::StoredPartition;
+use ringfence_client::{Client, ClientError, Consumer, ConsumerConfig, StartAt, Topic};
+use ringfence_engine::formats::batch::Record;
 use ringfence_engine::types::{Offset, PartitionId};
 use serde_json::{Value, json};
 
 use super::api::{ApiError, Query};
 use super::cluster::Cluster;
-use crate::client::groups::StoredPartition;
-use crate::client::{Client, ClientError, Consumer, ConsumerConfig, StartAt, Topic};
 
 const MAX_PAYLOAD: usize = 16 << 10;
 const MAX_HEADER_PAYLOAD: usize = 1 << 10;

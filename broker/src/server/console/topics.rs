@@ -2,19 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringfence_client::groups::Positions;
+use ringfence_core::security::Access;
+use ringfence_core::tier::Usage;
 use ringfence_engine::types::{ShardId, TopicId};
+use ringfence_protocol::acl::{AclOperation, ResourceType};
+use ringfence_protocol::native::{NodeId, PartitionStatus};
+use ringfence_protocol::ordered::{CollectTree, SharedSort};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::api::{ApiError, Query};
 use super::cluster::{Cluster, REQUEST_TIMEOUT, Snapshot};
 use super::health::Severity;
-use crate::client::groups::Positions;
-use crate::core::security::Access;
-use crate::core::tier::Usage;
-use crate::ordered::{CollectTree, SharedSort};
-use crate::protocol::acl::{AclOperation, ResourceType};
-use crate::protocol::native::{NodeId, PartitionStatus};
 use crate::server::partition_state::{State, observed_state};
 
 #[derive(Debug, Clone, Default, Serialize)]

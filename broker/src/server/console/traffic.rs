@@ -1,11 +1,11 @@
 //! Who causes the load, and the throughput of one topic.
 
+use ringfence_core::security::Access;
+use ringfence_protocol::native::traffic::{Row, Sort, TrafficRequest};
 use serde_json::{Value, json};
 
 use super::api::{ApiError, Query};
 use super::cluster::{Cluster, TRAFFIC_ROWS};
-use crate::core::security::Access;
-use crate::protocol::native::traffic::{Row, Sort, TrafficRequest};
 
 pub(super) async fn get(cluster: &Cluster, access: &Access, query: &Query) -> Result<Value, ApiError> {
     let limit = query.limit(10, 100)?;

@@ -1,13 +1,13 @@
 //! Open transactions.
 
+use ringfence_core::security::Access;
 use ringfence_engine::io::uring::now;
+use ringfence_protocol::acl::{AclOperation, ResourceType};
+use ringfence_protocol::kafka::transactions::DescribedTransaction;
 use serde_json::{Value, json};
 
 use super::api::{ApiError, Query};
 use super::cluster::Cluster;
-use crate::core::security::Access;
-use crate::protocol::acl::{AclOperation, ResourceType};
-use crate::protocol::kafka::transactions::DescribedTransaction;
 
 const MAX_PARTITIONS: usize = 10;
 

@@ -1,4 +1,4 @@
-//! A [member](crate::core::member)'s connections to the controller and to other brokers.
+//! A [member](ringfence_core::member)'s connections to the controller and to other brokers.
 
 mod connector;
 mod forward;
@@ -12,27 +12,27 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ringfence_client::executor::spawn_local;
+use ringfence_client::{ClientConfig, ClientError, names};
+use ringfence_core::admin::{RequestOrigin, TopicChange};
+use ringfence_core::command::ShardEvent;
+use ringfence_core::member::HeartbeatId;
+use ringfence_core::metadata::fenced::RegisteredBrokers;
+use ringfence_core::metadata::unreached::Incarnation;
+use ringfence_core::wire::Update;
 use ringfence_engine::io::Socket;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::ShardId;
+use ringfence_protocol::connection::HostPort;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{BrokerInfo, ClusterId, HelloRequest, Response, Role};
+use ringfence_protocol::ordered::{CollectTree, Tree};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
 use super::controller_watch::ControllerWatch;
-use crate::client::executor::spawn_local;
-use crate::client::{ClientConfig, ClientError, names};
-use crate::core::admin::{RequestOrigin, TopicChange};
-use crate::core::command::ShardEvent;
-use crate::core::member::HeartbeatId;
-use crate::core::metadata::fenced::RegisteredBrokers;
-use crate::core::metadata::unreached::Incarnation;
-use crate::core::wire::Update;
-use crate::ordered::{CollectTree, Tree};
-use crate::protocol::error::WireError;
-use crate::protocol::native::{BrokerInfo, ClusterId, HelloRequest, Response, Role};
 use crate::server::store::etcd::Etcd;
 use crate::server::tls::{Gateway, TlsState};
-use crate::settings::HostPort;
 use connector::Connector;
 pub(super) use connector::HeartbeatSender;
 pub(super) use forward::ControllerLink;
@@ -48,7 +48,7 @@ pub(super) enum SessionEvent {
     Connected(HeartbeatSender),
     Response(HeartbeatId, Box<Update>),
     Reached(Incarnation),
-    ForShard(ShardId, crate::core::message::Message),
+    ForShard(ShardId, ringfence_core::message::Message),
     /// The connection to the controller has ended.
     Disconnected {
         is_copy_wanted: bool,

@@ -10,9 +10,20 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ringfence_client::executor::spawn_local;
+use ringfence_core::controller::{Controller, Effect, Event, Outbox, Settings};
+use ringfence_core::metadata::records::{CLUSTER, LAST_WRITE};
+use ringfence_core::metadata::topic_memory::TopicBudget;
+use ringfence_core::metadata::{Commit, MetadataError, Transaction, Version, Versioned};
+use ringfence_core::security::registry::VERSION;
+use ringfence_core::security::registry::wire::Proposal;
+use ringfence_core::settings::live::LiveSettings;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::uring::now;
 use ringfence_engine::types::TopicId;
+use ringfence_protocol::native::balance::BalanceRequest;
+use ringfence_protocol::native::{ClusterId, ControllerEpoch, Request, Response};
+use ringfence_protocol::ordered::CollectTree;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::controller_watch::{ControllerIdentity, ControllerWatch, has_ended};
@@ -21,20 +32,9 @@ use super::port::{ControllerInbox, JsonReply, PortEvent};
 use super::random_id;
 use super::reachability::{Reporter, outnumbered};
 use super::registry_watch::RegistryWatch;
-use crate::client::executor::spawn_local;
-use crate::core::controller::{Controller, Effect, Event, Outbox, Settings};
-use crate::core::metadata::records::{CLUSTER, LAST_WRITE};
-use crate::core::metadata::topic_memory::TopicBudget;
-use crate::core::metadata::{Commit, MetadataError, Transaction, Version, Versioned};
-use crate::core::security::registry::VERSION;
-use crate::core::security::registry::wire::Proposal;
-use crate::ordered::CollectTree;
-use crate::protocol::native::balance::BalanceRequest;
-use crate::protocol::native::{ClusterId, ControllerEpoch, Request, Response};
 use crate::server::console::OwnBroker;
 use crate::server::http::ControllerStatus;
 use crate::server::store::etcd::{Campaign, Etcd, Leadership, Renewal};
-use crate::settings::live::LiveSettings;
 
 /// The interval of [`Event::Tick`].
 const TICK: Duration = Duration::from_millis(50);
@@ -72,7 +72,7 @@ pub(super) struct ControllerCandidate {
     /// When this broker last had a response from a controller, or began to look for one.
     pub(super) last_response_at: Rc<Cell<Instant>>,
     /// Of any shard.
-    pub(super) stats: Arc<crate::core::stats::ShardStats>,
+    pub(super) stats: Arc<ringfence_core::stats::ShardStats>,
 }
 
 impl ControllerCandidate {

@@ -5,8 +5,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ringfence_client::executor::spawn_local;
+use ringfence_core::admin::{Commands, RequestOrigin};
+use ringfence_core::command::{ControlCommand, ShardEvent};
+use ringfence_core::member::{DiskStatus, HeartbeatId, Identity, Member, Timing};
+use ringfence_core::message::Message;
+use ringfence_core::metadata::topic_memory::TopicBudget;
+use ringfence_core::metadata_cache::broker_info;
+use ringfence_core::tuning::Tuning;
+use ringfence_core::wire::Update;
 use ringfence_engine::io::uring::now;
 use ringfence_engine::types::ShardId;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{Refusal, Response};
 
 use super::broker_session::{BrokerSession, SessionEvent, SessionSetup};
 use super::candidate::ControllerCandidate;
@@ -14,17 +25,6 @@ use super::controller_watch::{ControllerIdentity, own_loopback};
 use super::monitor::Monitor;
 use super::port::Port;
 use super::{Control, Joined, Phase, controller_watch, listen, port};
-use crate::client::executor::spawn_local;
-use crate::core::admin::{Commands, RequestOrigin};
-use crate::core::command::{ControlCommand, ShardEvent};
-use crate::core::member::{DiskStatus, HeartbeatId, Identity, Member, Timing};
-use crate::core::message::Message;
-use crate::core::metadata::topic_memory::TopicBudget;
-use crate::core::metadata_cache::broker_info;
-use crate::core::tuning::Tuning;
-use crate::core::wire::Update;
-use crate::protocol::error::WireError;
-use crate::protocol::native::{Refusal, Response};
 use crate::server::runtime::ServeError;
 use crate::server::runtime::mailbox::Post;
 use crate::server::store::etcd::Etcd;
@@ -96,7 +96,7 @@ impl Control {
         let identity = Identity {
             broker: broker_info(&self.node),
             disk: membership.disk,
-            drives: crate::core::metadata::drives::DriveIds::of(&self.node.space),
+            drives: ringfence_core::metadata::drives::DriveIds::of(&self.node.space),
             incarnations: membership.lives,
             is_unverified: membership.rebooted,
         };

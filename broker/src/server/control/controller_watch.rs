@@ -4,14 +4,14 @@ use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+use ringfence_client::executor::spawn_local;
+use ringfence_client::names;
+use ringfence_core::metadata::Version;
+use ringfence_protocol::connection::is_loopback;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::client::executor::spawn_local;
-use crate::client::names;
-use crate::core::metadata::Version;
 use crate::server::store::etcd::{Controller, Etcd};
-use crate::settings::is_loopback;
 
 /// How long a probe waits for its connection to be accepted or refused.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -126,7 +126,7 @@ mod tests {
             let address = listener.local_addr().unwrap().to_string();
             (listener, address)
         };
-        crate::client::executor::run(async {
+        ringfence_client::executor::run(async {
             let (listener, address) = listen();
             let last = std::thread::spawn(move || listener.accept().map(drop));
             assert!(has_ended(&address).await);

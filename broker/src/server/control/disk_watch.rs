@@ -6,12 +6,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
+use ringfence_client::executor::spawn_local;
+use ringfence_core::metadata_cache::NodeInfo;
+use ringfence_core::space::Drive;
 use ringfence_engine::names::{JOURNAL, LOGS};
 use rustix::fs::{Advice, fadvise};
 
-use crate::client::executor::spawn_local;
-use crate::core::metadata_cache::NodeInfo;
-use crate::core::space::Drive;
 use crate::server::datadir::drives::LABEL;
 use crate::server::datadir::layout;
 

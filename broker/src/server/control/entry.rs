@@ -2,13 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use ringfence_client::executor;
+use ringfence_core::metadata::records::{CLUSTER, ClusterRecord, decode, encode, topic_id};
+use ringfence_core::metadata::{Commit, MetadataError, Transaction, Version};
+use ringfence_core::settings::etcd::EtcdConfig;
+use ringfence_protocol::native::ClusterId;
+
 use super::random_id;
-use crate::client::executor;
-use crate::core::metadata::records::{CLUSTER, ClusterRecord, decode, encode, topic_id};
-use crate::core::metadata::{Commit, MetadataError, Transaction, Version};
-use crate::protocol::native::ClusterId;
 use crate::server::store::etcd::Etcd;
-use crate::settings::etcd::EtcdConfig;
 
 /// How long a node that joins for the first time waits for etcd.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);

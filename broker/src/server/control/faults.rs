@@ -7,18 +7,17 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use ringfence_core::admin::RequestOrigin;
+use ringfence_core::fault::{self, MAX_RULES, Plan, PlannedFault};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::uring::Injector;
 use ringfence_engine::types::ShardId;
-
-use crate::core::admin::RequestOrigin;
-use crate::core::fault::{self, MAX_RULES, Plan, PlannedFault};
-use crate::ordered::CollectTree;
-use crate::protocol::error::WireError;
-use crate::protocol::native::{
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{
     FaultAdd, FaultAdded, FaultClear, FaultCleared, FaultCount, FaultPlanInfo, FaultRule, FaultStatus,
     Refusal, Request, Response,
 };
+use ringfence_protocol::ordered::CollectTree;
 
 /// A rule with its id.
 pub(crate) type Numbered = (u32, PlannedFault);

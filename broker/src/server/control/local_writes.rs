@@ -5,12 +5,12 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use ringfence_core::command::ControlCommand;
+use ringfence_core::message::Message;
+use ringfence_core::metadata::MetadataError;
+use ringfence_core::metadata::records::{BOOT, FOLLOWED};
 use tokio::task::JoinHandle;
 
-use crate::core::command::ControlCommand;
-use crate::core::message::Message;
-use crate::core::metadata::MetadataError;
-use crate::core::metadata::records::{BOOT, FOLLOWED};
 use crate::server::runtime::mailbox::Post;
 use crate::server::store::embedded::{Embedded, Write};
 
@@ -123,8 +123,9 @@ fn withdraw_producer_ids(post: &mut Post) {
 
 #[cfg(test)]
 mod tests {
+    use ringfence_core::metadata::{MetadataStore, Transaction};
+
     use super::*;
-    use crate::core::metadata::{MetadataStore, Transaction};
 
     fn commit(store: &mut Embedded) {
         let mut transaction = Transaction::default();

@@ -28,15 +28,42 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ringfence_client::executor::spawn_local;
+use ringfence_client::groups::GroupClient;
+use ringfence_client::transport::Transport;
+use ringfence_client::{LocalDialer, executor};
+use ringfence_core::admin::{AdminService, Commands, RequestOrigin};
+use ringfence_core::budget::Budgets;
+use ringfence_core::clock::NodeClock;
+use ringfence_core::command::{ControlCommand, ShardEvent};
+use ringfence_core::controller;
+use ringfence_core::fault::Plan;
+use ringfence_core::member::{Member, Published, Publisher};
+use ringfence_core::message::{JsonCall, JsonResult, Message, SecurityCall, SecurityEvent};
+use ringfence_core::metadata::catalog::Catalog;
+use ringfence_core::metadata::directory::Directory;
+use ringfence_core::metadata::rollback::RolledBack;
+use ringfence_core::metadata::shutdown::StoppedLogs;
+use ringfence_core::metadata_cache::{NodeInfo, broker_info};
+use ringfence_core::security::registry::Mirror;
+use ringfence_core::security::state::ListenersRecord;
+use ringfence_core::settings::BrokerSettings;
+use ringfence_core::settings::etcd::EtcdConfig;
+use ringfence_core::stats::ShardStats;
 use ringfence_engine::io::mailbox::Endpoint;
 use ringfence_engine::io::uring::now;
 use ringfence_engine::types::{LeaderEpoch, ShardId};
+use ringfence_protocol::connection::HostPort;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::balance::BalanceRequest;
+use ringfence_protocol::native::held::HeldDefaults;
+use ringfence_protocol::native::{DiskId, Refusal};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use self::security::direct::{ClusterStore, DirectAccess};
 use super::console::{Console, OwnBroker};
@@ -45,46 +72,16 @@ use super::http::{self, Health};
 use super::runtime::ServeError;
 use super::runtime::mailbox::{Outgoing, Post};
 use super::tls::Gateway;
-use crate::client::LocalDialer;
-use crate::client::executor;
-use crate::client::executor::spawn_local;
-use crate::client::groups::GroupClient;
-use crate::client::transport::Transport;
-use crate::core::admin::{AdminService, Commands, RequestOrigin};
-use crate::core::budget::Budgets;
-use crate::core::clock::NodeClock;
-use crate::core::command::{ControlCommand, ShardEvent};
-use crate::core::controller;
-use crate::core::fault::Plan;
-use crate::core::member::{Member, Published, Publisher};
-use crate::core::message::{JsonCall, JsonResult, Message, SecurityCall, SecurityEvent};
-use crate::core::metadata::catalog::Catalog;
-use crate::core::metadata::directory::Directory;
-use crate::core::metadata::rollback::RolledBack;
-use crate::core::metadata::shutdown::StoppedLogs;
-use crate::core::metadata_cache::NodeInfo;
-use crate::core::metadata_cache::broker_info;
-use crate::core::security::registry::Mirror;
-use crate::core::security::state::ListenersRecord;
-use crate::core::stats::ShardStats;
-use crate::protocol::error::WireError;
-use crate::protocol::native::{DiskId, Refusal};
 use crate::server::protection::ProtectionGate;
 use crate::server::scenarios::ScenarioSetup;
 use crate::server::store::embedded::{Embedded, Write};
 use crate::server::store::etcd::Etcd;
-use crate::settings::etcd::EtcdConfig;
-use scenarios::Scenarios;
-
-use crate::protocol::native::balance::BalanceRequest;
-use crate::protocol::native::held::HeldDefaults;
-use crate::settings::{BrokerSettings, HostPort};
 use broker_session::{BrokerSession, ControllerLink, HeartbeatSender, SessionEvent};
 use faults::{FaultEffect, FaultService};
 use local_writes::LocalWrites;
+use scenarios::Scenarios;
 use security::{SecurityService, Task, WaitingCall};
 use settings::SettingsService;
-use tokio::sync::mpsc;
 
 /// The retry interval for messages to a full mailbox.
 const RETRY: Duration = Duration::from_millis(1);
@@ -129,7 +126,7 @@ pub(crate) struct Setup {
 pub(crate) struct Membership {
     pub(crate) metadata: EtcdConfig,
     pub(crate) disk: DiskId,
-    /// See [`Boot`](crate::core::metadata::boot::Boot).
+    /// See [`Boot`](ringfence_core::metadata::boot::Boot).
     pub(crate) rebooted: bool,
     pub(crate) lives: Vec<u64>,
     /// The control port, already bound, and its advertised address. A broker that is down has closed it.
@@ -191,7 +188,7 @@ fn local_dialer(tasks: UnboundedSender<Task>) -> LocalDialer {
 }
 
 fn own_broker(node: &NodeInfo, gateway: Arc<Gateway>, dialer: LocalDialer) -> OwnBroker {
-    let address = crate::client::groups::address(&node.host, node.port.into());
+    let address = ringfence_client::groups::address(&node.host, node.port.into());
     OwnBroker {
         node: node.node.0,
         address: address.clone(),
@@ -778,7 +775,7 @@ impl Control {
         let tls = self
             .gateway
             .certificates
-            .server(crate::settings::listeners::ADMIN);
+            .server(ringfence_core::settings::listeners::ADMIN);
         let scheme = if tls.is_some() { "https" } else { "http" };
         println!(
             "ringfence node {node} is ready: native {native}, kafka {kafka}, admin {scheme}://{admin}, {shards} shard(s){others}"

@@ -6,15 +6,16 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use ringfence_core::metadata::{MetadataError, Version};
+use ringfence_core::metadata_cache::NodeInfo;
+use ringfence_core::settings::BrokerSettings;
+use ringfence_core::settings::etcd::CompactionMode;
+use ringfence_protocol::native::ClusterId;
+use ringfence_protocol::ordered::CollectTree;
+
 use super::entry::cluster;
-use crate::core::metadata::{MetadataError, Version};
-use crate::core::metadata_cache::NodeInfo;
-use crate::ordered::CollectTree;
-use crate::protocol::native::ClusterId;
 use crate::server::http::{Blocker, Blockers, Health};
 use crate::server::store::etcd::{Compactor, Etcd, Failure, FailureKind};
-use crate::settings::BrokerSettings;
-use crate::settings::etcd::CompactionMode;
 
 /// The delay between two probes; each costs etcd one log entry.
 const INTERVAL: Duration = Duration::from_secs(2);

@@ -3,10 +3,10 @@
 use std::io;
 use std::time::Duration;
 
+use ringfence_client::{Client, ClientConfig, ClientError, executor};
+use ringfence_core::planner::{self, Layout, Move};
 use tokio::sync::mpsc::UnboundedSender;
 
-use crate::client::{Client, ClientConfig, ClientError, executor};
-use crate::core::planner::{self, Layout, Move};
 use crate::server::console::OwnBroker;
 
 const SIZES_TIMEOUT: Duration = Duration::from_secs(10);

@@ -8,30 +8,30 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringfence_client::channel::Stream;
+use ringfence_client::executor::spawn_local;
+use ringfence_core::listener::address::PerAddress;
+use ringfence_core::metadata_cache::NodeInfo;
+use ringfence_core::security::UNPROVEN_BROKER;
+use ringfence_core::security::registry::wire::Proposal;
+use ringfence_core::settings::listeners::CONTROLLER;
+use ringfence_core::settings::security::Policy;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::ShardId;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::io::{ReadHalf, WriteHalf};
+use ringfence_protocol::connection::security::Identity;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::balance::BalanceRequest;
+use ringfence_protocol::native::json::JsonRequest;
+use ringfence_protocol::native::{
+    ApiVersions, DecodeError, Frame, HELLO_MAX_FRAME, Header, HelloRequest, HelloResponse, Refusal, Request,
+    Response, Role,
+};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::controller_watch::ControllerWatch;
-use crate::client::channel::Stream;
-use crate::client::executor::spawn_local;
-use crate::core::listener::address::PerAddress;
-use crate::core::metadata_cache::NodeInfo;
-use crate::core::security::registry::wire::Proposal;
-use crate::core::security::{Identity, UNPROVEN_BROKER};
-use crate::protocol::error::WireError;
-use crate::protocol::native::balance::BalanceRequest;
-use crate::protocol::native::json::JsonRequest;
-use crate::protocol::native::{
-    ApiVersions, DecodeError, Frame, HELLO_MAX_FRAME, Header, HelloRequest, HelloResponse, Refusal, Request,
-    Response, Role,
-};
 use crate::server::tls::{Accepted, Chain, Gateway, REVOKED};
-use crate::settings::listeners::CONTROLLER;
-use crate::settings::security::Policy;
 
 /// Connections served at once; more are closed.
 const MAX_CONNECTIONS: usize = 1_000;
@@ -113,7 +113,7 @@ impl Port {
         let accepted = tokio::time::timeout(
             HELLO_TIMEOUT,
             self.gateway
-                .accept(&policy, stream, peer, &crate::tls::NOT_TLS_ALERT),
+                .accept(&policy, stream, peer, &ringfence_client::tls::NOT_TLS_ALERT),
         )
         .await;
         let Accepted {
@@ -326,7 +326,7 @@ fn decode(frame: &Frame<BufSlice>) -> Result<Request<BufSlice>, String> {
 }
 
 fn encode(response: Response<BufSlice>, header: &Header) -> Vec<u8> {
-    let api = header.api().unwrap_or(crate::protocol::native::Api::Hello);
+    let api = header.api().unwrap_or(ringfence_protocol::native::Api::Hello);
     response.encode(api, header.correlation).into_vec()
 }
 
@@ -379,15 +379,16 @@ impl Incoming {
 
 #[cfg(test)]
 mod tests {
+    use ringfence_client::{ClientConfig, ClientError, Connection};
+    use ringfence_core::metadata::Version;
     use ringfence_engine::types::TopicId;
+    use ringfence_protocol::native::{
+        BrokerInfo, ClusterId, ControllerEpoch, DeleteTopic, DiskId, NodeId, SessionRequest,
+    };
     use tokio::sync::watch;
 
     use super::super::controller_watch::{ActiveController, ControllerIdentity};
     use super::*;
-    use crate::client::{ClientConfig, ClientError, Connection};
-    use crate::core::metadata::Version;
-    use crate::protocol::native::ControllerEpoch;
-    use crate::protocol::native::{BrokerInfo, ClusterId, DeleteTopic, DiskId, NodeId, SessionRequest};
 
     fn active(node: u32, address: &str) -> Option<ActiveController> {
         let address = address.to_owned();
@@ -456,7 +457,7 @@ mod tests {
 
     #[test]
     fn a_broker_that_is_not_the_controller_redirects() {
-        crate::client::executor::run(async {
+        ringfence_client::executor::run(async {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
             listener.set_nonblocking(true).unwrap();
             let address = listener.local_addr().unwrap().to_string();

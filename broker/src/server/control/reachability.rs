@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use ringfence_core::metadata::records::{decode, encode};
+use ringfence_core::metadata::{Commit, MetadataError, Transaction, Version};
 use serde::{Deserialize, Serialize};
 
 use super::controller_watch::ControllerWatch;
-use crate::core::metadata::records::{decode, encode};
-use crate::core::metadata::{Commit, MetadataError, Transaction, Version};
 use crate::server::store::etcd::Etcd;
 
 const KEY: &str = "controller-unreachable";

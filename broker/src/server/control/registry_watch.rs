@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use ringfence_core::controller::Event;
+use ringfence_core::metadata::records::decode;
+use ringfence_core::metadata::{MetadataError, Versioned};
+use ringfence_core::security::registry::{VERSION, Writer};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 
 use super::security::direct::list;
-use crate::core::controller::Event;
-use crate::core::metadata::records::decode;
-use crate::core::metadata::{MetadataError, Versioned};
-use crate::core::security::registry::{VERSION, Writer};
 use crate::server::store::etcd::Etcd;
 
 const POLL: Duration = Duration::from_millis(100);

@@ -3,16 +3,16 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use ringfence_client::executor::spawn_local;
+use ringfence_core::message::{JsonResult, Message};
+use ringfence_core::stats::ShardStats;
 use ringfence_engine::types::ShardId;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::Refusal;
+use ringfence_protocol::native::scenario::ScenarioRequest;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::security::Task;
-use crate::client::executor::spawn_local;
-use crate::core::message::{JsonResult, Message};
-use crate::core::stats::ShardStats;
-use crate::protocol::error::WireError;
-use crate::protocol::native::Refusal;
-use crate::protocol::native::scenario::ScenarioRequest;
 use crate::server::console::OwnBroker;
 use crate::server::runtime::mailbox::{Post, Receipt};
 use crate::server::scenarios::{ScenarioService, ScenarioSetup};
@@ -42,7 +42,7 @@ impl Scenarios {
         };
         if let Some(setup) = setup.as_ref().filter(|it| it.is_down() || it.is_disposable) {
             publish(
-                Arc::new(crate::core::scenario::ArmedScenarios {
+                Arc::new(ringfence_core::scenario::ArmedScenarios {
                     all: Vec::new(),
                     is_down: setup.is_down(),
                     is_disposable: setup.is_disposable,

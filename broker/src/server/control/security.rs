@@ -10,31 +10,33 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ringfence_client::executor::spawn_local;
+use ringfence_core::budget;
+use ringfence_core::command::ControlCommand;
+use ringfence_core::features::{self, FeatureLevel};
+use ringfence_core::member::SharedMirror;
+use ringfence_core::message::{AdminCall, Message, SecurityCall, SecurityEvent};
+use ringfence_core::metadata::MetadataError;
+use ringfence_core::security::SecurityState;
+use ringfence_core::security::admin::STORE_FAILED;
+use ringfence_core::security::broker_settings::SettingsChange;
+use ringfence_core::security::registry::wire::{Position, Proposal};
+use ringfence_core::security::registry::{Budget, Edit, Source};
+use ringfence_core::security::state::write_user;
+use ringfence_core::settings::BrokerSettings;
+use ringfence_core::settings::security::bootstrap_user;
 use ringfence_engine::types::ShardId;
+use ringfence_protocol::connection::security::Settings;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{Refusal, Response};
+use ringfence_protocol::sasl::Hash;
+use ringfence_protocol::scram::Verifier;
 use tokio::sync::mpsc;
 
 use super::broker_session::ControllerLink;
-use crate::client::executor::spawn_local;
-use crate::core::budget;
-use crate::core::command::ControlCommand;
-use crate::core::features::{self, FeatureLevel};
-use crate::core::member::SharedMirror;
-use crate::core::message::{AdminCall, Message, SecurityCall, SecurityEvent};
-use crate::core::metadata::MetadataError;
-use crate::core::security::SecurityState;
-use crate::core::security::admin::STORE_FAILED;
-use crate::core::security::broker_settings::SettingsChange;
-use crate::core::security::registry::wire::{Position, Proposal};
-use crate::core::security::registry::{Budget, Edit, Source};
-use crate::core::security::scram::{Hash, Verifier};
-use crate::core::security::state::write_user;
-use crate::protocol::error::WireError;
-use crate::protocol::native::{Refusal, Response};
 use crate::server::runtime::mailbox::{Post, Receipt};
 use crate::server::store::embedded::Embedded;
 use crate::server::store::etcd::Etcd;
-use crate::settings::BrokerSettings;
-use crate::settings::security::{Settings, bootstrap_user};
 use direct::DirectAccess;
 
 /// How often etcd is read while no controller sends the changes.
@@ -77,7 +79,7 @@ pub(super) struct SecurityService {
     has_started: bool,
 }
 
-fn response(call: &AdminCall, body: &dyn crate::protocol::kafka::wire::Field) -> SecurityEvent {
+fn response(call: &AdminCall, body: &dyn ringfence_protocol::kafka::wire::Field) -> SecurityEvent {
     SecurityEvent::AdminDone {
         conn: call.conn,
         seq: call.seq,

@@ -3,17 +3,17 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use ringfence_core::health::{Held, Target};
+use ringfence_core::settings::kept::GivenLimits;
+use ringfence_core::settings::live::{LiveSettings, Reloaded};
+use ringfence_core::settings::log_levels::LogLevels;
+use ringfence_core::settings::{Config, ConfigError};
+use ringfence_protocol::native::held::HeldDefaults;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::core::health::{Held, Target};
-use crate::protocol::native::held::HeldDefaults;
 use crate::server::datadir::DataDirError;
 use crate::server::datadir::given_limits::GivenLimitsFile;
-use crate::settings::kept::GivenLimits;
-use crate::settings::live::{LiveSettings, Reloaded};
-use crate::settings::log_levels::LogLevels;
-use crate::settings::{Config, ConfigError};
 
 /// What the program that runs the broker does for it.
 pub(crate) trait Host: Send + Sync {

@@ -1,4 +1,4 @@
-//! The files that [identify](crate::core::drives::identity) a broker's drives.
+//! The files that [identify](ringfence_core::drives::identity) a broker's drives.
 //!
 //! With several drives, identity and metadata are in a directory of their own, the *home*. A drive therefore holds records but
 //! no `node.meta`, which earlier releases refuse.
@@ -8,14 +8,14 @@ use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use ringfence_core::drives::identity::{Content, Directory, DriveSet, Label, Mismatch, Outage};
+use ringfence_core::metadata::records::{decode, encode};
+use ringfence_core::settings::Config;
 use ringfence_engine::recovery::JOURNAL_SET;
 use thiserror::Error;
 
 use super::layout::location;
 use super::{DataDirError, NODE_META, exists, layout, may_exist, read_if_present, replace};
-use crate::core::drives::identity::{Content, Directory, DriveSet, Label, Mismatch, Outage};
-use crate::core::metadata::records::{decode, encode};
-use crate::settings::Config;
 
 pub(crate) const LABEL: &str = "drive.json";
 pub(super) const HOME: &str = "metadata";

@@ -1,12 +1,13 @@
-//! Stores the [limits](crate::settings::kept) that a broker's configuration last gave.
+//! Stores the [limits](ringfence_core::settings::kept) that a broker's configuration last gave.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
+use ringfence_core::metadata::records::{decode, encode};
+use ringfence_core::settings::Config;
+use ringfence_core::settings::kept::GivenLimits;
+
 use super::{DataDirError, io_error, read_if_present, replace};
-use crate::core::metadata::records::{decode, encode};
-use crate::settings::Config;
-use crate::settings::kept::GivenLimits;
 
 const FILE: &str = "given-limits.json";
 const DAMAGED: &str = "it is damaged, so a retention that is no longer given would go unnoticed; set log.retention.ms, or delete the file to accept the default";
@@ -59,8 +60,9 @@ impl GivenLimitsFile {
 
 #[cfg(test)]
 mod tests {
+    use ringfence_core::settings::Layer;
+
     use super::*;
-    use crate::settings::Layer;
 
     fn config(key: &str, value: &str) -> Config {
         let entries = [("log.dirs", "d"), (key, value)].map(|(key, value)| (key.into(), value.into()));

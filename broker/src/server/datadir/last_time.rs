@@ -1,12 +1,12 @@
-//! Stores the time of a running broker, by which its next start [recognizes a wrong clock](crate::core::clock).
+//! Stores the time of a running broker, by which its next start [recognizes a wrong clock](ringfence_core::clock).
 
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use ringfence_core::metadata::records::{decode, encode};
 use serde::{Deserialize, Serialize};
 
 use super::{METADATA, replace};
-use crate::core::metadata::records::{decode, encode};
 
 const FILE: &str = "clock.json";
 

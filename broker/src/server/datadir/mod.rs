@@ -19,8 +19,8 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
+use ringfence_engine::formats::meta::{MetaError, NodeMeta};
 use ringfence_engine::io::blocks;
-use ringfence_engine::meta::{MetaError, NodeMeta};
 use ringfence_engine::recovery::JOURNAL_SET;
 use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, open, statvfs};
 use rustix::io::Errno;
@@ -419,7 +419,7 @@ pub(crate) fn make_dirs(path: &Path) -> Result<(), DataDirError> {
 
 #[cfg(test)]
 mod tests {
-    use ringfence_engine::meta::COPY_AT;
+    use ringfence_engine::formats::meta::COPY_AT;
 
     use super::*;
 

@@ -5,13 +5,13 @@
 
 use std::path::{Path, PathBuf};
 
+use ringfence_core::drives::identity::Outage;
+use ringfence_core::metadata::records::{decode, encode};
+use ringfence_protocol::native::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::drives::{DrivesError, HOME, absolute};
 use super::{DataDirError, NODE_META, make_dirs, may_exist, read_if_present, replace};
-use crate::core::drives::identity::Outage;
-use crate::core::metadata::records::{decode, encode};
-use crate::protocol::native::NodeId;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {

@@ -3,21 +3,20 @@
 //! Such a broker would acknowledge records that the returning mount hides. The memory must not vanish with the drive, so it is
 //! in the state directory of the service or the user, one file per path. A start that finds its data where it was is never refused.
 
-use std::env;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::{Duration, SystemTime};
+use std::{env, thread};
 
+use ringfence_core::metadata::records::{decode, encode};
+use ringfence_core::settings::Config;
 use ringfence_engine::io::probe::file_system_name;
 use rustix::fs::statvfs;
 use serde::{Deserialize, Serialize};
 
 use super::drives::{DrivesError, LABEL, absolute};
 use super::{NODE_META, make_dirs, may_exist, replace};
-use crate::core::metadata::records::{decode, encode};
-use crate::settings::Config;
 
 const FOLDER: &str = "ringfence-mounts";
 /// An entry whose mount point no longer exists is removed at this age.

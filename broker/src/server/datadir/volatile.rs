@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use ringfence_core::settings::Config;
 use ringfence_engine::io::probe::{device_name, file_system_name};
 use thiserror::Error;
 
 use super::drives::{absolute, within_deadline};
-use crate::settings::Config;
 
 /// The `log.dirs` of the files that come with Kafka.
 const KAFKA_EXAMPLES: [&str; 4] = [

@@ -7,13 +7,13 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
+use ringfence_core::controller::{self, ElectionCause};
+use ringfence_core::metadata::view::UNRECONCILED;
+use ringfence_core::stats::{Histogram, Kind, MetricCell, ShardStats};
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::timeline::Change;
 
 use super::encoding::{encode_histogram, encode_value};
-use crate::core::controller::{self, ElectionCause};
-use crate::core::metadata::view::UNRECONCILED;
-use crate::core::stats::{Histogram, Kind, MetricCell, ShardStats};
-use crate::protocol::timeline::Change;
 
 /// State and metrics of the controller on this node.
 #[derive(Debug, Default)]

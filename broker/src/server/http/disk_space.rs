@@ -6,10 +6,10 @@ use std::sync::Arc;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
+use ringfence_core::space::DiskSpace;
+use ringfence_core::stats::Kind;
 
 use super::encoding::encode_value;
-use crate::core::space::DiskSpace;
-use crate::core::stats::Kind;
 
 /// Exports the total and free space of the data directory's file systems.
 #[derive(Debug)]

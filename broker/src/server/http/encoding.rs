@@ -5,8 +5,7 @@ use std::fmt;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
-
-use crate::core::stats::{BOUNDS, Histogram, Kind};
+use ringfence_core::stats::{BOUNDS, Histogram, Kind};
 
 pub(super) fn encode_value(kind: Kind, value: u64, out: MetricEncoder<'_>) -> fmt::Result {
     match kind {

@@ -4,15 +4,15 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, header};
+use ringfence_client::{Client, ClientError};
+use ringfence_core::fault::RuleFile;
+use ringfence_core::security::Access;
+use ringfence_protocol::acl::AclOperation;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::Refusal;
+use ringfence_protocol::native::scenario::{Kind, LocalRequest, ScenarioRequest};
 use serde_json::{Value, json};
 
-use crate::client::{Client, ClientError};
-use crate::core::fault::RuleFile;
-use crate::core::security::Access;
-use crate::protocol::acl::AclOperation;
-use crate::protocol::error::WireError;
-use crate::protocol::native::Refusal;
-use crate::protocol::native::scenario::{Kind, LocalRequest, ScenarioRequest};
 use crate::server::scenarios::wait::{Unmet, Wait};
 use crate::server::scenarios::{ScenarioService, listing};
 

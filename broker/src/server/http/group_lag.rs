@@ -11,10 +11,9 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
-
-use crate::client::executor;
-use crate::client::groups::{Deliveries, GroupClient, GroupLag};
-use crate::core::stats::ShardStats;
+use ringfence_client::executor;
+use ringfence_client::groups::{Deliveries, GroupClient, GroupLag};
+use ringfence_core::stats::ShardStats;
 
 /// A measurement visits every offset. Groups of more bytes than this are measured only for a while after each scrape.
 const ALWAYS_MEASURED_BYTES: u64 = 4 << 20;

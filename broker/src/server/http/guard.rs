@@ -8,17 +8,18 @@ use std::sync::Arc;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hyper::HeaderMap;
 use hyper::header::AUTHORIZATION;
+use ringfence_client::channel::Stream;
+use ringfence_core::security::sasl::{BearerToken, Check, PasswordCheck};
+use ringfence_core::security::{Access, Authorizer, Caller, SecurityState};
+use ringfence_core::settings::listeners::ADMIN;
+use ringfence_core::settings::security::Policy;
 use ringfence_engine::io::uring::now;
+use ringfence_protocol::connection::security::{Identity, Settings};
 use tokio::net::TcpStream;
 use zeroize::Zeroizing;
 
 use super::hosts::KnownHosts;
-use crate::client::channel::Stream;
-use crate::core::security::sasl::{BearerToken, Check, PasswordCheck};
-use crate::core::security::{Access, Authorizer, Caller, Identity, SecurityState};
 use crate::server::tls::Gateway;
-use crate::settings::listeners::ADMIN;
-use crate::settings::security::{Policy, Settings};
 
 const USE_HTTPS: &[u8] =
     b"HTTP/1.0 400 Bad Request\r\n\r\nthis port requires TLS, not plaintext; use https://\n";
@@ -97,8 +98,7 @@ impl Guard {
         };
         let caller = Caller {
             principal: Caller::principal_of(user.as_deref()),
-            alias: identity
-                .alias()
+            alias: ringfence_core::security::alias(identity)
                 .filter(|_| !self.policy.needs_login(identity.is_encrypted)),
             address: address.to_canonical(),
             listener: 0,

@@ -7,9 +7,8 @@ use std::net::IpAddr;
 use hyper::HeaderMap;
 use hyper::header::HOST;
 use hyper::http::uri::Authority;
-
-use crate::settings::security::Settings;
-use crate::settings::{BrokerSettings, listeners};
+use ringfence_core::settings::{BrokerSettings, listeners};
+use ringfence_protocol::connection::security::Settings;
 
 pub(super) const ALLOWED_HOSTS: &str = "admin.allowed.hosts";
 

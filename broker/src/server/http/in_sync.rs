@@ -3,9 +3,9 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use crate::core::metadata::topic::Topic;
-use crate::core::metadata::unreached::UnreachedBrokers;
-use crate::core::stats::ShardStats;
+use ringfence_core::metadata::topic::Topic;
+use ringfence_core::metadata::unreached::UnreachedBrokers;
+use ringfence_core::stats::ShardStats;
 
 /// This broker's id and its latest metadata. A single node never sets them: it is always in sync.
 #[derive(Debug, Default)]

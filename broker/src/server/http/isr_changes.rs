@@ -6,11 +6,11 @@ use std::sync::Arc;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
+use ringfence_core::stats::{Kind, ShardStats};
 use ringfence_engine::io::uring::now;
+use ringfence_protocol::ordered::SharedSort;
 
 use super::encoding::encode_value;
-use crate::core::stats::{Kind, ShardStats};
-use crate::ordered::SharedSort;
 
 const WINDOW_MS: i64 = 600_000;
 const MAX_SERIES: usize = 100;

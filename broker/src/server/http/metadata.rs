@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
+use ringfence_core::metadata::MetadataError;
+use ringfence_core::stats::Kind;
 
 use super::encoding::encode_value;
-use crate::core::metadata::MetadataError;
-use crate::core::stats::Kind;
 use crate::server::store::etcd::DatabaseSize;
 
 /// Why the partitions of a broker that fails now would get no new leader.

@@ -28,12 +28,13 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
+use ringfence_core::health::Held;
+use ringfence_core::space::DiskSpace;
+use ringfence_core::stats::ShardStats;
 use ringfence_engine::types::ShardId;
+use ringfence_protocol::health::{Impact, Problem};
+use ringfence_protocol::native::MetricValue;
 
-use crate::core::health::{Held, Impact, Problem};
-use crate::core::space::DiskSpace;
-use crate::core::stats::ShardStats;
-use crate::protocol::native::MetricValue;
 use crate::server::tls::Gateway;
 use controller::ControllerCollector;
 pub(crate) use controller::ControllerStatus;
@@ -182,7 +183,7 @@ impl Health {
 
     pub(crate) fn measure_group_lag(
         &self,
-        client: impl Fn() -> crate::client::groups::GroupClient + Send + 'static,
+        client: impl Fn() -> ringfence_client::groups::GroupClient + Send + 'static,
         interval: Duration,
     ) -> std::io::Result<()> {
         self.group_lags.start(client, interval, self.stats.clone())

@@ -1,4 +1,4 @@
-//! Gathers this broker's [list of problems](crate::core::health) from what it depends on, and exports it as a metric.
+//! Gathers this broker's [list of problems](ringfence_core::health) from what it depends on, and exports it as a metric.
 
 use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
@@ -7,19 +7,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
+use ringfence_core::clock::{self, AGREEMENT_MS};
+use ringfence_core::health::Held;
+use ringfence_core::settings::{Config, durability};
+use ringfence_core::space::{DiskSpace, UNREADABLE};
+use ringfence_core::stats::{Kind, ShardStats};
 use ringfence_engine::io::uring::now;
 use ringfence_engine::store::Shortage;
 use ringfence_engine::types::ShardId;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::health::{Impact, Problem, Subject};
 
 use super::encoding::encode_value;
 use super::metadata::MetadataHealth;
-use crate::core::clock::{self, AGREEMENT_MS};
-use crate::core::health::{Held, Impact, Problem, Subject};
-use crate::core::space::{DiskSpace, UNREADABLE};
-use crate::core::stats::{Kind, ShardStats};
-use crate::protocol::error::WireError;
 use crate::server::tls::Gateway;
-use crate::settings::{Config, durability};
 
 const DISPUTED_POLICY: &str = "brokers differ in log.cleanup.policy, so some topics neither expire nor are compacted, and disks will fill; choose one with `ringfence config set`";
 

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
+use ringfence_core::stats::stages::STAGES;
+use ringfence_core::stats::{Histogram, ShardStats};
 
 use super::encoding::encode_histogram;
-use crate::core::stats::stages::STAGES;
-use crate::core::stats::{Histogram, ShardStats};
 
 #[derive(Debug)]
 pub(super) struct RequestLatencyMetrics(pub(super) Vec<Arc<ShardStats>>);

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::fs::File;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -10,14 +11,13 @@ use hyper::Request;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use ringfence_client::executor::spawn_local;
+use ringfence_core::listener::address::PerAddress;
+use ringfence_protocol::connection::security::Identity;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 
 use super::Site;
-use crate::client::executor::spawn_local;
-use crate::core::listener::address::PerAddress;
-use crate::core::security::Identity;
-use std::net::{IpAddr, SocketAddr};
 
 /// Connections served at once; more are closed.
 pub(super) const MAX_CONNECTIONS: usize = 64;
@@ -144,7 +144,7 @@ mod tests {
             }),
         };
         let mut response = String::new();
-        crate::client::executor::run(async {
+        ringfence_client::executor::run(async {
             let (mut client, server) = tokio::io::duplex(1 << 20);
             client.write_all(request.as_bytes()).await.unwrap();
             client.shutdown().await.unwrap();

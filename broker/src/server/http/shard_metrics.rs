@@ -8,13 +8,13 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
+use ringfence_core::stats::{FollowerLag, Kind, METRICS, Metric, MetricCell, ShardStats, TruncationKind};
 use ringfence_engine::io::FileClass;
 use ringfence_engine::io::fault::Effect;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::Api;
 
 use super::encoding::{encode_histogram, encode_value};
-use crate::core::stats::{FollowerLag, Kind, METRICS, Metric, MetricCell, ShardStats, TruncationKind};
-use crate::protocol::error::WireError;
-use crate::protocol::native::Api;
 
 /// Exports the shards' metrics, summed or per shard.
 #[derive(Debug)]

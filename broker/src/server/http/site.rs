@@ -7,11 +7,12 @@ use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Response, StatusCode};
+use ringfence_core::security::Access;
+use ringfence_protocol::acl::AclOperation;
+use ringfence_protocol::connection::security::Identity;
 
 use super::hosts::{self, ALLOWED_HOSTS};
 use super::{Guard, Health, TEXT, faults};
-use crate::core::security::{Access, Identity};
-use crate::protocol::acl::AclOperation;
 use crate::server::console::{API_PREFIX, ApiRequest, Console, asset};
 use crate::server::scenarios::ScenarioService;
 

@@ -12,6 +12,10 @@ use hyper::header::{self, HeaderValue};
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use ringfence_client::executor;
+use ringfence_core::listener::address::PerAddress;
+use ringfence_core::settings::{Config, MetadataChoice};
+use ringfence_protocol::connection::security::Settings;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -19,11 +23,7 @@ use tokio::time::{sleep, timeout};
 
 use super::server::{MAX_CONNECTIONS, MAX_PER_ADDRESS, TIMEOUT, protocol};
 use super::{Guard, TEXT};
-use crate::client::executor;
-use crate::core::listener::address::PerAddress;
 use crate::server::tls::Gateway;
-use crate::settings::security::Settings;
-use crate::settings::{Config, MetadataChoice};
 
 /// In a start that is quicker than this, requests wait in the backlog for the real pages.
 const QUIET_START: Duration = Duration::from_millis(250);

@@ -1,13 +1,13 @@
 //! Tests of `/metrics`, `/livez` and `/readyz`.
 
+use ringfence_core::controller::{ControllerMetrics, ElectionCause};
+use ringfence_core::stats::FollowerLag;
 use ringfence_engine::io::FileClass;
 use ringfence_engine::io::fault::Effect;
 use ringfence_engine::store::Shortage;
+use ringfence_protocol::error::WireError;
 
 use super::*;
-use crate::core::controller::{ControllerMetrics, ElectionCause};
-use crate::core::stats::FollowerLag;
-use crate::protocol::error::WireError;
 
 #[test]
 fn metrics_are_summed_over_shards() {
@@ -196,7 +196,7 @@ fn a_stuck_shard_fails_the_liveness_probe_unless_another_drive_works() {
             .iter()
             .for_each(|shard| stats[*shard].turned_at.set(stuck_since));
         let space = DiskSpace::of(Vec::from_iter(
-            (0..drives).map(|_| crate::core::space::Drive::default()),
+            (0..drives).map(|_| ringfence_core::space::Drive::default()),
         ));
         let health = Health::new(stats, Arc::new(space), Arc::default());
         assert_eq!(health.page("/livez").0, status, "{stuck:?} on {drives}");

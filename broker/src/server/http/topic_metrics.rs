@@ -9,10 +9,9 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
-
-use crate::core::stats::ShardStats;
-use crate::ordered::SharedSort;
-use crate::protocol::native::traffic::Counts;
+use ringfence_core::stats::ShardStats;
+use ringfence_protocol::native::traffic::Counts;
+use ringfence_protocol::ordered::SharedSort;
 
 const MAX_TOPICS: usize = 500;
 /// The label of the sum of all further topics. No topic can have this name.
@@ -123,10 +122,10 @@ impl Collector for TopicMetrics {
 
 #[cfg(test)]
 mod tests {
+    use ringfence_core::stats::meter::{Count, Meter};
     use ringfence_engine::types::TopicId;
 
     use super::*;
-    use crate::core::stats::meter::{Count, Meter};
 
     #[test]
     fn the_largest_topics_get_sizes_and_the_rest_is_summed() {

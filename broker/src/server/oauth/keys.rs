@@ -6,11 +6,12 @@ use std::time::UNIX_EPOCH;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, Validation};
+use ringfence_core::security::sasl::{BearerToken, Verified};
+use ringfence_core::settings::oauth::TokenPolicy;
+use ringfence_protocol::exchange::{SaslError, TokenError};
 use serde_json::Value;
 
 use super::jwk::{Key, Unfit};
-use crate::core::security::sasl::{BearerToken, SaslError, TokenError, Verified};
-use crate::settings::oauth::TokenPolicy;
 
 /// Clients convert a lifetime to nanoseconds, which must not overflow.
 const MAX_LIFETIME_MS: u64 = i32::MAX as u64;

@@ -14,19 +14,21 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringfence_client::executor::spawn_local;
+use ringfence_client::tls::TlsError;
+use ringfence_client::{executor, provider};
+use ringfence_core::security::sasl::{BearerToken, Verified};
+use ringfence_core::settings::Config;
+use ringfence_core::settings::oauth::TokenPolicy;
+use ringfence_protocol::connection::oauth::Endpoint;
+use ringfence_protocol::exchange::{SaslError, TokenError};
+use ringfence_protocol::health::{Impact, Problem, Subject};
+use ringfence_protocol::ordered::Tree;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use self::jwk::Unfit;
 use self::keys::KeySet;
-use crate::client::executor::spawn_local;
-use crate::client::{executor, provider};
-use crate::core::health::{Impact, Problem, Subject};
-use crate::core::security::sasl::{BearerToken, SaslError, TokenError, Verified};
-use crate::ordered::Tree;
-use crate::settings::Config;
-use crate::settings::oauth::{Endpoint, TokenPolicy};
-use crate::tls::TlsError;
 
 const MAX_QUEUED: usize = 4096;
 /// Foreign tokens cannot make the broker read the keys more often than this.

@@ -1,8 +1,7 @@
 //! Measures how busy a shard's thread is, and keeps it awake for a while after work if `shard.poll.us` says so.
 
+use ringfence_core::stats::ShardStats;
 use ringfence_engine::io::uring::thread_cpu_ns;
-
-use crate::core::stats::ShardStats;
 
 const INTERVAL_NS: u64 = 1_000_000_000;
 

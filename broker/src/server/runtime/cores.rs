@@ -1,9 +1,10 @@
 //! Chooses the number of shards, how many of them own partitions, and their cores.
 
+use ringfence_core::settings::{Config, Cores};
+use ringfence_protocol::ordered::SharedSort;
+
 use super::ServeError;
-use crate::ordered::SharedSort;
 use crate::server::sizing::{JournalDisk, Machine, default_shards, fitting_owners};
-use crate::settings::{Config, Cores};
 
 /// A request with keys costs a journal write and two wake-ups per owner, and this many outrun a drive.
 const OWNERS_PER_DRIVE: u64 = 4;
@@ -169,8 +170,9 @@ fn listed(allowed: &[Cpu], list: &[u16]) -> Result<Vec<Cpu>, String> {
 
 #[cfg(test)]
 mod tests {
+    use ringfence_core::settings::Layer;
+
     use super::*;
-    use crate::settings::Layer;
 
     /// On 16 CPUs, of which the odd ones are siblings.
     fn plan(setting: (&str, &str), quota: usize, drives: u16) -> (CorePlan, Config) {

@@ -7,19 +7,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ringfence_core::event::Outbox;
+use ringfence_core::fault::MAX_STALL_MS;
+use ringfence_core::scenario::{Armed, ArmedScenarios};
+use ringfence_core::shard::Shard;
 use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::uring::{Injector, Reactor};
 use ringfence_engine::io::{DiskError, FileClass};
 use ringfence_engine::types::{Now, Offset, PartitionId};
+use ringfence_protocol::native::scenario::Kind;
 
 use super::leader_scenarios::LeaderScenarios;
 use super::mailbox::Receipt;
 use super::user_rules::UserRules;
-use crate::core::event::Outbox;
-use crate::core::fault::MAX_STALL_MS;
-use crate::core::scenario::{Armed, ArmedScenarios};
-use crate::core::shard::Shard;
-use crate::protocol::native::scenario::Kind;
 
 /// The user's rules count up from 1.
 const FIRST_RULE: u32 = 1 << 31;

@@ -1,5 +1,31 @@
 //! A shard's thread: recovers its store, then drives the core with its ring and mailbox.
 
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::mpsc::Sender;
+use std::{io, thread};
+
+use ringfence_core::command::ShardEvent;
+use ringfence_core::drives::ShardStore;
+use ringfence_core::drives::identity::Outage;
+use ringfence_core::event::{Event, Outbox};
+use ringfence_core::fault::Plan;
+use ringfence_core::message::{Message, Peer};
+use ringfence_core::metadata::shutdown::LastShutdown;
+use ringfence_core::settings::BrokerSettings;
+use ringfence_core::shard::{NodeResources, Shard};
+use ringfence_core::space::DiskSpace;
+use ringfence_core::stats::ShardStats;
+use ringfence_engine::config::StoreConfig;
+use ringfence_engine::error::Fatal;
+use ringfence_engine::io::Socket;
+use ringfence_engine::io::mailbox::Endpoint;
+use ringfence_engine::io::uring::{Injector, IoEvent, Reactor, RingError, now};
+use ringfence_engine::recovery::RecoveryReport;
+use ringfence_engine::store::{Store, upkeep};
+use ringfence_engine::types::ShardId;
+
 use super::activity::Activity;
 use super::cpu_wait::CpuWait;
 use super::disk_scenarios::DiskScenarios;
@@ -9,35 +35,10 @@ use super::placement::Placement;
 use super::storage::{DriveSetup, set_offline};
 use super::watchdog::Pulse;
 use super::{ServeError, ThreadEvent};
-use crate::core::command::ShardEvent;
-use crate::core::drives::ShardStore;
-use crate::core::drives::identity::Outage;
-use crate::core::event::{Event, Outbox};
-use crate::core::fault::Plan;
-use crate::core::message::{Message, Peer};
-use crate::core::metadata::shutdown::LastShutdown;
-use crate::core::shard::{NodeResources, Shard};
-use crate::core::space::DiskSpace;
-use crate::core::stats::ShardStats;
 use crate::server::bucket::Transfers;
 use crate::server::control::faults::{FaultCommand, execute_fault_command, numbered};
 use crate::server::socket_buffers::SocketBuffers;
 use crate::server::tls::{Gateway, Input, TlsLayer};
-use crate::settings::BrokerSettings;
-use ringfence_engine::config::StoreConfig;
-use ringfence_engine::error::Fatal;
-use ringfence_engine::io::Socket;
-use ringfence_engine::io::mailbox::Endpoint;
-use ringfence_engine::io::uring::{Injector, IoEvent, Reactor, RingError, now};
-use ringfence_engine::recovery::RecoveryReport;
-use ringfence_engine::store::{Store, upkeep};
-use ringfence_engine::types::ShardId;
-use std::io;
-use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::mpsc::Sender;
-use std::thread;
 
 /// Nanoseconds before a send to a full mailbox is retried.
 const MAILBOX_RETRY_NS: u64 = 1_000_000;

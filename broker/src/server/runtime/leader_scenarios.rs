@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ringfence_core::scenario::{Armed, ArmedScenarios};
+use ringfence_core::shard::Shard;
 use ringfence_engine::types::PartitionId;
-
-use crate::core::scenario::{Armed, ArmedScenarios};
-use crate::core::shard::Shard;
-use crate::protocol::native::scenario::Kind;
+use ringfence_protocol::native::scenario::Kind;
 
 struct Handover {
     scenario: Arc<Armed>,

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 
+use ringfence_core::message::Message;
+use ringfence_core::metadata::shutdown::StoppedLogs;
 use ringfence_engine::io::Socket;
 use ringfence_engine::io::mailbox::{Endpoint, Full};
 
-use crate::core::message::Message;
-use crate::core::metadata::shutdown::StoppedLogs;
 use crate::server::control::faults::{FaultCommand, RuleCount};
 use crate::server::tls::TlsState;
 
@@ -46,7 +46,7 @@ pub(crate) enum Post {
         command: FaultCommand,
     },
     /// To a shard's driver: the fault scenarios from now on.
-    Scenarios(std::sync::Arc<crate::core::scenario::ArmedScenarios>, Receipt),
+    Scenarios(std::sync::Arc<ringfence_core::scenario::ArmedScenarios>, Receipt),
     /// To a shard's driver: drop this after all earlier posts.
     Barrier(Receipt),
     /// To control: the fault command was applied; carries the counts per rule.

@@ -20,30 +20,43 @@ mod storage;
 mod user_rules;
 mod watchdog;
 
-use cores::CorePlan;
-use driver::{ShardSetup, run_shard};
-use ports::{Binder, Ports, advertised};
-use self_restart::SelfRestart;
 use std::any::Any;
-use std::io;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU16;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::thread;
-use storage::{DriveSetup, Storage};
+use std::{io, thread};
 
+use ringfence_core::budget::Budgets;
+use ringfence_core::clock::NodeClock;
+use ringfence_core::controller;
+use ringfence_core::fault::{self, Plan};
+use ringfence_core::metadata::MetadataError;
+use ringfence_core::metadata::boot::{Boot, Start, boot, cluster_id};
+use ringfence_core::metadata::catalog::Catalog;
+use ringfence_core::metadata::directory::Directory;
+use ringfence_core::metadata::topic_memory::TopicBudget;
+use ringfence_core::metadata::validation::TopicLimits;
+use ringfence_core::metadata_cache::NodeInfo;
+use ringfence_core::settings::live::{LiveSettings, StoredSettings};
+use ringfence_core::settings::tier::CopyTag;
+use ringfence_core::settings::{Config, MetadataChoice, durability};
+use ringfence_core::shard::NodeResources;
+use ringfence_core::stats::ShardStats;
+use ringfence_core::tier::claim::{Claimant, Etcd, Site};
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::error::Fatal;
+use ringfence_engine::formats::meta::NodeMeta;
 use ringfence_engine::io::buf::limit_memory;
 use ringfence_engine::io::mailbox::mesh;
 use ringfence_engine::io::probe::{self, Finding, Needs, Verdict, raise_descriptor_limit};
 use ringfence_engine::io::uring::{Driver, RingConfig, RingError, now};
-use ringfence_engine::meta::NodeMeta;
 use ringfence_engine::recovery::{RecoverError, RecoveryReport};
 use ringfence_engine::types::ShardId;
+use ringfence_protocol::connection::is_loopback;
+use ringfence_protocol::native::{ClusterId, DiskId, NodeId};
 use thiserror::Error;
 use tokio::sync::oneshot;
 
@@ -64,26 +77,13 @@ use super::sizing::{
     JournalDisk, Machine, Sizes, buffer_bytes, host_defaults, journal_for, request_limits, state_limits,
 };
 use super::tls::Gateway;
-use crate::core::budget::Budgets;
-use crate::core::clock::NodeClock;
-use crate::core::controller;
-use crate::core::fault::{self, Plan};
-use crate::core::metadata::MetadataError;
-use crate::core::metadata::boot::{Boot, Start, boot, cluster_id};
-use crate::core::metadata::catalog::Catalog;
-use crate::core::metadata::directory::Directory;
-use crate::core::metadata::topic_memory::TopicBudget;
-use crate::core::metadata::validation::TopicLimits;
-use crate::core::metadata_cache::NodeInfo;
-use crate::core::shard::NodeResources;
-use crate::core::stats::ShardStats;
-use crate::core::tier::claim::{Claimant, Etcd, Site};
-use crate::protocol::native::{ClusterId, DiskId, NodeId};
 use crate::server::control::settings::{DefaultsGate, Host, SettingsService};
 use crate::server::store::embedded::Embedded;
-use crate::settings::live::{LiveSettings, StoredSettings};
-use crate::settings::tier::CopyTag;
-use crate::settings::{Config, MetadataChoice, durability, is_loopback};
+use cores::CorePlan;
+use driver::{ShardSetup, run_shard};
+use ports::{Binder, Ports, advertised};
+use self_restart::SelfRestart;
+use storage::{DriveSetup, Storage};
 
 /// Nice value of the control thread: it gets nine times a shard's CPU share when they compete for a core.
 const CONTROL_NICE: i32 = -10;
@@ -596,7 +596,7 @@ fn open_metadata(
     let start = Start {
         fresh_id,
         // 48 bits, so that every JSON parser reads the id exactly.
-        life: crate::core::features::incarnation_id(u64::from_be_bytes([0, 0, a, b, c, d, e, f])),
+        life: ringfence_core::features::incarnation_id(u64::from_be_bytes([0, 0, a, b, c, d, e, f])),
         machine: machine.trim(),
         now_ms: now().wall_ms,
     };

@@ -4,12 +4,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringfence_core::scenario::{Armed, ArmedScenarios};
+use ringfence_core::shard::Shard;
 use ringfence_engine::io::NetOp;
 use ringfence_engine::types::Now;
-
-use crate::core::scenario::{Armed, ArmedScenarios};
-use crate::core::shard::Shard;
-use crate::protocol::native::scenario::Kind;
+use ringfence_protocol::native::scenario::Kind;
 
 #[derive(Default)]
 pub(super) struct NetScenarios {

@@ -1,12 +1,12 @@
 //! Gives each new Kafka connection to the shard that has the fewest. The kernel spreads them by a hash, which leaves some shards idle.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
+use ringfence_core::shard::PUBLISH_INTERVAL_NS;
+use ringfence_core::stats::ShardStats;
 use ringfence_engine::types::ShardId;
-
-use crate::core::shard::PUBLISH_INTERVAL_NS;
-use crate::core::stats::ShardStats;
 
 #[derive(Debug)]
 struct Load {

@@ -1,18 +1,18 @@
 //! Finds the ports of a node free, and says which of them each shard listens on and what is advertised.
 
-use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
+use ringfence_core::security::state::ListenersRecord;
+use ringfence_core::settings::Config;
+use ringfence_core::settings::listeners::KafkaListener;
+use ringfence_core::settings::shard_aware::shard_ports;
+use ringfence_protocol::connection::HostPort;
 use rustix::io::{FdFlags, fcntl_setfd};
 use tokio::net::TcpSocket;
 
 use super::ServeError;
-use crate::core::security::state::ListenersRecord;
-use crate::settings::listeners::KafkaListener;
-use crate::settings::shard_aware::shard_ports;
-use crate::settings::{Config, HostPort};
 
 /// Retries of a bind to an address in use.
 const BIND_TRIES: u32 = 200;

@@ -1,16 +1,16 @@
 //! What startup does differently in a process that fault scenarios may replace, or that has replaced another.
 
-use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::mpsc::Sender;
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
+
+use ringfence_core::fault::Plan;
+use ringfence_core::settings::{Config, MetadataChoice};
 
 use super::ports::{Binder, listen};
 use super::{ServeError, ThreadEvent};
-use crate::core::fault::Plan;
 use crate::server::scenarios::{Restart, ScenarioSetup};
-use crate::settings::{Config, MetadataChoice};
 
 /// A broker that a scenario took down refuses all connections for this long, from which the controller learns of its end.
 const FAILOVER_PAUSE: Duration = Duration::from_millis(700);

@@ -6,20 +6,22 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ringfence_core::drives::identity::{Assignment, Label, Mismatch, Outage};
+use ringfence_core::settings::live::LiveSettings;
+use ringfence_core::settings::{Config, MetadataChoice};
+use ringfence_core::space::{DiskSpace, Drive};
 use ringfence_engine::config::StoreConfig;
+use ringfence_engine::formats::meta::JournalSet;
 use ringfence_engine::io::probe::{self, Verdict};
+use ringfence_engine::io::scheduler::DeviceQueue;
 use ringfence_engine::io::uring::{BlockQueue, Reactor, RingConfig, now};
 use ringfence_engine::io::{Disk, blocks};
-use ringfence_engine::meta::JournalSet;
 use ringfence_engine::recovery::open_drive_set;
-use ringfence_engine::scheduler::DeviceQueue;
 use ringfence_engine::types::ShardId;
+use ringfence_protocol::native::NodeId;
+use ringfence_protocol::ordered::Tree;
 
 use super::{ServeError, random};
-use crate::core::drives::identity::{Assignment, Label, Mismatch, Outage};
-use crate::core::space::{DiskSpace, Drive};
-use crate::ordered::Tree;
-use crate::protocol::native::NodeId;
 use crate::server::datadir::drives::{self, DrivesError, Survey};
 use crate::server::datadir::layout::{self, Journals, LayoutError, Ownership};
 use crate::server::datadir::mount_guard::MountGuard;
@@ -28,8 +30,6 @@ use crate::server::datadir::volatile::{self, Volatile};
 use crate::server::datadir::{DataDir, DataDirError};
 use crate::server::sizing::JournalDisk;
 use crate::server::sizing::device::BlockDevice;
-use crate::settings::live::LiveSettings;
-use crate::settings::{Config, MetadataChoice};
 
 /// A locked directory of journals and segments.
 struct OpenDrive {

@@ -4,10 +4,9 @@
 
 use std::collections::BTreeSet;
 
+use ringfence_core::shard::Shard;
 use ringfence_engine::io::fault::Rule;
 use ringfence_engine::types::{Now, PartitionId, TopicId};
-
-use crate::core::shard::Shard;
 
 /// The partitions that a rule's path names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

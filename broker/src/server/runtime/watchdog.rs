@@ -4,15 +4,15 @@
 //! other shards. The shard listens again when it resumes.
 
 use std::net::Shutdown;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use ringfence_core::shard::PUBLISH_INTERVAL_NS;
+use ringfence_core::stats::ShardStats;
 use ringfence_engine::io::Socket;
 use socket2::SockRef;
-
-use crate::core::shard::PUBLISH_INTERVAL_NS;
-use crate::core::stats::ShardStats;
 
 /// Between two checks. They are counted rather than timed, so that a pause of the whole process blocks no shard.
 pub(super) const INTERVAL: Duration = Duration::from_millis(250);

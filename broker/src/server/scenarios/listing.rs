@@ -1,11 +1,10 @@
 //! Rules and scenarios as `ringfence fault` and the HTTP API show them.
 
+use ringfence_core::fault::DEFAULT_SEED;
 use ringfence_engine::io::fault::CERTAIN;
+use ringfence_protocol::native::scenario::ScenarioReport;
+use ringfence_protocol::native::{FaultPlanInfo, FaultRule, FaultStatus};
 use serde_json::{Value, json};
-
-use crate::core::fault::DEFAULT_SEED;
-use crate::protocol::native::scenario::ScenarioReport;
-use crate::protocol::native::{FaultPlanInfo, FaultRule, FaultStatus};
 
 /// A broker that is down has no plan.
 pub(crate) fn object(plan: Option<&FaultPlanInfo>, report: &ScenarioReport) -> Value {

@@ -5,17 +5,17 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ringfence_client::executor::spawn_local;
+use ringfence_core::fault::MAX_RULES;
+use ringfence_core::scenario::{Armed, ArmedScenarios};
+use ringfence_core::stats::ShardStats;
 use ringfence_engine::io::uring::now;
+use ringfence_protocol::native::Refusal;
+use ringfence_protocol::native::scenario::{Kind, LocalRequest, Moment, ScenarioReport, Started};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 use super::{Restart, ScenarioSetup, invalid};
-use crate::client::executor::spawn_local;
-use crate::core::fault::MAX_RULES;
-use crate::core::scenario::{Armed, ArmedScenarios};
-use crate::core::stats::ShardStats;
-use crate::protocol::native::Refusal;
-use crate::protocol::native::scenario::{Kind, LocalRequest, Moment, ScenarioReport, Started};
 use crate::server::runtime::mailbox::Receipt;
 
 const POLL: Duration = Duration::from_millis(2);

@@ -14,22 +14,22 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringfence_client::executor::spawn_local;
+use ringfence_client::groups::address;
+use ringfence_client::scenarios::ScenarioClient;
+use ringfence_client::{Client, ClientConfig, ClientError};
+use ringfence_core::scenario;
+use ringfence_core::stats::ShardStats;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::Refusal;
+use ringfence_protocol::native::scenario::{
+    BROKER, Kind, LocalRequest, Scenario, ScenarioReport, ScenarioRequest, Started,
+};
+use ringfence_protocol::ordered::SharedSort;
 use tokio::sync::{Mutex, watch};
 
 use super::console::OwnBroker;
 use super::store::etcd::Etcd;
-use crate::client::executor::spawn_local;
-use crate::client::groups::address;
-use crate::client::scenarios::ScenarioClient;
-use crate::client::{Client, ClientConfig, ClientError};
-use crate::core::scenario;
-use crate::core::stats::ShardStats;
-use crate::ordered::SharedSort;
-use crate::protocol::error::WireError;
-use crate::protocol::native::Refusal;
-use crate::protocol::native::scenario::{
-    BROKER, Kind, LocalRequest, Scenario, ScenarioReport, ScenarioRequest, Started,
-};
 use local::{LocalScenarios, Publish};
 pub(crate) use restart::Restart;
 

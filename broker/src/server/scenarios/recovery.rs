@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use ringfence_client::Client;
+use ringfence_protocol::native::balance::{BalanceRequest, BrokerStatus};
+use ringfence_protocol::native::{ClusterInfo, ElectionKind, NodeId, PartitionStatus};
 use tokio::time::{sleep, timeout};
-
-use crate::client::Client;
-use crate::protocol::native::balance::{BalanceRequest, BrokerStatus};
-use crate::protocol::native::{ClusterInfo, ElectionKind, NodeId, PartitionStatus};
 
 const POLL: Duration = Duration::from_millis(10);
 const BROKER_TIMEOUT: Duration = Duration::from_secs(1);

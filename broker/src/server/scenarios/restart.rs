@@ -6,9 +6,8 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use ringfence_protocol::native::scenario::Started;
 use serde::{Deserialize, Serialize};
-
-use crate::protocol::native::scenario::Started;
 
 const VARIABLE: &str = "_RINGFENCE_RESTART";
 

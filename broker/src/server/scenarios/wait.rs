@@ -2,9 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use ringfence_protocol::native::scenario::{Kind, ScenarioReport, delay_ms};
 use serde::Deserialize;
-
-use crate::protocol::native::scenario::{Kind, ScenarioReport, delay_ms};
 
 const POLL: Duration = Duration::from_millis(20);
 const DEFAULT_TIMEOUT_MS: u32 = 30_000;

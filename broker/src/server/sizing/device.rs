@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use ringfence_protocol::ordered::CollectTree;
 use rustix::fs::{major, minor};
 
-use crate::ordered::CollectTree;
 use crate::server::datadir::layout;
 
 /// A device's directory below `/sys/devices`.

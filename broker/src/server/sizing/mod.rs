@@ -6,17 +6,17 @@ mod machine;
 
 use std::path::{Path, PathBuf};
 
+use ringfence_core::budget::Budgets;
+use ringfence_core::settings::live::Overrides;
+use ringfence_core::settings::memory::{MIN_REQUEST_MEMORY, MemoryLimits};
+use ringfence_core::settings::{Config, Limits};
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::io::buf::THREAD_CACHE_BYTES;
 use ringfence_engine::names::{JOURNAL, LOGS};
+use ringfence_protocol::ordered::CollectTree;
 use thiserror::Error;
 
 use super::datadir::layout::{self, Journals};
-use crate::core::budget::Budgets;
-use crate::ordered::CollectTree;
-use crate::settings::live::Overrides;
-use crate::settings::memory::{MIN_REQUEST_MEMORY, MemoryLimits};
-use crate::settings::{Config, Limits};
 use journal::{JournalLayout, largest_batch};
 pub(crate) use machine::{Machine, cgroup_directories};
 
@@ -293,9 +293,10 @@ fn round_down(bytes: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use ringfence_core::settings::Layer;
+    use ringfence_core::settings::memory::StateKind::*;
+
     use super::*;
-    use crate::settings::Layer;
-    use crate::settings::memory::StateKind::*;
 
     const MIB: u64 = 1 << 20;
     const GIB: u64 = 1 << 30;

@@ -25,11 +25,11 @@ use redb::backends::InMemoryBackend;
 use redb::{
     Database, DatabaseError, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, TableError,
 };
+use ringfence_core::metadata::memory::Memory;
+use ringfence_core::metadata::records::PARTITIONS;
+use ringfence_core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Version, Versioned};
 use ringfence_engine::io::uring::SharedSyncs;
 
-use crate::core::metadata::memory::Memory;
-use crate::core::metadata::records::PARTITIONS;
-use crate::core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Version, Versioned};
 use crate::server::datadir::{io_error, is_inaccessible, may_exist};
 use reserve::Reserve;
 pub(crate) use write_behind::Write;

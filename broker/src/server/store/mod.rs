@@ -1,5 +1,5 @@
 //! The metadata stores: a file for a single node, etcd for a cluster.
 
-pub(crate) mod embedded;
+pub mod embedded;
 pub(crate) mod ephemeral;
-pub(crate) mod etcd;
+pub mod etcd;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use crate::core::listener::address::is_localhost;
-use crate::settings::BrokerSettings;
-use crate::settings::live::LiveSettings;
+use ringfence_core::listener::address::is_localhost;
+use ringfence_core::settings::BrokerSettings;
+use ringfence_core::settings::live::LiveSettings;
 
 /// What a change at run time leaves to this host, so that an operator can undo it.
 const LOCAL_RESERVE: usize = 16;

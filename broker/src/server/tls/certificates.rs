@@ -8,17 +8,17 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
+use ringfence_client::tls::{self, BrokerNames, Deadline, Material, RELOAD_EVERY, TlsError};
+use ringfence_core::settings::listeners::{CONTROLLER, NATIVE};
+use ringfence_core::settings::security::{Policy, brokers_use_tls};
+use ringfence_core::settings::{Config, MetadataChoice};
+use ringfence_protocol::connection::security::EtcdTls;
+use ringfence_protocol::health::{Impact, Problem, Subject};
+use ringfence_protocol::ordered::Tree;
 use rustls::{ClientConfig, ServerConfig};
 
 use super::peers::{CertifiedPeer, Chain, Peers};
-use crate::core::health::{Impact, Problem, Subject};
-use crate::ordered::Tree;
 use crate::server::secrets;
-use crate::settings::etcd::EtcdTls;
-use crate::settings::listeners::{CONTROLLER, NATIVE};
-use crate::settings::security::{Policy, brokers_use_tls};
-use crate::settings::{Config, MetadataChoice};
-use crate::tls::{self, BrokerNames, Deadline, Material, RELOAD_EVERY, TlsError};
 
 /// What a set of files is for.
 enum Purpose {
@@ -180,7 +180,7 @@ impl Certificates {
             let is_internal = config.is_clustered() && [NATIVE, CONTROLLER].contains(&&*policy.name);
             Purpose::Listener(
                 policy,
-                is_internal.then(|| (BrokerNames::of(config), config.node_id)),
+                is_internal.then(|| (super::broker_names(config), config.node_id)),
             )
         });
         let etcd = match &config.metadata {

@@ -10,20 +10,20 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
+use ringfence_client::tls;
+use ringfence_core::frontend::NATIVE_LISTENER;
+use ringfence_core::listener::address::Share;
+use ringfence_core::message::{LoginCall, SecurityEvent};
+use ringfence_core::settings::security::Policy;
+use ringfence_core::stats::ShardStats;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::mailbox::Waker;
 use ringfence_engine::io::{ConnId, NetEvent, NetOp, Socket};
+use ringfence_protocol::connection::security::{Identity, Settings};
 
 use super::peers::CertifiedPeer;
 use super::session::Session;
 use super::{Gateway, REVOKED, chain_of};
-use crate::core::frontend::NATIVE_LISTENER;
-use crate::core::listener::address::Share;
-use crate::core::message::{LoginCall, SecurityEvent};
-use crate::core::security::Identity;
-use crate::core::stats::ShardStats;
-use crate::settings::security::{Policy, Settings};
-use crate::tls;
 
 /// Maximum bytes encrypted per loop turn.
 const TURN_BYTES: usize = 512 << 10;

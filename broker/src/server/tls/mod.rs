@@ -17,27 +17,29 @@ use std::time::Duration;
 pub(crate) use certificates::Certificates;
 pub(crate) use layer::{Input, TlsLayer, TlsState};
 pub(crate) use peers::{Chain, REVOKED};
+use ringfence_client::Credentials;
+use ringfence_client::channel::{Stream, secure};
+use ringfence_client::tls::{self, BrokerNames, TlsError};
+use ringfence_core::listener::address::{PerAddress, Share};
+use ringfence_core::security::LogBudget;
+use ringfence_core::security::sasl::{Check, Verified};
+use ringfence_core::settings::live::LiveSettings;
+use ringfence_core::settings::principal_rules::PrincipalRules;
+use ringfence_core::settings::security::Policy;
+use ringfence_core::settings::{Config, Exposure};
 use ringfence_engine::io::Socket;
 use ringfence_engine::io::uring::now;
+use ringfence_protocol::connection::security::Identity;
+use ringfence_protocol::exchange::SaslError;
+use ringfence_protocol::health::Problem;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
-use worker::Worker;
 
 use super::oauth::TokenValidators;
-use crate::client::Credentials;
-use crate::client::channel::{Stream, secure};
-use crate::core::health::Problem;
-use crate::core::listener::address::{PerAddress, Share};
-use crate::core::security::sasl::{Check, SaslError, Verified};
-use crate::core::security::{Identity, LogBudget};
 use crate::server::socket_buffers::SocketBuffers;
-use crate::settings::live::LiveSettings;
-use crate::settings::principal_rules::PrincipalRules;
-use crate::settings::security::Policy;
-use crate::settings::{Config, Exposure};
-use crate::tls::{self, BrokerNames, TlsError};
 use address_limits::AddressLimits;
+use worker::Worker;
 
 /// A connection to one of the control thread's ports.
 pub(crate) struct Accepted {
@@ -79,6 +81,13 @@ pub(crate) struct Gateway {
     link_buffers: SocketBuffers,
 }
 
+fn broker_names(config: &Config) -> BrokerNames {
+    match config.is_clustered() {
+        true => BrokerNames::of_cluster(config.settings().cluster_name.as_deref()),
+        false => BrokerNames::default(),
+    }
+}
+
 impl Gateway {
     pub(crate) fn new(config: &Config) -> Result<Gateway, TlsError> {
         for Exposure { found, fix } in config.exposures() {
@@ -92,7 +101,7 @@ impl Gateway {
             .map(|(policy, _)| policy.principal_rules().map(|rules| (policy.name, rules)));
         Ok(Gateway {
             node: config.node_id,
-            brokers: BrokerNames::of(config),
+            brokers: broker_names(config),
             certificates: Arc::new(Certificates::load(config)?),
             limits: AddressLimits::new(&settings, config.limits.max_connections).into(),
             handshakes: Worker::new("handshakes", waiting),

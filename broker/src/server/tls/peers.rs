@@ -3,9 +3,8 @@
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use ringfence_client::tls::Truststore;
 use rustls::pki_types::{CertificateDer, UnixTime};
-
-use crate::tls::Truststore;
 
 pub(crate) const REVOKED: &str = "its certificate was revoked, or its CA has left the truststore";
 

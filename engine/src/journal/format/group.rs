@@ -293,3 +293,19 @@ impl Group {
         frame.finish(&header.encode(wall_ms, layout.watermarks))
     }
 }
+
+/// Encodes one frame, for tests of what reads a journal. Sets `body_at` of each record with a body. Returns the buffers to write, and the directory.
+#[must_use]
+pub fn encode_frame(
+    stamp: FrameStamp,
+    records: &mut [(RedoRecord, Body)],
+    prev: &Directory,
+    grain: usize,
+) -> (Vec<BufSlice>, Directory) {
+    let (mut group, layout) = Group::of(records.to_vec(), prev.len(), grain);
+    for ((record, _), placed) in records.iter_mut().zip(group.records()) {
+        *record = placed.clone();
+    }
+    let mut directory = prev.clone();
+    (group.encode(&layout, stamp, 0, &mut directory), directory)
+}

@@ -36,7 +36,7 @@ fn bytes(index: u32, bytes: usize) -> Vec<u8> {
     builder.finish().expect("a record")
 }
 
-fn append(index: u32, value: usize) -> (Record, Body) {
+fn append(index: u32, value: usize) -> (RedoRecord, Body) {
     let bytes = bytes(index, value);
     let batch = PlacedBatch {
         partition: partition(index),
@@ -48,11 +48,11 @@ fn append(index: u32, value: usize) -> (Record, Body) {
         body_at: 0,
         crc: crc32fast::hash(batch::label(&bytes)),
     };
-    let record = Record::Append { batch };
+    let record = RedoRecord::Append { batch };
     (record, Body::Inline(vec![BufSlice::copy_of(&bytes)]))
 }
 
-fn blocks(index: u32, lead: u32, value: usize) -> (Record, Body) {
+fn blocks(index: u32, lead: u32, value: usize) -> (RedoRecord, Body) {
     let (record, _) = append(index, value);
     let bytes = bytes(index, value);
     let mut buf = AppendBuf::with_capacity(lead as usize + bytes.len() + BLOCK);
@@ -75,14 +75,14 @@ fn join(bufs: &[BufSlice]) -> Vec<u8> {
 
 #[test]
 fn a_frame_round_trips_with_inline_and_block_bodies() {
-    let control = Record::Truncate {
+    let control = RedoRecord::Truncate {
         partition: partition(4),
         offset: Offset(5),
         segment: Offset(0),
         pos: Pos(4100),
         prefix: vec![1, 2, 3, 4],
     };
-    let given_up = Record::GiveUp {
+    let given_up = RedoRecord::GiveUp {
         partition: partition(5),
         from: Offset(6),
         to: Offset(9),
@@ -95,28 +95,28 @@ fn a_frame_round_trips_with_inline_and_block_bodies() {
         (control, Body::None),
         (given_up, Body::None),
         (
-            Record::AcceptLoss {
+            RedoRecord::AcceptLoss {
                 partition: partition(6),
             },
             Body::None,
         ),
     ];
-    let prev = Directory::of(&[Record::Start { term: Term(3) }]);
+    let prev = Directory::of_records(&[RedoRecord::Start { term: Term(3) }]);
     let (bufs, _) = encode_frame(stamp(), &mut records, &prev, 8192);
     let bytes = join(&bufs);
     assert_eq!(bytes.len() % 8192, 0);
     let header = FrameHeader::decode(&bytes, bytes.len() as u64).expect("a valid header");
     assert_eq!(header.frame_len as usize, bytes.len());
     let frame = Frame::new(header, &bytes).expect("whole");
-    let back = frame.directory().expect("intact");
-    frame.check_body(&back).expect("intact");
+    let back = frame.records().expect("intact");
+    frame.verify_body(&back).expect("intact");
     assert_eq!(back, records.iter().map(|(r, _)| r.clone()).collect::<Vec<_>>());
     assert_eq!(
-        frame.previous_directory().expect("intact"),
-        [Record::Start { term: Term(3) }]
+        frame.previous_records().expect("intact"),
+        [RedoRecord::Start { term: Term(3) }]
     );
     for record in &back {
-        if let Record::Append { batch } = record {
+        if let RedoRecord::Append { batch } = record {
             let body = frame.body(batch.body_at, batch.len).expect("inside");
             assert!(batch.is(body));
         }
@@ -124,7 +124,7 @@ fn a_frame_round_trips_with_inline_and_block_bodies() {
 }
 
 #[test]
-fn spans_and_horizons_keep_their_released_bytes_and_shapes() {
+fn spans_and_horizons_keep_their_stored_bytes() {
     let partition = partition(4);
     let span = RemoteSpan {
         generation: 1,
@@ -142,34 +142,16 @@ fn spans_and_horizons_keep_their_released_bytes_and_shapes() {
             .collect::<Vec<_>>()
     };
     let prefix = [vec![1, 0, 0, 0, 1], words(&[2, 3, 4, 5, 6])].concat();
-    let span_fields = [words(&[u64::MAX, u64::MAX, 0]), vec![45, 0, 0, 0], prefix.clone()].concat();
-    let (highest, pos) = (Offset(u64::MAX), Pos(0));
+    let span_fields = [words(&[u64::MAX, u64::MAX, 0]), vec![45, 0, 0, 0], prefix].concat();
     let (removed, purged) = (Offset(9), Offset(6));
-    for (record, released, kind, fields) in [
-        (
-            RedoRecord::RemoteSpan { partition, span },
-            Record::Truncate {
-                partition,
-                offset: highest,
-                segment: highest,
-                pos,
-                prefix,
-            },
-            12,
-            span_fields,
-        ),
+    for (record, kind, fields) in [
+        (RedoRecord::RemoteSpan { partition, span }, 12, span_fields),
         (
             RedoRecord::Horizon {
                 partition,
                 removed,
                 purged,
                 source_epoch: LeaderEpoch(7),
-            },
-            Record::GiveUp {
-                partition,
-                from: removed,
-                to: purged,
-                wall_ms: 7,
             },
             9,
             words(&[9, 6, 7]),
@@ -182,8 +164,6 @@ fn spans_and_horizons_keep_their_released_bytes_and_shapes() {
             RedoRecord::decode(&mut Reader::new(&stored)).as_ref(),
             Ok(&record)
         );
-        assert_eq!(Record::from(record.clone()), released);
-        assert_eq!(RedoRecord::from(released), record);
     }
 }
 
@@ -216,15 +196,15 @@ proptest! {
     #[test]
     fn one_flipped_bit_anywhere_is_seen(bit in 0usize..40_960 * 8) {
         let mut records = vec![append(1, 700), blocks(2, 8, 33_000)];
-        let (bufs, _) = encode_frame(stamp(), &mut records, &Directory::of(&[Record::Mark]), 4096);
+        let (bufs, _) = encode_frame(stamp(), &mut records, &Directory::of_records(&[RedoRecord::Mark]), 4096);
         let mut bytes = join(&bufs);
         prop_assume!(bit < bytes.len() * 8);
         bytes[bit / 8] ^= 1 << (bit % 8);
         let seen = FrameHeader::decode(&bytes, bytes.len() as u64)
             .and_then(|header| Frame::new(header, &bytes))
             .and_then(|frame| {
-                frame.previous_directory()?;
-                frame.check_body(&frame.directory()?)
+                frame.previous_records()?;
+                frame.verify_body(&frame.records()?)
             });
         // Between the header's content and its checksum lie reserved bytes, which the header's checksum covers too.
         prop_assert!(seen.is_err());

@@ -2,7 +2,7 @@
 //!
 //! It lives here, not with the other maintenance jobs, because its state is a public part of [`Log`].
 
-pub(crate) mod in_place;
+pub mod in_place;
 pub(crate) mod new_file;
 
 use crate::io::FileIds;

@@ -2,7 +2,7 @@
 //!
 //! One more is in [`crate::side`]: Kafka's first response about an automatically created topic is an error, so it is asked again.
 
-use ringfence_broker::config::KEYS;
+use ringfence_core::settings::KEYS;
 use serde_json::{Value, json};
 
 use crate::compare::Difference;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::batch;
+use ringfence_engine::formats::batch;
 use serde_json::{Value, json};
 
 use crate::connection::{Connection, Request};

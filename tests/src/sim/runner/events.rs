@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use ringfence_engine::batch::TimestampType;
 use ringfence_engine::error::{AppendError, CommandError, ReadError};
+use ringfence_engine::formats::batch::TimestampType;
 use ringfence_engine::store::{Appended, ReadBytes, StoreEvent};
 use ringfence_engine::types::{Offset, PartitionId};
 

@@ -1,8 +1,8 @@
 //! The operator's actions: requesting scrubs, and giving up lost records.
 
-use ringfence_engine::damage::Cause;
 use ringfence_engine::error::FenceReason;
 use ringfence_engine::io::FileClass;
+use ringfence_engine::partition::damage::Cause;
 use ringfence_engine::types::PartitionId;
 
 use super::{Runner, Waiting};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ringfence_engine::damage::Cause;
 use ringfence_engine::error::ReadError;
+use ringfence_engine::partition::damage::Cause;
 use ringfence_engine::store::ReadBytes;
 use ringfence_engine::types::PartitionId;
 

@@ -1,6 +1,6 @@
 //! The commands that a run sends to the node, chosen by the seed or by a script.
 
-use ringfence_engine::batch::TimestampType;
+use ringfence_engine::formats::batch::TimestampType;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::sim::{Fault, FaultKind, OpKind, Rng, When};
 use ringfence_engine::io::{Disk, FileClass};

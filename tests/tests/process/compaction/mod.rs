@@ -3,14 +3,14 @@
 mod damage;
 mod readers;
 
-use ringfence_broker::error::WireError;
-use ringfence_broker::native::TIMESTAMP_EARLIEST;
-use ringfence_engine::batch::compress;
+use ringfence_engine::formats::batch::compress;
 use ringfence_engine::types::PartitionId;
 use ringfence_harness::batch::Producer;
 use ringfence_harness::keyed::{self, EAGER, Keyed};
 use ringfence_harness::native::Native;
 use ringfence_harness::process::{Broker, CliOutput, cli, wait_until};
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::TIMESTAMP_EARLIEST;
 
 use crate::{Fixture, partition, plain};
 

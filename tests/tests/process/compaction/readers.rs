@@ -1,8 +1,7 @@
 //! Ringfence's own readers on a heavily cleaned log. `scripts/clients` runs Kafka's clients on the same one.
 
-use ringfence_broker::client::{Client, ClientConfig, Consumer, ConsumerConfig, StartAt};
-use ringfence_broker::executor;
-use ringfence_engine::batch::BatchHeader;
+use ringfence_client::{Client, ClientConfig, Consumer, ConsumerConfig, StartAt, executor};
+use ringfence_engine::formats::batch::BatchHeader;
 use ringfence_engine::types::Offset;
 use ringfence_harness::cleaned::{CleanedTopic, PARTITIONS, TOPIC};
 use ringfence_harness::kafka::{self, FETCH_VERSION};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use etcd_client::{AlarmAction, AlarmOptions, AlarmType, CompactionOptions, DeleteOptions, Permission};
-use ringfence_broker::metadata::records::{RESTORED, Tombstone, encode, tombstone_key};
+use ringfence_core::metadata::records::{RESTORED, Tombstone, encode, tombstone_key};
 use ringfence_engine::types::TopicId;
 use ringfence_tests::etcd::{Etcd, UNSYNCED};
 use ringfence_tests::process::{http_get, wait_until};

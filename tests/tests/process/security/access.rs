@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{DeleteTopicsRequest, FetchRequest, MetadataRequest, OffsetFetchRequest};
-use ringfence_broker::error::WireError;
-use ringfence_broker::native::{self as wire, Acks, FetchPartition, ProduceBatch, Request, Response};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::PartitionId;
 use ringfence_harness::acl::{Operation, Resource, allow, deny};
@@ -13,6 +11,8 @@ use ringfence_harness::certificates::Authority;
 use ringfence_harness::kafka::{LATEST, fetch_request, produce_request, text, topic_name};
 use ringfence_harness::native::{From, fetch};
 use ringfence_harness::security::Identity;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{self as wire, Acks, FetchPartition, ProduceBatch, Request, Response};
 
 use super::{ALICE, kafka, native, run, secured, succeeds, superuser};
 use crate::{Fixture, partition, plain};

@@ -1,9 +1,5 @@
 //! Only the holder of a broker's certificate acts as that broker.
 
-use ringfence_broker::native::{
-    BrokerInfo, FetchAck, FetchRequest, HelloRequest, Isolation, NodeId, Request, Response, Role,
-    SessionRequest,
-};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::PartitionId;
 use ringfence_harness::certificates::{Authority, Subject};
@@ -11,6 +7,10 @@ use ringfence_harness::members::Members;
 use ringfence_harness::native::{From, Native, fetch, open};
 use ringfence_harness::process::free_address;
 use ringfence_harness::security::Identity;
+use ringfence_protocol::native::{
+    BrokerInfo, FetchAck, FetchRequest, HelloRequest, Isolation, NodeId, Request, Response, Role,
+    SessionRequest,
+};
 
 use crate::partition;
 

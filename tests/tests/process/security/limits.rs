@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use kafka_protocol::messages::ApiVersionsRequest;
-use ringfence_broker::executor;
+use ringfence_client::executor;
 use ringfence_harness::kafka::{Client, encode, produce_request};
 use ringfence_harness::native::{Native, hello};
 use ringfence_harness::process::{PATIENCE, wait_until};

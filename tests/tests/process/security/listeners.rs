@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use kafka_protocol::messages::{DescribeClusterRequest, FindCoordinatorRequest, MetadataRequest};
-use ringfence_broker::native::{Acks, Api};
 use ringfence_harness::batch;
 use ringfence_harness::certificates::Authority;
 use ringfence_harness::kafka::{Client, text};
@@ -12,6 +11,7 @@ use ringfence_harness::members::Members;
 use ringfence_harness::native::{Native, produce};
 use ringfence_harness::process::{Setup, wait_until};
 use ringfence_harness::security::Identity;
+use ringfence_protocol::native::{Acks, Api};
 
 use super::{ALICE, fails, native, run, secured, superuser};
 use crate::{partition, plain, values};

@@ -4,12 +4,11 @@ use std::io;
 use std::time::Duration;
 
 use kafka_protocol::messages::{MetadataRequest, SaslAuthenticateRequest, SaslHandshakeRequest};
-use ringfence_broker::client::{self, ClientConfig, OutgoingRecord, Producer, ProducerConfig};
-use ringfence_broker::executor;
-use ringfence_broker::native::Acks;
+use ringfence_client::{self as client, ClientConfig, OutgoingRecord, Producer, ProducerConfig, executor};
 use ringfence_harness::kafka::{Client, LATEST, text};
 use ringfence_harness::process::wait_until;
 use ringfence_harness::security::{ADMIN, Identity, password};
+use ringfence_protocol::native::Acks;
 
 use super::{ALICE, kafka, secured, superuser};
 

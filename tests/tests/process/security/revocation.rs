@@ -3,7 +3,6 @@
 use std::fs;
 
 use kafka_protocol::messages::{FetchRequest, MetadataRequest};
-use ringfence_broker::native::Request;
 use ringfence_harness::acl::Operation::Read;
 use ringfence_harness::acl::Resource::Topic;
 use ringfence_harness::acl::allow;
@@ -13,6 +12,7 @@ use ringfence_harness::members::Members;
 use ringfence_harness::native::{Native, open};
 use ringfence_harness::process::{Broker, wait_until};
 use ringfence_harness::security::{ADMIN, Identity, password};
+use ringfence_protocol::native::Request;
 
 use super::brokers::broker_hello;
 use super::{ALICE, kafka, native, run, secured, succeeds, superuser};

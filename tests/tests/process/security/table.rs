@@ -10,7 +10,6 @@ use std::io::{ErrorKind, Write};
 use std::net::SocketAddr;
 
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, FindCoordinatorRequest, ListTransactionsRequest};
-use ringfence_broker::native::{Api, Request};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_harness::acl::{Operation, Resource, allow};
 use ringfence_harness::certificates::{Authority, Subject};
@@ -20,6 +19,7 @@ use ringfence_harness::native::{Native, hello, next_frame, open};
 use ringfence_harness::process::{Broker, wait_until};
 use ringfence_harness::security::Identity;
 use ringfence_harness::transport::Transport;
+use ringfence_protocol::native::{Api, Request};
 use ringfence_tests::share;
 
 use super::brokers::{broker_hello, broker_identity, broker_requests};

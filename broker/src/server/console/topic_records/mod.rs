@@ -13,14 +13,14 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use reader::{Match, Reader};
 pub(super) use request::Order;
-use request::{MAX_PARTITIONS, PageRequest, format_cursor};
+use ringfence_client::groups::GroupClient;
+use ringfence_client::{Client, Topic};
+use ringfence_protocol::ordered::SharedSort;
 
 use super::api::{ApiError, Query};
 use super::cluster::{Cluster, OPTIONAL_TIMEOUT, REQUEST_TIMEOUT};
 use super::records::{Log, find_topic};
-use crate::client::groups::GroupClient;
-use crate::client::{Client, Topic};
-use crate::ordered::SharedSort;
+use request::{MAX_PARTITIONS, PageRequest, format_cursor};
 
 /// What a request may spend after its first read of each partition.
 const SCAN_TIME: Duration = Duration::from_secs(1);

@@ -5,14 +5,14 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringfence_engine::batch::{self, Record};
+use ringfence_client::{Client, ClientError, Consumer, ConsumerConfig, Fetched, StartAt};
+use ringfence_engine::formats::batch::{self, Record};
 use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::Inspection;
 use serde_json::Value;
 
 use super::request::{Order, PageRequest};
-use crate::client::{Client, ClientError, Consumer, ConsumerConfig, Fetched, StartAt};
-use crate::protocol::error::WireError;
-use crate::protocol::native::Inspection;
 use crate::server::console::records::view;
 
 /// Every partition gets a first fetch, so that one is small.

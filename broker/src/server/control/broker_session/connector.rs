@@ -4,16 +4,16 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use ringfence_client::{Bytes, ClientConfig, ClientError, Connection};
+use ringfence_core::member::HeartbeatId;
+use ringfence_core::metadata::copy::MetadataCopy;
+use ringfence_core::wire::Heartbeat;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::cause::RefusalCause;
+use ringfence_protocol::native::{NodeId, Request, Response};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::{DIAL_TIMEOUT, SessionEvent, SessionSetup, not_controller, timeout_error};
-use crate::client::{Bytes, ClientConfig, ClientError, Connection};
-use crate::core::member::HeartbeatId;
-use crate::core::metadata::copy::MetadataCopy;
-use crate::core::wire::Heartbeat;
-use crate::protocol::error::WireError;
-use crate::protocol::native::cause::RefusalCause;
-use crate::protocol::native::{NodeId, Request, Response};
 use crate::server::control::controller_watch::{ActiveController, ControllerWatch, is_refused};
 
 /// The session is reconnected after this long without a response.

@@ -4,20 +4,20 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringfence_client::executor::spawn_local;
+use ringfence_client::{Bytes, ClientError};
+use ringfence_core::admin::{RequestOrigin, TopicChange};
+use ringfence_core::message::{JsonResult, Message};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::uring::now;
 use ringfence_engine::types::ShardId;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::balance::BalanceRequest;
+use ringfence_protocol::native::json::JsonRequest;
+use ringfence_protocol::native::{Refusal, Request, Response};
 
 use super::pool::Pool;
 use super::{BrokerSession, SessionEvent, not_controller};
-use crate::client::executor::spawn_local;
-use crate::client::{Bytes, ClientError};
-use crate::core::admin::{RequestOrigin, TopicChange};
-use crate::core::message::{JsonResult, Message};
-use crate::protocol::error::WireError;
-use crate::protocol::native::balance::BalanceRequest;
-use crate::protocol::native::json::JsonRequest;
-use crate::protocol::native::{Refusal, Request, Response};
 use crate::server::control::controller_watch::ControllerWatch;
 use crate::server::control::port::unconfirmed;
 use crate::server::tls::Gateway;
@@ -46,7 +46,7 @@ impl ControllerLink {
             active.ok_or_else(|| refusal(not_controller("there is no controller at the moment; retry")))?;
         let credentials = self.gateway.credentials(Some(active.identity.node));
         let call =
-            crate::client::json::call((&active.identity.address, None), &credentials, request, timeout);
+            ringfence_client::json::call((&active.identity.address, None), &credentials, request, timeout);
         let replaced = controller_watch.wait_for(|now| now.as_ref() != Some(&active));
         let result = tokio::select! {
             biased;

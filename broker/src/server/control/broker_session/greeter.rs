@@ -1,17 +1,17 @@
-//! Connects once to each [unreached broker](crate::core::metadata::unreached), at the address that followers use.
+//! Connects once to each [unreached broker](ringfence_core::metadata::unreached), at the address that followers use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringfence_client::executor::spawn_local;
+use ringfence_client::{ClientConfig, Connection};
+use ringfence_core::metadata::unreached::Incarnation;
+use ringfence_protocol::native::HelloRequest;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinHandle;
 
 use super::{DIAL_TIMEOUT, SessionEvent, SessionSetup};
-use crate::client::executor::spawn_local;
-use crate::client::{ClientConfig, Connection};
-use crate::core::metadata::unreached::Incarnation;
-use crate::protocol::native::HelloRequest;
 use crate::server::tls::Gateway;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);

@@ -8,11 +8,11 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringfence_client::{Bytes, ClientConfig, ClientError, Connection};
+use ringfence_protocol::native::{Api, HelloRequest, Request, Response};
 use tokio::sync::OnceCell;
 
 use super::{not_controller, timeout_error};
-use crate::client::{Bytes, ClientConfig, ClientError, Connection, client_hello};
-use crate::protocol::native::{Api, Request, Response};
 use crate::server::control::controller_watch::{ActiveController, ControllerIdentity};
 use crate::server::tls::Gateway;
 
@@ -93,7 +93,7 @@ impl Pool {
             ..ClientConfig::new(address)
         };
         let (hello, credentials) = (
-            client_hello(None, &config.software),
+            HelloRequest::of_client(None, &config.software),
             self.gateway.credentials(Some(*node)),
         );
         Connection::open_with(address, hello, &config, &credentials)

@@ -1,15 +1,15 @@
 //! Reads and writes the registry in the metadata store itself: on a single node, while a broker starts, and under a
 //! controller of an earlier release.
 
+use ringfence_core::metadata::{Commit, MetadataError, MetadataStore, Versioned};
+use ringfence_core::security::registry::{Batch, Budget, Edit, Listing, Source, VERSION, Writer};
+use ringfence_core::security::state::PREFIX;
 use ringfence_engine::io::uring::now;
+use ringfence_protocol::native::BrokerInfo;
+use ringfence_protocol::scram;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{MAX_CONFLICTS, SharedMirror, Task, ended};
-use crate::core::metadata::{Commit, MetadataError, MetadataStore, Versioned};
-use crate::core::security::registry::{Batch, Budget, Edit, Listing, Source, VERSION, Writer};
-use crate::core::security::scram;
-use crate::core::security::state::PREFIX;
-use crate::protocol::native::BrokerInfo;
 use crate::server::store::embedded::Embedded;
 use crate::server::store::etcd::Etcd;
 
@@ -191,7 +191,7 @@ impl DirectAccess {
         let Commit::Applied(version) = commit else {
             return Ok(false);
         };
-        let value = crate::core::metadata::records::encode(writer);
+        let value = ringfence_core::metadata::records::encode(writer);
         (self.version, self.lacks_head) = (Some(Some(Versioned { version, value })), false);
         self.mirror.borrow_mut().on_stored(batch);
         Ok(true)
@@ -214,12 +214,13 @@ mod tests {
     use std::cell::RefCell;
     use std::rc::Rc;
 
+    use ringfence_core::metadata::page::MetadataPage;
+    use ringfence_core::security::registry::Mirror;
+    use ringfence_core::security::registry::wire::{Page, Position, Start};
+    use ringfence_core::security::state::ListenersRecord;
+    use ringfence_protocol::native::ControllerEpoch;
+
     use super::*;
-    use crate::core::metadata::page::MetadataPage;
-    use crate::core::security::registry::Mirror;
-    use crate::core::security::registry::wire::{Page, Position, Start};
-    use crate::core::security::state::ListenersRecord;
-    use crate::protocol::native::ControllerEpoch;
 
     fn hear_from_controller(mirror: &mut Mirror) {
         let page = Page {

@@ -5,12 +5,12 @@ use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use ringfence_engine::formats::meta::JournalSet;
 use ringfence_engine::journal::FileHeader;
 use ringfence_engine::limits::BLOCK;
-use ringfence_engine::meta::JournalSet;
 use ringfence_engine::names::{self, JOURNAL};
+use ringfence_engine::partition::snapshot::SNAPSHOT_FILES;
 use ringfence_engine::recovery::{JOURNAL_SET, journal_dir};
-use ringfence_engine::snapshot::SNAPSHOT_FILES;
 
 use super::{LayoutError, names_in};
 use crate::server::datadir::{DataDirError, is_dir, may_exist, read_if_present};

@@ -18,11 +18,11 @@ use ringfence_engine::io::probe::{self, Finding};
 use ringfence_engine::names::{self, JOURNAL, LOGS};
 use ringfence_engine::recovery::JOURNAL_SET;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::ordered::{SharedSort, Tree};
 use rustix::fs::{AtFlags, CWD, FileType, StatxAttributes, StatxFlags, statvfs, statx};
 use thiserror::Error;
 
 use super::{DataDir, DataDirError, if_present, may_exist};
-use crate::ordered::{SharedSort, Tree};
 pub(crate) use journals::Journals;
 pub(crate) use ownership::{MARKER, Ownership};
 

@@ -12,11 +12,11 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use ringfence_engine::names::{self, JOURNAL, LOGS};
+use ringfence_protocol::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 
 use super::location::{self, LOCATION};
 use super::{LayoutError, Part, failed, names_in, remove_file, sync_dir};
-use crate::ordered::CollectTree;
 use crate::server::control::random_id;
 use crate::server::datadir::{self, read_if_present};
 

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::SystemTime;
 
-use ringfence_engine::meta::PartitionMeta;
+use ringfence_engine::formats::meta::PartitionMeta;
 use ringfence_engine::recovery::JOURNAL_SET;
 use ringfence_engine::types::PartitionId;
 

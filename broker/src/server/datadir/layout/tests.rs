@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::symlink;
 
-use ringfence_engine::meta::{JournalSet, PartitionMeta};
+use ringfence_engine::formats::meta::{JournalSet, PartitionMeta};
 use ringfence_engine::types::Term;
 use tempfile::TempDir;
 

@@ -4,9 +4,10 @@
 
 use std::collections::BTreeMap;
 
+use ringfence_core::metadata::memory::Memory;
+use ringfence_core::metadata::{MetadataError, Transaction};
+
 use super::{Embedded, Files};
-use crate::core::metadata::memory::Memory;
-use crate::core::metadata::{MetadataError, Transaction};
 
 type Writes = BTreeMap<String, Option<Vec<u8>>>;
 
@@ -95,8 +96,9 @@ impl Embedded {
 
 #[cfg(test)]
 mod tests {
+    use ringfence_core::metadata::MetadataStore;
+
     use super::*;
-    use crate::core::metadata::MetadataStore;
 
     fn put(store: &mut Embedded, key: &str, value: &str) {
         let mut transaction = Transaction::default();

@@ -180,13 +180,14 @@ async fn report_changes(
 
 #[cfg(test)]
 mod tests {
-    use crate::core::metadata::{Commit, MetadataError, Transaction, Version};
+    use ringfence_core::metadata::{Commit, MetadataError, Transaction, Version};
+    use ringfence_core::settings::etcd::EtcdConfig;
+
     use crate::server::store::etcd::{Campaign, Etcd, Renewal};
-    use crate::settings::etcd::EtcdConfig;
 
     #[test]
     fn guards_hold_and_a_controller_is_fenced_when_its_lease_expires() {
-        crate::client::executor::run(async {
+        ringfence_client::executor::run(async {
             let store = Etcd::connect(&EtcdConfig::new(vec![super::start().await.unwrap().to_string()]))
                 .await
                 .unwrap();

@@ -3,10 +3,11 @@
 //! Growth triggers a compaction, not time: a few broker restarts write many times the size of the live records, and a
 //! quiet cluster writes nothing.
 
+use ringfence_core::metadata::Version;
+use ringfence_core::settings::etcd::CompactionMode;
+
 use super::Etcd;
 use super::failure::Failure;
-use crate::core::metadata::Version;
-use crate::settings::etcd::CompactionMode;
 
 /// Less history than this is not worth a compaction.
 const MIN_GROWTH_BYTES: u64 = 1 << 20;

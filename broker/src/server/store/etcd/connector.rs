@@ -1,15 +1,14 @@
-//! Connections to etcd that keep the [last known address](crate::client::names) of a member.
+//! Connections to etcd that keep the [last known address](ringfence_client::names) of a member.
 
 use std::io;
 use std::time::Duration;
 
 use etcd_client::Channel;
 use hyper_util::rt::TokioIo;
+use ringfence_client::names;
+use ringfence_core::settings::etcd::PROBE_INTERVAL;
 use tokio::net::TcpStream;
 use tonic::transport::{Endpoint, Uri};
-
-use crate::client::names;
-use crate::settings::etcd::PROBE_INTERVAL;
 
 /// Connects on first use, and again whenever the connection has failed.
 pub(super) fn channel(endpoint: Endpoint, timeout: Duration) -> Channel {

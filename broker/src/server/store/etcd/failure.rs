@@ -4,8 +4,7 @@ use std::error::Error as _;
 use std::time::Duration;
 
 use etcd_client::Error;
-
-use crate::core::metadata::MetadataError;
+use ringfence_core::metadata::MetadataError;
 
 /// Why a call failed. A later variant says more about the whole etcd cluster than an earlier one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,7 +49,7 @@ impl Failure {
     }
 
     pub(super) fn timeout(endpoint: &str, limit: Duration) -> Failure {
-        let awaited = match crate::client::names::is_resolving(endpoint) {
+        let awaited = match ringfence_client::names::is_resolving(endpoint) {
             true => "the DNS lookup for etcd",
             false => "etcd",
         };

@@ -6,12 +6,14 @@
 use std::time::Duration;
 
 use etcd_client::{Client, Error, KeyValue, PutOptions, Txn, TxnOp, TxnOpResponse};
+use ringfence_core::metadata::records::{
+    CONTROLLER, CONTROLLER_EPOCH, ControllerEpochRecord, decode, encode,
+};
+use ringfence_core::metadata::{MetadataError, Version};
+use ringfence_protocol::native::ControllerEpoch;
 
 use super::failure::Rejection;
 use super::{Etcd, revision, version};
-use crate::core::metadata::records::{CONTROLLER, CONTROLLER_EPOCH, ControllerEpochRecord, decode, encode};
-use crate::core::metadata::{MetadataError, Version};
-use crate::protocol::native::ControllerEpoch;
 
 /// Election attempts. One fails if another broker's whole term fits between the read and the write.
 const ATTEMPTS: usize = 10;

@@ -4,10 +4,10 @@
 //! listing quadratic, so they grow with the number of records.
 
 use etcd_client::{Client, GetOptions, GetResponse, KeyValue};
+use ringfence_core::metadata::{MetadataError, Version};
 
 use super::failure::Rejection;
 use super::{Etcd, MAX_BYTES, Snapshot, end_of, revision, signed, versioned};
-use crate::core::metadata::{MetadataError, Version};
 
 /// This many records fit into a response even if each has the maximum size.
 const SAFE_RECORDS: usize = 64;

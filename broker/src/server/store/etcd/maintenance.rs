@@ -1,10 +1,10 @@
 //! Calls about etcd itself: whether it accepts writes, its size, and compaction.
 
 use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp};
+use ringfence_core::metadata::Version;
 
 use super::failure::{Failure, Rejection};
 use super::{Etcd, end_of, revision, signed};
-use crate::core::metadata::Version;
 
 /// The key that the write probe names. It is never written.
 const PROBE: &str = "probe";

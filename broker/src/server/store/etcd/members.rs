@@ -9,15 +9,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions, Error, GetOptions};
+use ringfence_core::metadata::MetadataError;
+use ringfence_core::metadata::records::CONTROLLER;
+use ringfence_core::settings::etcd::EtcdConfig;
 use tokio::time::{Instant, timeout};
 use tonic::transport::Endpoint;
 
 use super::connector;
 use super::failure::{Failure, FailureKind, is_stale_token};
 use super::tls::{Dialer, Reloader};
-use crate::core::metadata::MetadataError;
-use crate::core::metadata::records::CONTROLLER;
-use crate::settings::etcd::EtcdConfig;
 
 pub(super) struct Members {
     members: Vec<Member>,

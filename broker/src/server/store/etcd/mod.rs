@@ -26,21 +26,20 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+pub(crate) use compaction::Compactor;
 use etcd_client::{
     Compare, CompareOp, GetOptions, GetResponse, KeyValue, Txn, TxnOp, TxnOpResponse, TxnResponse,
 };
-
-use crate::ordered::CollectTree;
-use crate::settings::etcd::EtcdConfig;
-pub(crate) use compaction::Compactor;
 pub(crate) use failure::{Failure, FailureKind};
 pub use leadership::{Campaign, Controller, Leadership, Renewal};
 pub(crate) use maintenance::DatabaseSize;
+use ringfence_core::metadata::records::{BROKERS, BrokerRecord, CONTROLLER, decode};
+use ringfence_core::metadata::{Commit, MetadataError, Transaction, Version, Versioned};
+use ringfence_core::settings::etcd::EtcdConfig;
+use ringfence_protocol::ordered::CollectTree;
+
 use members::Members;
 use outcome::Expected;
-
-use crate::core::metadata::records::{BROKERS, BrokerRecord, CONTROLLER, decode};
-use crate::core::metadata::{Commit, MetadataError, Transaction, Version, Versioned};
 
 /// The maximum number of guards, and of writes, in a transaction (etcd's default limit). The controller's own guard
 /// counts.

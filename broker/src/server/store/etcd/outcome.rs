@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use ringfence_core::metadata::{Commit, MetadataError, Version};
+
 use super::{Etcd, Leadership, revision, versioned};
-use crate::core::metadata::{Commit, MetadataError, Version};
 
 /// What a transaction leaves behind if it is applied.
 pub(super) struct Expected<'a> {

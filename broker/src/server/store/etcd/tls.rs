@@ -4,10 +4,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use etcd_client::{Identity, TlsOptions};
+use ringfence_client::tls::{Material, RELOAD_EVERY, TlsError};
+use ringfence_core::settings::etcd::EtcdConfig;
+use ringfence_protocol::connection::security::EtcdTls;
 use tonic::transport::Endpoint;
-
-use crate::settings::etcd::{EtcdConfig, EtcdTls};
-use crate::tls::{Material, RELOAD_EVERY, TlsError};
 
 /// The endpoints for one version of the certificate files.
 pub(super) struct Dialer {

@@ -8,13 +8,13 @@
 use std::time::Duration;
 
 use etcd_client::{Client, EventType, WatchOptions};
+use ringfence_core::metadata::Version;
+use ringfence_core::metadata::records::CONTROLLER;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::leadership::{Controller, controller};
 use super::{Etcd, signed};
-use crate::core::metadata::Version;
-use crate::core::metadata::records::CONTROLLER;
 
 /// The delay before a failed call is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(200);

@@ -2,11 +2,11 @@
 
 use std::os::unix::net::UnixStream;
 
+use ringfence_core::settings::BrokerSettings;
 use ringfence_engine::io::mailbox::mesh;
 
 use super::*;
 use crate::server::tls::AddressLimits;
-use crate::settings::BrokerSettings;
 
 const CONN: ConnId = ConnId {
     slot: 0,

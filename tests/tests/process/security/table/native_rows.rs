@@ -1,10 +1,10 @@
 //! What each native API needs of a client. The rows run in order.
 
-use ringfence_broker::native::*;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 use ringfence_harness::acl::Operation::*;
 use ringfence_harness::acl::Resource::{Cluster, Topic};
 use ringfence_harness::native::{From, fetch, produce};
+use ringfence_protocol::native::*;
 
 use super::row::Row;
 use super::{NativeRequest, TOPIC};
@@ -24,17 +24,17 @@ pub(super) fn all(partition: PartitionId) -> Vec<Row<NativeRequest>> {
 }
 
 fn records(partition: PartitionId) -> Vec<Row<NativeRequest>> {
-    let epoch = EpochQuestion {
+    let epoch = EpochLookup {
         partition,
         current: None,
         epoch: LeaderEpoch(0),
     };
-    let offset = OffsetQuestion {
+    let offset = OffsetLookup {
         partition,
         current: None,
         timestamp: TIMESTAMP_LATEST,
     };
-    let cut = RecordsCut {
+    let cut = RecordDeletion {
         partition,
         before: Some(Offset(0)),
     };
@@ -140,7 +140,7 @@ fn faults(partition: PartitionId) -> Vec<Row<NativeRequest>> {
             partitions: vec![partition],
         })
     };
-    let repair = RepairOrder {
+    let repair = RepairCommand {
         partition,
         kind: RepairKind::Damaged,
         first: Offset(0),

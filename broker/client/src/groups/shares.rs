@@ -1,0 +1,261 @@
+//! Share groups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ringfence_protocol::kafka::Api;
+use ringfence_protocol::kafka::groups::{
+    ConsumerDescribeRequest, ListGroupsRequest, ListGroupsResponse, ListedGroup,
+};
+use ringfence_protocol::kafka::share::{
+    AlterShareOffsetsRequest, AlterShareOffsetsResponse, DeleteShareOffsetsRequest,
+    DeleteShareOffsetsResponse, DescribeShareOffsetsRequest, DescribeShareOffsetsResponse, PartitionStart,
+    ShareDescribeResponse, ShareOffsetsQuery, ShareTopicName, TopicStarts,
+};
+use ringfence_protocol::kafka::topics::{ConfigResource, DescribeConfigsRequest, DescribeConfigsResponse};
+use ringfence_protocol::ordered::CollectTree;
+use ringfence_protocol::origin::Origin;
+
+use super::{
+    Description, GroupClient, GroupLag, Member, Positions, Result, TopicPartition, check, flatten, retry,
+};
+
+const GROUP_RESOURCE: i8 = 32;
+/// The type of such a group.
+pub const SHARE: &str = "share";
+
+/// Counts of records, which the leaders report within a second.
+#[derive(Debug, Clone, Copy, Default, serde::Serialize)]
+pub struct Deliveries {
+    pub in_flight: i64,
+    pub redelivered: i64,
+    pub reached_delivery_limit: i64,
+}
+
+/// A share group in one partition.
+#[derive(Debug, serde::Serialize)]
+pub struct QueueState {
+    pub topic: String,
+    pub partition: i32,
+    /// That of its first unfinished record; `None` before the first fetch.
+    pub offset: Option<i64>,
+    pub lag: Option<i64>,
+    #[serde(flatten)]
+    pub deliveries: Deliveries,
+}
+
+impl QueueState {
+    pub fn at(&self) -> TopicPartition {
+        (self.topic.clone(), self.partition)
+    }
+}
+
+impl GroupClient {
+    /// Asks in a way that releases without share groups understand too.
+    pub async fn is_share_group(&mut self, group: &str) -> Result<bool> {
+        let request = ListGroupsRequest {
+            types: vec![SHARE.to_owned()],
+            ..ListGroupsRequest::default()
+        };
+        let verdict = |response: &ListGroupsResponse| check(response.error, None);
+        let listed = self
+            .call_coordinator(group, (Api::ListGroups, 5), &request, verdict)
+            .await?;
+        Ok(listed.groups.iter().any(|it| it.group == group))
+    }
+
+    /// Whether a `share.*` setting is set for the group. False if the caller may not see its settings.
+    pub async fn has_share_settings(&mut self, group: &str) -> Result<bool> {
+        let request = DescribeConfigsRequest {
+            resources: vec![ConfigResource {
+                kind: GROUP_RESOURCE,
+                name: group.to_owned(),
+                keys: None,
+            }],
+            ..DescribeConfigsRequest::default()
+        };
+        let response: DescribeConfigsResponse =
+            retry(async || self.call_any(Api::DescribeConfigs.header(4), &request).await).await?;
+        let mut settings = response.resources.iter().flat_map(|it| &it.settings);
+        Ok(settings.any(|it| it.name.starts_with("share.") && it.source == Origin::Group as i8))
+    }
+
+    pub(super) async fn describe_share_group(&mut self, group: &str) -> Result<Description> {
+        let request = ConsumerDescribeRequest {
+            groups: vec![group.to_owned()],
+            operations: false,
+        };
+        let verdict = |response: &ShareDescribeResponse| {
+            response.groups.iter().try_for_each(|it| check(it.error, None))
+        };
+        let mut response = self
+            .call_coordinator(group, (Api::ShareGroupDescribe, 1), &request, verdict)
+            .await?;
+        let described = response.groups.pop().unwrap_or_default();
+        let members = described.members.into_iter().map(|it| Member {
+            id: it.member,
+            client: it.client_id,
+            host: it.client_host,
+            partitions: flatten(
+                it.assignment
+                    .topics
+                    .into_iter()
+                    .map(|topic| (topic.name, topic.partitions)),
+            ),
+        });
+        Ok(Description {
+            protocol: SHARE,
+            state: described.state,
+            members: members.collect(),
+        })
+    }
+
+    /// By topic and partition.
+    pub async fn queues(&mut self, group: &str) -> Result<Vec<QueueState>> {
+        let request = DescribeShareOffsetsRequest {
+            groups: vec![ShareOffsetsQuery {
+                group: group.to_owned(),
+                topics: None,
+            }],
+        };
+        let verdict = |response: &DescribeShareOffsetsResponse| {
+            response.groups.iter().try_for_each(|it| check(it.error, None))
+        };
+        let response = self
+            .call_coordinator(group, (Api::DescribeShareGroupOffsets, 1), &request, verdict)
+            .await?;
+        let mut queues = Vec::new();
+        for topic in response.groups.iter().flat_map(|it| &it.topics) {
+            queues.extend(topic.partitions.iter().map(|part| {
+                let counts = part.counts.unwrap_or_default();
+                QueueState {
+                    topic: topic.name.clone(),
+                    partition: part.index,
+                    offset: (part.start >= 0).then_some(part.start),
+                    lag: (part.lag >= 0).then_some(part.lag),
+                    deliveries: Deliveries {
+                        in_flight: counts.in_flight,
+                        redelivered: counts.redelivered,
+                        reached_delivery_limit: counts.exhausted,
+                    },
+                }
+            }));
+        }
+        self.discount_deleted(&mut queues).await?;
+        let added = self
+            .added_queues(queues.iter().map(QueueState::at).collect_tree())
+            .await?;
+        queues.extend(added);
+        queues.sort_by_cached_key(QueueState::at);
+        Ok(queues)
+    }
+
+    /// The stored start follows deletions only while the group fetches.
+    async fn discount_deleted(&mut self, queues: &mut [QueueState]) -> Result<()> {
+        let behind = Vec::from_iter(queues.iter().filter(|it| it.lag > Some(0)).map(QueueState::at));
+        if behind.is_empty() {
+            return Ok(());
+        }
+        let logs = self.log_bounds(behind.iter().collect()).await?;
+        for queue in queues {
+            if let Some(retained) = logs.lag(&queue.at(), 0) {
+                queue.lag = queue.lag.map(|lag| lag.min(retained));
+            }
+        }
+        Ok(())
+    }
+
+    /// The partitions that were added while no member subscribed. They have no state yet, but all their records wait.
+    async fn added_queues(&mut self, known: BTreeSet<TopicPartition>) -> Result<Vec<QueueState>> {
+        let metadata = self
+            .metadata(known.iter().map(|(topic, _)| topic.as_str()))
+            .await?;
+        let mut added = flatten(metadata.topics.into_iter().map(|topic| {
+            (
+                topic.name.unwrap_or_default(),
+                topic.partitions.iter().map(|it| it.index).collect(),
+            )
+        }));
+        added.retain(|at| !known.contains(at));
+        if added.is_empty() {
+            return Ok(Vec::new());
+        }
+        let logs = self.log_bounds(added.iter().collect()).await?;
+        let queues = added.into_iter().map(|at| {
+            let start = logs.start(&at);
+            QueueState {
+                offset: Some(start),
+                lag: logs.lag(&at, start),
+                topic: at.0,
+                partition: at.1,
+                deliveries: Deliveries::default(),
+            }
+        });
+        Ok(queues.collect())
+    }
+
+    pub(super) async fn share_lag(&mut self, group: ListedGroup) -> Result<GroupLag> {
+        let (mut topics, mut deliveries) = (BTreeMap::new(), BTreeMap::<_, Deliveries>::new());
+        for queue in self
+            .queues(&group.group)
+            .await?
+            .into_iter()
+            .filter(|it| it.offset.is_some())
+        {
+            let lag = topics.entry(queue.topic.clone()).or_insert(Some(0));
+            *lag = lag.zip(queue.lag).map(|(total, own)| total + own);
+            let total = deliveries.entry(queue.topic).or_default();
+            total.in_flight += queue.deliveries.in_flight;
+            total.redelivered += queue.deliveries.redelivered;
+            total.reached_delivery_limit += queue.deliveries.reached_delivery_limit;
+        }
+        Ok(GroupLag {
+            group,
+            topics,
+            deliveries,
+        })
+    }
+
+    pub async fn delete_share_offsets(&mut self, group: &str, topic: &str) -> Result<()> {
+        let request = DeleteShareOffsetsRequest {
+            group: group.to_owned(),
+            topics: vec![ShareTopicName {
+                name: topic.to_owned(),
+            }],
+        };
+        let verdict = |response: &DeleteShareOffsetsResponse| {
+            check(response.error, response.message.as_deref())?;
+            response
+                .topics
+                .iter()
+                .try_for_each(|it| check(it.error, it.message.as_deref()))
+        };
+        self.call_coordinator(group, (Api::DeleteShareGroupOffsets, 0), &request, verdict)
+            .await
+            .map(drop)
+    }
+
+    pub async fn reset_share_group(&mut self, group: &str, starts: &Positions) -> Result<()> {
+        let topics = starts.iter().map(|((name, index), start)| TopicStarts {
+            name: name.clone(),
+            partitions: vec![PartitionStart {
+                index: *index,
+                start: *start,
+            }],
+        });
+        let request = AlterShareOffsetsRequest {
+            group: group.to_owned(),
+            topics: topics.collect(),
+        };
+        let verdict = |response: &AlterShareOffsetsResponse| {
+            check(response.error, response.message.as_deref())?;
+            response
+                .topics
+                .iter()
+                .flat_map(|it| &it.partitions)
+                .try_for_each(|it| check(it.error, None))
+        };
+        self.call_coordinator(group, (Api::AlterShareGroupOffsets, 0), &request, verdict)
+            .await
+            .map(drop)
+    }
+}

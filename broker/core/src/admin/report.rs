@@ -1,0 +1,137 @@
+//! Assembles the cluster report from the shards' reports and the metadata.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_protocol::native::{
+    ClusterInfo, MetricValue, NodeId, PartitionInfo, PartitionStatus, Response, ShardStatus, TopicName,
+};
+use ringfence_protocol::ordered::CollectTree;
+
+use super::{AdminService, Commands, Job, RequestOrigin, refused};
+use crate::command::ControlCommand;
+use crate::metadata::MetadataStore;
+use crate::metadata::records::PartitionRecord;
+use crate::metadata::topic::Topic;
+use crate::metadata::view::{Records, UNRECONCILED};
+use crate::metadata_cache::broker_info;
+
+impl<S: MetadataStore> AdminService<S> {
+    pub(super) fn request_report(&mut self, origin: RequestOrigin, commands: &mut Commands) {
+        let token = self.open(Job::Report {
+            origin,
+            shards: Vec::new(),
+            partitions: Vec::new(),
+        });
+        commands.extend(
+            self.shards()
+                .map(|shard| (shard, ControlCommand::Report { token })),
+        );
+    }
+
+    pub(super) fn on_report(
+        &mut self,
+        token: u64,
+        standing: ShardStatus,
+        standings: Vec<PartitionStatus>,
+        commands: &mut Commands,
+    ) {
+        let Some(open) = self.open.get_mut(&token) else {
+            return;
+        };
+        if let Job::Report {
+            shards, partitions, ..
+        } = &mut open.job
+        {
+            shards.push(standing);
+            partitions.extend(standings);
+        }
+        self.on_shard_done(token, commands);
+    }
+
+    /// Partitions that no shard here has reported, as the metadata describes them.
+    fn elsewhere(&self, topics: &[Arc<Topic>], here: &[PartitionStatus]) -> Vec<PartitionStatus> {
+        let here: BTreeSet<PartitionId> = here.iter().map(|standing| standing.partition).collect_tree();
+        let all = topics.iter().flat_map(|topic| {
+            self.partition_infos(topic)
+                .into_iter()
+                .zip(&topic.partitions)
+                .map(|(info, record)| (topic.id, info, record))
+        });
+        let nodes = |ids: &[u32]| ids.iter().map(|id| NodeId(*id)).collect();
+        let standing = |(topic, info, record): (TopicId, PartitionInfo, &PartitionRecord)| PartitionStatus {
+            partition: PartitionId {
+                topic,
+                index: info.index,
+            },
+            leader: info.leader,
+            leader_epoch: info.leader_epoch,
+            partition_epoch: info.partition_epoch,
+            shard: info.shard,
+            replicas: info.replicas,
+            isr: info.isr,
+            eligible: record.eligible_nodes().map(NodeId).collect(),
+            unclean: record.unclean,
+            adding: nodes(&record.adding),
+            removing: nodes(&record.removing),
+            log_start: None,
+            high_watermark: None,
+            durable_end: None,
+            log_end: None,
+            bytes: 0,
+            fenced: String::new(),
+        };
+        all.map(standing)
+            .filter(|standing| !here.contains(&standing.partition))
+            .filter(|standing| self.records.is_some() || self.node.lacks_drive_of(standing.partition))
+            .collect()
+    }
+
+    pub(super) fn cluster_info(
+        &self,
+        mut shards: Vec<ShardStatus>,
+        mut partitions: Vec<PartitionStatus>,
+    ) -> Response<BufSlice> {
+        let topics = match self.topics() {
+            Ok(topics) => topics,
+            Err(error) => return refused(&error),
+        };
+        partitions.extend(self.elsewhere(&topics, &partitions));
+        shards.sort_unstable_by_key(|standing| standing.shard);
+        partitions.sort_unstable_by_key(|standing| standing.partition);
+        let mut problems = self.problems.clone();
+        if let Some(records) = &self.records {
+            partitions.retain(|standing| records.topic(standing.partition.topic).is_some());
+            problems.extend((records.unreconciled() > 0).then(|| MetricValue {
+                name: UNRECONCILED.to_owned(),
+                value: records.unreconciled().into(),
+            }));
+        }
+        if let Some(first) = shards.first_mut() {
+            first.figures.extend(problems);
+        }
+        Response::ClusterInfo(ClusterInfo {
+            cluster: self.node.cluster,
+            controller: match self.records {
+                Some(_) => self.controller,
+                None => Some(self.node.node),
+            },
+            brokers: match &self.records {
+                Some(records) => records.brokers().to_vec(),
+                None => vec![broker_info(&self.node)],
+            },
+            topics: topics
+                .iter()
+                .map(|topic| TopicName {
+                    id: topic.id,
+                    name: topic.name.clone(),
+                })
+                .collect(),
+            partitions,
+            shards,
+            throttle: self.records.as_ref().map_or(self.own_throttle, Records::throttle),
+        })
+    }
+}

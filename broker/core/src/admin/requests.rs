@@ -1,0 +1,351 @@
+//! Serves the admin requests that are not forwarded to a controller.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{
+    AddPartitions, AlterTopic, CreateTopic, DeleteTopic, PartitionInfo, Refusal, Request, Response,
+    TopicCreated, TopicDeletion, TopicDescription, TopicListed, TopicSetting,
+};
+use ringfence_protocol::ordered::{CollectTree, SharedSort};
+use ringfence_protocol::topic_name::TRANSACTIONS_TOPIC;
+
+use super::{AdminService, Commands, Job, RequestOrigin, refused, respond};
+use crate::metadata::MetadataStore;
+use crate::metadata::assignment::{Assignable, check_drives, id_on_working_drives, of_new};
+use crate::metadata::catalog::NewTopic;
+use crate::metadata::closing::TailReport;
+use crate::metadata::records::{SHARE_GROUPS_FORMAT, UPGRADED_FORMAT};
+use crate::metadata::shard_load::ShardLoad;
+use crate::metadata::topic::Topic;
+use crate::metadata::topic_state::partition_infos;
+use crate::metadata::validation::TopicError;
+use crate::settings::TopicConfig;
+use crate::settings::describe::Describer;
+use crate::settings::goal::warn_of_shortfall;
+
+impl<S: MetadataStore> AdminService<S> {
+    pub(super) fn on_request(
+        &mut self,
+        origin: RequestOrigin,
+        request: Request<BufSlice>,
+        fresh_id: TopicId,
+        now_ms: i64,
+        commands: &mut Commands,
+    ) {
+        let result = match request {
+            Request::CreateTopic(request) => self.create(origin, &request, fresh_id, now_ms, commands),
+            Request::DeleteTopic(request) => self.delete(origin, &request, now_ms, commands),
+            Request::AlterTopic(request) => match TailReport::of(&request) {
+                Some(report) => {
+                    self.on_tail_report(&request.name, report, now_ms, commands);
+                    return respond(origin, Response::AlterTopic, commands);
+                }
+                None => self.alter(origin, &request, commands),
+            },
+            Request::AddPartitions(request) => self.grow(origin, &request, commands),
+            Request::ListTopics => self.list().map(|response| respond(origin, response, commands)),
+            Request::ListDeletions => self
+                .deletions()
+                .map(|response| respond(origin, response, commands)),
+            Request::DescribeTopic(request) => self
+                .describe(&request.name)
+                .map(|response| respond(origin, response, commands)),
+            Request::ClusterInfo => {
+                self.request_report(origin, commands);
+                Ok(())
+            }
+            Request::Throttle(request) => self.throttle(origin, request.bytes_per_second, commands),
+            Request::Elect(request) => return respond_with(origin, self.elect(&request), commands),
+            Request::Reassign(request) => return respond_with(origin, self.reassign(&request), commands),
+            Request::ForgetBroker(request) => {
+                return respond_with(origin, Err(self.forget(request.node)), commands);
+            }
+            // Listed, so that the compiler asks what a single node does with a new request.
+            Request::Hello(_)
+            | Request::Metadata(_)
+            | Request::Produce(_)
+            | Request::Fetch(_)
+            | Request::FetchAck(_)
+            | Request::EpochEnd(_)
+            | Request::ListOffsets(_)
+            | Request::InitProducer
+            | Request::DeleteRecords(_)
+            | Request::DescribeProducers(_)
+            | Request::FaultAdd(_)
+            | Request::FaultList
+            | Request::FaultClear(_)
+            | Request::Inspect(_)
+            | Request::Repair(_)
+            | Request::Session(_) => {
+                let message = format!("{} is not an admin request", request.api().name());
+                return respond_with(
+                    origin,
+                    Err(Refusal::because(WireError::InvalidRequest, message)),
+                    commands,
+                );
+            }
+        };
+        if let Err(error) = result {
+            tracing::info!(%error, "admin request refused");
+            respond(origin, refused(&error), commands);
+        }
+    }
+
+    /// Accounts for a grown or deleted topic. After a failure the store may have either state, so it is counted again.
+    fn follow_shard_load(&mut self, before: Option<&Topic>, after: Result<Option<&Topic>, &TopicError>) {
+        match (&mut self.shard_load, before, after) {
+            (Some(load), Some(before), Ok(after)) => {
+                load.remove_leaders(before);
+                after.into_iter().for_each(|topic| load.add_leaders(topic));
+            }
+            (load, ..) => *load = None,
+        }
+    }
+
+    fn shard_load(&mut self) -> Result<&mut ShardLoad, TopicError> {
+        let mut load = ShardLoad::new([(self.node.node.0, self.node.shards)]);
+        if self.shard_load.is_none() {
+            self.catalog
+                .topics()?
+                .iter()
+                .for_each(|topic| load.add_leaders(topic));
+        }
+        Ok(self.shard_load.get_or_insert(load))
+    }
+
+    pub(super) fn create(
+        &mut self,
+        origin: RequestOrigin,
+        request: &CreateTopic,
+        random: TopicId,
+        now_ms: i64,
+        commands: &mut Commands,
+    ) -> Result<(), TopicError> {
+        let me = self.node.node.0;
+        let id = self.shard_load()?.topic_id(random, me);
+        let settings = request
+            .settings
+            .iter()
+            .map(|s| (s.key.as_str(), s.value.as_str()));
+        let counted = (
+            match request.partitions {
+                0 => self.default_partitions,
+                count => count,
+            },
+            request.replication_factor.max(1),
+        );
+        let (partitions, replication_factor) = of_new(request, &Assignable::only(me))?.unwrap_or(counted);
+        let mut config = TopicConfig::new(settings)?;
+        config.goal = self.factors.shortfall(request, replication_factor);
+        let space = &self.node.space;
+        let first_round = partitions.min(space.drive_count().into());
+        let id =
+            match id_on_working_drives(&request.name, id, first_round, |at| !space.is_on_failed_drive(at)) {
+                // Applications that create their topics at each start expect this error.
+                Err(_) if self.catalog.topic(&request.name).is_ok() => {
+                    return Err(TopicError::Exists(request.name.clone()));
+                }
+                id => id?,
+            };
+        let new = NewTopic {
+            name: &request.name,
+            id,
+            partitions,
+            replication_factor,
+            config,
+        };
+        if request.name == TRANSACTIONS_TOPIC {
+            self.catalog.bar_downgrade(UPGRADED_FORMAT)?;
+        }
+        let topic = self.catalog.create(new, now_ms, request.validate_only)?;
+        let id = topic.id;
+        let created = TopicCreated {
+            id: if request.validate_only {
+                TopicId::default()
+            } else {
+                id
+            },
+            partitions,
+            replication_factor,
+        };
+        if request.validate_only {
+            respond(origin, Response::CreateTopic(created), commands);
+            return Ok(());
+        }
+        tracing::info!(topic = %topic.name, %id, partitions = topic.partitions.len(), "topic created");
+        self.shard_load()?.add_leaders(&topic);
+        warn_of_shortfall(&topic.name, replication_factor, topic.config.goal);
+        let response = Box::new(Response::CreateTopic(created));
+        self.send_topics(Job::Respond { origin, response }, vec![topic], commands);
+        Ok(())
+    }
+
+    fn grow(
+        &mut self,
+        origin: RequestOrigin,
+        request: &AddPartitions,
+        commands: &mut Commands,
+    ) -> Result<(), TopicError> {
+        let before = self.catalog.topic(&request.name)?;
+        let (space, present) = (&self.node.space, before.partitions.len() as u32);
+        let first_round = present..request.total.min(present + u32::from(space.drive_count()));
+        check_drives(before.id, first_round, |at| !space.is_on_failed_drive(at))?;
+        let topic = self.catalog.add_partitions(request);
+        self.follow_shard_load(Some(&before), topic.as_deref().map(Some));
+        // With `validate_only` the topic is unchanged, so the command has no effect.
+        let response = Box::new(Response::AddPartitions);
+        self.send_topics(Job::Respond { origin, response }, vec![topic?], commands);
+        Ok(())
+    }
+
+    fn delete(
+        &mut self,
+        origin: RequestOrigin,
+        request: &DeleteTopic,
+        now_ms: i64,
+        commands: &mut Commands,
+    ) -> Result<(), TopicError> {
+        let wanted = Some(request.id).filter(|id| *id != TopicId::default());
+        let (topic, _) = self.catalog.deletable(&request.name, wanted)?;
+        if self.closings.close(&topic, now_ms.unsigned_abs()) {
+            self.send_topics(Job::Closing, vec![Arc::new(topic.clone())], commands);
+        }
+        if self.closings.holds(&topic, now_ms.unsigned_abs()) {
+            self.waiting_deletions.push((origin, request.clone()));
+            return Ok(());
+        }
+        let topic = self.catalog.delete(&request.name, wanted, now_ms);
+        self.follow_shard_load(topic.as_deref().ok(), topic.as_ref().map(|_| None));
+        let topic = topic?;
+        tracing::info!(topic = %topic.name, id = %topic.id, "topic deleted");
+        self.held.on_deleted(topic.id);
+        self.thin.on_deleted(topic.id);
+        let indexes = Vec::from_iter(0..topic.partitions.len() as u32);
+        // A failed drive or bucket may never finish. The tombstone waits for it, and the response does not.
+        let awaits_files = !topic.config.needs_tiering()
+            && !indexes.iter().any(|&index| {
+                self.node.space.is_on_failed_drive(PartitionId {
+                    topic: topic.id,
+                    index,
+                })
+            });
+        let job = Job::Drop {
+            topic: topic.id,
+            origin: awaits_files.then_some(origin),
+        };
+        self.send_drop(job, topic.id, indexes, commands);
+        if !awaits_files {
+            let response = Box::new(Response::DeleteTopic);
+            self.send_topics(Job::Respond { origin, response }, Vec::new(), commands);
+        }
+        Ok(())
+    }
+
+    /// Tries the waiting deletions again. The first shard keeps reporting, so they need no timer.
+    fn on_tail_report(&mut self, name: &str, report: TailReport, now_ms: i64, commands: &mut Commands) {
+        if let Ok(topic) = self.catalog.topic(name) {
+            self.closings.on_report(&topic, report, now_ms.unsigned_abs());
+        }
+        let waiting = Vec::from_iter(self.waiting_deletions.extract_if(.., |(_, it)| it.name == name));
+        for (origin, request) in waiting {
+            if let Err(error) = self.delete(origin, &request, now_ms, commands) {
+                respond(origin, refused(&error), commands);
+            }
+        }
+        let is_awaited = |_, name: &str| self.waiting_deletions.iter().any(|(_, it)| it.name == name);
+        if !self.closings.reopen_unless(is_awaited).is_empty()
+            && let Ok(topic) = self.catalog.topic(name)
+        {
+            self.send_topics(Job::Closing, vec![topic], commands);
+        }
+    }
+
+    pub(super) fn alter(
+        &mut self,
+        origin: RequestOrigin,
+        request: &AlterTopic,
+        commands: &mut Commands,
+    ) -> Result<(), TopicError> {
+        let set = request.set.iter().map(|s| (s.key.as_str(), s.value.as_str()));
+        let unset = request.unset.iter().map(String::as_str);
+        if set
+            .clone()
+            .any(|(key, _)| key == crate::settings::share::SHARE_VERSION)
+        {
+            self.catalog.bar_downgrade(SHARE_GROUPS_FORMAT)?;
+        }
+        let topic = self.catalog.alter(&request.name, set, unset)?;
+        let response = Box::new(Response::AlterTopic);
+        self.send_topics(Job::Respond { origin, response }, vec![topic], commands);
+        Ok(())
+    }
+
+    fn list(&self) -> Result<Response<BufSlice>, TopicError> {
+        let mut topics = self.topics()?;
+        topics.order_by(|a, b| a.name.cmp(&b.name));
+        let listed = |topic: &Arc<Topic>| TopicListed {
+            name: topic.name.clone(),
+            id: topic.id,
+            partitions: topic.partitions.len() as u32,
+            replication_factor: topic.replication_factor(),
+        };
+        Ok(Response::ListTopics(topics.iter().map(listed).collect()))
+    }
+
+    /// Deletions that have files left. The next start retries them.
+    fn deletions(&self) -> Result<Response<BufSlice>, TopicError> {
+        let tombstones = self.catalog.tombstones()?.into_iter();
+        let left = tombstones.map(|(id, tombstone)| TopicDeletion {
+            name: tombstone.name,
+            id,
+            partitions: tombstone.partitions,
+            deleted_ms: tombstone.deleted_ms,
+            deleting: vec![self.node.node],
+            away: Vec::new(),
+        });
+        Ok(Response::ListDeletions(left.collect()))
+    }
+
+    fn describe(&self, name: &str) -> Result<Response<BufSlice>, TopicError> {
+        let topic = self.topic(name)?;
+        let own: BTreeSet<&str> = topic.config.overrides().map(|(key, _)| key).collect_tree();
+        let settings = Describer::new(&self.node.settings).values(&topic.config, &topic.settings);
+        Ok(Response::DescribeTopic(TopicDescription {
+            name: topic.name.clone(),
+            id: topic.id,
+            replication_factor: topic.replication_factor(),
+            settings: settings
+                .into_iter()
+                .map(|(key, value)| TopicSetting {
+                    key: key.to_owned(),
+                    value,
+                    own: own.contains(key),
+                })
+                .collect(),
+            partitions: self.partition_infos(&topic),
+        }))
+    }
+
+    /// A single node holds no elections, so its records name it as the leader even of logs that it lacks.
+    pub(super) fn partition_infos(&self, topic: &Topic) -> Vec<PartitionInfo> {
+        let mut infos = partition_infos(topic, |leader| self.shards_of(leader));
+        for info in &mut infos {
+            let at = PartitionId {
+                topic: topic.id,
+                index: info.index,
+            };
+            if info.leader == Some(self.node.node) && self.node.lacks_drive_of(at) {
+                (info.leader, info.error) = (None, Some(WireError::StorageError));
+            }
+        }
+        infos
+    }
+}
+
+fn respond_with(origin: RequestOrigin, result: Result<Response<BufSlice>, Refusal>, commands: &mut Commands) {
+    respond(origin, result.unwrap_or_else(Response::Refused), commands);
+}

@@ -1,0 +1,271 @@
+//! Which time a broker goes by when its host's clock may be wrong. The shards' [`Clock`]s do the rest.
+//!
+//! Each heartbeat carries a [`ClockVote`], and each response the time that most brokers agree on. A broker whose clock differs
+//! from that stores and expires by the agreed time, however long the difference lasts.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ringfence_engine::clock::{Clock, RESTART_MS, SETTLE_MS, mono_ms};
+use ringfence_engine::types::Now;
+use serde::{Deserialize, Serialize};
+
+use crate::canary::Mutant;
+
+/// Clocks that are this close agree. It also covers the delay of a heartbeat.
+pub const AGREEMENT_MS: i64 = 30_000;
+/// A clock that has stepped to within this of the agreed time was corrected.
+const CORRECTED_MS: i64 = 2_000;
+/// A broker records its time this often, so that the gap after a crash stays well within an ordinary restart's.
+const RECORD_MS: i64 = RESTART_MS / 4;
+
+/// Tells an operator that the host's clock is so many seconds from the steady time.
+pub fn describe_step(seconds: u64) -> String {
+    // Without the seconds, the text stays the same while the step lasts.
+    let rounded = if seconds < 120 { seconds } else { seconds / 60 * 60 };
+    let (step, minutes) = (
+        humantime::format_duration(Duration::from_secs(rounded)),
+        SETTLE_MS / 60_000,
+    );
+    format!(
+        "the host's clock is {step} away from the broker's earlier time or from that of most brokers, so nothing expires by it; \
+         correct it if it is wrong. After a long downtime, this ends by itself within {minutes} minutes"
+    )
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClockVote {
+    host_ms: i64,
+    /// The host's clock has not jumped lately, also not across a restart.
+    is_stable: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum AgreedTime {
+    /// Most of the registered brokers have this time, and one of those clocks is stable.
+    Majority(i64),
+    /// There is no majority, and no stable clock is earlier.
+    Earliest(i64),
+}
+
+/// The controller's count of the votes. A broker that is down still counts.
+#[derive(Debug, Default)]
+pub(crate) struct ClockVotes {
+    /// By broker: its host's time minus the controller's monotonic time, and whether that is stable.
+    offsets: BTreeMap<u32, (i64, bool)>,
+}
+
+impl ClockVotes {
+    pub(crate) fn on_vote(&mut self, now_ms: i64, node: u32, vote: ClockVote) {
+        let offset = vote.host_ms.saturating_sub(now_ms);
+        self.offsets.insert(node, (offset, vote.is_stable));
+    }
+
+    /// `None` while no clock is stable. `now_ms` is the controller's monotonic time.
+    pub(crate) fn agreed(&self, now_ms: i64, registered: impl Iterator<Item = u32>) -> Option<AgreedTime> {
+        let all = Vec::from_iter(registered.map(|node| self.offsets.get(&node).copied()));
+        let mut votes = Vec::from_iter(all.iter().copied().flatten());
+        votes.sort_unstable();
+        let mut stable = votes.iter().filter(|(_, is_stable)| *is_stable).map(|it| it.0);
+        let earliest = stable.clone().next()?;
+        let majority = stable.find_map(|offset| {
+            let from = votes.partition_point(|it| it.0 < offset.saturating_sub(AGREEMENT_MS));
+            let to = votes.partition_point(|it| it.0 <= offset.saturating_add(AGREEMENT_MS));
+            (2 * (to - from) > all.len()).then(|| votes[from + (to - from - 1) / 2].0)
+        });
+        Some(match majority {
+            Some(offset) => AgreedTime::Majority(now_ms.saturating_add(offset)),
+            None => AgreedTime::Earliest(now_ms.saturating_add(earliest)),
+        })
+    }
+}
+
+/// The control thread's copy of the shards' clock.
+#[derive(Debug)]
+pub struct NodeClock {
+    clock: Clock,
+    /// The time that the data directory has.
+    recorded_ms: Option<i64>,
+    /// The steady time rests on more than this host's clock, or nothing else could support it.
+    is_supported: bool,
+    is_directed: bool,
+}
+
+impl NodeClock {
+    /// `last_ms` is the time that the last run has recorded.
+    pub fn new(now: Now, last_ms: Option<i64>, is_in_cluster: bool) -> NodeClock {
+        let mut clock = last_ms.map_or_else(|| Clock::new(now), |ms| Clock::after_run(now, ms));
+        if is_in_cluster {
+            clock.join_cluster();
+        }
+        NodeClock {
+            clock,
+            recorded_ms: last_ms,
+            is_supported: last_ms.is_some() || !is_in_cluster,
+            is_directed: false,
+        }
+    }
+
+    /// What each shard starts with.
+    pub(crate) fn for_shard(&self) -> Clock {
+        self.clock.clone()
+    }
+
+    pub(crate) fn vote(&mut self, now: Now) -> ClockVote {
+        ClockVote {
+            host_ms: now.wall_ms,
+            is_stable: self.clock.is_host_stable(now),
+        }
+    }
+
+    /// Returns the offset to [direct](Clock::direct) the shards' clocks to, if that has changed.
+    pub(crate) fn on_agreed(&mut self, now: Now, agreed: AgreedTime) -> Option<i64> {
+        let (steady, is_stable) = (self.clock.read(now).steady(), self.clock.is_host_stable(now));
+        let is_within = |time: i64, of: i64, ms: i64| time.abs_diff(of) <= ms.unsigned_abs();
+        // The limits differ, so that a clock at one of them is not taken and dropped in turn.
+        let host_limit = if is_stable { AGREEMENT_MS / 2 } else { CORRECTED_MS };
+        let time = match agreed {
+            _ if Mutant::OwnClockOutvotesMajority.is_on() => now.wall_ms,
+            AgreedTime::Majority(time) if is_within(now.wall_ms, time, host_limit) => now.wall_ms,
+            AgreedTime::Majority(time) if is_within(steady, time, AGREEMENT_MS) => steady,
+            AgreedTime::Majority(time) => time,
+            AgreedTime::Earliest(time)
+                if !self.is_supported && steady.saturating_sub(time) > AGREEMENT_MS =>
+            {
+                time
+            }
+            AgreedTime::Earliest(_) => return None,
+        };
+        self.is_supported |= matches!(agreed, AgreedTime::Majority(_));
+        if std::mem::replace(&mut self.is_directed, true) && time == steady {
+            return None;
+        }
+        let offset = time.saturating_sub(mono_ms(now));
+        self.clock.direct(offset);
+        self.clock.settle(now);
+        Some(offset)
+    }
+
+    /// The time to record for the next start, if the recorded one is outdated.
+    pub fn poll_record(&mut self, now: Now) -> Option<i64> {
+        self.clock.settle(now);
+        let steady = self.clock.read(now).steady();
+        let is_current = |ms: i64| (0..RECORD_MS).contains(&steady.saturating_sub(ms));
+        (self.is_supported && !self.recorded_ms.is_some_and(is_current))
+            .then(|| *self.recorded_ms.insert(steady))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const START: i64 = 1_700_000_000_000;
+    const MONTH: i64 = 30 * 86_400_000;
+
+    /// `ms` after the start, on a host whose clock is off by `error`.
+    fn at(ms: i64, error: i64) -> Now {
+        Now {
+            mono: ms.cast_unsigned() * 1_000_000,
+            wall_ms: START + ms + error,
+        }
+    }
+
+    fn agreed(registered: u32, votes: &[(i64, bool)]) -> Option<AgreedTime> {
+        let mut count = ClockVotes::default();
+        for (node, &(host_ms, is_stable)) in (0..).zip(votes) {
+            count.on_vote(0, node, ClockVote { host_ms, is_stable });
+        }
+        count.agreed(7, 0..registered)
+    }
+
+    #[test]
+    fn a_time_needs_most_brokers_and_one_stable_clock() {
+        use AgreedTime::{Earliest, Majority};
+        for (registered, votes, expected) in [
+            (3, &[(MONTH, true), (0, true), (900, true)][..], Some(Majority(7))),
+            (3, &[(-MONTH, true), (0, true), (0, false)], Some(Majority(7))),
+            (3, &[(MONTH, false), (MONTH, false), (0, true)], Some(Earliest(7))),
+            (3, &[(MONTH, false), (MONTH, false), (MONTH, false)], None),
+            (3, &[(MONTH, true), (0, true)], Some(Earliest(7))),
+            (2, &[(MONTH, true), (0, true)], Some(Earliest(7))),
+            (1, &[(0, true), (MONTH, true), (MONTH, true)], Some(Majority(7))),
+        ] {
+            assert_eq!(agreed(registered, votes), expected, "{votes:?}");
+        }
+    }
+
+    #[test]
+    fn a_clock_that_disagrees_is_never_followed_and_never_recorded() {
+        for (last_ms, error) in [
+            (Some(START), MONTH),
+            (None, MONTH),
+            (None, -MONTH),
+            (Some(START), 300_000),
+        ] {
+            let mut clock = NodeClock::new(at(0, error), last_ms, true);
+            assert_eq!(
+                clock.on_agreed(at(0, error), AgreedTime::Majority(START)),
+                Some(START)
+            );
+            for ms in [1_000, 2 * SETTLE_MS, MONTH] {
+                assert_eq!(
+                    clock.on_agreed(at(ms, error), AgreedTime::Majority(START + ms)),
+                    None
+                );
+            }
+            assert_eq!(clock.poll_record(at(MONTH, error)), Some(START + MONTH));
+        }
+    }
+
+    #[test]
+    fn a_right_clock_is_left_alone_however_late_the_responses_are() {
+        let mut clock = NodeClock::new(at(0, 0), Some(START - 60_000), true);
+        assert_eq!(
+            clock.on_agreed(at(0, 0), AgreedTime::Majority(START)),
+            Some(START)
+        );
+        for (ms, delay) in (1..).zip([0, 14_000, 16_000, 29_000, 0]) {
+            let time = AgreedTime::Majority(START + ms - delay);
+            assert_eq!(clock.on_agreed(at(ms, 0), time), None);
+            assert_eq!(clock.poll_record(at(ms, 0)), None);
+        }
+        assert_eq!(
+            clock.on_agreed(at(9, 0), AgreedTime::Earliest(START - MONTH)),
+            None
+        );
+    }
+
+    #[test]
+    fn a_broker_that_was_down_for_a_month_takes_the_time_at_once() {
+        let mut clock = NodeClock::new(at(0, 0), Some(START - MONTH), true);
+        assert!(!clock.vote(at(0, 0)).is_stable);
+        assert_eq!(
+            clock.on_agreed(at(5, 0), AgreedTime::Majority(START)),
+            Some(START)
+        );
+        assert!(clock.vote(at(6, 0)).is_stable);
+    }
+
+    #[test]
+    fn a_new_broker_without_a_majority_goes_by_the_earliest_clock() {
+        let mut clock = NodeClock::new(at(0, MONTH), None, true);
+        assert_eq!(clock.poll_record(at(0, MONTH)), None);
+        assert_eq!(
+            clock.on_agreed(at(0, MONTH), AgreedTime::Earliest(START)),
+            Some(START)
+        );
+    }
+
+    #[test]
+    fn a_single_node_records_a_jump_only_once_it_has_lasted() {
+        let mut clock = NodeClock::new(at(0, MONTH), Some(START), false);
+        assert_eq!(clock.poll_record(at(0, MONTH)), None);
+        assert_eq!(clock.poll_record(at(RECORD_MS, MONTH)), Some(START + RECORD_MS));
+        assert_eq!(
+            clock.poll_record(at(SETTLE_MS, MONTH)),
+            Some(START + SETTLE_MS + MONTH)
+        );
+    }
+}

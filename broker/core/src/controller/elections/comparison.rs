@@ -1,0 +1,253 @@
+//! Choosing a leader by comparing logs, when no replica is known to have every committed record.
+//!
+//! A *candidate* is a replica in the ISR or the eligible set. It is *unverified* after a start without a clean shutdown: a restored
+//! snapshot of a running broker looks exactly like a crash, and only other replicas can show that it lacks committed records.
+//!
+//! The greatest ([accepted epoch](crate::replica::acceptance), log end) wins. A log that has accepted an epoch has all that was committed
+//! before it, and whatever that epoch committed is a prefix of its leader's log.
+
+use std::collections::BTreeMap;
+
+use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
+
+use crate::canary::Mutant;
+use crate::controller::brokers::Brokers;
+use crate::metadata::records::{PartitionRecord, awaited_replicas};
+use crate::wire::{LogPosition, LogReport};
+
+impl LogReport {
+    fn start(&self) -> Offset {
+        match self.positions[..] {
+            [(None, start), _, ..] => start,
+            _ => Offset(0),
+        }
+    }
+
+    fn end(&self) -> LogPosition {
+        self.positions.last().copied().unwrap_or((None, Offset(0)))
+    }
+
+    fn rank(&self) -> (LeaderEpoch, Offset) {
+        let (last, end) = self.end();
+        (last.max(self.accepted).unwrap_or_default(), end)
+    }
+
+    /// Whether this log starts at or after the end of `other`, and ends later. Without an accepted epoch, nothing else
+    /// shows that an empty log is the newer one.
+    fn is_past(&self, other: &LogReport) -> bool {
+        let (_, end) = other.end();
+        self.accepted.is_none() && self.positions.len() > 1 && self.start() >= end && self.end().1 > end
+    }
+
+    /// Whether this log continues `other`.
+    fn extends(&self, other: &LogReport) -> bool {
+        let (epoch, end) = other.end();
+        let has_last_record = || self.positions.iter().any(|own| own.0 == epoch && own.1 >= end);
+        self.end().1 > end && (epoch.is_none() || has_last_record() || self.start() >= end)
+    }
+
+    /// The offset up to which the log start of `other` applies to this log. Records of epochs that `other` never
+    /// accepted stay: an unclean election may have reused their offsets.
+    fn start_by(&self, other: &LogReport) -> Offset {
+        let known = self
+            .positions
+            .iter()
+            .filter(|(epoch, _)| *epoch <= Some(other.rank().0));
+        known
+            .map(|(_, end)| *end)
+            .max()
+            .unwrap_or_default()
+            .min(other.start())
+    }
+}
+
+/// The result of a comparison.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Verdict {
+    /// The verdict is valid only in this leader epoch.
+    pub(super) leader_epoch: u32,
+    /// The replicas with the most complete log.
+    pub(super) isr: Vec<u32>,
+}
+
+/// The reports on one partition, by node.
+#[derive(Debug, Default)]
+pub(super) struct Reports(BTreeMap<u32, LogReport>);
+
+impl Reports {
+    pub(super) fn insert(&mut self, node: u32, report: LogReport) {
+        self.0.insert(node, report);
+    }
+
+    /// Ranks a node's log last. It still counts as having reported.
+    pub(super) fn disregard(&mut self, node: u32) {
+        self.0.entry(node).and_modify(|log| *log = LogReport::default());
+    }
+
+    pub(super) fn contains(&self, node: u32) -> bool {
+        self.0.contains_key(&node)
+    }
+
+    /// The nodes with the greatest (accepted epoch, log end) among those that `include` selects.
+    fn greatest(&self, include: impl Fn(u32) -> bool) -> Vec<u32> {
+        let logs = || self.0.iter().filter(|(node, _)| include(**node));
+        let current = || logs().filter(|(_, log)| !logs().any(|(_, other)| other.is_past(log)));
+        let greatest = current().map(|(_, log)| log.rank()).max();
+        let best = current().filter(|(_, log)| Some(log.rank()) == greatest);
+        best.map(|(node, _)| *node).collect()
+    }
+
+    /// The log start that `node` must have to lead, if it lacks it. An earlier release cannot be told to adopt one.
+    pub(super) fn missing_start(&self, node: u32) -> Option<Offset> {
+        let log = self.0.get(&node).filter(|log| log.accepted.is_some())?;
+        let start = self.0.values().map(|other| log.start_by(other)).max()?;
+        (start > log.start() && !Mutant::WinnerKeepsLogStart.is_on()).then_some(start)
+    }
+
+    /// The best replicas. Of equal logs, those with the highest log start come first, then candidates.
+    pub(super) fn winners(&self, record: &PartitionRecord) -> Vec<u32> {
+        let is_biased = Mutant::CandidateBeatsLaterEpoch.is_on() && !record.has_no_candidate();
+        let mut best = self.greatest(|node| !is_biased || is_candidate(record, node));
+        let flaws = |node: u32| (self.missing_start(node).is_some(), !is_candidate(record, node));
+        let least = best.iter().map(|node| flaws(*node)).min();
+        best.retain(|node| Some(flaws(*node)) == least);
+        best
+    }
+
+    /// The winners, if electing them can lose nothing. A candidate of an earlier release may have committed its tail in an epoch that it
+    /// did not record, so only a log that continues its own beats it.
+    pub(super) fn verdict(&self, record: &PartitionRecord) -> Option<Verdict> {
+        let isr = self.winners(record);
+        let winner = *isr.first()?;
+        let best = self.greatest(|node| is_candidate(record, node));
+        let is_safe = best.first().map(|node| &self.0[node]).is_none_or(|candidate| {
+            candidate.accepted.is_some() || best.contains(&winner) || self.0[&winner].extends(candidate)
+        });
+        is_safe.then_some(Verdict {
+            leader_epoch: record.leader_epoch,
+            isr,
+        })
+    }
+}
+
+pub(in crate::controller) fn candidates(record: &PartitionRecord) -> impl Iterator<Item = u32> {
+    record.isr.iter().copied().chain(record.eligible_nodes())
+}
+
+pub(in crate::controller) fn is_candidate(record: &PartitionRecord, node: u32) -> bool {
+    record.isr.contains(&node) || record.eligible.contains(&node)
+}
+
+pub(super) fn awaited(record: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> Vec<u32> {
+    awaited_replicas(&Vec::from_iter(candidates(record)), &record.replicas, |node| {
+        brokers.may_serve(node, at)
+    })
+}
+
+/// The monotonic time from which enough replicas are available for a comparison; missing ones get `grace_ns` to return.
+///
+/// `None` while a stale candidate could go unnoticed: it is the only one available of several, or the only one at all and another replica
+/// is missing. A topic with a `min_isr` of 1 has chosen to rely on one copy, so its only candidate just waits for the grace period.
+pub(super) fn due_at(
+    record: &PartitionRecord,
+    at: PartitionId,
+    brokers: &Brokers,
+    min_isr: u32,
+    grace_ns: u64,
+) -> Option<u64> {
+    let available = || candidates(record).filter(|node| brokers.may_lead(*node, at));
+    let complete = match (available().count(), candidates(record).count()) {
+        (1, 1) if awaited(record, at, brokers).is_empty() || Mutant::LoneCandidateLeads.is_on() => true,
+        (1, 1) if min_isr <= 1 => false,
+        (0 | 1, _) => return None,
+        (count, all) => count == all && !record.replicas.iter().any(|node| brokers.is_arriving(*node)),
+    };
+    let since = available()
+        .filter_map(|node| brokers.first_heartbeat_at(node))
+        .min()?;
+    Some(if complete { since } else { since + grace_ns })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A log's start, its accepted epoch unless an earlier release reports it, and the (epoch, end) of its epochs.
+    type Log<'a> = (u64, Option<u32>, &'a [(u32, u64)]);
+
+    fn reports(logs: [Log<'_>; 2]) -> Reports {
+        let mut reports = Reports::default();
+        for (node, (start, accepted, epochs)) in (1..).zip(logs) {
+            let mut positions = vec![(None, Offset(start)); 1 + usize::from(epochs.is_empty())];
+            positions.extend(
+                epochs
+                    .iter()
+                    .map(|(epoch, end)| (Some(LeaderEpoch(*epoch)), Offset(*end))),
+            );
+            reports.insert(
+                node,
+                LogReport {
+                    positions,
+                    accepted: accepted.map(LeaderEpoch),
+                    ..LogReport::default()
+                },
+            );
+        }
+        reports
+    }
+
+    /// Compares the logs of nodes 1 and 2.
+    fn verdict(eligible: &[u32], logs: [Log<'_>; 2]) -> Option<Vec<u32>> {
+        let record = PartitionRecord {
+            isr: Vec::new(),
+            eligible: eligible.to_vec(),
+            ..PartitionRecord::without_leader(vec![1, 2])
+        };
+        reports(logs).verdict(&record).map(|verdict| verdict.isr)
+    }
+
+    #[test]
+    fn a_replica_that_continues_the_candidates_log_wins() {
+        for accepted in [None, Some(5)] {
+            for (start, epochs) in [(0, &[(5, 20)][..]), (0, &[(5, 10), (6, 20)]), (15, &[(6, 20)])] {
+                let longer = (start, accepted, epochs);
+                assert_eq!(verdict(&[1], [(0, accepted, &[(5, 10)]), longer]), Some(vec![2]));
+                assert_eq!(verdict(&[1], [(0, accepted, &[]), longer]), Some(vec![2]));
+            }
+        }
+    }
+
+    #[test]
+    fn a_replica_with_the_same_log_or_less_confirms_the_candidate() {
+        for (accepted, end) in [(None, 9), (None, 10), (Some(5), 9), (Some(5), 10)] {
+            let logs = [(0, accepted, &[(5, 10)][..]), (0, accepted, &[(5, end)])];
+            assert_eq!(verdict(&[1], logs), Some(vec![1]));
+        }
+    }
+
+    /// Node 1 committed offsets 8 and 9 in the empty epoch 7, or else it is a snapshot from epoch 5.
+    #[test]
+    fn the_accepted_epoch_decides_between_forks() {
+        let fork = (0, Some(6), &[(5, 8), (6, 20)][..]);
+        assert_eq!(verdict(&[1], [(0, Some(7), &[(5, 10)]), fork]), Some(vec![1]));
+        assert_eq!(verdict(&[1], [(0, Some(5), &[(5, 10)]), fork]), Some(vec![2]));
+        assert_eq!(verdict(&[1], [(0, None, &[(5, 10)]), fork]), None);
+    }
+
+    #[test]
+    fn a_log_emptied_by_retention_beats_an_older_copy() {
+        assert_eq!(
+            verdict(&[1, 2], [(0, None, &[(5, 10)]), (20, None, &[])]),
+            Some(vec![2])
+        );
+    }
+
+    #[test]
+    fn the_winner_adopts_a_log_start_only_across_records_that_it_was_meant_for() {
+        let missing = |winner| reports([winner, (8, Some(5), &[(5, 10)])]).missing_start(1);
+        assert_eq!(missing((0, Some(5), &[(5, 14)])), Some(Offset(8)));
+        assert_eq!(missing((8, Some(5), &[(5, 14)])), None);
+        // After an unclean election, epoch 9 wrote other records from offset 3 on.
+        assert_eq!(missing((0, Some(9), &[(5, 3), (9, 30)])), Some(Offset(3)));
+    }
+}

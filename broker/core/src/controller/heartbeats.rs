@@ -1,0 +1,408 @@
+//! Responses to heartbeats, which carry the metadata to the brokers.
+//!
+//! Each broker has one parked heartbeat, which asks for the changes since its revision. It completes when there is a
+//! change, when its wait expires, or when the broker sends the next one. A broker can therefore get one update per round trip.
+//! During a planned handover writes would wait for that, so the broker then sends *spare* heartbeats, each good for one more response.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use ringfence_engine::types::{Offset, PartitionId, TopicId};
+use ringfence_protocol::native::{ControllerEpoch, NodeId, Response, TopicGone};
+
+use super::brokers::BrokerState;
+use super::changes::Item;
+use super::{Controller, MS, Outbox, respond};
+use crate::canary::Mutant;
+use crate::clock::ClockVotes;
+use crate::features::FeatureLevel;
+use crate::metadata::fenced::RegisteredBrokers;
+use crate::metadata::handovers::SPARE_HEARTBEATS;
+use crate::metadata::page::{MetadataPage, TopicUpdate};
+use crate::tuning::Threshold;
+use crate::wire::{Heartbeat, LogRequest, Update};
+
+/// Time for ISR requests that leaders sent before a decision to reach the controller.
+const QUIET_PERIOD_NS: u64 = 100_000_000;
+/// The delay before an unanswered request for a log report is repeated.
+const REPORT_RETRY_NS: u64 = 500 * MS;
+
+#[derive(Debug)]
+struct ParkedHeartbeat {
+    /// Those of its spares and its own, each with the end of its wait. They get their responses in this order.
+    calls: VecDeque<(u64, u64)>,
+    /// The broker's revision; `None` if it has no metadata of this term.
+    known: Option<u64>,
+    /// An earlier release would take the [counts](crate::metadata::rollback) for deleted topics.
+    wants_counts: bool,
+    wants_time: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct SentPage {
+    /// The broker's revision once it has applied the page.
+    revision: u64,
+    /// The controller's at that time.
+    latest: u64,
+    /// It counts as lost from then on.
+    until: u64,
+}
+
+/// Parked heartbeats, and what each broker has been sent.
+#[derive(Debug, Default)]
+pub(super) struct Sessions {
+    parked: BTreeMap<u32, ParkedHeartbeat>,
+    /// What is on its way to each broker. Sending it again would use up the spares.
+    sent: BTreeMap<u32, SentPage>,
+    /// Replicas that brokers shall report on, when they were asked, and the log start to adopt first.
+    asked: BTreeMap<(u32, PartitionId), (u64, Option<Offset>)>,
+    /// Brokers that keep a [copy of the metadata](crate::metadata::copy).
+    pub(super) stamped: BTreeSet<u32>,
+    /// The revision at which each broker's last full update of this term began.
+    full_update_at: BTreeMap<u32, u64>,
+    /// Per broker, the last reported revision that could not be updated incrementally. If the full update is lost, the
+    /// broker reports that revision again and needs another.
+    outdated: BTreeMap<u32, u64>,
+    /// The revision that each broker has acknowledged.
+    acknowledged: BTreeMap<u32, u64>,
+    clocks: ClockVotes,
+}
+
+impl Sessions {
+    /// Drops the report requests for a dead broker. Its parked heartbeat expires by itself.
+    pub(super) fn forget(&mut self, node: u32) {
+        self.asked.retain(|(other, _), _| *other != node);
+    }
+
+    /// Whether a broker has been sent metadata in this term.
+    pub(super) fn has_sent_metadata(&self, node: u32) -> bool {
+        self.full_update_at.contains_key(&node)
+    }
+
+    pub(super) fn has_acknowledged(&self, node: u32, revision: u64) -> bool {
+        self.acknowledged
+            .get(&node)
+            .is_some_and(|known| *known >= revision)
+    }
+
+    /// Whether no broker has been sent metadata in this term.
+    pub(super) fn has_sent_no_metadata(&self) -> bool {
+        self.full_update_at.is_empty()
+    }
+
+    /// Ends the wait of a broker's parked heartbeat, so that it sends the next one.
+    pub(super) fn request_heartbeat(&mut self, node: u32) {
+        if let Some(heartbeat) = self.parked.get_mut(&node) {
+            heartbeat.calls.iter_mut().for_each(|(_, until)| *until = 0);
+        }
+    }
+
+    /// Requests a report on a replica's log.
+    pub(super) fn request_report(&mut self, node: u32, at: PartitionId) {
+        self.asked.entry((node, at)).or_default().1 = None;
+    }
+
+    /// Requests that a broker raise a replica's log start and report again.
+    pub(super) fn demand_start(&mut self, node: u32, at: PartitionId, start: Offset) {
+        self.asked.insert((node, at), (0, Some(start)));
+    }
+
+    /// Removes the request for a report that has arrived.
+    pub(super) fn on_report(&mut self, node: u32, at: PartitionId) {
+        self.asked.remove(&(node, at));
+    }
+
+    /// Makes these requests due again.
+    fn mark_unsent(&mut self, node: u32, requests: &[LogRequest]) {
+        for request in requests {
+            self.asked.insert((node, request.partition), (0, request.start));
+        }
+    }
+
+    /// The report requests that are due for a broker.
+    fn due_report_requests(&mut self, node: u32, now: u64) -> Vec<LogRequest> {
+        let first = PartitionId {
+            topic: TopicId([0; 16]),
+            index: 0,
+        };
+        let last = PartitionId {
+            topic: TopicId([u8::MAX; 16]),
+            index: u32::MAX,
+        };
+        let requested = self.asked.range_mut((node, first)..=(node, last));
+        let due = requested.filter(|(_, (at, _))| *at == 0 || now >= *at + REPORT_RETRY_NS);
+        due.map(|((_, partition), (at, start))| {
+            *at = now.max(1);
+            LogRequest {
+                partition: *partition,
+                start: *start,
+            }
+        })
+        .collect()
+    }
+}
+
+impl Controller {
+    /// Whether every broker but `me` has acknowledged all decisions, and none was made for a moment.
+    ///
+    /// A controlled shutdown of the controller's own broker waits for this. Otherwise its partitions' new leaders would
+    /// stay unknown until the next controller takes over. A new leader may also just have proposed this broker for the
+    /// ISR, and acknowledgements wait for it until a controller refuses that.
+    #[must_use]
+    pub fn has_propagated_decisions(&self, me: u32) -> bool {
+        let last = self.changes.last();
+        let has = |node: u32| self.sessions.has_acknowledged(node, last);
+        let mut others = self.brokers.live().map(|broker| broker.info.node.0);
+        self.stepped_at >= self.changed.1 + QUIET_PERIOD_NS && others.all(|node| node == me || has(node))
+    }
+
+    /// Handovers travel with the broker list.
+    pub(super) fn announce_handovers(&mut self) {
+        self.elections.publish_handovers(|| {
+            self.changes.note(Item::Brokers);
+            self.changes.last()
+        });
+    }
+
+    /// Parks a heartbeat until there is something to send, and completes the broker's previous one.
+    pub(super) fn park(&mut self, now: u64, call: u64, request: Heartbeat, out: &mut Outbox) {
+        let mut heartbeat = ParkedHeartbeat {
+            calls: VecDeque::new(),
+            known: (request.controller_epoch == self.epoch).then_some(request.known),
+            wants_counts: !request.counts.is_empty(),
+            wants_time: request.clock.is_some(),
+        };
+        if let Some(vote) = request.clock {
+            let now_ms = (now / MS).cast_signed();
+            self.sessions.clocks.on_vote(now_ms, request.broker.node.0, vote);
+        }
+        self.registrar.on_report(request.broker.node.0, request.registry);
+        if let Some(known) = heartbeat.known {
+            self.sessions.acknowledged.insert(request.broker.node.0, known);
+        }
+        let is_unseen = |page: &SentPage| heartbeat.known.is_some_and(|known| known < page.revision);
+        if !(request.keeps_spares
+            && self
+                .sessions
+                .sent
+                .get(&request.broker.node.0)
+                .is_some_and(is_unseen))
+        {
+            self.sessions.sent.remove(&request.broker.node.0);
+        }
+        if let Some(mut old) = self.sessions.parked.remove(&request.broker.node.0) {
+            while old.calls.len() > if request.keeps_spares { SPARE_HEARTBEATS } else { 0 } {
+                let response = self.empty_response(old.known);
+                self.complete(&mut old, response, out);
+            }
+            heartbeat.calls = old.calls;
+        }
+        heartbeat
+            .calls
+            .push_back((call, now + u64::from(request.max_wait_ms) * MS));
+        self.sessions.parked.insert(request.broker.node.0, heartbeat);
+    }
+
+    /// Counts are confirmed only after the takeover, by which the other brokers have reported theirs.
+    fn complete(&self, heartbeat: &mut ParkedHeartbeat, mut response: Update, out: &mut Outbox) {
+        let (call, _) = heartbeat
+            .calls
+            .pop_front()
+            .expect("a parked heartbeat has a call");
+        if heartbeat.wants_counts && self.has_taken_over() {
+            response.counts = self.brokers.heartbeat_counts();
+        }
+        if heartbeat.wants_time && self.has_taken_over() {
+            let now_ms = (self.stepped_at / MS).cast_signed();
+            response.time = self.sessions.clocks.agreed(now_ms, self.brokers.nodes());
+        }
+        respond(call, Response::Session(response.into()), out);
+    }
+
+    /// Responds to a superseded heartbeat. Only its sender can tell whether it was rolled back.
+    pub(super) fn respond_with_counts(&self, call: u64, out: &mut Outbox) {
+        let mut response = self.empty_response(None);
+        response.counts = self.brokers.heartbeat_counts();
+        respond(call, Response::Session(response.into()), out);
+    }
+
+    fn empty_response(&self, known: Option<u64>) -> Update {
+        let metadata = MetadataPage {
+            controller_epoch: known.map_or(ControllerEpoch(0), |_| self.epoch),
+            store_revision: known.map_or(0, |_| self.latest_revision.0),
+            revision: known.unwrap_or(0),
+            throttle: self.effective_throttle(),
+            ..MetadataPage::default()
+        };
+        Update {
+            metadata,
+            ..Update::default()
+        }
+    }
+
+    /// Completes the parked heartbeats that have something to carry or have expired.
+    pub(super) fn complete_heartbeats(&mut self, now: u64, out: &mut Outbox) {
+        let nodes: Vec<u32> = self.sessions.parked.keys().copied().collect();
+        for node in nodes {
+            let state = self.brokers.get(node).map(|broker| broker.state);
+            let admitted = self.has_taken_over()
+                && !self.restore.withholds_metadata()
+                && matches!(state, Some(BrokerState::Live | BrokerState::Leaving));
+            let Some(heartbeat) = self.sessions.parked.get(&node) else {
+                continue;
+            };
+            let since = self.sessions.full_update_at.get(&node).copied().unwrap_or(0);
+            let outdated = self.sessions.outdated.get(&node).copied();
+            let known = heartbeat.known.filter(|known| {
+                Some(*known) != outdated && self.changes.allows_incremental_update(*known, since)
+            });
+            let (until, sent) = (heartbeat.calls[0].1, self.sessions.sent.get(&node).copied());
+            if let (Some(named), None) = (heartbeat.known, known) {
+                self.sessions.outdated.insert(node, named);
+            }
+            let asked = match admitted {
+                true => self.sessions.due_report_requests(node, now),
+                false => Vec::new(),
+            };
+            let is_behind = known != Some(self.changes.last()) || self.registrar.has_changes_for(node);
+            let is_sent = sent.is_some_and(|page| page.latest == self.changes.last() && now < page.until);
+            let has_changes = is_behind && !is_sent && !self.writes.is_group_incomplete(now);
+            let is_update = admitted && (has_changes || !asked.is_empty());
+            let response = match is_update {
+                true => self.next_update(node, known, asked),
+                // With its revision, the response would tell a broker that is behind, such as a fenced one, that it is current.
+                false if now >= until => self.empty_response(known.filter(|it| *it == self.changes.last())),
+                false => continue,
+            };
+            if let Some(mut heartbeat) = self.sessions.parked.remove(&node) {
+                if let Some((_, until)) = heartbeat.calls.back().filter(|_| is_update) {
+                    let page = SentPage {
+                        revision: response.metadata.revision,
+                        latest: self.changes.last(),
+                        until: *until,
+                    };
+                    self.sessions.sent.insert(node, page);
+                }
+                self.complete(&mut heartbeat, response, out);
+                self.sessions
+                    .parked
+                    .extend((!heartbeat.calls.is_empty()).then_some((node, heartbeat)));
+            }
+        }
+    }
+
+    /// What every page repeats, as far as the release of `node` understands it.
+    fn cluster_state_for(&self, node: u32) -> MetadataPage {
+        let is_stamped = self.sessions.stamped.contains(&node);
+        let fenced = self.brokers.fenced().filter(|_| is_stamped);
+        MetadataPage {
+            controller_epoch: self.epoch,
+            store_revision: self.latest_revision.0,
+            brokers: RegisteredBrokers {
+                live: self.live().cloned().collect(),
+                fenced: fenced.map(|broker| broker.info.clone()).collect(),
+            },
+            throttle: self.effective_throttle(),
+            notice: is_stamped.then(|| self.notice()),
+            slow: self
+                .brokers
+                .slow()
+                .filter(|_| self.brokers.has_level(node, FeatureLevel::SLOW_BROKERS))
+                .map(|mut it| {
+                    it.keeps_rack &= self.brokers.newcomers().reads_extension(node);
+                    it
+                }),
+            failed_drives: match self.brokers.has_level(node, FeatureLevel::DRIVES) {
+                true => self.brokers.failed_drives(),
+                false => Default::default(),
+            },
+            unreached: self.brokers.newcomers().unreached_for(node),
+            prevailing: self.defaults.prevailing_over(node),
+            handovers: self.elections.handovers_for(NodeId(node), |at| self.record(at)),
+            ..MetadataPage::default()
+        }
+    }
+
+    /// Only the last page carries log requests. Until then the broker keeps its old roles, and a log could outgrow its report.
+    fn next_update(&mut self, node: u32, known: Option<u64>, asked: Vec<LogRequest>) -> Update {
+        let mut update = self.next_page(node, known);
+        match update.metadata.is_last || Mutant::EarlyPageReportsLogs.is_on() {
+            true => update.log_requests = asked,
+            false => self.sessions.mark_unsent(node, &asked),
+        }
+        update
+    }
+
+    /// One page of the changes since `known`.
+    fn next_page(&mut self, node: u32, known: Option<u64>) -> Update {
+        let mut metadata = self.cluster_state_for(node);
+        if known.is_none() {
+            self.sessions.full_update_at.insert(node, self.changes.last());
+            metadata.begins_full_update = true;
+        }
+        let cut_at = self.add_changes(node, known.unwrap_or(0), &mut metadata);
+        // A full update always has a page, by which the broker tells this controller from an older one.
+        let needs_page = known.is_none() || self.registrar.has_changes_for(node);
+        let registry = needs_page.then(|| self.registrar.page(node)).flatten();
+        metadata.revision = cut_at.unwrap_or(self.changes.last());
+        metadata.is_last = cut_at.is_none() && registry.as_ref().is_none_or(|page| page.is_last);
+        Update {
+            metadata,
+            registry: registry.map(Ok),
+            ..Update::default()
+        }
+    }
+
+    /// Adds the topics that have changed since `known`. Returns the last revision in the page if there are more.
+    fn add_changes(&mut self, node: u32, known: u64, page: &mut MetadataPage) -> Option<u64> {
+        let mut topics: BTreeMap<TopicId, TopicUpdate> = BTreeMap::new();
+        let (mut revision, mut cut_at) = (known, None);
+        let outdated = self.sessions.outdated.get(&node).copied();
+        for (count, (at, item)) in self.changes.since(known).enumerate() {
+            // Never end a page at the broker's `outdated` revision: its next heartbeat would report that revision and
+            // restart the full update.
+            if outdated != Some(revision) && self.tuning.is_crossed(Threshold::PageRecords, count + 1) {
+                cut_at = Some(if Mutant::PagedUpdateSkipsRecord.is_on() {
+                    at
+                } else {
+                    revision
+                });
+                break;
+            }
+            revision = at;
+            let (id, index) = match item {
+                Item::Brokers | Item::Registry => continue,
+                Item::Topic(id) => (id, None),
+                Item::Partition(partition) => (partition.topic, Some(partition.index)),
+                Item::Deleted(id) => {
+                    if let Some(deletion) = self.deletions.get_mut(&id) {
+                        deletion.mark_sent(node);
+                        let partitions = deletion.partitions;
+                        page.deleted.push(TopicGone { id, partitions });
+                    }
+                    continue;
+                }
+            };
+            let Some(stored) = self.topics.get(&id) else {
+                continue;
+            };
+            let topic = topics.entry(id).or_insert_with(|| TopicUpdate {
+                held: stored
+                    .topic
+                    .config
+                    .held
+                    .clone()
+                    .filter(|_| self.brokers.newcomers().reads_extension(node)),
+                // Every release with tiered topics reads the extension.
+                closing: self.closings.id(id),
+                ..self.defaults.topic_for(node, &stored.topic)
+            });
+            if let Some(index) = index {
+                let mut record = stored.topic.partitions[index as usize].clone();
+                record.before.retain(|_| self.defaults.knows_sources(node));
+                topic.partitions.push((index, record));
+            }
+        }
+        page.topics = topics.into_values().collect();
+        cut_at
+    }
+}

@@ -1,0 +1,363 @@
+//! Brokers joining and leaving: heartbeats, new incarnations and expired sessions.
+
+use std::collections::BTreeSet;
+use std::mem::take;
+
+use ringfence_engine::types::PartitionId;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::cause::RefusalCause;
+use ringfence_protocol::native::{DiskId, NodeId, Refusal, Response};
+
+use super::brokers::{HeartbeatOutcome, disk_name};
+use super::changes::Item;
+use super::elections::comparison::is_candidate;
+use super::takeover::Readiness;
+use super::writes::Waiter;
+use super::{ChunkId, Controller, Effect, Outbox, respond};
+use crate::canary::{self, Canary};
+use crate::features::FeatureLevel;
+use crate::metadata::records::{CHUNK, PartitionRecord};
+use crate::metadata::topic::Topic;
+use crate::settings::COMMIT_RULE;
+use crate::settings::compaction::Cleanup;
+use crate::wire::{Heartbeat, Profile};
+
+impl Controller {
+    pub(super) fn on_heartbeat(&mut self, now: u64, call: u64, mut request: Heartbeat, out: &mut Outbox) {
+        let node = request.broker.node.0;
+        if self.brokers.is_superseded(&request) {
+            return self.respond_with_counts(call, out);
+        }
+        if let Err(refusal) = self.check_sender(now, &request) {
+            return respond(call, Response::Refused(refusal), out);
+        }
+        self.metrics.returned_brokers += u64::from(self.brokers.was_declared_dead(&request));
+        match self.brokers.on_heartbeat(now, self.session_ns(), &request) {
+            HeartbeatOutcome::Refused(error, why) => {
+                let refusal = Refusal::because(error, why);
+                respond(call, Response::Refused(refusal), out);
+                return;
+            }
+            HeartbeatOutcome::Known => {
+                if request.is_unverified {
+                    // The previous controller may have failed before it finished comparing these logs.
+                    self.mark_replicas_unverified(node, |record| {
+                        record.eligible.contains(&node)
+                            || (record.leader.is_none() && is_candidate(record, node))
+                    });
+                }
+                self.takeover
+                    .on_survivor(self.brokers.has_unverified_replicas(node));
+                self.on_broker_changed(node);
+            }
+            HeartbeatOutcome::Repeated { changed: true } => self.on_broker_changed(node),
+            HeartbeatOutcome::Repeated { changed: false } => {}
+            HeartbeatOutcome::New => {
+                self.on_new_incarnation(node);
+                if request.is_unverified {
+                    tracing::info!(
+                        node,
+                        "no clean shutdown: its replicas lead only after catching up, or after a comparison with the other eligible ones"
+                    );
+                    self.mark_replicas_unverified(node, |record| record.replicas.contains(&node));
+                }
+            }
+        }
+        // What the others have requested came with a lower count, so perhaps after a rollback.
+        for other in self
+            .brokers
+            .raise_counts(&request.counts)
+            .into_iter()
+            .filter(|it| *it != node)
+        {
+            self.elections.discard_isr_changes(NodeId(other));
+        }
+        self.apply_profile(node, request.disk, take(&mut request.profile));
+        self.elections
+            .on_heartbeat(now, NodeId(node), take(&mut request.isr_changes));
+        self.elections
+            .on_ready_handovers(now, NodeId(node), request.ready_handovers.take());
+        for dropped in &request.dropped {
+            self.on_dropped(node, dropped);
+        }
+        self.brokers.on_reach(now, &mut request);
+        let latencies = take(&mut request.latencies);
+        self.slow_brokers
+            .on_report(now, node, latencies, !self.has_taken_over());
+        let (elections, mut cx) = self.elections();
+        elections.on_log_reports(&mut cx, node, take(&mut request.logs));
+        self.park(now, call, request, out);
+    }
+
+    /// Checks that the sender of a heartbeat may belong to this cluster.
+    fn check_sender(&mut self, now: u64, request: &Heartbeat) -> Result<(), Refusal> {
+        let node = request.broker.node.0;
+        self.check_history(now, request)?;
+        if self.balancer.is_removed(node, request.disk) {
+            return Err(RefusalCause::Decommissioned.refusal(node));
+        }
+        let level = FeatureLevel::of(request.incarnation());
+        if let Some(feature) = self.feature_above(level) {
+            let message =
+                format!("the cluster uses {feature}, which the release on node {node} lacks; upgrade it");
+            return Err(Refusal::because(WireError::UnsupportedVersion, message));
+        }
+        if request.drives.are_several()
+            && let Some(old) = self.brokers.first_below(FeatureLevel::DRIVES)
+        {
+            let message = crate::features::lacking(old, "several log.dirs");
+            return Err(Refusal::because(WireError::UnsupportedVersion, message));
+        }
+        Ok(())
+    }
+
+    /// A feature in use that a broker at `level` lacks.
+    fn feature_above(&self, level: FeatureLevel) -> Option<&'static str> {
+        if level < FeatureLevel::GROUPS
+            && self
+                .names
+                .contains_key(ringfence_protocol::topic_name::OFFSETS_TOPIC)
+        {
+            return Some("consumer groups");
+        }
+        let mut policies = self
+            .topics
+            .values()
+            .map(|stored| stored.topic.config.own_cleanup());
+        if level < FeatureLevel::COMPACTION && policies.any(|policy| policy != Cleanup::DELETE) {
+            return Some("compaction");
+        }
+        if level < FeatureLevel::STORED_DEFAULTS && self.defaults.has_stored() {
+            return Some("stored topic defaults");
+        }
+        let uses_quorum = |topic: &Topic| {
+            topic.config.is_chosen(COMMIT_RULE) || topic.partitions.iter().any(PartitionRecord::has_voters)
+        };
+        if level < FeatureLevel::QUORUM_COMMIT && self.topics().any(uses_quorum) {
+            return Some("quorum commit");
+        }
+        if level < FeatureLevel::SHARE_GROUPS && self.topics().any(|it| it.config.has_share_groups()) {
+            return Some("share groups");
+        }
+        if level < FeatureLevel::TIERING && self.topics().any(|it| it.config.needs_tiering()) {
+            return Some("tiered storage");
+        }
+        if level < FeatureLevel::RECORD_LIMIT && self.topics().any(|it| it.config.has_record_limit()) {
+            return Some(crate::settings::RECORD_LIMIT);
+        }
+        if level < FeatureLevel::GRACE_SETTING && self.topics().any(|it| it.config.has_own_grace()) {
+            return Some(crate::settings::tier::GRACE);
+        }
+        if level < FeatureLevel::CAPPED_MIN_ISR && self.topics().any(Topic::lacks_replicas_for_min_isr) {
+            return Some(crate::features::CAPPED_MIN_ISR);
+        }
+        if level < FeatureLevel::DRIVES && self.brokers.have_several_drives() {
+            return Some("several log.dirs");
+        }
+        (level < FeatureLevel::TRANSACTIONS
+            && self
+                .names
+                .contains_key(ringfence_protocol::topic_name::TRANSACTIONS_TOPIC))
+        .then_some("transactions")
+    }
+
+    /// Waits for the takeover, by which all witnesses have reported.
+    pub(super) fn review_newcomers(&mut self, now: u64) {
+        if self.has_taken_over() {
+            for node in self.brokers.review_newcomers(now) {
+                self.changes.note(Item::Brokers);
+                self.mark_broker_dirty(node);
+            }
+        }
+    }
+
+    /// Acts on a changed verdict. A broker that ends or restarts starts over.
+    pub(super) fn review_slow_brokers(&mut self, now: u64) {
+        if !self.has_taken_over() {
+            return;
+        }
+        let is_on = self
+            .live
+            .as_ref()
+            .is_none_or(|live| live.values().evicts_slow_brokers)
+            && self.brokers.first_below(FeatureLevel::SLOW_BROKERS).is_none();
+        let may_be_slow = |node| is_on && self.brokers.is_alive(node) && !self.brokers.is_arriving(node);
+        let (before, slow) = (self.brokers.slow(), self.slow_brokers.review(now, may_be_slow));
+        if slow == before {
+            return;
+        }
+        if let Some(before) = before.filter(|before| slow.is_none_or(|it| it.node != before.node)) {
+            tracing::info!(node = before.node, "the broker no longer counts as slow");
+            self.mark_broker_dirty(before.node);
+        }
+        self.brokers.set_slow(slow);
+        self.changes.note(Item::Brokers);
+        if let Some(slow) = slow {
+            tracing::warn!("{}", slow.describe());
+            self.mark_broker_dirty(slow.node);
+        }
+    }
+
+    /// Applies a broker's defaults and limits to all topics, if they change anything.
+    fn apply_profile(&mut self, node: u32, disk: DiskId, profile: Profile) {
+        if self.defaults.set(node, &disk_name(disk), profile) {
+            self.refresh_topic_settings();
+        }
+    }
+
+    pub(super) fn refresh_topic_settings(&mut self) {
+        // Even without topics, the brokers' copies need the prevailing defaults.
+        self.changes.note(Item::Brokers);
+        for (id, stored) in &mut self.topics {
+            stored.topic.settings = stored.topic.config.over(self.defaults.agreed());
+            self.changes.note(Item::Topic(*id));
+            self.elections
+                .mark_dirty((0..stored.chunks.len() as u32).map(|chunk| (*id, chunk)));
+        }
+    }
+
+    /// Handles a new incarnation. It is admitted only after the partitions that it led have new leader epochs and it
+    /// has left every ISR for which it may lack data.
+    fn on_new_incarnation(&mut self, node: u32) {
+        let hosted = self.partitions_where(|record| record.replicas.contains(&node));
+        self.elections.discard_comparisons(&hosted);
+        let mut needs_epoch = hosted;
+        needs_epoch.retain(|at| self.brokers.is_rewound(node) || self.brokers.has_new_drive(node, *at));
+        needs_epoch.extend(self.partitions_where(|record| record.leader == Some(node)));
+        self.brokers.require_new_epochs(node, needs_epoch.into_iter());
+        let chunks = self.mark_broker_dirty(node);
+        self.waiters.retain(|waiter| !waiter.admits(node));
+        self.waiters.push(Waiter::admission(node, chunks));
+    }
+
+    /// Marks a broker's replicas of these partitions as unverified, where there are others to verify them against.
+    fn mark_replicas_unverified(&mut self, node: u32, concerned: impl Fn(&PartitionRecord) -> bool) {
+        if !canary::has(Canary::CutReplicaLeads) && !canary::has(Canary::LastBackLeads) {
+            let partitions = self.partitions_where(|record| record.replicas.len() > 1 && concerned(record));
+            self.brokers.mark_unverified(node, partitions.into_iter());
+        }
+    }
+
+    fn partitions_where(&self, matches: impl Fn(&PartitionRecord) -> bool) -> Vec<PartitionId> {
+        let found = self.topics().flat_map(|topic| {
+            let records = (0u32..)
+                .zip(&topic.partitions)
+                .filter(|(_, record)| matches(record));
+            records.map(|(index, _)| PartitionId {
+                topic: topic.id,
+                index,
+            })
+        });
+        found.collect()
+    }
+
+    /// Handles a broker that is in session again or has reported a new state.
+    pub(super) fn on_broker_changed(&mut self, node: u32) {
+        self.changes.note(Item::Brokers);
+        self.mark_broker_dirty(node);
+        for (id, deletion) in &mut self.deletions {
+            if deletion.on_broker_returned(node) {
+                self.changes.note(Item::Deleted(*id));
+            }
+        }
+    }
+
+    /// Marks the chunks that involve a broker as dirty, and returns them.
+    pub(super) fn mark_broker_dirty(&mut self, node: u32) -> BTreeSet<ChunkId> {
+        let mut chunks = BTreeSet::new();
+        for stored in self.topics.values() {
+            for (chunk, records) in (0u32..).zip(stored.topic.partitions.chunks(CHUNK as usize)) {
+                let concerned = |record: &PartitionRecord| {
+                    record.replicas.contains(&node)
+                        || record.leader == Some(node)
+                        || record.dropping.contains(&node)
+                };
+                if records.iter().any(concerned) {
+                    chunks.insert((stored.topic.id, chunk));
+                }
+            }
+        }
+        self.elections.mark_dirty(chunks.iter().copied());
+        chunks
+    }
+
+    pub(super) fn probe(&mut self, node: u32, generation: u64, out: &mut Outbox) {
+        if let Some(broker) = self.brokers.disconnect(node, generation) {
+            out.push(Effect::Probe {
+                broker: broker.clone(),
+            });
+        }
+    }
+
+    pub(super) fn mark_dead(&mut self, node: u32, generation: u64) {
+        if !self.brokers.mark_dead(node, generation) {
+            return;
+        }
+        self.metrics.lost_brokers += 1;
+        self.sessions.forget(node);
+        self.elections.on_broker_lost(NodeId(node));
+        self.waiters.retain(|waiter| !waiter.admits(node));
+        self.changes.note(Item::Brokers);
+        self.mark_broker_dirty(node);
+        for deletion in self.deletions.values_mut() {
+            deletion.on_broker_lost(node);
+        }
+    }
+
+    /// Completes the takeover once it is known which brokers are alive.
+    pub(super) fn try_complete_takeover(&mut self, now: u64, out: &mut Outbox) {
+        if self.has_taken_over() || !self.lineage.is_stored() || self.is_term_over {
+            return;
+        }
+        match self.takeover.review(now, self.session_ns(), &self.brokers) {
+            Readiness::Waiting => return,
+            Readiness::Isolated => return self.resign_as_isolated(out),
+            Readiness::Ready => self.takeover.complete(),
+        }
+        for (node, generation) in Vec::from_iter(
+            self.brokers
+                .unheard()
+                .map(|it| (it.info.node.0, it.info.generation)),
+        ) {
+            self.mark_dead(node, generation);
+        }
+        for (id, stored) in &self.topics {
+            self.elections
+                .mark_dirty((0..stored.chunks.len() as u32).map(|chunk| (*id, chunk)));
+        }
+    }
+
+    /// Declares brokers dead whose session has timed out, or resigns if this controller may be the one that is cut off.
+    pub(super) fn expire_sessions(&mut self, now: u64, out: &mut Outbox) {
+        let expired = self.brokers.expired(now.saturating_sub(self.session_ns()));
+        if expired.is_empty() {
+            return;
+        }
+        if self.has_taken_over() && self.is_isolated(now) {
+            self.resign_as_isolated(out);
+            return;
+        }
+        expired
+            .into_iter()
+            .for_each(|(node, generation)| self.mark_dead(node, generation));
+    }
+
+    /// Whether fewer than half of the expected brokers are sending heartbeats. Brokers that are cut off together stop
+    /// within one heartbeat interval of each other, so half a session timeout of silence is enough here.
+    fn is_isolated(&self, now: u64) -> bool {
+        let since = now.saturating_sub(self.session_ns() / 2);
+        self.brokers.hears_minority(since, &self.absent_brokers()) && !canary::has(Canary::DecidesAlone)
+    }
+
+    /// Resigns in favor of a node that may reach more brokers.
+    ///
+    /// A controller that reaches only the store would otherwise move all partitions to its own broker, and writes that
+    /// need two replicas would fail although the other brokers are healthy. No broker is evicted: the next term gives
+    /// each a new timeout. That term proceeds with the brokers that it hears, however few, so the role does not keep
+    /// rotating.
+    pub(super) fn resign_as_isolated(&mut self, out: &mut Outbox) {
+        self.is_term_over = true;
+        let why = "no heartbeats from most brokers; resigning".to_owned();
+        out.push(Effect::StandBack { why });
+    }
+}

@@ -1,0 +1,168 @@
+//! Decides when a broker that has started is no longer [unreached](crate::metadata::unreached).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ringfence_protocol::ordered::Tree;
+
+use super::MS;
+use crate::canary::Mutant;
+use crate::metadata::unreached::{Incarnation, UnreachedBrokers};
+use crate::wire::Reach;
+
+/// An ordinary start takes far less. After this, the broker gives up the leaderships that it got, such as of new partitions.
+const OVERDUE_NS: u64 = 3_000 * MS;
+/// After this, half of the others are enough: the fault is then with those that cannot connect. It outlasts a cached DNS record.
+const MAJORITY_NS: u64 = 60_000 * MS;
+/// A broker that has sent no heartbeat for this long is not waited for.
+const SILENCE_NS: u64 = 1_000 * MS;
+
+#[derive(Debug, Default)]
+struct Wait {
+    /// When the others were first told.
+    since: Option<u64>,
+    is_overdue: bool,
+}
+
+#[derive(Debug)]
+struct Reporter {
+    incarnation: Incarnation,
+    connected: BTreeSet<Incarnation>,
+    heard_at: u64,
+    /// `None` once it is reached.
+    wait: Option<Wait>,
+}
+
+/// Brokers of earlier releases neither wait nor are waited for.
+#[derive(Debug, Default)]
+pub(super) struct Newcomers {
+    reporters: BTreeMap<u32, Reporter>,
+    unreached: UnreachedBrokers,
+}
+
+impl Newcomers {
+    pub(super) fn on_heartbeat(&mut self, now: u64, incarnation: Incarnation, reach: Option<Reach>) {
+        let known = self
+            .reporters
+            .remove(&incarnation.node)
+            .filter(|it| it.incarnation == incarnation);
+        if let Some(Reach {
+            is_reached,
+            connected,
+        }) = reach
+        {
+            let wait = known.map_or(Some(Wait::default()), |it| it.wait);
+            let wait = wait.filter(|_| !is_reached && !Mutant::DialingOutProvesReach.is_on());
+            self.reporters.insert(
+                incarnation.node,
+                Reporter {
+                    incarnation,
+                    connected,
+                    heard_at: now,
+                    wait,
+                },
+            );
+        }
+    }
+
+    /// Returns the brokers whose state has changed. `is_witness` selects those that can be expected to connect.
+    pub(super) fn review(
+        &mut self,
+        now: u64,
+        is_alive: impl Fn(u32) -> bool,
+        is_witness: impl Fn(u32) -> bool,
+    ) -> BTreeSet<u32> {
+        let mut changed = BTreeSet::new();
+        for broker in Vec::from_iter(self.waiting().filter(|it| is_alive(it.node))) {
+            let witnesses = self.reporters.iter().filter(|(node, it)| {
+                **node != broker.node && now < it.heard_at + SILENCE_NS && is_witness(**node)
+            });
+            let count = witnesses.clone().count();
+            let missing = Vec::from_iter(
+                witnesses
+                    .filter(|(_, it)| !it.connected.contains(&broker))
+                    .map(|(node, _)| *node),
+            );
+            let wait = &mut self.reporters.get_mut(&broker.node).expect("it waits").wait;
+            let waited = wait.as_mut().map_or(0, |it| now - *it.since.get_or_insert(now));
+            wait.take_if(|_| missing.is_empty() || (waited >= MAJORITY_NS && 2 * missing.len() <= count));
+            if let Some(wait) = wait.as_mut().filter(|it| !it.is_overdue && waited >= OVERDUE_NS) {
+                tracing::warn!(node = broker.node, ?missing, "{}", UnreachedBrokers::ADVICE);
+                wait.is_overdue = true;
+                changed.insert(broker.node);
+            }
+        }
+        let unreached = UnreachedBrokers::from_iter(self.waiting().filter(|it| is_alive(it.node)));
+        let [before, after] = [&self.unreached, &unreached].map(|it| BTreeSet::from_items(it.iter()));
+        changed.extend(before.symmetric_difference(&after).map(|it| it.node));
+        self.unreached = unreached;
+        changed
+    }
+
+    fn waiting(&self) -> impl Iterator<Item = Incarnation> {
+        self.reporters
+            .values()
+            .filter(|it| it.wait.is_some())
+            .map(|it| it.incarnation)
+    }
+
+    pub(super) fn unreached(&self) -> &UnreachedBrokers {
+        &self.unreached
+    }
+
+    /// False for a broker of an earlier release.
+    pub(super) fn reads_extension(&self, node: u32) -> bool {
+        self.reporters.contains_key(&node)
+    }
+
+    /// Empty for a broker of an earlier release.
+    pub(super) fn unreached_for(&self, node: u32) -> UnreachedBrokers {
+        self.reporters
+            .get(&node)
+            .map(|_| self.unreached.clone())
+            .unwrap_or_default()
+    }
+
+    pub(super) fn is_overdue(&self, node: u32) -> bool {
+        self.reporters
+            .get(&node)
+            .and_then(|it| it.wait.as_ref())
+            .is_some_and(|it| it.is_overdue)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NEW: Incarnation = Incarnation { node: 1, id: 7 };
+
+    /// Whether broker 1 still waits. Each peer has connected to this incarnation of it, or is of an earlier release.
+    fn waits(now: u64, peers: &[Option<u64>]) -> bool {
+        let mut newcomers = Newcomers::default();
+        newcomers.on_heartbeat(0, NEW, Some(Reach::default()));
+        for (node, id) in (2..).zip(peers) {
+            let reach = id.map(|id| Reach {
+                is_reached: true,
+                connected: [Incarnation { id, ..NEW }].into(),
+            });
+            newcomers.on_heartbeat(now, Incarnation { node, id: 1 }, reach);
+        }
+        newcomers.review(0, |_| true, |_| true);
+        newcomers.review(now, |_| true, |_| true);
+        newcomers.unreached().contains(NEW.node)
+    }
+
+    #[test]
+    fn every_peer_must_reach_this_incarnation() {
+        assert!(waits(0, &[Some(7), Some(6)]));
+        assert!(!waits(0, &[Some(7), Some(7)]));
+        assert!(!waits(0, &[Some(7), None]));
+        assert!(!waits(0, &[]));
+    }
+
+    #[test]
+    fn one_broken_peer_does_not_keep_a_broker_out_for_ever() {
+        assert!(!waits(MAJORITY_NS, &[Some(7), Some(6)]));
+        assert!(waits(MAJORITY_NS, &[Some(6)]));
+    }
+}

@@ -1,0 +1,98 @@
+//! How long a new controller waits for the brokers. It decides nothing until it knows which of them are alive.
+//!
+//! After a full outage it waits up to a session timeout for missing brokers; otherwise the first one back would lead
+//! everything. A dead host neither sends heartbeats nor refuses connections, so it costs a session timeout too: the broker
+//! may be alive, and would lose its partitions.
+//!
+//! A broker that is no leader, ISR member or eligible replica has none to lose, and gets only [`SHORT_SESSION_NS`].
+//! Otherwise one long-dead host would delay every controller failover. If it is merely late, it rejoins like any returning
+//! broker. It cannot lead anything that the records omit, because they are read after the previous term's last write.
+
+use std::collections::BTreeSet;
+
+use ringfence_protocol::native::NodeId;
+use ringfence_protocol::ordered::CollectTree;
+
+use super::SHORT_SESSION_NS;
+use super::brokers::Brokers;
+use crate::canary::Mutant;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Readiness {
+    Waiting,
+    /// The brokers that have not been heard count as dead.
+    Ready,
+    /// Not even the local broker has reached this controller. Proceeding would leave every partition without a leader.
+    Isolated,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Takeover {
+    /// In monotonic nanoseconds.
+    began_at: u64,
+    is_complete: bool,
+    /// Its session is only [`SHORT_SESSION_NS`] long.
+    previous_controller: Option<NodeId>,
+    /// Brokers that were a leader, an ISR member or an eligible replica when the term began.
+    candidates: BTreeSet<NodeId>,
+    /// Some broker still runs its registered incarnation, so the whole cluster was not down.
+    has_survivor: bool,
+    /// Such a broker has unverified replicas: it may have lost records in a power cut.
+    has_unverified_survivor: bool,
+}
+
+impl Takeover {
+    pub(super) fn begin_at(&mut self, now: u64) {
+        self.began_at = now;
+    }
+
+    pub(super) fn age_ns(&self, now: u64) -> u64 {
+        now.saturating_sub(self.began_at)
+    }
+
+    pub(super) fn set_previous_controller(&mut self, node: NodeId) {
+        self.previous_controller = Some(node);
+    }
+
+    pub(super) fn set_candidates(&mut self, nodes: impl Iterator<Item = NodeId>) {
+        self.candidates = nodes.collect_tree();
+    }
+
+    /// A registered incarnation has sent its first heartbeat of this term.
+    pub(super) fn on_survivor(&mut self, is_unverified: bool) {
+        self.has_survivor = true;
+        self.has_unverified_survivor |= is_unverified && !Mutant::UnverifiedBrokerEndsWait.is_on();
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    pub(super) fn complete(&mut self) {
+        self.is_complete = true;
+    }
+
+    /// The records have turned out to be from a backup.
+    pub(super) fn revoke(&mut self) {
+        self.is_complete = false;
+    }
+
+    pub(super) fn review(&self, now: u64, session_ns: u64, brokers: &Brokers) -> Readiness {
+        // After a cluster-wide power cut, the first broker back may have lost records that its disk had acknowledged.
+        // It must not lead alone while brokers with longer logs are still starting.
+        let has_survivor = self.has_survivor && !self.has_unverified_survivor;
+        let has_short_wait = |node| {
+            Some(node) == self.previous_controller || (has_survivor && !self.candidates.contains(&node))
+        };
+        let age = self.age_ns(now);
+        let knows_enough = brokers
+            .unheard()
+            .all(|it| age >= SHORT_SESSION_NS && has_short_wait(it.info.node))
+            && (has_survivor || !brokers.has_dead_broker());
+        match brokers.has_any_heartbeat() {
+            true if age >= session_ns || knows_enough => Readiness::Ready,
+            false if age >= session_ns => Readiness::Isolated,
+            _ => Readiness::Waiting,
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Elections that wait for a planned handover, and moves that need no election.
+
+use std::collections::BTreeSet;
+
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::TopicId;
+use ringfence_protocol::native::{
+    ElectRequest, ElectionKind, Move, NodeId, ReassignRequest, Request, Response,
+};
+
+use super::rig::Rig;
+use crate::metadata::handovers::Phase;
+
+fn reassign(rig: &mut Rig, replicas: &[u32]) {
+    let moves = vec![Move {
+        partition: 0,
+        replicas: replicas.iter().copied().map(NodeId).collect(),
+    }];
+    let topic = "orders".to_owned();
+    let response = rig.response(Request::Reassign(ReassignRequest { topic, moves }));
+    assert!(matches!(response, Response::Reassign), "{response:?}");
+}
+
+fn elect() -> Request<BufSlice> {
+    Request::Elect(ElectRequest {
+        kind: ElectionKind::Preferred,
+        topic: "orders".to_owned(),
+        partitions: Vec::new(),
+    })
+}
+
+/// Node 1 leads, and node 2 is preferred. Only `participants` run a release with handovers.
+fn cluster(participants: &[u32]) -> (Rig, TopicId) {
+    let mut rig = Rig::new(4);
+    for node in participants {
+        rig.brokers.get_mut(node).unwrap().ready_handovers = Some(BTreeSet::new());
+    }
+    let topic = rig.create_on("orders", &[&[1, 2, 3]]);
+    reassign(&mut rig, &[2, 1, 3]);
+    (rig, topic)
+}
+
+fn told(rig: &Rig) -> [usize; 4] {
+    [1, 2, 3, 4].map(|node| rig.brokers[&node].handovers.len())
+}
+
+#[test]
+fn an_election_waits_until_the_leader_is_ready() {
+    let (mut rig, topic) = cluster(&[1, 2, 4]);
+    let call = rig.call(elect());
+    rig.run(3);
+    assert_eq!((rig.record(topic, 0).leader, told(&rig)), (Some(1), [1, 1, 0, 0]));
+    let leader = rig.brokers.get_mut(&1).unwrap();
+    assert_eq!(leader.handovers[0].phase, Phase::Holding);
+    leader.ready_handovers = Some([leader.handovers[0].id].into());
+    rig.run(2);
+    assert_eq!(rig.record(topic, 0).leader, Some(2));
+    assert_eq!(rig.brokers[&2].handovers[0].phase, Phase::Ready);
+    assert!(matches!(rig.await_response(call), Response::Elect(results) if results[0].error.is_none()));
+}
+
+#[test]
+fn a_silent_leader_is_replaced_anyway_and_an_earlier_release_at_once() {
+    for (participants, rounds) in [(&[1, 2, 3][..], 35), (&[2, 3], 1)] {
+        let (mut rig, topic) = cluster(participants);
+        rig.call(elect());
+        rig.run(rounds);
+        assert_eq!(rig.record(topic, 0).leader, Some(2));
+        assert!(
+            rig.brokers[&2]
+                .handovers
+                .iter()
+                .all(|it| it.phase != Phase::Ready)
+        );
+    }
+}
+
+#[test]
+fn a_failure_does_not_wait_for_a_handover() {
+    for (lost, leader) in [(1, 2), (2, 1)] {
+        let (mut rig, topic) = cluster(&[1, 2, 3]);
+        rig.call(elect());
+        rig.run(1);
+        rig.kill(lost);
+        rig.run(2);
+        assert_eq!((rig.record(topic, 0).leader, told(&rig)[2]), (Some(leader), 0));
+    }
+}
+
+#[test]
+fn a_move_that_keeps_its_leader_begins_an_epoch_only_to_readmit_a_replica() {
+    let (mut rig, topic) = cluster(&[]);
+    let epoch = rig.record(topic, 0).leader_epoch;
+    reassign(&mut rig, &[1, 2, 4]);
+    rig.catch_up(topic);
+    rig.run(5);
+    let moved = rig.record(topic, 0);
+    assert_eq!((moved.replicas, moved.leader_epoch), (vec![1, 2, 4], epoch));
+    reassign(&mut rig, &[1, 2, 3]);
+    assert_eq!(
+        rig.record(topic, 0).leader_epoch,
+        epoch + 1,
+        "a late fetch would count"
+    );
+}
+
+#[cfg(feature = "canary")]
+#[test]
+#[should_panic(expected = "a late fetch would count")]
+fn a_readmission_in_the_same_epoch_is_caught() {
+    crate::canary::Mutant::set(Some(crate::canary::Mutant::ReadmissionKeepsEpoch));
+    a_move_that_keeps_its_leader_begins_an_epoch_only_to_readmit_a_replica();
+}

@@ -1,0 +1,626 @@
+//! Admin requests about topics: creating, growing, altering and deleting them.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use ringfence_engine::types::{Now, PartitionId, TopicId};
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{
+    AddPartitions, AlterTopic, CreateTopic, DeleteTopic, NodeId, Refusal, Response, TopicCreated,
+};
+use ringfence_protocol::ordered::CollectTree;
+use ringfence_protocol::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+
+use super::admin::{Outcome, Result, nodes, numbers, refuse};
+use super::elections::unprompted_record;
+use super::jobs::{Finish, put_topic, steps_of};
+use super::move_history::MoveHistory;
+use super::placement::{BrokerShape, Candidate, Count, Load, Placement};
+use super::restored::distinct_epoch;
+use super::writes::Write;
+use super::{ChunkId, Controller, Outbox, StoredTopic, min_isr};
+use crate::canary::Mutant;
+use crate::features::{self, FeatureLevel};
+use crate::metadata::assignment::{check_added, check_drives, id_on_working_drives, of_new};
+use crate::metadata::records::{CHUNK, PartitionRecord, Tombstone, encode, tombstone_key, topic_key};
+use crate::metadata::topic::Topic;
+use crate::metadata::topic_memory::{TopicBudget, TopicShape};
+use crate::metadata::validation::{TopicError, authorize_deletion, check_replicas, check_stored_name};
+use crate::metadata::{Transaction, Version};
+use crate::settings::TopicConfig;
+use crate::settings::compaction::Cleanup;
+use crate::settings::goal::{Factors, MIN_ISR};
+use crate::settings::held::HoldRequest;
+use crate::settings::tier::{self, TierSupport};
+
+const AWAITED_KEYS: [&str; 8] = [
+    tier::ENABLE,
+    MIN_ISR,
+    "durability",
+    "retention.ms",
+    "retention.bytes",
+    "cleanup.policy",
+    "min.compaction.lag.ms",
+    "delete.retention.ms",
+];
+
+impl Controller {
+    /// The placement of further replicas of a topic.
+    pub(super) fn placement(&self, topic: &Topic) -> Placement<'_> {
+        Placement::new(
+            topic.id,
+            &self.candidates(nodes(&self.usable_brokers())),
+            self.candidates(self.absent_brokers()),
+            topic.settings.min_insync_replicas as usize,
+        )
+    }
+
+    /// Recounts all partitions if the brokers have changed. Otherwise the load has followed each change.
+    pub(super) fn refresh_load(&mut self) {
+        let shape = |node: u32| {
+            let broker = self.brokers.get(node)?;
+            Some(BrokerShape {
+                node,
+                shards: broker.info.shards,
+                drives: broker.drives.count(),
+            })
+        };
+        let shapes = Vec::from_iter(self.brokers.nodes().filter_map(shape));
+        if shapes == self.load.shapes() {
+            return;
+        }
+        let mut load = Load::new(&shapes);
+        for topic in self.topics() {
+            load.count_topic(topic, 0, Count::Up);
+        }
+        for topic in self.writes.changed_topics() {
+            load.count_topic(topic, self.count_of(topic.id), Count::Up);
+        }
+        self.load = load;
+    }
+
+    fn candidates(&self, nodes: Vec<u32>) -> Vec<Candidate<'_>> {
+        let candidate = |node| {
+            let info = &self.brokers.get(node)?.info;
+            let (rack, shards) = (info.rack.as_str(), info.shards);
+            Some(Candidate {
+                node,
+                rack,
+                shards,
+                availability: self.brokers.availability(node),
+            })
+        };
+        nodes.into_iter().filter_map(candidate).collect()
+    }
+
+    /// Derives a new topic's id from a random one, so that the topic begins at a shard with little load.
+    pub fn new_topic_id(&mut self, random: TopicId, request: &CreateTopic) -> TopicId {
+        // The requests that wait for the takeover see the same load, and would all begin at one shard.
+        if !self.has_taken_over() && !self.delayed.is_empty() {
+            return random;
+        }
+        self.refresh_load();
+        let live = self.candidates(nodes(&self.usable_brokers()));
+        let partitions = match request.assignment.len() {
+            0 => self.partition_count(request),
+            listed => listed as u32,
+        };
+        Placement::topic_id(random, partitions, &live, &self.load)
+    }
+
+    pub fn set_topic_budget(&mut self, budget: TopicBudget) {
+        self.topic_budget = budget;
+    }
+
+    /// The weight of all topics on each of `brokers`, with the growth that is being written.
+    pub(super) fn topic_weight(&self, brokers: u16) -> usize {
+        let weigh = |topic: &Topic| TopicShape::of(topic).weight(brokers);
+        let pending = self.writes.changed_topics().map(|topic| {
+            weigh(topic).saturating_sub(self.topics.get(&topic.id).map_or(0, |it| weigh(&it.topic)))
+        });
+        self.topics().map(weigh).chain(pending).sum()
+    }
+
+    /// Accounts for a new or changed topic.
+    pub(super) fn raise_weight_bound(&mut self, topic: &Topic) {
+        self.topic_weight_bound = self
+            .topic_weight_bound
+            .saturating_add(TopicShape::of(topic).weight(1));
+    }
+
+    /// Changes that are being written count as made.
+    fn check_memory(&self, before: Option<TopicShape<'_>>, after: TopicShape<'_>) -> Result<()> {
+        let brokers = self.size();
+        let growth = after
+            .weight(brokers)
+            .saturating_sub(before.map_or(0, |it| it.weight(brokers)));
+        if self.topic_budget.fits(self.topic_weight_bound, growth) {
+            return Ok(());
+        }
+        let used = self.topic_weight(brokers);
+        self.topic_budget.check(used, growth).map_err(|error| {
+            tracing::warn!(topic = after.name, %error, "admin request refused");
+            refuse(&error)
+        })
+    }
+
+    pub(super) fn factors(&self) -> Factors {
+        self.defaults
+            .factors(self.settings.replication_factor, || self.size())
+    }
+
+    pub(super) fn create(
+        &mut self,
+        now: Now,
+        call: u64,
+        request: &CreateTopic,
+        id: TopicId,
+        out: &mut Outbox,
+    ) -> Result<Outcome> {
+        let refused = |error: TopicError| refuse(&error);
+        check_stored_name(&request.name).map_err(|error| refused(error.into()))?;
+        if self.names.contains_key(&request.name) {
+            return Err(refused(TopicError::Exists(request.name.clone())));
+        }
+        if request.name == OFFSETS_TOPIC {
+            self.require(FeatureLevel::GROUPS, "consumer groups", WireError::InvalidTopic)?;
+        }
+        if request.name == TRANSACTIONS_TOPIC {
+            self.require(
+                FeatureLevel::TRANSACTIONS,
+                "transactions",
+                WireError::InvalidTopic,
+            )?;
+        }
+        let chosen = of_new(request, &self.assignable()).map_err(refused)?;
+        let (count, factor) = chosen.unwrap_or_else(|| self.resolve_size(request));
+        self.settings
+            .limits
+            .check_new(&request.name, count)
+            .map_err(refused)?;
+        let pairs = request
+            .settings
+            .iter()
+            .map(|setting| (&*setting.key, &*setting.value));
+        let mut config = TopicConfig::new(pairs).map_err(|error| refused(error.into()))?;
+        self.check_features(&config)?;
+        config.goal = self.factors().shortfall(request, factor);
+        if !config.is_chosen(MIN_ISR) {
+            config.derive_min_isr(self.defaults.min_isr().for_factor(&request.name, factor));
+        }
+        let settings = config.over(self.defaults.agreed());
+        self.settings.limits.check_settings(&config).map_err(refused)?;
+        check_replicas(factor, self.size()).map_err(refused)?;
+        self.check_min_isr(settings.min_insync_replicas, factor)?;
+        let restored = config
+            .begin_tier(&request.name, &settings, self.tier_support())
+            .map_err(|error| refused(error.into()))?;
+        if let Some(id) =
+            restored.filter(|id| self.names.values().any(|it| it == id) || self.deletions.contains_key(id))
+        {
+            return Err(refused(TopicError::Exists(id.to_string())));
+        }
+        let shape = TopicShape {
+            name: &request.name,
+            config: &config,
+            partitions: count,
+            factor,
+        };
+        if !self.topic_budget.fits(self.topic_weight_bound, shape.weight(1)) {
+            self.topic_weight_bound = self.topic_weight(1);
+        }
+        self.check_memory(None, shape)?;
+        let id = id_on_working_drives(&request.name, id, count, self.drive_test(0, &request.assignment))
+            .map_err(refused)?;
+        if request.validate_only {
+            let checked = TopicCreated {
+                id: TopicId::default(),
+                partitions: count,
+                replication_factor: factor,
+            };
+            return Ok(Outcome::Ready(Response::CreateTopic(checked)));
+        }
+        let id = restored.unwrap_or(id);
+        let mut topic = Topic {
+            id,
+            name: request.name.clone(),
+            settings,
+            config,
+            partitions: Vec::new(),
+        };
+        self.extend(&mut topic, count, factor, &request.assignment);
+        let stored = StoredTopic {
+            topic,
+            created_ms: now.wall_ms,
+            version: Version(0),
+            chunks: Vec::new(),
+            moved: MoveHistory::default(),
+            displaced: Default::default(),
+            busy: false,
+        };
+        self.names.insert(request.name.clone(), id);
+        let mut steps = steps_of(&stored, 0, &self.tuning);
+        if let Some((last, _)) = steps.back_mut() {
+            self.restore.note_returned(id, last);
+        }
+        self.begin(call, steps, Finish::Create(Box::new(stored)), out);
+        Ok(Outcome::Started)
+    }
+
+    /// Tells whether a new partition can have a replica on a working drive. The `assignment` begins at index `first`.
+    fn drive_test(&self, first: u32, assignment: &[Vec<NodeId>]) -> impl Fn(PartitionId) -> bool {
+        let (failed, usable) = (self.brokers.failed_drives(), nodes(&self.usable_brokers()));
+        move |at| match assignment.get((at.index - first) as usize) {
+            Some(chosen) => chosen.iter().any(|node| !failed.holds(node.0, at)),
+            None => usable.iter().any(|node| !failed.holds(*node, at)),
+        }
+    }
+
+    /// Refuses a feature that a registered broker lacks.
+    fn require(&self, level: FeatureLevel, feature: &str, error: WireError) -> Result<()> {
+        self.brokers.first_below(level).map_or(Ok(()), |node| {
+            Err(Refusal::because(error, features::lacking(node, feature)))
+        })
+    }
+
+    fn check_min_isr(&self, min_isr: u32, factor: u16) -> Result<()> {
+        match min_isr > u32::from(factor) {
+            true => self.require(
+                FeatureLevel::CAPPED_MIN_ISR,
+                features::CAPPED_MIN_ISR,
+                WireError::InvalidConfig,
+            ),
+            false => Ok(()),
+        }
+    }
+
+    fn tier_support(&self) -> TierSupport {
+        self.live
+            .as_ref()
+            .map(|it| TierSupport::of(it.values()))
+            .unwrap_or_default()
+    }
+
+    fn check_features(&self, config: &TopicConfig) -> Result<()> {
+        if config.needs_tiering() {
+            self.require(FeatureLevel::TIERING, "tiered storage", WireError::InvalidConfig)?;
+        }
+
+        // An older broker would discard all of the topic's settings for one that it does not know.
+        if config.is_chosen(crate::settings::COMMIT_RULE) {
+            self.require(
+                FeatureLevel::QUORUM_COMMIT,
+                "quorum commit",
+                WireError::InvalidConfig,
+            )?;
+        }
+        if config.has_record_limit() {
+            self.require(
+                FeatureLevel::RECORD_LIMIT,
+                crate::settings::RECORD_LIMIT,
+                WireError::InvalidConfig,
+            )?;
+        }
+        if config.has_own_grace() {
+            self.require(FeatureLevel::GRACE_SETTING, tier::GRACE, WireError::InvalidConfig)?;
+        }
+        if config.has_share_groups() {
+            self.require(
+                FeatureLevel::SHARE_GROUPS,
+                "share groups",
+                WireError::UnsupportedVersion,
+            )?;
+        }
+        match config.own_cleanup() {
+            Cleanup::DELETE => Ok(()),
+            _ => self.require(FeatureLevel::COMPACTION, "compaction", WireError::InvalidConfig),
+        }
+    }
+
+    /// The partition count and replication factor from the request, or else the defaults. A configured factor that
+    /// cannot be met is refused later, except for the offsets topic, for which no client could choose another.
+    fn resolve_size(&self, request: &CreateTopic) -> (u32, u16) {
+        let factor = match request.replication_factor {
+            0 => self.factors().initial(&request.name, || self.size()),
+            asked => asked,
+        };
+        (self.partition_count(request), factor)
+    }
+
+    fn partition_count(&self, request: &CreateTopic) -> u32 {
+        match request.partitions {
+            0 => self.defaults.partitions(self.settings.partitions),
+            count => count,
+        }
+    }
+
+    /// Stores what follows from changed defaults, members and replicas.
+    pub(super) fn follow_defaults(&mut self, out: &mut Outbox) {
+        if !self.has_taken_over() || self.is_term_over || self.stepped_at < self.paused_until {
+            return;
+        }
+        // Until every broker has reported after a restore, the defaults may be outdated.
+        let may_weaken = self.unreconciled() == 0;
+        if may_weaken && self.defaults.settle(|node| self.brokers.get(node).is_some()) {
+            self.refresh_topic_settings();
+        }
+        self.defaults.note_use(!self.topics.is_empty());
+        self.review_min_isr(may_weaken, out);
+        if let Some(transaction) = self.defaults.poll_write() {
+            self.writes.commit(transaction, Write::Defaults, out);
+        }
+    }
+
+    fn review_min_isr(&mut self, may_lower: bool, out: &mut Outbox) {
+        let outdated = |id| {
+            let topic = &self.topics.get(&id)?.topic;
+            if topic.config.is_chosen(MIN_ISR) || Mutant::MinIsrIgnoresDefault.is_on() {
+                return None;
+            }
+            let due = min_isr::derive(topic, self.defaults.min_isr());
+            let is_stored = topic.config.inherited().contains_key(MIN_ISR);
+            let current = topic.settings.min_insync_replicas;
+            (!is_stored || due > current || (due < current && may_lower)).then_some(due)
+        };
+        for (id, replicas) in self
+            .min_isr_review
+            .poll(&self.changes, &self.tuning, may_lower, outdated)
+        {
+            let mut config = self.topics[&id].topic.config.clone();
+            config.derive_min_isr(replicas);
+            self.store_config(None, id, config, out);
+        }
+    }
+
+    /// Adds partitions up to `total` and elects their leaders. Without an `assignment`, each is placed on `factor`
+    /// brokers.
+    fn extend(&mut self, topic: &mut Topic, total: u32, factor: u16, assignment: &[Vec<NodeId>]) {
+        let first = topic.partitions.len() as u32;
+        let places: Vec<Vec<u32>> = match assignment {
+            [] => {
+                self.refresh_load();
+                let new = Vec::from_iter(first..total);
+                self.placement(topic)
+                    .assign(&self.load, &replica_lists(topic), &new, factor.into())
+            }
+            chosen => chosen.iter().map(|replicas| numbers(replicas)).collect(),
+        };
+        let leader_epoch = match first > 0 && !self.brokers.has_heard_all() {
+            true => distinct_epoch(self.lineage.term()),
+            false => 0,
+        };
+        for (index, replicas) in (first..).zip(places) {
+            let at = PartitionId {
+                topic: topic.id,
+                index,
+            };
+            let unled = PartitionRecord {
+                leader_epoch: leader_epoch.max(topic.config.tier_state().first_epoch()),
+                ..PartitionRecord::without_leader(replicas)
+            };
+            let record = unprompted_record(&unled, at, &topic.settings, &self.brokers);
+            topic.partitions.push(record);
+        }
+    }
+
+    pub(super) fn grow(&mut self, call: u64, request: &AddPartitions, out: &mut Outbox) -> Result<Outcome> {
+        let stored = self.find(&request.name)?;
+        let present = stored.topic.partitions.len() as u32;
+        let id = stored.topic.id;
+        self.settings
+            .limits
+            .check_partitions(request.total)
+            .map_err(|error| refuse(&error))?;
+        if request.total <= present {
+            let asked = request.total;
+            return Err(refuse(&TopicError::FewerPartitions { present, asked }));
+        }
+        // Two logs of one partition cannot be merged.
+        if let Some(node) = self.restore.awaited().first() {
+            let message = format!(
+                "the metadata was restored, and broker {node} may know more partitions of this topic; start it, or \
+                 remove it with `ringfence cluster forget`, and retry"
+            );
+            return Err(Refusal::because(WireError::InvalidRequest, message));
+        }
+        let (added, factor) = (request.total - present, stored.topic.max_replica_count());
+        check_replicas(factor, self.size())
+            .and_then(|()| check_added(&request.assignment, added, factor, &self.assignable()))
+            .and_then(|()| {
+                check_drives(
+                    id,
+                    present..request.total,
+                    self.drive_test(present, &request.assignment),
+                )
+            })
+            .map_err(|error| refuse(&error))?;
+        let shape = TopicShape::of(&stored.topic);
+        self.check_memory(Some(shape), shape.with_partitions(request.total))?;
+        if request.validate_only {
+            return Ok(Outcome::Ready(Response::AddPartitions));
+        }
+        // A partial last chunk is rewritten to include new partitions.
+        let partial = (!present.is_multiple_of(CHUNK)).then_some((id, present / CHUNK));
+        if stored.busy || partial.is_some_and(|chunk| self.writes.is_writing(chunk)) {
+            return Ok(Outcome::Busy);
+        }
+        let mut grown = stored.clone();
+        self.extend(&mut grown.topic, request.total, factor, &request.assignment);
+        if let Some(chunk) = partial {
+            self.writes.reserve(chunk);
+        }
+        let steps = steps_of(&grown, present / CHUNK, &self.tuning);
+        self.begin(call, steps, Finish::Grow(Box::new(grown.topic)), out);
+        Ok(Outcome::Started)
+    }
+
+    pub(super) fn alter(&mut self, call: u64, request: &AlterTopic, out: &mut Outbox) -> Result<Outcome> {
+        let stored = self.find(&request.name)?;
+        let refused = |error: TopicError| refuse(&error);
+        let mut changed = stored.clone();
+        let topic = &mut changed.topic;
+        let set = Vec::from_iter(request.set.iter().map(|it| (&*it.key, &*it.value)));
+        if let Some(hold) = HoldRequest::parse(&set, topic.id).map_err(|error| refused(error.into()))? {
+            return self.serve_hold_request(call, changed.topic, &hold, out);
+        }
+        let altered = topic.config.alter(set, request.unset.iter().map(String::as_str));
+        altered.map_err(|error| refused(error.into()))?;
+        let factor = topic.replication_factor();
+        self.check_features(&topic.config)?;
+        if topic.config.applied().all(|(key, _)| key != MIN_ISR) {
+            let replicas = min_isr::derive(topic, self.defaults.min_isr());
+            topic.config.derive_min_isr(replicas);
+        }
+        topic.settings = topic.config.over(self.defaults.agreed());
+        topic
+            .config
+            .change_tier(
+                (topic.id, &topic.name),
+                &stored.topic.config,
+                &topic.settings,
+                self.tier_support(),
+            )
+            .map_err(|error| refused(error.into()))?;
+        self.settings
+            .limits
+            .check_change(&stored.topic.config, &topic.config)
+            .map_err(refused)?;
+        self.check_min_isr(topic.settings.min_insync_replicas, factor)?;
+        self.check_memory(Some(TopicShape::of(&stored.topic)), TopicShape::of(topic))?;
+        Ok(self.store_change(call, request, changed.topic, out))
+    }
+
+    fn serve_hold_request(
+        &mut self,
+        call: u64,
+        mut topic: Topic,
+        request: &HoldRequest,
+        out: &mut Outbox,
+    ) -> Result<Outcome> {
+        let keys = topic.config.serve_hold_request(request, self.defaults.agreed());
+        // They count as an operator's changes, which no late copy undoes.
+        let decided = AlterTopic {
+            name: topic.name.clone(),
+            set: Vec::new(),
+            unset: keys.map_err(|error| refuse(&error.into()))?,
+        };
+        topic.settings = topic.config.over(self.defaults.agreed());
+        Ok(self.store_change(call, &decided, topic, out))
+    }
+
+    fn store_change(&mut self, call: u64, request: &AlterTopic, topic: Topic, out: &mut Outbox) -> Outcome {
+        match self.store_config(Some((call, request)), topic.id, topic.config, out) {
+            true => Outcome::Started,
+            false => Outcome::Busy,
+        }
+    }
+
+    /// Starts to write a topic's settings, unless another write of the topic is pending. Returns whether it started.
+    pub(super) fn store_config(
+        &mut self,
+        requested: Option<(u64, &AlterTopic)>,
+        id: TopicId,
+        config: TopicConfig,
+        out: &mut Outbox,
+    ) -> bool {
+        let stored = &self.topics[&id];
+        // The partition records must reflect the previous change first: lowering the minimum ISR clears the eligible
+        // set, even if it is raised again.
+        let mut chunks = (0..stored.chunks.len() as u32).map(|chunk| (id, chunk));
+        if stored.busy || chunks.any(|chunk| self.elections.is_dirty(chunk) || self.writes.is_writing(chunk))
+        {
+            return false;
+        }
+        let (mut changed, mut transaction) = (stored.clone(), Transaction::default());
+        changed.topic.config = config;
+        put_topic(&mut transaction, &changed);
+        if let Some((_, request)) = requested {
+            let term = self.term();
+            self.alterations.note(id, request, term);
+        }
+        self.alterations.store(id, &mut transaction);
+        let steps = VecDeque::from([(transaction, Vec::new())]);
+        let finish = Finish::Alter {
+            topic: Box::new(changed.topic),
+            awaits_brokers: requested.is_some_and(|(_, request)| protects_records(request))
+                && !Mutant::RetentionAckedAtCommit.is_on(),
+        };
+        self.begin(requested.map(|(call, _)| call), steps, finish, out);
+        true
+    }
+
+    pub(super) fn delete(
+        &mut self,
+        now: Now,
+        call: u64,
+        request: &DeleteTopic,
+        out: &mut Outbox,
+    ) -> Result<Outcome> {
+        self.settings
+            .limits
+            .check_deletion()
+            .map_err(|error| refuse(&error))?;
+        let stored = self.find(&request.name)?;
+        let topic = &stored.topic;
+        authorize_deletion(topic).map_err(|error| refuse(&error))?;
+        if request.id != TopicId::default() && request.id != topic.id {
+            return Err(refuse(&TopicError::OtherId {
+                name: request.name.clone(),
+                wanted: request.id,
+                found: topic.id,
+            }));
+        }
+        let id = topic.id;
+        if self.awaits_uploads(id) {
+            return Ok(Outcome::Busy);
+        }
+        let stored = &self.topics[&id];
+        let topic = &stored.topic;
+        let chunks = (0..stored.chunks.len() as u32).map(|chunk| (topic.id, chunk));
+        let chunks: Vec<ChunkId> = chunks.collect();
+        // The tombstone must list replicas that are just being added, and none may be added later. Otherwise their
+        // files would never be deleted.
+        if stored.busy || chunks.iter().any(|chunk| self.writes.is_writing(*chunk)) {
+            return Ok(Outcome::Busy);
+        }
+        let tombstone = tombstone_of(topic, now.wall_ms);
+        let mut transaction = Transaction::default();
+        transaction.guard(topic_key(&topic.name), stored.version);
+        transaction.remove(topic_key(&topic.name));
+        transaction.put(tombstone_key(id), encode(&tombstone));
+        let has_heard_all = self.brokers.has_heard_all();
+        self.restore.note_deleted(id, has_heard_all, &mut transaction);
+        chunks.into_iter().for_each(|chunk| self.writes.reserve(chunk));
+        let steps = VecDeque::from([(transaction, Vec::new())]);
+        self.begin(call, steps, Finish::Delete { id, tombstone }, out);
+        Ok(Outcome::Started)
+    }
+}
+
+pub(super) fn replica_lists(topic: &Topic) -> Vec<&[u32]> {
+    topic.partitions.iter().map(|it| it.replicas.as_slice()).collect()
+}
+
+/// Whether a broker that misses the change may lose records that it keeps. The old values do not tell, because the
+/// request may repeat one that timed out.
+fn protects_records(request: &AlterTopic) -> bool {
+    let set = request.set.iter().map(|setting| &setting.key);
+    set.chain(&request.unset)
+        .filter(|key| !(Mutant::DurabilityAckedAtCommit.is_on() && *key == "durability"))
+        .filter(|key| !(Mutant::MinIsrAckedAtCommit.is_on() && *key == MIN_ISR))
+        .any(|key| AWAITED_KEYS.contains(&key.as_str()))
+}
+
+pub(super) fn tombstone_of(topic: &Topic, deleted_ms: i64) -> Tombstone {
+    let nodes = topic.partitions.iter();
+    let nodes = nodes.flat_map(|record| record.replicas.iter().chain(&record.dropping));
+    Tombstone {
+        name: topic.name.clone(),
+        partitions: topic.partitions.len() as u32,
+        deleted_ms,
+        replicas: nodes
+            .copied()
+            .collect_tree::<BTreeSet<u32>>()
+            .into_iter()
+            .collect(),
+    }
+}

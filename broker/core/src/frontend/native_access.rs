@@ -1,0 +1,197 @@
+//! Authorization of native requests. The match is exhaustive, so a new request cannot go unchecked.
+
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_protocol::acl::AclOperation;
+use ringfence_protocol::acl::AclOperation::*;
+use ringfence_protocol::acl::ResourceType;
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{Inspection, Refusal, Request, Response, Scope, TopicInfo};
+
+use super::native::response::insert_failed;
+use crate::metadata_cache::MetadataCache;
+use crate::security::Access;
+
+/// The only authorization error that version 1 of the protocol has.
+pub(super) const DENIED: WireError = WireError::TopicAuthorizationFailed;
+
+/// The denied items of a request, and the filter for its response.
+#[derive(Debug)]
+pub(super) struct Screen {
+    access: Access,
+    denied: Vec<(usize, PartitionId, WireError)>,
+    /// How many topics a metadata request has named; `None` if it lists all.
+    named: Option<usize>,
+}
+
+pub(super) fn denial(access: &Access, operation: AclOperation, resource: &str) -> Refusal {
+    Refusal::because(
+        DENIED,
+        format!(
+            "{} is not authorized: this needs {operation:?} on {resource}; see `ringfence acls`",
+            access.caller().principal
+        ),
+    )
+}
+
+pub(super) fn require_topic(access: &Access, operation: AclOperation, name: &str) -> Result<(), Refusal> {
+    access
+        .topic(operation, name)
+        .then_some(())
+        .ok_or_else(|| denial(access, operation, "the topic"))
+}
+
+pub(super) fn require_cluster(access: &Access, operation: AclOperation) -> Result<(), Refusal> {
+    access
+        .cluster(operation)
+        .then_some(())
+        .ok_or_else(|| denial(access, operation, "the cluster"))
+}
+
+/// Checks both the name and the topic that the id refers to. An unknown id is checked too, so a denial does not reveal
+/// whether it exists.
+pub(super) fn require_delete(
+    access: &Access,
+    cache: &MetadataCache,
+    name: &str,
+    id: TopicId,
+) -> Result<(), Refusal> {
+    if access.allows_cluster(Delete) {
+        return Ok(());
+    }
+    let by_id = (id != TopicId::default()).then(|| cache.topic(id).map_or("", |topic| &topic.name));
+    let by_name = (!name.is_empty() || by_id.is_none()).then_some(name);
+    by_id
+        .into_iter()
+        .chain(by_name)
+        .try_for_each(|name| require_topic(access, Delete, name))
+}
+
+impl Screen {
+    /// Removes the items that the caller may not use; fails if that is the whole request.
+    pub(super) fn request(
+        access: Access,
+        cache: &MetadataCache,
+        request: &mut Request<BufSlice>,
+    ) -> Result<Screen, Refusal> {
+        let mut screen = Screen {
+            access,
+            denied: Vec::new(),
+            named: None,
+        };
+        let access = &screen.access;
+        match request {
+            // These are filtered in the response, or refused unless they come from a broker.
+            Request::Hello(_) | Request::ListTopics | Request::FetchAck(_) | Request::Session(_) => {}
+            Request::Metadata(request) => {
+                screen.named = (request.scope == Scope::Listed).then_some(request.names.len());
+            }
+            Request::Produce(request) => {
+                screen.items(cache, Write, &mut request.batches, |item| item.partition);
+            }
+            Request::Fetch(request) => {
+                screen.items(cache, Read, &mut request.partitions, |item| item.partition);
+                request.max_wait_ms *= u32::from(screen.denied.is_empty());
+            }
+            Request::EpochEnd(items) => screen.items(cache, Describe, items, |item| item.partition),
+            Request::ListOffsets(items) => screen.items(cache, Describe, items, |item| item.partition),
+            Request::DeleteRecords(items) => screen.items(cache, Delete, items, |item| item.partition),
+            Request::DescribeProducers(items) => screen.items(cache, Read, items, |item| *item),
+            Request::InitProducer if access.may_get_producer_id() => {}
+            Request::InitProducer => return Err(denial(access, Write, "a topic")),
+            // A restore chooses the topic's id, and so its files and objects.
+            Request::CreateTopic(topic)
+                if topic
+                    .settings
+                    .iter()
+                    .any(|it| it.key == crate::settings::tier::STATE) =>
+            {
+                require_cluster(access, Alter)?;
+            }
+            Request::CreateTopic(topic) if access.may_create(&topic.name) => {}
+            Request::CreateTopic(_) => return Err(denial(access, Create, "the topic")),
+            Request::DeleteTopic(topic) => require_delete(access, cache, &topic.name, topic.id)?,
+            Request::AlterTopic(topic) => require_topic(access, AlterConfigs, &topic.name)?,
+            Request::DescribeTopic(topic) => require_topic(access, Describe, &topic.name)?,
+            Request::AddPartitions(topic) => require_topic(access, Alter, &topic.name)?,
+            Request::Inspect(request) if request.inspection == Inspection::Tell => {
+                require_cluster(access, Describe)?;
+            }
+            Request::ClusterInfo | Request::ListDeletions | Request::FaultList => {
+                require_cluster(access, Describe)?;
+            }
+            Request::Throttle(_) => require_cluster(access, AlterConfigs)?,
+            Request::Elect(_)
+            | Request::Reassign(_)
+            | Request::ForgetBroker(_)
+            | Request::FaultAdd(_)
+            | Request::FaultClear(_)
+            | Request::Inspect(_)
+            | Request::Repair(_) => require_cluster(access, Alter)?,
+        }
+        Ok(screen)
+    }
+
+    fn items<T>(
+        &mut self,
+        cache: &MetadataCache,
+        operation: AclOperation,
+        items: &mut Vec<T>,
+        partition: fn(&T) -> PartitionId,
+    ) {
+        let mut index = 0;
+        items.retain(|item| {
+            let error = match cache.topic(partition(item).topic) {
+                Some(topic) => (!self.access.topic(operation, &topic.name)).then_some(DENIED),
+                // The owner may already know the topic, but without its name it cannot be authorized here.
+                None => Some(WireError::UnknownTopicOrPartition),
+            };
+            self.denied
+                .extend(error.map(|error| (index, partition(item), error)));
+            index += 1;
+            error.is_none()
+        });
+    }
+
+    pub(super) fn first_error(&self) -> Option<WireError> {
+        self.denied.first().map(|(.., error)| *error)
+    }
+
+    pub(super) fn response(self, response: &mut Response<BufSlice>) {
+        match response {
+            Response::Metadata(metadata) => self.topics(&mut metadata.topics),
+            Response::ListTopics(topics) => topics.retain(|topic| self.access.sees(&topic.name)),
+            Response::DescribeTopic(topic) => topic
+                .settings
+                .retain(|setting| self.shows(&topic.name, &setting.key)),
+            other => insert_failed(other, self.denied),
+        }
+    }
+
+    /// `max.message.bytes` is always visible, because producers size their batches by it.
+    fn shows(&self, topic: &str, key: &str) -> bool {
+        key == "max.message.bytes" || self.access.allows(DescribeConfigs, ResourceType::Topic, topic)
+    }
+
+    fn topics(&self, topics: &mut Vec<TopicInfo>) {
+        topics.retain(|topic| self.named.is_some() || self.access.sees(&topic.name));
+        for (index, topic) in topics.iter_mut().enumerate() {
+            topic
+                .settings
+                .retain(|setting| self.shows(&topic.name, &setting.key));
+            if !self.access.topic(Describe, &topic.name) {
+                let hidden = super::native::unknown(DENIED);
+                *topic = match Some(index) < self.named {
+                    true => TopicInfo {
+                        name: topic.name.clone(),
+                        ..hidden
+                    },
+                    false => TopicInfo {
+                        id: topic.id,
+                        ..hidden
+                    },
+                };
+            }
+        }
+    }
+}

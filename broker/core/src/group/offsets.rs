@@ -1,0 +1,421 @@
+//! The committed offsets of one group, and those of open transactions.
+//!
+//! Of the records for one partition that are not aborted, the last in the log prevails, whenever its transaction commits.
+//! Compaction has the same rule.
+//!
+//! While the bucket can bring a deleted topic back, its offsets are *shelved* under a name that no topic can have. So the commits
+//! for a new topic of the same name do not replace them, and every release can load them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use ringfence_engine::clock::Correction;
+use ringfence_engine::formats::batch::marker::Marker;
+use ringfence_engine::types::TopicId;
+use ringfence_protocol::group_error::GroupError;
+use ringfence_protocol::kafka::groups::{
+    CommitTopic, CommittedPartition, CommittedTopic, OffsetCommitRequest, TopicPartitions,
+};
+use ringfence_protocol::ordered::{CollectTree, Tree};
+
+use super::account::NO_ROOM_FOR_OFFSETS;
+use super::context::Context;
+use super::records::{Key, OffsetValue, RECORD_OVERHEAD, Value};
+use super::weight;
+use crate::coordinator::Producer;
+use crate::metadata_cache::MetadataCache;
+
+/// Upper bound of an offset's key and value, without their strings.
+const FIXED_BYTES: usize = 56;
+
+/// It precedes the topic's id in the name of shelved offsets.
+const SHELF: &str = "/";
+
+/// By topic name and partition.
+#[derive(Debug, Default)]
+pub(super) struct Offsets {
+    committed: BTreeMap<String, BTreeMap<i32, OffsetValue>>,
+    /// Those that follow the committed one in the log, in order and with their producer ids.
+    pending: BTreeMap<(String, i32), Vec<(i64, OffsetValue)>>,
+    committed_total: Total,
+    pending_total: Total,
+}
+
+/// The number and the weight of some offsets.
+#[derive(Debug, Default)]
+struct Total {
+    count: usize,
+    weight: usize,
+}
+
+impl Total {
+    fn add(&mut self, topic: &str, value: &OffsetValue) {
+        self.count += 1;
+        self.weight += weight::offset(topic, &value.metadata);
+    }
+
+    fn remove(&mut self, topic: &str, value: &OffsetValue) {
+        self.count -= 1;
+        self.weight -= weight::offset(topic, &value.metadata);
+    }
+}
+
+impl OffsetValue {
+    /// What the commit chose instead of `offsets.retention.minutes`.
+    fn chosen_retention_ms(&self) -> Option<i64> {
+        (self.expire_ms != -1).then(|| self.expire_ms.saturating_sub(self.commit_ms))
+    }
+
+    pub(super) fn own_retention_ms(&self) -> Option<i64> {
+        self.grace_ms.or(self.chosen_retention_ms())
+    }
+}
+
+impl Offsets {
+    pub(super) fn is_empty(&self) -> bool {
+        self.committed.is_empty() && self.pending.is_empty()
+    }
+
+    pub(super) fn weight(&self, group: &str) -> usize {
+        let (committed, pending) = (&self.committed_total, &self.pending_total);
+        let maps = self.committed.len() * weight::OFFSET_TOPIC + pending.count * weight::PENDING_OFFSET;
+        maps + committed.weight + pending.weight + (committed.count + pending.count) * group.len()
+    }
+
+    /// A pending offset replaces nothing yet.
+    fn check_memory(
+        &self,
+        cx: &Context<'_>,
+        topics: &[CommitTopic],
+        is_pending: bool,
+    ) -> Result<(), GroupError> {
+        let mut growth = 0;
+        for topic in topics {
+            let weigh = |metadata: &str| weight::offset(&topic.name, metadata) + cx.group.len();
+            let stored = self.committed.get(&topic.name);
+            growth += stored.map_or(weight::OFFSET_TOPIC, |_| 0);
+            for part in &topic.partitions {
+                let after = weigh(part.metadata.as_deref().unwrap_or_default());
+                growth += match stored.and_then(|stored| stored.get(&part.index)) {
+                    _ if is_pending => after + weight::PENDING_OFFSET,
+                    Some(old) => after.saturating_sub(weigh(&old.metadata)),
+                    None => after,
+                };
+            }
+        }
+        NO_ROOM_FOR_OFFSETS.unless(cx.may_grow(0, growth))
+    }
+
+    fn set_committed(&mut self, topic: String, partition: i32, value: OffsetValue) {
+        self.committed_total.add(&topic, &value);
+        match self.committed.get_mut(&topic) {
+            Some(partitions) => {
+                if let Some(old) = partitions.insert(partition, value) {
+                    self.committed_total.remove(&topic, &old);
+                }
+            }
+            None => {
+                _ = self
+                    .committed
+                    .insert(topic, BTreeMap::from_items([(partition, value)]));
+            }
+        }
+    }
+
+    /// Whether there were any.
+    fn remove_pending(&mut self, key: &(String, i32)) -> bool {
+        let pending = self.pending.remove(key).unwrap_or_default();
+        for (_, value) in &pending {
+            self.pending_total.remove(&key.0, value);
+        }
+        !pending.is_empty()
+    }
+
+    /// With a producer id, the offset waits for that producer's marker.
+    pub(super) fn insert(
+        &mut self,
+        topic: String,
+        partition: i32,
+        value: OffsetValue,
+        producer_id: Option<i64>,
+    ) {
+        let key = (topic, partition);
+        match producer_id {
+            Some(producer_id) => {
+                let mut pending = self.pending.remove(&key).unwrap_or_default();
+                if let Some(at) = pending.iter().position(|(id, _)| *id == producer_id) {
+                    self.pending_total.remove(&key.0, &pending.remove(at).1);
+                }
+                self.pending_total.add(&key.0, &value);
+                pending.push((producer_id, value));
+                self.pending.insert(key, pending);
+            }
+            None => {
+                self.remove_pending(&key);
+                self.set_committed(key.0, partition, value);
+            }
+        }
+    }
+
+    pub(super) fn end_transaction(&mut self, marker: &Marker) {
+        let mut all = std::mem::take(&mut self.pending);
+        all.retain(|(topic, partition), pending| {
+            if let Some(at) = pending.iter().position(|(id, _)| *id == marker.producer_id) {
+                let (_, value) = pending.remove(at);
+                self.pending_total.remove(topic, &value);
+                if marker.is_commit {
+                    for (_, earlier) in pending.drain(..at) {
+                        self.pending_total.remove(topic, &earlier);
+                    }
+                    self.set_committed(topic.clone(), *partition, value);
+                }
+            }
+            !pending.is_empty()
+        });
+        self.pending = all;
+    }
+
+    pub(super) fn refuse_unstable(&self, topics: &mut [CommittedTopic]) {
+        for topic in topics.iter_mut().filter(|_| !self.pending.is_empty()) {
+            for part in &mut topic.partitions {
+                if self.pending.contains_key(&(topic.name.clone(), part.index)) {
+                    *part = committed(part.index, None);
+                    part.error = GroupError::UNSTABLE_OFFSET.code;
+                }
+            }
+        }
+    }
+
+    /// Whether there was an offset.
+    pub(super) fn remove(&mut self, topic: &str, partition: i32) -> bool {
+        let was_pending = self.remove_pending(&(topic.to_owned(), partition));
+        let Some(partitions) = self.committed.get_mut(topic) else {
+            return was_pending;
+        };
+        let existed = partitions
+            .remove(&partition)
+            .inspect(|old| self.committed_total.remove(topic, old))
+            .is_some();
+        if partitions.is_empty() {
+            self.committed.remove(topic);
+        }
+        existed || was_pending
+    }
+
+    /// All offsets of a commit go into one batch.
+    pub(super) fn commit(
+        &mut self,
+        cx: &mut Context<'_>,
+        request: OffsetCommitRequest,
+        producer: Option<Producer>,
+    ) -> Result<(), GroupError> {
+        let sizes = request.topics.iter().flat_map(|topic| {
+            let fixed = RECORD_OVERHEAD + FIXED_BYTES + cx.group.len() + topic.name.len();
+            topic
+                .partitions
+                .iter()
+                .map(move |part| fixed + part.metadata.as_ref().map_or(0, String::len))
+        });
+        GroupError::COMMIT_TOO_LARGE.unless(cx.fits(sizes.sum()))?;
+        self.check_memory(cx, &request.topics, producer.is_some())?;
+        let commit_ms = cx.env.time.stamp();
+        let expire_ms = match request.retention_ms {
+            -1 => -1,
+            retention => commit_ms.saturating_add(retention),
+        };
+        let mut records = Vec::new();
+        for topic in request.topics {
+            for part in topic.partitions {
+                let value = OffsetValue {
+                    offset: part.offset,
+                    leader_epoch: part.leader_epoch.max(-1),
+                    metadata: part.metadata.unwrap_or_default(),
+                    commit_ms,
+                    expire_ms,
+                    topic_id: Some(topic.id),
+                    grace_ms: None,
+                };
+                records
+                    .push(Key::Offset(topic.name.clone(), part.index).record(cx.group, Some(value.encode())));
+                self.insert(topic.name.clone(), part.index, value, producer.map(|it| it.id));
+            }
+        }
+        match producer {
+            Some(producer) => cx.effects.transactional = Some((producer, records)),
+            None => cx.effects.records.extend(records),
+        }
+        Ok(())
+    }
+
+    pub(super) fn delete(&mut self, cx: &mut Context<'_>, topic: &TopicPartitions) {
+        for partition in &topic.partitions {
+            if self.remove(&topic.name, *partition) {
+                cx.append(&Key::Offset(topic.name.clone(), *partition), None);
+            }
+        }
+    }
+
+    /// A tombstone also voids the pending offsets, so `goes` must hold for them too.
+    pub(super) fn delete_where(&mut self, cx: &mut Context<'_>, goes: impl Fn(&str, &OffsetValue) -> bool) {
+        let committed = self.committed.iter().flat_map(|(topic, partitions)| {
+            (partitions.iter()).map(move |(partition, value)| (topic, *partition, value))
+        });
+        let pending = self.pending.iter().flat_map(|((topic, partition), pending)| {
+            pending.iter().map(move |(_, value)| (topic, *partition, value))
+        });
+        let mut gone: BTreeSet<(String, i32)> = (committed.chain(pending.clone()))
+            .filter(|(topic, _, value)| goes(topic, value))
+            .map(|(topic, partition, _)| (topic.clone(), partition))
+            .collect_tree();
+        for (topic, partition, _) in pending.filter(|(topic, _, value)| !goes(topic, value)) {
+            gone.remove(&(topic.clone(), partition));
+        }
+        for (topic, partition) in gone {
+            self.remove(&topic, partition);
+            cx.append(&Key::Offset(topic, partition), None);
+        }
+    }
+
+    /// Removes the offsets of these topics, and shelves those with a grace period.
+    pub(super) fn forget_topics(&mut self, cx: &mut Context<'_>, grace_periods: &BTreeMap<TopicId, u64>) {
+        let mut shelved = Vec::new();
+        for (index, value) in self
+            .committed
+            .values()
+            .flatten()
+            .filter(|(_, it)| it.grace_ms.is_none())
+        {
+            if let Some((id, &grace_ms @ 1..)) =
+                value.topic_id.and_then(|id| grace_periods.get_key_value(&id))
+            {
+                shelved.push((format!("{SHELF}{id}"), *index, value.clone(), grace_ms));
+            }
+        }
+        for (name, index, value, grace_ms) in shelved {
+            self.put(cx, (name, index), value, Some(grace_ms.cast_signed()));
+        }
+        let metadata = cx.env.metadata;
+        self.delete_where(cx, |topic, value| match value.topic_id {
+            Some(id) => grace_periods.contains_key(&id) && value.grace_ms.is_none(),
+            None => metadata.named(topic).is_none(),
+        });
+    }
+
+    /// Gives restored topics their shelved offsets back.
+    pub(super) fn unshelve(&mut self, cx: &mut Context<'_>) {
+        let (metadata, from) = (cx.env.metadata, (Bound::Included(SHELF), Bound::Unbounded));
+        let ids = self
+            .committed
+            .range::<str, _>(from)
+            .map_while(|(name, _)| name.strip_prefix(SHELF));
+        for topic in Vec::from_iter(ids.filter_map(|id| metadata.topic(TopicId::parse(id)?))) {
+            let shelf = format!("{SHELF}{}", topic.id);
+            for (index, value) in self.committed[&shelf].clone() {
+                // A coordinator of 0.6.0 may have taken a later commit.
+                let present = self.committed.get(&topic.name).and_then(|it| it.get(&index));
+                if present.is_none_or(|it| it.topic_id.is_some_and(|id| id != topic.id)) {
+                    self.put(cx, (topic.name.clone(), index), value, None);
+                }
+                self.remove(&shelf, index);
+                cx.append(&Key::Offset(shelf.clone(), index), None);
+            }
+        }
+    }
+
+    /// Stores a known offset under another name. Its expiry begins again.
+    fn put(
+        &mut self,
+        cx: &mut Context<'_>,
+        (name, index): (String, i32),
+        value: OffsetValue,
+        grace_ms: Option<i64>,
+    ) {
+        let value = OffsetValue {
+            commit_ms: cx.env.time.stamp(),
+            expire_ms: -1,
+            grace_ms,
+            ..value
+        };
+        cx.append(&Key::Offset(name.clone(), index), Some(value.encode()));
+        self.insert(name, index, value, None);
+    }
+
+    /// Stores the offsets again whose times change.
+    pub(super) fn correct_times(&mut self, cx: &mut Context<'_>, correction: &Correction) {
+        for (topic, partitions) in &mut self.committed {
+            for (index, value) in partitions {
+                let retention = value.chosen_retention_ms();
+                if correction.apply(&mut value.commit_ms) {
+                    value.expire_ms = retention.map_or(-1, |ms| value.commit_ms.saturating_add(ms));
+                    // A new record would supersede the pending ones.
+                    if !self.pending.contains_key(&(topic.clone(), *index)) {
+                        cx.append(&Key::Offset(topic.clone(), *index), Some(value.encode()));
+                    }
+                }
+            }
+        }
+    }
+
+    /// The offsets of `topics`, or all of them.
+    pub(super) fn fetch(
+        &self,
+        metadata: &MetadataCache,
+        topics: Option<Vec<TopicPartitions>>,
+    ) -> Vec<CommittedTopic> {
+        if let Some(topics) = topics {
+            return topics
+                .into_iter()
+                .map(|topic| self.fetch_topic(metadata, topic))
+                .collect();
+        }
+        let all = self.committed.iter().filter_map(|(name, partitions)| {
+            let id = metadata.named(name)?.id;
+            let current = partitions
+                .iter()
+                .filter(|(_, value)| value.topic_id.is_none_or(|own| own == id));
+            let partitions: Vec<_> = current
+                .map(|(index, value)| committed(*index, Some(value)))
+                .collect();
+            (!partitions.is_empty()).then(|| CommittedTopic {
+                name: name.clone(),
+                id,
+                partitions,
+            })
+        });
+        all.collect()
+    }
+
+    fn fetch_topic(&self, metadata: &MetadataCache, topic: TopicPartitions) -> CommittedTopic {
+        let stored = self.committed.get(&topic.name);
+        // An unknown topic may be one that this broker has yet to hear of: "no offset" would make its consumer skip records.
+        let current = metadata.named(&topic.name).map(|known| known.id);
+        let is_current = |value: &&OffsetValue| value.topic_id.zip(current).is_none_or(|(own, id)| own == id);
+        let find = |index: &i32| {
+            committed(
+                *index,
+                stored.and_then(|stored| stored.get(index)).filter(is_current),
+            )
+        };
+        CommittedTopic {
+            partitions: topic.partitions.iter().map(find).collect(),
+            name: topic.name,
+            id: topic.id,
+        }
+    }
+}
+
+fn committed(index: i32, value: Option<&OffsetValue>) -> CommittedPartition {
+    match value {
+        None => CommittedPartition {
+            index,
+            ..CommittedPartition::default()
+        },
+        Some(value) => CommittedPartition {
+            index,
+            offset: value.offset,
+            leader_epoch: value.leader_epoch,
+            metadata: Some(value.metadata.clone()),
+            error: 0,
+        },
+    }
+}

@@ -1,0 +1,228 @@
+//! Log start offsets of a partition's replicas.
+//!
+//! Followers learn the leader's log start from fetch responses, and report their own once it is durable. The leader
+//! needs the reports to acknowledge DeleteRecords, and to keep a replica that still has deleted records out of the ISR.
+//!
+//! A follower announces that it reports. An older follower is taken to have
+//! applied a response when it fetches again.
+
+use std::collections::BTreeMap;
+
+use ringfence_engine::formats::batch::BatchHeader;
+use ringfence_engine::formats::remote_span::RemoteSpan;
+use ringfence_engine::io::ConnId;
+use ringfence_engine::types::Offset;
+
+use super::leader::FollowerIdentity;
+
+/// A healthy follower has compared and truncated its log after fewer refused fetches.
+const STUCK_REFUSALS: u8 = 16;
+
+/// Whether a follower whose log start falls inside this batch restarts its log at the base offset. A filler batch is
+/// clipped instead, because below the leader's log start it also covers records that were deleted rather than
+/// superseded.
+pub(crate) fn is_copied_whole(header: &BatchHeader) -> bool {
+    header.count > 0 || header.producer_id >= 0
+}
+
+/// The log start that a follower last reported to its leader.
+#[derive(Debug, Default)]
+pub(crate) struct LastReport {
+    start: Offset,
+    /// The connection of the report. `None` if the leader may have dropped the report.
+    conn: Option<ConnId>,
+}
+
+impl LastReport {
+    /// Returns whether `start` must be reported on `conn`, and marks it as reported. A leader assumes 0 until it gets a
+    /// report.
+    pub(crate) fn update(&mut self, conn: ConnId, start: Offset) -> bool {
+        let is_due = start != self.start || (start > Offset(0) && self.conn != Some(conn));
+        (self.start, self.conn) = (start, Some(conn));
+        is_due
+    }
+
+    pub(crate) fn invalidate(&mut self) {
+        self.conn = None;
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct FollowerStart {
+    session: u64,
+    start: Offset,
+    /// The highest log start reported in this session.
+    highest: Offset,
+    /// For a follower that does not report: its log start once it has applied the last response.
+    implied: Offset,
+    /// Fetches in a row that did not continue the leader's log.
+    refusals: u8,
+    /// Of a tiered log: the span that it was last sent, and the start that it has reported.
+    span: Option<Box<RemoteSpan>>,
+    remote_start: Offset,
+}
+
+/// The leader's view of its followers' log start offsets.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct LogStarts {
+    /// The minimum log start for joining the ISR.
+    required: Offset,
+    followers: BTreeMap<u32, FollowerStart>,
+}
+
+impl LogStarts {
+    /// Returns the follower's entry, or `None` if the follower has since opened a newer session.
+    fn entry(&mut self, follower_id: FollowerIdentity) -> Option<&mut FollowerStart> {
+        let known = self.followers.entry(follower_id.node).or_default();
+        if follower_id.session > known.session {
+            *known = FollowerStart {
+                session: follower_id.session,
+                ..FollowerStart::default()
+            };
+        }
+        (follower_id.session == known.session).then_some(known)
+    }
+
+    pub(crate) fn reported(&mut self, follower_id: FollowerIdentity, start: Offset) {
+        if let Some(known) = self.entry(follower_id) {
+            (known.start, known.highest) = (start, known.highest.max(start));
+        }
+    }
+
+    pub(crate) fn reported_remote(&mut self, follower_id: FollowerIdentity, start: Offset) {
+        if let Some(known) = self.entry(follower_id) {
+            known.remote_start = start;
+        }
+    }
+
+    pub(crate) fn lacks_span(&self, node: u32, span: RemoteSpan) -> bool {
+        self.followers
+            .get(&node)
+            .is_none_or(|known| known.span.as_deref() != Some(&span) || known.remote_start < span.start)
+    }
+
+    pub(crate) fn sent_span(&mut self, follower_id: FollowerIdentity, span: RemoteSpan) {
+        if let Some(known) = self.entry(follower_id) {
+            known.span = Some(Box::new(span));
+        }
+    }
+
+    /// The start of a follower's tiered log, and its session.
+    pub(crate) fn remote_of(&self, node: u32) -> Option<(Offset, u64)> {
+        self.followers
+            .get(&node)
+            .map(|known| (known.remote_start, known.session))
+    }
+
+    /// Records that a follower that sends no reports was sent a response that moves its log start to `start`.
+    pub(crate) fn implied(&mut self, follower_id: FollowerIdentity, start: Offset) {
+        if let Some(known) = self.entry(follower_id) {
+            known.implied = start;
+        }
+    }
+
+    /// Records a fetch from `offset`, which confirms the implied log start.
+    pub(crate) fn fetched(&mut self, follower_id: FollowerIdentity, offset: Offset, is_valid: bool) {
+        if let Some(known) = self.entry(follower_id) {
+            known.refusals = if is_valid {
+                0
+            } else {
+                known.refusals.saturating_add(1)
+            };
+            known.start = known.start.max(std::mem::take(&mut known.implied)).min(offset);
+        }
+    }
+
+    /// Whether a follower cannot truncate its log, as with a full disk. It does not raise its start until it has.
+    pub(super) fn is_stuck(&self, node: u32) -> bool {
+        self.followers
+            .get(&node)
+            .is_some_and(|known| known.refusals >= STUCK_REFUSALS)
+    }
+
+    /// Whether the follower has fetched or reported anything in this epoch.
+    pub(super) fn knows(&self, node: u32) -> bool {
+        self.followers.contains_key(&node)
+    }
+
+    /// Records that a follower was sent batches from `base` on. If its log starts inside the first batch, it restarts
+    /// at `base`.
+    pub(crate) fn shipped(&mut self, follower_id: FollowerIdentity, base: Offset) {
+        if let Some(known) = self.entry(follower_id) {
+            known.start = known.start.min(base);
+        }
+    }
+
+    /// A lower bound on the follower's log start.
+    pub(crate) fn of(&self, node: u32) -> Offset {
+        self.followers.get(&node).map_or(Offset(0), |known| known.start)
+    }
+
+    /// The offset below which the follower has deleted its records at some point in this session. It may since have
+    /// restarted at a batch's base offset, and must then raise its start again before it joins the ISR. With a full
+    /// disk it repeats both steps indefinitely.
+    pub(crate) fn deleted_by(&self, node: u32) -> Offset {
+        let known = self.followers.get(&node);
+        known.map_or(Offset(0), |known| known.start.max(known.highest))
+    }
+
+    pub(crate) fn require(&mut self, start: Offset) {
+        self.required = start;
+    }
+
+    pub(super) fn may_join(&self, node: u32) -> bool {
+        self.of(node) >= self.required
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn session(session: u64) -> FollowerIdentity {
+        FollowerIdentity {
+            node: 2,
+            generation: 1,
+            session,
+        }
+    }
+
+    #[test]
+    fn only_the_newest_connection_counts() {
+        let mut starts = LogStarts::default();
+        starts.reported(session(1), Offset(50));
+        starts.fetched(session(2), Offset(100), true);
+        starts.reported(session(1), Offset(60));
+        assert_eq!(starts.of(2), Offset(0));
+    }
+
+    #[test]
+    fn a_follower_is_stuck_only_while_its_fetches_keep_being_refused() {
+        let mut starts = LogStarts::default();
+        for (is_valid, count, expected) in [(false, 5, false), (false, 300, true), (true, 1, false)] {
+            (0..count).for_each(|_| starts.fetched(session(1), Offset(1), is_valid));
+            assert_eq!(starts.is_stuck(2), expected);
+        }
+    }
+
+    #[test]
+    fn an_older_follower_confirms_by_fetching_again() {
+        let mut starts = LogStarts::default();
+        starts.implied(session(1), Offset(50));
+        assert_eq!(starts.of(2), Offset(0));
+        starts.fetched(session(1), Offset(100), true);
+        assert_eq!(starts.of(2), Offset(50));
+    }
+
+    #[test]
+    fn a_follower_that_restarts_at_a_batch_reports_again_before_it_joins() {
+        let mut starts = LogStarts::default();
+        starts.require(Offset(50));
+        starts.reported(session(1), Offset(50));
+        starts.shipped(session(1), Offset(40));
+        assert!(!starts.may_join(2));
+        assert_eq!(starts.deleted_by(2), Offset(50), "it holds up no deletion");
+        starts.reported(session(1), Offset(50));
+        assert!(starts.may_join(2));
+    }
+}

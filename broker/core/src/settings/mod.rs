@@ -1,0 +1,70 @@
+//! Settings of a broker and of a topic, under Kafka's names where Kafka has them.
+//!
+//! Each setting is one row with its name, type, default, parser and description: in `keys.rs` for a broker, in
+//! `topic/keys.rs` for a topic. Files, the environment, flags, DescribeConfigs, the reference and the agreement between
+//! brokers all read that row. The parser stores the value in a typed field; new fields belong in [`BrokerSettings`] or
+//! [`TopicOptions`].
+
+pub mod agreement;
+mod broker;
+pub mod compaction;
+mod config;
+mod conflicts;
+pub mod deletion;
+pub mod describe;
+mod draft;
+pub mod durability;
+mod environment;
+mod error;
+pub mod etcd;
+mod exposure;
+pub(crate) mod file;
+pub mod forecast;
+mod foreign;
+mod gaps;
+pub mod goal;
+pub mod group;
+pub mod held;
+mod inert;
+mod java_pattern;
+pub mod kept;
+mod key;
+mod keys;
+mod layer;
+mod layering;
+pub mod listeners;
+pub mod live;
+pub mod log_levels;
+pub mod memory;
+pub(crate) mod min_isr;
+pub mod oauth;
+mod parse;
+pub mod principal_rules;
+pub mod protection;
+pub mod security;
+#[cfg(test)]
+mod security_tests;
+pub mod shard_aware;
+pub(crate) mod share;
+#[cfg(test)]
+mod tests;
+pub mod tier;
+mod topic;
+pub mod units;
+
+pub use broker::{BalanceConfig, BrokerSettings, GroupConfig, TransactionConfig};
+pub use config::{ClusterConfig, Config, Cores, Limits, MetadataChoice};
+pub use draft::Draft;
+pub use environment::ENV_PREFIX;
+pub use error::ConfigError;
+pub use exposure::Exposure;
+pub use foreign::is_alias;
+pub(crate) use inert::LOG_DIRS_THROTTLE;
+pub use key::Key;
+pub use keys::KEYS;
+pub use layer::{Layer, Source};
+pub use topic::TopicOptions;
+pub(crate) use topic::TopicValues;
+pub(crate) use topic::{CHOSEN_RETENTION, Holder, Inheritance, Inherited, RECORD_LIMIT, ValueSource};
+pub use topic::{COMMIT_RULE, MAX_MESSAGE_BYTES};
+pub use topic::{Durability, TopicConfig, TopicConfigError, TopicSettings};

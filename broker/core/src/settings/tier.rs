@@ -1,0 +1,697 @@
+//! The settings of tiered storage, of a broker and of a topic.
+
+use std::fmt;
+use std::str::FromStr;
+
+use ringfence_engine::types::TopicId;
+use ringfence_protocol::native::ClusterId;
+use ringfence_protocol::topic_name::is_internal_topic;
+use serde::{Deserialize, Serialize};
+
+use super::compaction::POLICY;
+use super::live::Overrides;
+use super::{Durability, TopicConfig, TopicConfigError, TopicSettings};
+
+pub const URL: &str = "remote.storage.url";
+pub const OPTIONS: &str = "remote.storage.options";
+pub const ENABLE: &str = "remote.storage.enable";
+pub const COPY_DISABLE: &str = "remote.log.copy.disable";
+pub(super) const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
+/// Holds a [`TierState`]. Only brokers and `topics restore` set it, and it is never described.
+pub const STATE: &str = "remote.storage.state";
+/// How long the bucket keeps the objects of deleted records; of a topic, or else of the broker.
+pub const GRACE: &str = "remote.storage.delete.delay.ms";
+pub const DEFAULT_GRACE_MS: u64 = 86_400_000;
+/// Kafka's delay for local files.
+pub(super) const FILE_DELAY: &str = "file.delete.delay.ms";
+/// The settings that [`grace_ms`] reads.
+pub(crate) const GRACE_KEYS: [&str; 2] = [GRACE, FILE_DELAY];
+const SCHEMES: [&str; 4] = ["s3", "gs", "az", "file"];
+
+/// The grace period under a topic's `own` settings and its broker's. Kafka's delay can only lengthen the default.
+pub(crate) fn grace_ms<'a>(own: impl Fn(&str) -> Option<&'a str>, broker: &'a Overrides) -> u64 {
+    let number = |key: &str| {
+        let text = own(key).or_else(|| broker.get(key).map(String::as_str))?;
+        text.trim().parse::<u64>().ok()
+    };
+    number(GRACE).unwrap_or_else(|| number(FILE_DELAY).unwrap_or(0).max(DEFAULT_GRACE_MS))
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct TierConfig {
+    pub url: Option<BucketUrl>,
+    pub options: BucketOptions,
+    /// Of each shard.
+    pub(crate) memory_bytes: usize,
+    pub copy_rate: u64,
+    pub fetch_rate: u64,
+    pub(super) local_ms: LocalLimit,
+    pub(super) local_bytes: LocalLimit,
+    pub(super) grace_ms: u64,
+    pub copy: Option<CopyTag>,
+}
+
+/// A checksum of `cluster.copy.name`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyTag(pub u32);
+
+impl CopyTag {
+    pub(crate) fn of(name: &str) -> Option<CopyTag> {
+        (!name.is_empty()).then(|| CopyTag(crc32fast::hash(name.as_bytes())))
+    }
+
+    /// Turns the id on a copy's disks and in its bucket into the one that etcd, brokers and clients see, and back.
+    ///
+    /// So the brokers of a copy agree on its id without a word, and none of their files changes.
+    pub fn swap(tag: Option<CopyTag>, ClusterId(id): ClusterId) -> ClusterId {
+        let mask = tag.map_or(0, |it| it.0).to_be_bytes();
+        ClusterId(std::array::from_fn(|at| id[at] ^ mask[at % mask.len()]))
+    }
+}
+
+impl TierConfig {
+    /// A checksum of the bucket's address, without the credentials.
+    pub(crate) fn location(&self) -> u32 {
+        let mut address = self.url.as_ref().map(BucketUrl::to_string).unwrap_or_default();
+        for (name, value) in self.options.pairs().flatten() {
+            if ["endpoint", "base_url", "account_name"]
+                .iter()
+                .any(|it| name.contains(it))
+            {
+                address += value;
+            }
+        }
+        crc32fast::hash(address.as_bytes())
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct BucketUrl {
+    pub scheme: &'static str,
+    /// Empty for a directory.
+    pub bucket: String,
+    pub path: String,
+}
+
+impl BucketUrl {
+    pub(super) fn parse(text: &str) -> Result<Option<BucketUrl>, String> {
+        let url = text.split_once("://").and_then(|(scheme, rest)| {
+            let scheme = SCHEMES.into_iter().find(|it| *it == scheme)?;
+            let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
+            let is_valid = match scheme {
+                "file" => bucket.is_empty() && !path.is_empty(),
+                _ => !bucket.is_empty() && !rest.contains(['@', ':', '?']),
+            };
+            is_valid.then(|| BucketUrl {
+                scheme,
+                bucket: bucket.to_owned(),
+                path: path.to_owned(),
+            })
+        });
+        match url.is_some() || text.is_empty() {
+            true => Ok(url),
+            false => Err(format!(
+                "expected s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///DIRECTORY; an endpoint and credentials belong in {OPTIONS}"
+            )),
+        }
+    }
+}
+
+impl fmt::Display for BucketUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}/{}", self.scheme, self.bucket, self.path)
+    }
+}
+
+/// They may hold credentials, and so are never printed.
+#[derive(Clone, Default)]
+pub struct BucketOptions(pub(super) String);
+
+impl BucketOptions {
+    /// `None` stands for an item that is not `NAME=VALUE`.
+    pub fn pairs(&self) -> impl Iterator<Item = Option<(&str, &str)>> {
+        ringfence_protocol::connection::security::list(&self.0).map(|item| item.split_once('='))
+    }
+}
+
+impl fmt::Debug for BucketOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(hidden)")
+    }
+}
+
+/// `local.retention.ms` or `local.retention.bytes`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum LocalLimit {
+    #[default]
+    AsTotal,
+    Unlimited,
+    Most(u64),
+}
+
+impl LocalLimit {
+    pub(super) fn parse(text: &str) -> Result<LocalLimit, String> {
+        match i64::from_str(text) {
+            Ok(-2) => Ok(LocalLimit::AsTotal),
+            Ok(-1) => Ok(LocalLimit::Unlimited),
+            Ok(most @ 0..) => Ok(LocalLimit::Most(most.unsigned_abs())),
+            _ => Err(
+                "expected a number of at least 0, -1 for unlimited, or -2 for the total retention".to_owned(),
+            ),
+        }
+    }
+
+    fn within(self, default: LocalLimit, total: Option<u64>) -> Option<u64> {
+        match (self, default) {
+            (LocalLimit::Most(most), _) | (LocalLimit::AsTotal, LocalLimit::Most(most)) => {
+                Some(most.min(total.unwrap_or(most)))
+            }
+            _ => total,
+        }
+    }
+}
+
+/// A topic's own settings.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TierOptions {
+    pub is_enabled: bool,
+    pub is_copy_disabled: bool,
+    pub(super) deletes_on_disable: bool,
+    pub(super) grace_ms: u64,
+    pub(super) local_ms: LocalLimit,
+    pub(super) local_bytes: LocalLimit,
+}
+
+/// Limits by age and by size; `None` is unlimited.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Retention {
+    pub ms: Option<u64>,
+    pub bytes: Option<u64>,
+}
+
+/// A bucket's identity, which its copies share. It is the random id of the first topic that was tiered in it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BucketId(pub(crate) TopicId);
+
+impl BucketId {
+    pub(crate) fn parse(text: &str) -> Option<BucketId> {
+        TopicId::parse(text).map(BucketId)
+    }
+}
+
+impl fmt::Display for BucketId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// One request to delete a tiered topic. A report for an earlier one does not count, because the topic has taken records since.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClosingId {
+    pub(crate) term: u64,
+    pub(crate) count: u64,
+}
+
+/// What the metadata knows about a topic's place in the bucket.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TierState {
+    /// How often tiering was disabled. The objects of earlier generations are deleted.
+    pub generation: u32,
+    /// The bucket has this generation's descriptor, so a bucket without it is the wrong one. Uploads wait for that.
+    pub is_created: bool,
+    /// The id of a topic that came from the bucket, and a leader epoch above all that it had before.
+    pub restored: Option<(TopicId, u32)>,
+    /// It follows the second `@` in the text, where 0.4.0 does not look.
+    pub bucket: Option<BucketId>,
+    /// The highest revision of the settings that the descriptor may have. It follows the third `@`, where 0.5.0 does not look.
+    pub revision: Option<u32>,
+    /// The own settings of a restored topic that only stand in for its former cluster's defaults. It follows the fourth `@`.
+    pub stand_ins: Limits,
+}
+
+/// Some of the settings that decide what a tiered topic keeps, with a bit for each.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Limits(u8);
+
+impl Limits {
+    const KEYS: [&str; 3] = ["retention.ms", "retention.bytes", POLICY];
+
+    pub fn such_that(has: impl Fn(&str) -> bool) -> Limits {
+        Limits(
+            (0..)
+                .zip(Limits::KEYS)
+                .filter(|(_, key)| has(key))
+                .map(|(bit, _)| 1 << bit)
+                .sum(),
+        )
+    }
+
+    pub(crate) fn keys(self) -> impl Iterator<Item = &'static str> {
+        (0..)
+            .zip(Limits::KEYS)
+            .filter(move |(bit, _)| self.0 & 1 << bit != 0)
+            .map(|(_, key)| key)
+    }
+
+    pub(crate) fn has(self, key: &str) -> bool {
+        self.keys().any(|it| it == key)
+    }
+}
+
+impl TierState {
+    pub(super) fn parse(text: &str) -> Option<TierState> {
+        let mut fields = text.split('@').next()?.split(':');
+        let state = TierState {
+            bucket: text.split('@').nth(2).and_then(BucketId::parse),
+            revision: text.split('@').nth(3).and_then(|it| it.parse().ok()),
+            stand_ins: Limits(text.split('@').nth(4).and_then(|it| it.parse().ok()).unwrap_or(0)),
+            generation: fields.next()?.parse::<u16>().ok()?.into(),
+            is_created: fields.next()?.parse().ok()?,
+            restored: match fields.next() {
+                Some(id) => Some((
+                    TopicId::parse(id)?,
+                    fields.next()?.parse().ok().filter(|epoch| *epoch < 3 << 29)?,
+                )),
+                None => None,
+            },
+        };
+        fields.next().is_none().then_some(state)
+    }
+
+    /// The value by which a leader reports the descriptor. The id keeps a late report from another topic of the same name.
+    pub(crate) fn report(self, id: TopicId) -> String {
+        let known = TierState {
+            is_created: true,
+            bucket: None,
+            revision: None,
+            stand_ins: Limits::default(),
+            ..self
+        };
+        format!("{known}@{id}{}", self.suffix())
+    }
+
+    /// The fields that earlier releases ignore.
+    fn suffix(self) -> String {
+        let fields = [
+            self.bucket.map(|it| it.to_string()),
+            self.revision.map(|it| it.to_string()),
+            (self.stand_ins.0 != 0).then(|| self.stand_ins.0.to_string()),
+        ];
+        let text = format!("@{}", fields.map(Option::unwrap_or_default).join("@"));
+        text.trim_end_matches('@').to_owned()
+    }
+
+    /// A report only adds to what is known. Returns whether it counts, which means that the topic is tiered.
+    ///
+    /// The end of tiering raises the generation. So a report for one that has not begun here shows that the metadata is from a backup.
+    fn apply_report(&mut self, id: TopicId, text: &str) -> bool {
+        let is_own = text.split('@').nth(1).and_then(TopicId::parse) == Some(id);
+        let Some(report) = TierState::parse(text).filter(|it| is_own && it.generation >= self.generation)
+        else {
+            return false;
+        };
+        if report.generation > self.generation {
+            self.begin_generation(report.generation);
+        }
+        self.is_created |= report.is_created;
+        self.bucket = self.bucket.or(report.bucket);
+        self.revision = self.revision.max(report.revision);
+        self.restored = self
+            .restored
+            .max(report.restored.filter(|(topic, _)| *topic == id));
+        true
+    }
+
+    fn begin_generation(&mut self, generation: u32) {
+        *self = TierState {
+            generation,
+            restored: self.restored,
+            ..TierState::default()
+        };
+    }
+
+    pub(crate) fn first_epoch(self) -> u32 {
+        self.restored.map_or(0, |(_, epoch)| epoch)
+    }
+}
+
+impl fmt::Display for TierState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.generation, self.is_created)?;
+        self.restored
+            .map_or(Ok(()), |(id, epoch)| write!(f, ":{id}:{epoch}"))?;
+        match self.suffix().as_str() {
+            "" => Ok(()),
+            suffix => write!(f, "@{suffix}"),
+        }
+    }
+}
+
+fn refused(key: &str, value: impl ToString, reason: &str) -> Result<(), TopicConfigError> {
+    Err(TopicConfigError::BadValue {
+        key: key.to_owned(),
+        value: value.to_string(),
+        reason: reason.to_owned(),
+    })
+}
+
+impl TopicConfig {
+    pub fn tier(&self) -> &TierOptions {
+        &self.options().tier
+    }
+
+    pub fn tier_state(&self) -> TierState {
+        self.overrides()
+            .find(|(key, _)| *key == STATE)
+            .and_then(|(_, text)| TierState::parse(text))
+            .unwrap_or_default()
+    }
+
+    /// Whether a release without [`GRACE`] would discard these settings.
+    pub(crate) fn has_own_grace(&self) -> bool {
+        self.is_chosen(GRACE)
+    }
+
+    /// Whether the bucket may hold records that the brokers lack.
+    pub fn is_tiered(&self) -> bool {
+        self.tier().is_enabled && self.tier_state().is_created
+    }
+
+    /// Whether a release without tiered storage would misread these settings.
+    pub(crate) fn needs_tiering(&self) -> bool {
+        let tier = self.tier();
+        tier.is_enabled
+            || self.is_chosen(STATE)
+            || [tier.local_ms, tier.local_bytes] != [LocalLimit::AsTotal; 2]
+    }
+
+    pub(crate) fn local_retention(&self, total: Retention, broker: &TierConfig) -> Retention {
+        Retention {
+            ms: self.tier().local_ms.within(broker.local_ms, total.ms),
+            bytes: self.tier().local_bytes.within(broker.local_bytes, total.bytes),
+        }
+    }
+
+    /// Checks a change from `before`, and derives the state. A request can only carry a report, because
+    /// AlterConfigs removes every setting that it does not name.
+    fn follow_tier_change(&mut self, id: TopicId, before: &TopicConfig) -> Result<(), TopicConfigError> {
+        let (mut state, left) = (before.tier_state(), self.tier_state().stand_ins);
+        state.stand_ins.0 &= left.0;
+        let report = self.overrides().find(|(key, _)| *key == STATE);
+        if report.is_some_and(|(_, it)| state.apply_report(id, it)) && !before.tier().is_enabled {
+            self.set(ENABLE, "true")?;
+        }
+        if before.tier().is_enabled && !self.tier().is_enabled {
+            if !self.tier().deletes_on_disable {
+                return refused(
+                    ENABLE,
+                    false,
+                    "this deletes the records in the bucket; confirm it with remote.log.delete.on.disable=true, or only stop uploads with remote.log.copy.disable=true",
+                );
+            }
+            state.begin_generation(state.generation + 1);
+        }
+        match state == TierState::default() {
+            true => self.unset(STATE).map(drop),
+            false => self.set(STATE, &state.to_string()),
+        }
+    }
+
+    /// An operator has set or removed a setting, so it no longer stands in for a default.
+    pub(super) fn end_stand_in(&mut self, key: &str) -> Result<(), TopicConfigError> {
+        let mut state = self.tier_state();
+        if !state.stand_ins.has(key) {
+            return Ok(());
+        }
+        state.stand_ins = Limits::such_that(|it| it != key && state.stand_ins.has(it));
+        self.set(STATE, &state.to_string())
+    }
+
+    /// The stand-ins for which this broker has a default that keeps as much.
+    pub(crate) fn needless_stand_ins(&self, broker: TierSupport) -> Limits {
+        let stand_ins = self.tier_state().stand_ins;
+        let keeps = |key: &str, default: Option<u64>| {
+            let own = self.chosen(key).and_then(|it| it.parse::<i64>().ok());
+            // -1 is unlimited.
+            own.map(i64::cast_unsigned) <= Some(default.unwrap_or(u64::MAX))
+        };
+        Limits::such_that(|key| match key {
+            _ if !stand_ins.has(key) || !broker.has_url => false,
+            POLICY => !broker.compacts_by_default,
+            "retention.ms" => keeps(key, broker.retention.ms),
+            _ => keeps(key, broker.retention.bytes),
+        })
+    }
+
+    fn drop_needless_stand_ins(&mut self, broker: TierSupport) -> Result<(), TopicConfigError> {
+        for key in self.needless_stand_ins(broker).keys() {
+            self.unset(key)?;
+            self.end_stand_in(key)?;
+        }
+        Ok(())
+    }
+
+    /// Checks a new topic. Returns its id if it comes from the bucket.
+    pub(crate) fn begin_tier(
+        &mut self,
+        name: &str,
+        settings: &TopicSettings,
+        broker: TierSupport,
+    ) -> Result<Option<TopicId>, TopicConfigError> {
+        self.check_tier(name, settings, Some(broker))?;
+        match self.tier_state().restored.filter(|_| self.is_tiered()) {
+            Some((id, _)) => self.drop_needless_stand_ins(broker).map(|()| Some(id)),
+            None => self.unset(STATE).map(|_| None),
+        }
+    }
+
+    /// Checks a changed topic, and derives its state.
+    pub(crate) fn change_tier(
+        &mut self,
+        (id, name): (TopicId, &str),
+        before: &TopicConfig,
+        settings: &TopicSettings,
+        broker: TierSupport,
+    ) -> Result<(), TopicConfigError> {
+        self.follow_tier_change(id, before)?;
+        self.drop_needless_stand_ins(broker)?;
+        self.check_tier(name, settings, (!before.tier().is_enabled).then_some(broker))
+    }
+
+    /// `broker` is the broker that decides, unless the topic is tiered already.
+    fn check_tier(
+        &self,
+        name: &str,
+        settings: &TopicSettings,
+        broker: Option<TierSupport>,
+    ) -> Result<(), TopicConfigError> {
+        let tier = self.tier();
+        let reason = match broker {
+            _ if !tier.is_enabled => return Ok(()),
+            Some(it) if !it.has_url => {
+                "the brokers have no bucket; set remote.storage.url on all of them, and restart them"
+            }
+            _ if is_internal_topic(name) => "internal topics cannot be tiered",
+            _ if self.compacts_by_choice()
+                || broker.is_some_and(|it| it.compacts_by_default && !self.is_chosen(POLICY)) =>
+            {
+                "compacted topics cannot be tiered; set cleanup.policy=delete"
+            }
+            _ if settings.durability == Durability::Memory => {
+                "a topic with durability=memory cannot be tiered; set durability=sync"
+            }
+            _ => return tier.check_limits(settings),
+        };
+        refused(ENABLE, true, reason)
+    }
+}
+
+/// What a broker's settings mean for a topic that asks for tiering.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct TierSupport {
+    has_url: bool,
+    compacts_by_default: bool,
+    /// That of its cluster keeps at least as much.
+    retention: Retention,
+}
+
+impl TierSupport {
+    pub(crate) fn of(settings: &super::BrokerSettings) -> TierSupport {
+        TierSupport {
+            has_url: settings.tier.url.is_some(),
+            compacts_by_default: TopicConfig::default().cleanup(&settings.topic.options).compacts,
+            retention: Retention {
+                ms: settings.topic.settings.retention_ms,
+                bytes: settings.topic.settings.retention_bytes,
+            },
+        }
+    }
+}
+
+impl TierOptions {
+    fn check_limits(&self, settings: &TopicSettings) -> Result<(), TopicConfigError> {
+        for (key, local, total) in [
+            ("retention.ms", self.local_ms, settings.retention_ms),
+            ("retention.bytes", self.local_bytes, settings.retention_bytes),
+        ] {
+            let (value, total) = match (local, total) {
+                (LocalLimit::Most(most), Some(total)) if most > total => (most.cast_signed(), total),
+                (LocalLimit::Unlimited, Some(total)) => (-1, total),
+                _ => continue,
+            };
+            return refused(
+                &format!("local.{key}"),
+                value,
+                &format!("expected at most {key}, which is {total}"),
+            );
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_request_loses_or_forges_the_state() {
+        const RECORDED: &str = "2:true@@02020202020202020202020202020202";
+        let config = |pairs: &[(&str, &str)]| TopicConfig::new(pairs.iter().copied()).unwrap();
+        let (on, deletes) = ((ENABLE, "true"), ("remote.log.delete.on.disable", "true"));
+        for (before, after, expected) in [
+            (
+                "2:false",
+                &[on, (STATE, "2:true@00000000000000000000000000000000")][..],
+                Some("2:true"),
+            ),
+            (
+                "2:false",
+                &[on, (STATE, "2:true@01010101010101010101010101010101")],
+                Some("2:false"),
+            ),
+            ("2:true", &[on, (STATE, "9:true")], Some("2:true")),
+            ("2:true", &[on], Some("2:true")),
+            (
+                "2:true",
+                &[
+                    on,
+                    (
+                        STATE,
+                        "2:true@00000000000000000000000000000000@02020202020202020202020202020202",
+                    ),
+                ],
+                Some(RECORDED),
+            ),
+            (
+                RECORDED,
+                &[
+                    on,
+                    (
+                        STATE,
+                        "2:true@00000000000000000000000000000000@03030303030303030303030303030303",
+                    ),
+                ],
+                Some(RECORDED),
+            ),
+            (RECORDED, &[deletes], Some("3:false")),
+            ("2:true", &[], None),
+            ("2:true", &[deletes], Some("3:false")),
+        ] {
+            let mut after = config(after);
+            let state = after
+                .follow_tier_change(TopicId::default(), &config(&[on, (STATE, before)]))
+                .map(|()| after.tier_state().to_string());
+            assert_eq!(state.ok().as_deref(), expected);
+        }
+    }
+
+    #[test]
+    fn a_report_brings_back_tiering_that_a_backup_lacks_but_none_that_has_ended() {
+        let id = TopicId::default();
+        for (is_enabled, before, report, expected) in [
+            ("false", "0:false", "0:true@ID@@0", (true, "0:true@@@0")),
+            ("true", "0:true@@ID@7", "1:true@ID@@0", (true, "1:true@@@0")),
+            ("true", "0:true@@ID@7", "0:true@ID@@3", (true, "0:true@@ID@7")),
+            ("true", "0:true@@ID@7", "0:true@ID@@8", (true, "0:true@@ID@8")),
+            ("false", "1:false", "0:true@ID@@0", (false, "1:false")),
+        ] {
+            let with_id = |text: &str| text.replace("ID", &id.to_string());
+            let config = |state| TopicConfig::new([(ENABLE, is_enabled), (STATE, &*with_id(state))]).unwrap();
+            let mut after = config(report);
+            after.follow_tier_change(id, &config(before)).unwrap();
+            assert_eq!(
+                (after.is_tiered(), after.tier_state().to_string()),
+                (expected.0, with_id(expected.1))
+            );
+        }
+    }
+
+    #[test]
+    fn a_stand_in_yields_to_a_default_that_keeps_as_much_unless_it_was_chosen_since() {
+        const KEY: &str = "retention.ms";
+        let state = TierState {
+            is_created: true,
+            stand_ins: Limits::such_that(|it| it == KEY),
+            ..TierState::default()
+        };
+        let before = TopicConfig::new([(ENABLE, "true"), (KEY, "30"), (STATE, &*state.to_string())]).unwrap();
+        for (default_ms, change, expected) in [
+            (Some(29), ("segment.ms", "5"), Some("30")),
+            (Some(30), ("segment.ms", "5"), None),
+            (None, (STATE, &*state.report(TopicId::default())), None),
+            (None, (KEY, "30"), Some("30")),
+        ] {
+            let broker = TierSupport {
+                has_url: true,
+                compacts_by_default: false,
+                retention: Retention {
+                    ms: default_ms,
+                    bytes: None,
+                },
+            };
+            let (mut after, topic) = (before.clone(), (TopicId::default(), "t"));
+            after.alter([change], []).unwrap();
+            after
+                .change_tier(topic, &before, &TopicSettings::default(), broker)
+                .unwrap();
+            assert_eq!(after.chosen(KEY), expected, "{default_ms:?} and {change:?}");
+            assert_eq!(after.tier_state().stand_ins.has(KEY), default_ms == Some(29));
+        }
+    }
+
+    #[test]
+    fn only_its_own_setting_shortens_the_grace_period() {
+        const DAY: u64 = DEFAULT_GRACE_MS;
+        for (of_topic, of_broker, expected) in [
+            (None, None, DAY),
+            (Some((FILE_DELAY, 0)), None, DAY),
+            (None, Some((FILE_DELAY, 60_000)), DAY),
+            (None, Some((FILE_DELAY, 7 * DAY)), 7 * DAY),
+            (Some((FILE_DELAY, 7 * DAY)), Some((GRACE, 5)), 5),
+            (Some((FILE_DELAY, 0)), Some((GRACE, 2 * DAY)), 2 * DAY),
+            (Some((GRACE, 0)), Some((GRACE, 2 * DAY)), 0),
+        ] {
+            let [own, broker] = [of_topic, of_broker]
+                .map(|it| Overrides::from_iter(it.map(|(key, ms)| (key.to_owned(), ms.to_string()))));
+            let found = grace_ms(|key| own.get(key).map(String::as_str), &broker);
+            assert_eq!(found, expected, "{own:?} over {broker:?}");
+        }
+    }
+
+    #[test]
+    fn a_url_names_a_bucket_or_an_absolute_directory() {
+        for url in ["s3://b/p/q", "gs://b/", "az://c/p", "file:///mnt/a b"] {
+            assert_eq!(BucketUrl::parse(url).unwrap().unwrap().to_string(), url);
+        }
+        for url in [
+            "b",
+            "http://b",
+            "s3://",
+            "s3://key:secret@b",
+            "file://relative",
+            "file:///",
+        ] {
+            assert!(BucketUrl::parse(url).is_err(), "{url}");
+        }
+    }
+}

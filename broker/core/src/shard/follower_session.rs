@@ -1,0 +1,348 @@
+//! The leader's side of replication: one fetch session per follower connection.
+//!
+//! A partition's fetch stays parked in the session until there is something to report: records, a new high watermark or
+//! log start, or an error. Each request registers more partitions and allows one response. At the end of a loop turn
+//! the oldest pending request gets the partitions that are ready, and no others. Idle partitions therefore cost
+//! nothing, and no partition waits for another's read.
+//!
+//! A response ends a fetch. Most fetches stay open instead: their parts are pushed, within the session's
+//! [`Window`], so that no record waits for a request. The last part is sent when the leader needs a new fetch from that follower.
+//!
+//! A fetch counts as follower progress only after the divergence check. If the check needs old epochs, the fetch waits
+//! until the store has read them and is then checked again.
+//!
+//! Replicas outside the ISR are throttled. Their backlog has a window of its own, or else at most half of a response.
+
+mod capacity;
+mod catch_up;
+mod parked;
+mod session;
+mod sessions;
+mod shipment;
+mod unclean_copies;
+mod window;
+
+use std::collections::BTreeSet;
+
+use ringfence_engine::error::ReadError;
+use ringfence_engine::io::ConnId;
+use ringfence_engine::store::{ReadBytes, Store};
+use ringfence_engine::types::{Now, PartitionId};
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::catch_up::CatchUpCredit;
+use ringfence_protocol::native::push::Registration;
+use ringfence_protocol::native::{Ack, FetchPartition};
+use ringfence_protocol::ordered::Tree;
+
+use super::fetcher::FETCHES_PER_LAG;
+use super::parking::{Need, Request};
+use super::partitions::Partitions;
+use super::{RunState, Shard, StoreCall};
+use crate::event::Outbox;
+use crate::metadata_cache::MetadataCache;
+use crate::replica::leader::FollowerIdentity;
+use crate::stats::ShardStats;
+use crate::table::Table;
+use crate::wire::replication::{Capability, FollowerAck};
+use window::Window;
+
+pub(super) use sessions::{FollowerRead, FollowerSessions};
+
+/// A follower's fetch request that has no response yet.
+#[derive(Debug)]
+pub(super) struct PendingRequest {
+    /// The frontend's call id, on this shard.
+    pub(super) call: u64,
+    pub(super) registration: Registration,
+    /// Monotonic time at which the response is sent even if it is empty.
+    pub(super) deadline: u64,
+    /// Approximate size limit of the response.
+    pub(super) max_bytes: usize,
+}
+
+/// What the sessions borrow from their shard.
+struct Context<'a> {
+    now: Now,
+    is_stopping: bool,
+    store: &'a mut Store,
+    store_calls: &'a mut Table<StoreCall>,
+    partitions: &'a mut Partitions,
+    metadata: &'a MetadataCache,
+    stats: &'a ShardStats,
+    out: &'a mut Outbox,
+}
+
+/// One shard's share of a node's rate. A rate of 0 (unlimited) stays 0.
+pub(super) fn share_of(rate: u64, shards: u16) -> u64 {
+    rate.div_ceil(u64::from(shards.max(1)))
+}
+
+impl Shard {
+    #[inline]
+    fn with_followers<T>(
+        &mut self,
+        now: Now,
+        out: &mut Outbox,
+        call: impl FnOnce(&mut FollowerSessions, &mut Context<'_>) -> T,
+    ) -> T {
+        let mut cx = Context {
+            now,
+            is_stopping: self.run_state != RunState::Running,
+            store: &mut self.store,
+            store_calls: &mut self.store_calls,
+            partitions: &mut self.partitions,
+            metadata: &self.metadata,
+            stats: &self.stats,
+            out,
+        };
+        call(&mut self.follower_sessions, &mut cx)
+    }
+
+    /// Handles a follower's fetch request.
+    pub(super) fn on_follower_fetch(
+        &mut self,
+        now: Now,
+        follower_id: FollowerIdentity,
+        mut pending: PendingRequest,
+        requested: &[FetchPartition],
+        out: &mut Outbox,
+    ) {
+        // The follower derived its wait from its own `replica.lag.time.max.ms`, but the leader's value decides ISR
+        // membership.
+        pending.deadline = pending
+            .deadline
+            .min(now.after_ms(self.limits.replica_lag_ms / FETCHES_PER_LAG));
+        let registration = Some(pending.registration);
+        self.follower_sessions.on_request(now, follower_id, pending);
+        for requested in requested {
+            let (session, need) = (follower_id.session, Need::Read(requested.epoch));
+            if self.must_park(now, requested.partition, need) {
+                let request = Request::FollowerFetch {
+                    session,
+                    requested: requested.clone(),
+                    registration,
+                };
+                self.parking.park(requested.partition, need, request);
+            } else {
+                self.register_fetch(now, session, requested, registration, out);
+            }
+        }
+    }
+
+    pub(super) fn on_catch_up_credit(
+        &mut self,
+        now: Now,
+        follower_id: FollowerIdentity,
+        conn: ConnId,
+        credit: CatchUpCredit,
+    ) {
+        let window = || Window::for_catch_up(conn, credit.window, &self.limits);
+        self.follower_sessions
+            .on_catch_up_credit(now, follower_id.session, credit.returned, window);
+    }
+
+    /// Handles a `FetchAck`: the follower's progress, credit or announcements.
+    pub(super) fn on_acks(
+        &mut self,
+        now: Now,
+        follower_id: FollowerIdentity,
+        conn: ConnId,
+        acks: &[Ack],
+        out: &mut Outbox,
+    ) {
+        if let Some(capability) = Capability::of(acks) {
+            return self.follower_sessions.on_announcement(follower_id, capability);
+        }
+        for ack in acks {
+            match FollowerAck::of(ack) {
+                FollowerAck::Window(bytes) => self
+                    .follower_sessions
+                    .on_window(follower_id, Window::new(conn, bytes, &self.limits)),
+                FollowerAck::Credit(bytes) => {
+                    self.follower_sessions.on_credit(now, follower_id.session, bytes);
+                }
+                report => match self.parking.need_of_session(ack.partition, follower_id.session) {
+                    Some(need) => {
+                        self.parking
+                            .park(ack.partition, need, Request::FollowerAck(follower_id, report));
+                    }
+                    None => self.on_partition_ack(now, follower_id, ack.partition, report, out),
+                },
+            }
+        }
+    }
+
+    #[inline]
+    pub(super) fn on_partition_ack(
+        &mut self,
+        now: Now,
+        follower_id: FollowerIdentity,
+        id: PartitionId,
+        ack: FollowerAck,
+        out: &mut Outbox,
+    ) {
+        let Some(state) = self.partitions.get_mut(&id) else {
+            return;
+        };
+        let slot = state.slot();
+        let Some(leader) = state.leader_mut() else { return };
+        if leader.awaits_confirmation() {
+            self.follower_sessions.wake(slot);
+        }
+        let has_advanced = match ack {
+            FollowerAck::Synced { epoch, end } => leader.acked(now.mono, follower_id, epoch, end),
+            FollowerAck::Appended(end) => leader.appended(now.mono, follower_id, end),
+            FollowerAck::LogStart(start) => {
+                leader.log_starts.reported(follower_id, start);
+                self.follower_sessions
+                    .on_starts_reported((follower_id.session, slot));
+                return self.wake_deletions(now, id, out);
+            }
+            FollowerAck::RemoteStart(start) => {
+                leader.log_starts.reported_remote(follower_id, start);
+                return self.wake_deletions(now, id, out);
+            }
+            FollowerAck::Dropped(registration) => {
+                leader.dropped(follower_id);
+                return self
+                    .follower_sessions
+                    .on_dropped((follower_id.session, slot), registration);
+            }
+            FollowerAck::Window(_) | FollowerAck::Credit(_) => false,
+        };
+        let may_end_quorum = leader.has_quorum_to_end();
+        if has_advanced {
+            self.complete_parked(now, slot, true, out);
+        }
+        if may_end_quorum {
+            self.check_isr(now, id, out);
+        }
+    }
+
+    #[inline]
+    pub(super) fn register_fetch(
+        &mut self,
+        now: Now,
+        session: u64,
+        requested: &FetchPartition,
+        registration: Option<Registration>,
+        out: &mut Outbox,
+    ) {
+        if let Some(slot) = self.with_followers(now, out, |sessions, cx| {
+            sessions.register(cx, session, requested, registration)
+        }) {
+            self.complete_parked(now, slot, true, out);
+        }
+    }
+
+    /// Resumes a fetch after the store has read, or failed to read, the epochs for its divergence check.
+    pub(super) fn on_follower_epochs_read(
+        &mut self,
+        now: Now,
+        token: u64,
+        session: u64,
+        requested: &FetchPartition,
+        result: Result<(), WireError>,
+        out: &mut Outbox,
+    ) {
+        if self
+            .follower_sessions
+            .on_epochs_read(session, token, requested, result)
+        {
+            // A follower at such an old epoch has to fetch again anyway.
+            self.register_fetch(now, session, requested, None, out);
+        }
+    }
+
+    /// Applies the controller's throttle rate for moves. With 0 the node's configured rate applies.
+    pub(super) fn throttle(&mut self, granted: u64) {
+        self.metadata.set_throttle(granted);
+        let rate = if granted > 0 {
+            granted
+        } else {
+            self.limits.catch_up_rate
+        };
+        let shards = if rate > 0 { self.throttled_shards() } else { 1 };
+        self.follower_sessions.set_rate(share_of(rate, shards));
+    }
+
+    /// Divides the node's rate again, because other shards may have started or finished serving catch-up reads.
+    pub(super) fn review_throttle(&mut self) {
+        self.throttle(self.metadata.throttle());
+    }
+
+    /// Counts this shard and the others that lead a partition with a throttled replica. All shards have the
+    /// same metadata, so they agree.
+    fn throttled_shards(&self) -> u16 {
+        let mut shards = BTreeSet::from_items([self.id]);
+        for topic in self.metadata.topics() {
+            for (index, record) in (0..).zip(&topic.partitions) {
+                let is_limited = |node: &u32| self.metadata.throttle() == 0 || record.adding.contains(node);
+                let catches_up = |node: &u32| {
+                    is_limited(node)
+                        && !record.isr.contains(node)
+                        && self.metadata.is_replica_online(
+                            *node,
+                            PartitionId {
+                                topic: topic.id,
+                                index,
+                            },
+                        )
+                };
+                if record.leader == Some(self.metadata.node().node.0)
+                    && record.replicas.iter().any(catches_up)
+                {
+                    shards.insert(
+                        PartitionId {
+                            topic: topic.id,
+                            index,
+                        }
+                        .shard(self.metadata.node().shards),
+                    );
+                }
+            }
+        }
+        shards.len() as u16
+    }
+
+    /// Reads for followers and sends the responses and pushes that are due. Called at the end of each loop turn.
+    #[inline]
+    pub(super) fn pump_follower_sessions(&mut self, now: Now, out: &mut Outbox) {
+        let mut has_work = !self.follower_sessions.is_empty();
+        while has_work {
+            self.with_followers(now, out, FollowerSessions::check_due);
+            if !out.disk.events.is_empty() {
+                self.pump(now, out);
+            }
+            let mut has_responded = false;
+            while let Some((call, parts)) = self.with_followers(now, out, FollowerSessions::next_response) {
+                self.with_frontend(now, out, |frontend, cx| {
+                    frontend.respond_to_follower(cx, call, parts);
+                });
+                has_responded = true;
+            }
+            while let Some((conn, frame)) = self.with_followers(now, out, FollowerSessions::next_push) {
+                self.with_frontend(now, out, |frontend, cx| {
+                    frontend.push_to_follower(cx, conn, frame);
+                });
+            }
+            has_work = self.follower_sessions.has_woken();
+            if has_responded {
+                // A response can unblock the next request on its connection.
+                self.pump(now, out);
+                has_work = true;
+            }
+        }
+    }
+
+    pub(super) fn on_follower_read(
+        &mut self,
+        now: Now,
+        token: u64,
+        read: FollowerRead,
+        result: Result<ReadBytes, ReadError>,
+        out: &mut Outbox,
+    ) {
+        self.with_followers(now, out, |sessions, cx| sessions.on_read(cx, token, read, result));
+    }
+}

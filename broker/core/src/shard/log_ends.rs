@@ -1,0 +1,133 @@
+//! Reports log ends to the controller, for an election by log comparison.
+
+use ringfence_engine::formats::epochs::EpochOf;
+use ringfence_engine::store::{Store, Unread};
+use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
+
+use super::epochs::EpochLookupWaiter;
+use super::partition::{Partition, Role};
+use super::{Shard, StoreCall};
+use crate::command::ShardEvent;
+use crate::drives::ShardKind;
+use crate::event::Outbox;
+use crate::metadata::records::PartitionRecord;
+use crate::wire::{LogPosition, LogReport, LogRequest};
+
+/// Ends of earlier epochs in one heartbeat, over all partitions: well within the control port's frame limit.
+const MAX_EPOCH_ENDS: usize = 100_000;
+
+/// The log start, the ends of up to `depth` epochs before `last_epoch`, and the log end.
+///
+/// `None` while the log has unsynced changes, which could be lost before the election ends; the controller asks again.
+fn positions(
+    store: &Store,
+    id: PartitionId,
+    last_epoch: Option<LeaderEpoch>,
+    depth: usize,
+    deferred_start: Offset,
+) -> Option<Vec<LogPosition>> {
+    let view = store.view(id).filter(|view| {
+        view.durable_end >= view.log_end && store.durable_log_start(id) >= Some(view.log_start)
+    })?;
+    let start = view.log_start.max(deferred_start);
+    let previous = |(epoch, _): &LogPosition| {
+        let before = LeaderEpoch((*epoch)?.0.checked_sub(1)?);
+        let (epoch, end) = store.end_offset_for(id, before).ok()??;
+        (end > start).then_some((Some(epoch), end))
+    };
+    let ends = std::iter::successors(Some((last_epoch, view.log_end)), previous);
+    let mut positions = Vec::from_iter(ends.take(depth + 1).chain([(None, start)]));
+    positions.reverse();
+    Some(positions)
+}
+
+impl Shard {
+    pub(super) fn on_log_ends_request(&mut self, now: Now, requests: &[LogRequest], out: &mut Outbox) {
+        if self.kind != ShardKind::Owner {
+            return;
+        }
+        for (id, start) in requests.iter().filter_map(|it| Some((it.partition, it.start?))) {
+            self.adopt_start(now, id, start, out);
+        }
+        self.report_log_ends(now, &Vec::from_iter(requests.iter().map(|it| it.partition)), out);
+    }
+
+    /// Raises the log start of a replica that is about to be elected. Another replica has that start, so all below it is committed.
+    fn adopt_start(&mut self, now: Now, id: PartitionId, start: Offset, out: &mut Outbox) {
+        let follower = self
+            .partitions
+            .get(&id)
+            .filter(|state| state.role() == Role::Following)
+            .and_then(Partition::follower);
+        if follower.is_some_and(|follower| follower.leader().is_none())
+            && self.store.view(id).is_some_and(|view| view.log_start < start)
+        {
+            self.store.set_high_watermark(id, start);
+            // Only its manifest can tell the next leader which of these records are deleted, and which are in the bucket.
+            if let Some(state) = self.partitions.get_mut(&id).filter(|it| it.is_tiered())
+                && self.store.view(id).is_some_and(|view| start <= view.log_end)
+            {
+                state.tier.deferred_start = start;
+                return;
+            }
+            let token = self.store_calls.insert(StoreCall::AdoptStart);
+            self.store.set_log_start(now, token, id, start, &mut out.disk);
+        }
+    }
+
+    /// Reports the replicas' log ends and epochs to the controller, for an election by log comparison.
+    pub(super) fn report_log_ends(&mut self, now: Now, partitions: &[PartitionId], out: &mut Outbox) {
+        let mut ends = Vec::new();
+        let depth = MAX_EPOCH_ENDS / partitions.len().max(1);
+        let (me, shards) = (self.id, self.metadata.node().shards);
+        for id in partitions.iter().filter(|id| id.shard(shards) == me) {
+            match self.store.last_record_epoch(*id) {
+                Ok(epoch) => ends.extend(self.log_report(*id, epoch, depth)),
+                Err(Unread) => {
+                    self.read_epochs(now, *id, EpochOf::LastRecord, EpochLookupWaiter::Controller, out);
+                }
+            }
+        }
+        if !ends.is_empty() {
+            out.send_event(ShardEvent::LogEnds(ends));
+        }
+    }
+
+    fn log_report(
+        &self,
+        id: PartitionId,
+        last_epoch: Option<LeaderEpoch>,
+        depth: usize,
+    ) -> Option<LogReport> {
+        let has_voters = self
+            .metadata
+            .partition(id)
+            .is_some_and(PartitionRecord::has_voters);
+        let follower = self.partitions.get(&id).and_then(Partition::follower);
+        Some(LogReport {
+            partition: id,
+            positions: positions(
+                &self.store,
+                id,
+                last_epoch,
+                depth,
+                self.partitions
+                    .get(&id)
+                    .map_or(Offset(0), |it| it.tier.deferred_start),
+            )?,
+            accepted: Some(self.store.accepted_epoch(id).unwrap_or_default()),
+            fenced_in: follower
+                .filter(|it| has_voters && it.leader().is_none())
+                .map(|it| it.epoch()),
+        })
+    }
+
+    /// Reports a log end after the epoch of its last record was read. An unreadable epoch is reported as none, which
+    /// ranks the replica last.
+    pub(super) fn on_end_read(&self, id: PartitionId, out: &mut Outbox) {
+        let epoch = self.store.last_record_epoch(id).ok().flatten();
+        if let Some(report) = self.log_report(id, epoch, 0) {
+            out.send_event(ShardEvent::LogEnds(vec![report]));
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Shutdown: finish the requests in progress, then stop the store and close the connections.
+
+use ringfence_engine::types::Now;
+
+use super::Shard;
+use crate::event::Outbox;
+use crate::metadata::shutdown::StoppedLogs;
+
+/// Milliseconds that clients get to read their last responses during shutdown.
+const SHUTDOWN_TIMEOUT_MS: u64 = 5_000;
+
+/// The shard's shutdown progress, in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum RunState {
+    /// Serving.
+    Running,
+    /// New requests are rejected while those in progress finish.
+    Draining,
+    /// The store is finishing its work.
+    Stopping,
+}
+
+impl Shard {
+    pub(super) fn begin_stop(&mut self, now: Now, out: &mut Outbox) {
+        if self.run_state != RunState::Running {
+            return;
+        }
+        self.run_state = RunState::Draining;
+        self.frontend.begin_stop(out);
+        for call in self.fetches.calls() {
+            self.complete_fetch_now(now, call, out);
+        }
+    }
+
+    /// Ends draining once no request is in progress, then stops the store and closes the connections.
+    pub(super) fn proceed_to_stop(&mut self, now: Now, out: &mut Outbox) {
+        if self.run_state == RunState::Draining
+            && self.tasks.len() == 0
+            && self.repairs.is_idle()
+            && self.fetches.is_empty()
+            && self.produces.is_idle()
+            && self.frontend.is_idle()
+        {
+            self.run_state = RunState::Stopping;
+            self.store.begin_stop();
+            self.abort_at = now.after_ms(SHUTDOWN_TIMEOUT_MS);
+            self.frontend.close_all(false, out);
+        }
+    }
+
+    /// Whether new requests are rejected because the process is shutting down.
+    pub(super) fn is_stopping(&self) -> bool {
+        self.run_state != RunState::Running
+    }
+
+    /// What a clean shutdown records about this shard's logs.
+    pub fn stopped_logs(&self) -> StoppedLogs {
+        StoppedLogs::of(&self.store)
+    }
+
+    /// Whether shutdown is complete: all accepted records are durable and all responses are sent.
+    #[must_use]
+    pub fn is_stopped(&self) -> bool {
+        self.run_state == RunState::Stopping && self.store.is_stopped() && !self.frontend.has_connections()
+    }
+}

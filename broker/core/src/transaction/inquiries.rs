@@ -1,0 +1,44 @@
+//! When a leader asks the coordinators about the transactions that are open in its logs.
+
+use std::collections::BTreeMap;
+
+use ringfence_engine::types::{Now, Offset};
+use ringfence_protocol::ordered::CollectTree;
+
+use super::Participation;
+
+const INTERVAL_MS: u64 = 10_000;
+/// For a transaction that the coordinator may not know, as after an election.
+const FIRST_INTERVAL_MS: u64 = 1_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Inquiries {
+    /// The time of the next inquiry, by participation and first offset.
+    due: BTreeMap<(Participation, Offset), u64>,
+}
+
+impl Inquiries {
+    /// Takes all open transactions, and returns those to ask about now.
+    pub(crate) fn update(
+        &mut self,
+        now: Now,
+        open: impl Iterator<Item = (Participation, Offset)>,
+        is_registered: impl Fn(Participation) -> bool,
+    ) -> Vec<Participation> {
+        let mut asked = Vec::new();
+        let next = open.map(|transaction @ (key, _)| {
+            let due = match self.due.get(&transaction) {
+                Some(&due) if now.mono < due => due,
+                Some(_) => {
+                    asked.push(key);
+                    now.after_ms(INTERVAL_MS)
+                }
+                None if is_registered(key) => now.after_ms(INTERVAL_MS),
+                None => now.after_ms(FIRST_INTERVAL_MS),
+            };
+            (transaction, due)
+        });
+        self.due = next.collect_tree();
+        asked
+    }
+}

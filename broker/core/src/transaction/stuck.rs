@@ -1,0 +1,30 @@
+//! Finds the partitions whose last stable offset does not follow their high watermark.
+
+use std::collections::BTreeMap;
+
+use ringfence_engine::types::{Now, Offset, PartitionId};
+use ringfence_protocol::ordered::CollectTree;
+
+const STUCK_MS: u64 = 60_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct StuckOffsets {
+    /// The last stable offset of each lagging partition, and when it counts as stuck.
+    lagging: BTreeMap<PartitionId, (Offset, u64)>,
+}
+
+impl StuckOffsets {
+    pub(crate) fn lagging(&self) -> impl Iterator<Item = PartitionId> {
+        self.lagging.keys().copied()
+    }
+
+    /// Takes the last stable offsets that lag now, and returns how many have not moved for a minute.
+    pub(crate) fn update(&mut self, now: Now, lagging: impl Iterator<Item = (PartitionId, Offset)>) -> usize {
+        let aged = lagging.map(|(at, stable)| match self.lagging.get(&at) {
+            Some(known) if known.0 == stable => (at, *known),
+            _ => (at, (stable, now.after_ms(STUCK_MS))),
+        });
+        self.lagging = aged.collect_tree();
+        self.lagging.values().filter(|(_, at)| *at <= now.mono).count()
+    }
+}

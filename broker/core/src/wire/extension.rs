@@ -1,0 +1,191 @@
+//! The values that protocol version 1 has no place for, as one JSON object in each direction.
+//!
+//! A new value gets a named field here. Readers skip the fields that they do not know, and give missing ones their default.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
+use ringfence_protocol::native::NodeId;
+use ringfence_protocol::ordered::CollectTree;
+use serde::{Deserialize, Serialize};
+
+use super::{Heartbeat, Reach, Update};
+use crate::clock::{AgreedTime, ClockVote};
+use crate::metadata::handovers::{HandoverId, Phase, PlannedHandover};
+use crate::metadata::unreached::UnreachedBrokers;
+use crate::settings::held::HeldChange;
+use crate::settings::tier::ClosingId;
+
+/// Controllers before 0.4.0 ignore it.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct HeartbeatExtension {
+    reach: Option<Reach>,
+    lossy_peers: BTreeSet<u32>,
+    is_catching_up: bool,
+    congested_peers: BTreeSet<u32>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    lacks_cpu: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ready_handovers: Option<BTreeSet<HandoverId>>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    keeps_spares: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    clock: Option<ClockVote>,
+}
+
+impl HeartbeatExtension {
+    pub(super) fn of(
+        Heartbeat {
+            reach,
+            latencies,
+            ready_handovers,
+            keeps_spares,
+            clock,
+            ..
+        }: &Heartbeat,
+    ) -> Option<HeartbeatExtension> {
+        let extension = HeartbeatExtension {
+            reach: reach.clone(),
+            ready_handovers: ready_handovers.clone(),
+            keeps_spares: *keeps_spares,
+            clock: *clock,
+            lossy_peers: latencies.lossy_peers.clone(),
+            congested_peers: latencies.congested_peers.clone(),
+            is_catching_up: latencies.is_catching_up,
+            lacks_cpu: latencies.lacks_cpu,
+        };
+        (extension != HeartbeatExtension::default()).then_some(extension)
+    }
+
+    pub(super) fn add_to(self, heartbeat: &mut Heartbeat) {
+        (heartbeat.reach, heartbeat.clock) = (self.reach, self.clock);
+        (heartbeat.ready_handovers, heartbeat.keeps_spares) = (self.ready_handovers, self.keeps_spares);
+        heartbeat.latencies.lossy_peers = self.lossy_peers;
+        heartbeat.latencies.congested_peers = self.congested_peers;
+        heartbeat.latencies.is_catching_up = self.is_catching_up;
+        heartbeat.latencies.lacks_cpu = self.lacks_cpu;
+    }
+}
+
+/// Only for a broker whose heartbeats have an extension. An earlier release would take it for a topic.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct UpdateExtension {
+    unreached: UnreachedBrokers,
+    slow_broker_keeps_rack: bool,
+    /// By the name of a topic in the page.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    held: BTreeMap<String, Box<HeldChange>>,
+    /// Likewise.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    closing: BTreeMap<String, ClosingId>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    handovers: Vec<TopicHandovers>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time: Option<AgreedTime>,
+}
+
+/// A stopping broker may hand over thousands of partitions, so each is a short list.
+#[derive(Debug, Serialize, Deserialize)]
+struct TopicHandovers {
+    topic: [u8; 16],
+    /// Id, partition number, leader epoch, successor and phase.
+    partitions: Vec<(HandoverId, u32, u32, u32, Phase)>,
+}
+
+impl TopicHandovers {
+    /// They all belong to one topic.
+    fn of(handovers: &[PlannedHandover]) -> TopicHandovers {
+        let row = |it: &PlannedHandover| (it.id, it.partition.index, it.epoch.0, it.successor.0, it.phase);
+        TopicHandovers {
+            topic: handovers[0].partition.topic.0,
+            partitions: handovers.iter().map(row).collect(),
+        }
+    }
+
+    fn into_handovers(self) -> impl Iterator<Item = PlannedHandover> {
+        let topic = TopicId(self.topic);
+        let handover = move |(id, index, epoch, successor, phase)| PlannedHandover {
+            id,
+            partition: PartitionId { topic, index },
+            epoch: LeaderEpoch(epoch),
+            successor: NodeId(successor),
+            phase,
+        };
+        self.partitions.into_iter().map(handover)
+    }
+}
+
+impl UpdateExtension {
+    pub(super) fn of(
+        Update {
+            metadata: page, time, ..
+        }: &Update,
+    ) -> Option<UpdateExtension> {
+        let slow_broker_keeps_rack = page.slow.is_some_and(|it| it.keeps_rack);
+        let topics = page.topics.iter();
+        let held: BTreeMap<_, _> = topics
+            .filter_map(|it| it.held.clone().map(|held| (it.name.clone(), held)))
+            .collect_tree();
+        let closed = page
+            .topics
+            .iter()
+            .filter_map(|it| it.closing.map(|id| (it.name.clone(), id)));
+        let closing: BTreeMap<_, _> = closed.collect_tree();
+        let by_topic = page
+            .handovers
+            .chunk_by(|a, b| a.partition.topic == b.partition.topic);
+        let is_empty =
+            page.unreached.is_empty() && held.is_empty() && closing.is_empty() && page.handovers.is_empty();
+        (!is_empty || slow_broker_keeps_rack || time.is_some()).then(|| UpdateExtension {
+            time: *time,
+            handovers: by_topic.map(TopicHandovers::of).collect(),
+            held,
+            closing,
+            slow_broker_keeps_rack,
+            unreached: page.unreached.clone(),
+        })
+    }
+
+    pub(super) fn add_to(
+        mut self,
+        Update {
+            metadata: page, time, ..
+        }: &mut Update,
+    ) {
+        *time = self.time;
+        for topic in &mut page.topics {
+            topic.held = self.held.remove(&topic.name);
+            topic.closing = self.closing.remove(&topic.name);
+        }
+        page.unreached = self.unreached;
+        page.handovers = Vec::from_iter(
+            self.handovers
+                .into_iter()
+                .flat_map(TopicHandovers::into_handovers),
+        );
+        if let Some(slow) = &mut page.slow {
+            slow.keeps_rack = self.slow_broker_keeps_rack;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_fields_keep_their_names_and_unknown_ones_are_skipped() {
+        let known = r#""reach":{"is_reached":true,"connected":[{"node":2,"id":9}]},"lossy_peers":[3],"is_catching_up":true,"congested_peers":[4],"lacks_cpu":true,"ready_handovers":[5],"keeps_spares":true"#;
+        let heartbeat: HeartbeatExtension =
+            serde_json::from_str(&format!(r#"{{{known},"later":1}}"#)).unwrap();
+        assert_eq!(serde_json::to_string(&heartbeat).unwrap(), format!("{{{known}}}"));
+        let update: UpdateExtension = serde_json::from_str(r#"{"later":1,"unreached":{"2":9}}"#).unwrap();
+        assert!(update.unreached.contains(2));
+        assert_eq!(
+            serde_json::from_str::<HeartbeatExtension>("{}").unwrap(),
+            HeartbeatExtension::default()
+        );
+    }
+}

@@ -1,0 +1,69 @@
+//! A broker's topic defaults and limits, from which the controller derives one set for the cluster.
+
+use std::collections::BTreeMap;
+
+use ringfence_protocol::ordered::CollectTree;
+use serde::{Deserialize, Serialize};
+
+use crate::settings::agreement::{EXTRAS, RULES};
+use crate::settings::live::LiveSettings;
+use crate::settings::{BrokerSettings, TopicSettings, TopicValues};
+
+/// Empty for a broker of an early release. It is stored in the broker's record.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Profile {
+    #[serde(rename = "profile", default, skip_serializing_if = "BTreeMap::is_empty")]
+    ranks: BTreeMap<String, u64>,
+}
+
+impl Profile {
+    /// The largest batch that the broker can store.
+    pub(crate) const MAX_BATCH_BYTES: &str = "journal.max.batch.bytes";
+    /// Reported by a broker that tells inherited values from chosen ones. Others get both as settings of the topic.
+    pub(crate) const KNOWS_SOURCES: &str = "knows.sources";
+
+    pub(crate) fn new(defaults: &TopicSettings, max_batch_bytes: usize) -> Profile {
+        let defaults = TopicValues::new(defaults.clone());
+        let rules = RULES.iter().map(|rule| (rule.key, rule.get(&defaults)));
+        rules
+            .chain([
+                (Profile::MAX_BATCH_BYTES, max_batch_bytes as u64),
+                (Profile::KNOWS_SOURCES, 1),
+            ])
+            .collect()
+    }
+
+    /// Adds the defaults that [`TopicSettings`] lacks, from the settings that the broker was given.
+    pub(crate) fn with_extras(mut self, given: &BTreeMap<String, String>) -> Profile {
+        let settings = BrokerSettings::of(given);
+        self.ranks.extend(
+            EXTRAS
+                .iter()
+                .map(|extra| (extra.key.to_owned(), extra.get(&settings))),
+        );
+        self
+    }
+
+    pub(crate) fn of(live: &LiveSettings) -> Profile {
+        Profile::new(&live.config().topic_defaults, live.max_batch_bytes()).with_extras(&live.config().given)
+    }
+
+    pub(crate) fn get(&self, key: &str) -> Option<u64> {
+        self.ranks.get(key).copied()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.ranks.is_empty()
+    }
+}
+
+impl<'a> FromIterator<(&'a str, u64)> for Profile {
+    fn from_iter<I: IntoIterator<Item = (&'a str, u64)>>(ranks: I) -> Profile {
+        Profile {
+            ranks: ranks
+                .into_iter()
+                .map(|(key, rank)| (key.to_owned(), rank))
+                .collect_tree(),
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! What the controller sends to a broker.
+
+use ringfence_engine::types::{Offset, PartitionId};
+
+use crate::clock::AgreedTime;
+use crate::metadata::page::MetadataPage;
+use crate::metadata::rollback::HeartbeatCounts;
+use crate::security::registry::wire::Page;
+
+/// The response to a [heartbeat](super::Heartbeat). The controller leaves out what the broker's release would misread.
+#[derive(Debug, Default)]
+pub struct Update {
+    pub metadata: MetadataPage,
+    /// Settings, users, ACLs and quotas, or why they cannot be read.
+    pub(crate) registry: Option<serde_json::Result<Page>>,
+    pub(crate) log_requests: Vec<LogRequest>,
+    pub(crate) counts: HeartbeatCounts,
+    pub(crate) time: Option<AgreedTime>,
+}
+
+impl Update {
+    /// Whether it only acknowledges the heartbeat.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.metadata.is_empty() && self.registry.is_none() && self.log_requests.is_empty()
+    }
+}
+
+/// Asks for a [`LogReport`](super::LogReport).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogRequest {
+    pub(crate) partition: PartitionId,
+    /// The replica first raises its log start to this offset.
+    pub(crate) start: Option<Offset>,
+}

@@ -1,0 +1,24 @@
+//! An operator's decision about the defaults that a broker keeps although its configuration no longer gives them.
+
+use serde::{Deserialize, Serialize};
+
+use super::ApiVersions;
+use super::json::JsonRequest;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HeldDefaults {
+    /// What the configuration gives now applies.
+    Confirm,
+    /// The kept values stay until a setting replaces them.
+    Discard,
+}
+
+impl JsonRequest for HeldDefaults {
+    const API: ApiVersions = ApiVersions {
+        api: 74,
+        first: 1,
+        last: 1,
+    };
+    type Response = ();
+}

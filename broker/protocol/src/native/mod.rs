@@ -1,0 +1,188 @@
+//! The native protocol: little-endian frames with fixed layouts; `docs/internals/native-protocol.md` specifies them to the byte.
+//!
+//! A pure codec between bytes and typed requests and responses. Decoding is total: every length and count is checked
+//! before allocation, and trailing bytes are refused. Records are never copied, but stay slices of their frame. A
+//! request and its response are defined together, one file per family.
+
+mod frame;
+pub(crate) mod wire;
+
+mod admin;
+pub mod balance;
+pub mod catch_up;
+pub mod cause;
+mod cluster;
+mod damage;
+pub mod envelope;
+mod fault;
+mod fetch;
+pub mod held;
+mod hello;
+pub mod json;
+mod metadata;
+mod offsets;
+mod produce;
+pub mod push;
+pub mod report;
+mod request;
+mod response;
+pub mod scenario;
+mod session;
+pub mod share;
+#[cfg(test)]
+mod tests;
+pub mod traffic;
+pub mod transaction;
+
+pub use admin::{
+    AddPartitions, AlterTopic, CreateTopic, DeleteTopic, DescribeTopic, ElectRequest, ElectionKind,
+    ElectionResult, ForgetBroker, Move, ReassignRequest, ThrottleRequest, TopicCreated, TopicDeletion,
+    TopicDescription, TopicListed, TopicSetting,
+};
+pub use cluster::{ClusterInfo, MetricValue, PartitionStatus, ShardStatus, TopicName};
+pub use damage::{
+    InspectRequest, Inspected, Inspection, Loss, LossReport, Neighbour, RepairCommand, RepairKind, Repaired,
+};
+pub use fault::{
+    FaultAdd, FaultAdded, FaultClear, FaultCleared, FaultCount, FaultPlanInfo, FaultRule, FaultStatus,
+};
+pub use fetch::READS_SPARSE_BATCHES;
+pub use fetch::{Ack, FetchAck, FetchPartition, FetchRequest, FetchResponse, FetchedPartition, Isolation};
+#[cfg(test)]
+use frame::seal;
+pub use frame::{
+    DEFAULT_MAX_FRAME, Encoded, FLAG_REFUSED, FLAG_RESPONSE, Frame, FrameError, HEADER, HELLO_MAX_FRAME,
+    Header, PREFIX, Records,
+};
+pub use hello::{ApiVersions, HelloRequest, HelloResponse, Role};
+pub use metadata::{
+    BrokerInfo, CurrentLeader, MetadataRequest, MetadataResponse, PartitionInfo, Scope, Setting, TopicInfo,
+};
+pub use offsets::{
+    EpochEnd, EpochLookup, OffsetFound, OffsetLookup, PartitionProducers, ProducerAssigned, ProducerStatus,
+    RecordDeletion, RecordsDeleted, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST, TIMESTAMP_NEWEST,
+};
+pub use produce::{Acks, ProduceBatch, ProduceRequest, ProduceResponse, ProducedPartition};
+pub use request::Request;
+pub use response::{Refusal, Response};
+pub use session::{
+    ControllerEpoch, FailedReplica, InSync, IsrProposal, PartitionState, PartitionsDropped, ReplicaEnd,
+    SessionRequest, SessionResponse, TopicGone, TopicState,
+};
+pub use wire::{ClusterId, DecodeError, DiskId, MAX_STRING, NodeId};
+
+use std::ops::RangeInclusive;
+
+macro_rules! apis {
+    ($($(#[$doc:meta])* $name:ident = $number:literal, $first:literal..=$last:literal;)*) => {
+        /// The kinds of requests: name, number on the wire, versions of the layout. Defined here and nowhere else.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+        #[repr(u8)]
+        pub enum Api {
+            $($(#[$doc])* $name = $number,)*
+        }
+
+        impl Api {
+            /// Every api, by number.
+            pub const ALL: &[Api] = &[$(Api::$name),*];
+
+            /// The api with this number.
+            #[must_use]
+            pub fn from_number(number: u8) -> Option<Api> {
+                match number {
+                    $($number => Some(Api::$name),)*
+                    _ => None,
+                }
+            }
+
+            /// The name, for logs and metrics.
+            #[must_use]
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Api::$name => stringify!($name),)*
+                }
+            }
+
+            /// The layout versions that this build supports.
+            #[must_use]
+            pub fn versions(self) -> RangeInclusive<u8> {
+                match self {
+                    $(Api::$name => $first..=$last,)*
+                }
+            }
+        }
+    };
+}
+
+apis! {
+    /// The first request of a connection: identifies the peer and selects a shard.
+    Hello = 1, 1..=1;
+    /// Topics, partitions, leaders, brokers' addresses.
+    Metadata = 2, 1..=1;
+    /// Appends record batches.
+    Produce = 3, 1..=1;
+    /// Reads records: consumers and followers.
+    Fetch = 4, 1..=1;
+    /// A follower's durable ends between fetches.
+    FetchAck = 5, 1..=1;
+    /// The end offset of a leader epoch.
+    EpochEnd = 6, 1..=1;
+    /// Earliest, latest, or first offset at a time.
+    ListOffsets = 7, 1..=1;
+    /// A fresh producer id.
+    InitProducer = 8, 1..=1;
+    /// Deletes the first records of partitions.
+    DeleteRecords = 9, 1..=1;
+    /// Idempotent producers that partitions know.
+    DescribeProducers = 10, 1..=1;
+    /// Creates a topic.
+    CreateTopic = 16, 1..=1;
+    /// Deletes a topic.
+    DeleteTopic = 17, 1..=1;
+    /// Changes settings of a topic.
+    AlterTopic = 18, 1..=1;
+    /// Names and sizes of all topics.
+    ListTopics = 19, 1..=1;
+    /// Settings and partitions of one topic.
+    DescribeTopic = 20, 1..=1;
+    /// Raises the number of partitions of a topic.
+    AddPartitions = 21, 1..=1;
+    /// Elects leaders.
+    Elect = 22, 1..=1;
+    /// Moves partitions to other brokers.
+    Reassign = 23, 1..=1;
+    /// Topics that are being deleted.
+    ListDeletions = 24, 1..=1;
+    /// Unregisters a broker permanently.
+    ForgetBroker = 25, 1..=1;
+    /// Throttles replication to the new replicas of moves.
+    Throttle = 26, 1..=1;
+    /// The state of brokers, shards and partitions.
+    ClusterInfo = 32, 1..=1;
+    /// Adds rules to the fault plan.
+    FaultAdd = 33, 1..=1;
+    /// The fault plan and its counters.
+    FaultList = 34, 1..=1;
+    /// Removes rules from the fault plan.
+    FaultClear = 35, 1..=1;
+    /// Reports damage in partitions, and scrubs them.
+    Inspect = 36, 1..=1;
+    /// Accepts the loss of damaged records.
+    Repair = 37, 1..=1;
+    /// A broker's heartbeat to the controller.
+    Session = 48, 1..=1;
+}
+
+impl Api {
+    /// The number on the wire.
+    #[must_use]
+    pub fn number(self) -> u8 {
+        self as u8
+    }
+
+    /// The version this build writes.
+    #[must_use]
+    pub fn version(self) -> u8 {
+        *self.versions().end()
+    }
+}

@@ -1,0 +1,86 @@
+//! The controller's verdict that a broker is slow.
+
+use ringfence_engine::types::PartitionId;
+
+use super::drives::Drives;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SlowPart {
+    Disk,
+    /// It responds late or not at all, which a starved or paused process does too.
+    Link,
+}
+
+impl SlowPart {
+    pub const ALL: [SlowPart; 2] = [SlowPart::Disk, SlowPart::Link];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            SlowPart::Disk => "disk",
+            SlowPart::Link => "link",
+        }
+    }
+}
+
+/// The controller's verdict. There is at most one at a time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SlowBroker {
+    pub node: u32,
+    pub part: SlowPart,
+    /// Only the replicas on these drives give way.
+    pub drives: Drives,
+    /// Load may explain it, so it stays in each ISR that has no other replica in its rack.
+    pub keeps_rack: bool,
+}
+
+impl SlowBroker {
+    /// Begins the name of its figure in a shard's report. The part and the node follow.
+    pub const FIGURE: &str = "slow_";
+
+    pub fn figure(self) -> String {
+        format!("{}{}/{}", SlowBroker::FIGURE, self.part.name(), self.node)
+    }
+
+    /// 1 for a whole broker.
+    pub fn figure_value(self) -> u64 {
+        let (count, mask) = self.drives.bits();
+        u64::from(count - 1) << 32 | u64::from(mask)
+    }
+
+    pub fn covers(self, node: u32, at: PartitionId) -> bool {
+        self.node == node && self.drives.holds(at)
+    }
+
+    /// What an operator should check.
+    pub fn suspects(self) -> String {
+        let numbers = Vec::from_iter(self.drives.numbers().map(|it| it.to_string()));
+        match self.part {
+            SlowPart::Disk if self.drives.is_all() => "its drive".to_owned(),
+            SlowPart::Disk => format!(
+                "its drive {}, whose partitions alone are affected",
+                numbers.join(" and ")
+            ),
+            SlowPart::Link => "its network, its CPU time and its advertised address".to_owned(),
+        }
+    }
+
+    pub fn of_figure(name: &str, value: u64) -> Option<SlowBroker> {
+        let (part, node) = name.strip_prefix(SlowBroker::FIGURE)?.split_once('/')?;
+        Some(SlowBroker {
+            node: node.parse().ok()?,
+            drives: Drives::from_bits(((value >> 32) as u16).saturating_add(1), value as u32),
+            part: SlowPart::ALL.into_iter().find(|it| it.name() == part)?,
+            keeps_rack: false,
+        })
+    }
+
+    /// For people: what is slow, and the next step.
+    pub fn describe(self) -> String {
+        format!(
+            "broker {} has a slow {}, so other brokers take over its partitions wherever they safely can; check {}",
+            self.node,
+            self.part.name(),
+            self.suspects()
+        )
+    }
+}

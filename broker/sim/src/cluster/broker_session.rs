@@ -1,0 +1,95 @@
+//! Carries a [`Member`]'s messages. Unlike on the server's connection, heartbeats and responses may be lost or reordered.
+
+use std::sync::Arc;
+
+use ringfence_core::clock::NodeClock;
+use ringfence_core::member::{DiskStatus, HeartbeatId, Identity, Member, Publisher, Timing};
+use ringfence_core::security::registry::Mirror;
+use ringfence_core::security::state::ListenersRecord;
+use ringfence_core::stats::ShardStats;
+use ringfence_core::tuning::Tuning;
+use ringfence_core::wire::Heartbeat;
+use ringfence_engine::types::Now;
+
+use super::persisted::Admin;
+use super::settings::NodeSettings;
+use super::{MS, SESSION_MS};
+
+/// A node sends another heartbeat after this long without a response.
+const HEARTBEAT_RETRY_NS: u64 = 150 * MS;
+const TIMING: Timing = Timing {
+    session_ns: SESSION_MS * MS,
+    max_wait_ms: 80,
+    renewals: u64::MAX,
+};
+
+/// Where the response to a heartbeat goes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Sender {
+    pub(super) node: u32,
+    pub(super) generation: u64,
+    pub(super) heartbeat: HeartbeatId,
+    /// See [`BrokerSession::connection`].
+    pub(super) connection: Option<u64>,
+}
+
+/// The session of one incarnation.
+pub(super) struct BrokerSession {
+    pub(super) member: Member,
+    pub(super) publisher: Publisher,
+    /// The store's revision and its number of restores, as of the last update that the node applied.
+    pub(super) applied: (u64, u32),
+    /// When to send a heartbeat although one may be in flight, because it may be lost.
+    pub(super) retry_at: u64,
+    /// The controller's term, if that runs on a broker. Messages do not outlast it.
+    pub(super) connection: Option<u64>,
+    /// The process comes from a snapshot.
+    pub(super) is_resumed: bool,
+}
+
+impl BrokerSession {
+    /// Switches the admin service to cluster mode, and opens its session.
+    pub(super) fn join(
+        identity: Identity,
+        stats: Vec<Arc<ShardStats>>,
+        admin: &mut Admin,
+        settings: &NodeSettings,
+        tuning: Tuning,
+    ) -> BrokerSession {
+        admin.join().expect("it wrote the records itself");
+        let mirror = Mirror::load(admin.store_mut(), &ListenersRecord::default())
+            .expect("it wrote the records itself");
+        let settings = Arc::new(settings.live(identity.broker.node));
+        BrokerSession {
+            member: Member::new(identity, TIMING, tuning, stats, admin, &settings),
+            publisher: Publisher::new(mirror, settings),
+            applied: (0, 0),
+            retry_at: 0,
+            connection: None,
+            is_resumed: false,
+        }
+    }
+
+    /// Returns the next heartbeat, if one is due. `now` is the simulated time, and `own` the node's.
+    pub(super) fn next_heartbeat(
+        &mut self,
+        now: u64,
+        own: Now,
+        clock: &mut NodeClock,
+        admin: &mut Admin,
+    ) -> Option<(Sender, Heartbeat)> {
+        // The local store syncs at once. A slow sync is simulated by delaying the commands that follow it.
+        if !self.member.poll(admin, &self.publisher, DiskStatus::default()) && now < self.retry_at {
+            return None;
+        }
+        self.retry_at = now + HEARTBEAT_RETRY_NS;
+        let (id, heartbeat) = self.member.heartbeat(own, clock, admin, &self.publisher);
+        let sender = Sender {
+            node: heartbeat.broker.node.0,
+            generation: heartbeat.broker.generation,
+            heartbeat: id,
+            connection: self.connection,
+        };
+        Some((sender, heartbeat))
+    }
+}

@@ -1,0 +1,116 @@
+//! Temporarily wrong wall clocks. The judge detects records, producers and offsets that expire because of them, and
+//! tombstones that expire too early or never.
+
+use std::collections::BTreeMap;
+
+use ringfence_engine::types::PartitionId;
+
+use super::Workload;
+use crate::Violation;
+use crate::cluster::{Cluster, MS};
+
+const HOUR_MS: i64 = 3_600_000;
+const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
+/// Also the default of `producer.id.expiration.ms`.
+pub(super) const RETENTION_MS: i64 = 24 * HOUR_MS;
+const STEPS_MS: [i64; 4] = [5_000, HOUR_MS, 30 * 24 * HOUR_MS, 20 * YEAR_MS];
+const BOOT_ERRORS_MS: [i64; 3] = [6 * HOUR_MS, 30 * 24 * HOUR_MS, 20 * YEAR_MS];
+
+struct Step {
+    error_ms: i64,
+    until: u64,
+}
+
+pub(in crate::cluster) struct Clocks {
+    /// Node 0 is the controller.
+    wrong: BTreeMap<u32, Step>,
+    boots_wrong: bool,
+}
+
+impl Clocks {
+    pub(super) fn new(boots_wrong: bool) -> Clocks {
+        Clocks {
+            wrong: BTreeMap::new(),
+            boots_wrong,
+        }
+    }
+
+    pub(in crate::cluster) fn error_ms(&self, node: u32) -> i64 {
+        self.wrong.get(&node).map_or(0, |step| step.error_ms)
+    }
+
+    pub(super) fn correct(&mut self, now: u64) {
+        self.wrong.retain(|_, step| step.until > now);
+    }
+}
+
+/// Steps every broker's clock by a month, ten times a second, for longer than the interval of any check for expiry.
+pub(super) fn drill(workload: &mut impl Workload, at: PartitionId) -> Result<(), Violation> {
+    workload.expect("records are committed", |cluster| cluster.high_watermark(at) > 0)?;
+    for months in 1..=80 {
+        let cluster = workload.cluster();
+        let (error_ms, next) = (months * YEAR_MS / 12, cluster.now + 100 * MS);
+        for node in cluster.nodes() {
+            let until = next + 100 * MS;
+            cluster
+                .environment
+                .clocks
+                .wrong
+                .insert(node, Step { error_ms, until });
+        }
+        workload.expect("the next step is due", |cluster| cluster.now >= next)?;
+    }
+    Ok(())
+}
+
+impl Cluster {
+    pub(super) fn step_clock(&mut self, node: u32, until: u64) {
+        let rng = &mut self.environment.rng;
+        let error_ms = *rng.pick(&STEPS_MS) * *rng.pick(&[1, -1]);
+        self.environment
+            .clocks
+            .wrong
+            .insert(node, Step { error_ms, until });
+        self.count(if error_ms > 0 {
+            "clock stepped forward"
+        } else {
+            "clock stepped back"
+        });
+    }
+
+    /// Sets the clock of a node whose broker is about to start.
+    pub(in crate::cluster) fn set_boot_clock(&mut self, node: u32) {
+        if self.is_up(node) {
+            return;
+        }
+        let (environment, is_new) = (
+            &mut self.environment,
+            self.hosts[&node].persisted.last_time_ms.is_none(),
+        );
+        environment
+            .clocks
+            .wrong
+            .retain(|other, step| *other != node || step.until == u64::MAX);
+        let has_faults = environment.next_fault_at < u64::MAX && !self.healed;
+        // A new disk has no earlier time to go by, so another clock must be right.
+        let is_detectable = !is_new || environment.clocks.wrong.is_empty();
+        if !(has_faults && environment.clocks.boots_wrong && environment.rng.odds(1, 2) && is_detectable) {
+            return;
+        }
+        // No two clocks are wrong by the same amount. They could be a majority.
+        let size = *environment.rng.pick(&BOOT_ERRORS_MS) + i64::from(node) * HOUR_MS / 10;
+        let step = Step {
+            error_ms: size * *environment.rng.pick(&[1, -1]),
+            until: self.now + environment.rng.between(100, 20_000) * MS,
+        };
+        environment.clocks.wrong.insert(node, step);
+        self.count("start with a wrong clock");
+    }
+
+    /// Sets or corrects a node's clock, also for its next starts.
+    pub(in crate::cluster) fn set_clock_error(&mut self, node: u32, error_ms: Option<i64>) {
+        let (wrong, until) = (&mut self.environment.clocks.wrong, u64::MAX);
+        wrong.remove(&node);
+        wrong.extend(error_ms.map(|error_ms| (node, Step { error_ms, until })));
+    }
+}

@@ -1,3 +1,0 @@
-//! The released items of `error`.
-
-pub use crate::protocol::error::WireError;

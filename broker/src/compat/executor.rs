@@ -1,3 +1,0 @@
-//! The released items of `executor`.
-
-pub use crate::client::executor::run;

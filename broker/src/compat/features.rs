@@ -1,3 +1,0 @@
-//! The released items of `features`.
-
-pub use crate::core::features::incarnation_id;

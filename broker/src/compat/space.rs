@@ -1,3 +1,0 @@
-//! The released items of `space`.
-
-pub use crate::core::space::DiskSpace;
