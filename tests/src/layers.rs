@@ -1,4 +1,4 @@
-//! Imports go one way in the engine and in the broker, and neither uses what it keeps for compatibility.
+//! Imports go one way inside the engine and inside the broker's core. Between crates, the compiler sees to that.
 
 use std::fs;
 use std::iter::Peekable;
@@ -229,11 +229,6 @@ fn tokens(mut line: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn the_engine_imports_one_way() {
     ENGINE.check();
-}
-
-#[test]
-fn the_broker_imports_one_way() {
-    BROKER.check();
 }
 
 #[test]

@@ -36,6 +36,8 @@ pub fn describe_step(seconds: u64) -> String {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClockVote {
     host_ms: i64,
+    /// The time that the broker goes by.
+    steady_ms: i64,
     /// The host's clock has not jumped lately, also not across a restart.
     is_stable: bool,
 }
@@ -45,39 +47,40 @@ pub(crate) struct ClockVote {
 pub(crate) enum AgreedTime {
     /// Most of the registered brokers have this time, and one of those clocks is stable.
     Majority(i64),
-    /// There is no majority, and no stable clock is earlier.
+    /// The clocks disagree without a majority, and no broker goes by an earlier time than this.
     Earliest(i64),
 }
 
 /// The controller's count of the votes. A broker that is down still counts.
 #[derive(Debug, Default)]
 pub(crate) struct ClockVotes {
-    /// By broker: its host's time minus the controller's monotonic time, and whether that is stable.
-    offsets: BTreeMap<u32, (i64, bool)>,
+    /// By broker, with times relative to the controller's monotonic one.
+    offsets: BTreeMap<u32, ClockVote>,
 }
 
 impl ClockVotes {
     pub(crate) fn on_vote(&mut self, now_ms: i64, node: u32, vote: ClockVote) {
-        let offset = vote.host_ms.saturating_sub(now_ms);
-        self.offsets.insert(node, (offset, vote.is_stable));
+        let (host_ms, steady_ms) = (vote.host_ms.saturating_sub(now_ms), vote.steady_ms.saturating_sub(now_ms));
+        self.offsets.insert(node, ClockVote { host_ms, steady_ms, ..vote });
     }
 
-    /// `None` while no clock is stable. `now_ms` is the controller's monotonic time.
+    /// `None` while the clocks that have voted agree, but are too few or unstable. `now_ms` is the controller's monotonic time.
     pub(crate) fn agreed(&self, now_ms: i64, registered: impl Iterator<Item = u32>) -> Option<AgreedTime> {
         let all = Vec::from_iter(registered.map(|node| self.offsets.get(&node).copied()));
         let mut votes = Vec::from_iter(all.iter().copied().flatten());
-        votes.sort_unstable();
-        let mut stable = votes.iter().filter(|(_, is_stable)| *is_stable).map(|it| it.0);
-        let earliest = stable.clone().next()?;
+        votes.sort_unstable_by_key(|it| it.host_ms);
+        let mut stable = votes.iter().filter(|it| it.is_stable).map(|it| it.host_ms);
+        let is_disputed = votes.last()?.host_ms.saturating_sub(votes[0].host_ms) > AGREEMENT_MS;
+        let earliest = votes.iter().map(|it| it.steady_ms).min()?;
         let majority = stable.find_map(|offset| {
-            let from = votes.partition_point(|it| it.0 < offset.saturating_sub(AGREEMENT_MS));
-            let to = votes.partition_point(|it| it.0 <= offset.saturating_add(AGREEMENT_MS));
-            (2 * (to - from) > all.len()).then(|| votes[from + (to - from - 1) / 2].0)
+            let from = votes.partition_point(|it| it.host_ms < offset.saturating_sub(AGREEMENT_MS));
+            let to = votes.partition_point(|it| it.host_ms <= offset.saturating_add(AGREEMENT_MS));
+            (2 * (to - from) > all.len()).then(|| votes[from + (to - from - 1) / 2].host_ms)
         });
-        Some(match majority {
-            Some(offset) => AgreedTime::Majority(now_ms.saturating_add(offset)),
-            None => AgreedTime::Earliest(now_ms.saturating_add(earliest)),
-        })
+        match majority {
+            Some(offset) => Some(AgreedTime::Majority(now_ms.saturating_add(offset))),
+            None => is_disputed.then(|| AgreedTime::Earliest(now_ms.saturating_add(earliest))),
+        }
     }
 }
 
@@ -115,6 +118,7 @@ impl NodeClock {
     pub(crate) fn vote(&mut self, now: Now) -> ClockVote {
         ClockVote {
             host_ms: now.wall_ms,
+            steady_ms: self.clock.read(now).steady(),
             is_stable: self.clock.is_host_stable(now),
         }
     }
@@ -135,7 +139,8 @@ impl NodeClock {
             {
                 time
             }
-            AgreedTime::Earliest(_) => return None,
+            // Not even a full disk may take the jump for downtime.
+            AgreedTime::Earliest(_) => steady,
         };
         self.is_supported |= matches!(agreed, AgreedTime::Majority(_));
         if std::mem::replace(&mut self.is_directed, true) && time == steady {
@@ -175,7 +180,8 @@ mod tests {
     fn agreed(registered: u32, votes: &[(i64, bool)]) -> Option<AgreedTime> {
         let mut count = ClockVotes::default();
         for (node, &(host_ms, is_stable)) in (0..).zip(votes) {
-            count.on_vote(0, node, ClockVote { host_ms, is_stable });
+            let steady_ms = if is_stable { host_ms } else { 0 };
+            count.on_vote(0, node, ClockVote { host_ms, steady_ms, is_stable });
         }
         count.agreed(7, 0..registered)
     }
@@ -188,7 +194,10 @@ mod tests {
             (3, &[(-MONTH, true), (0, true), (0, false)], Some(Majority(7))),
             (3, &[(MONTH, false), (MONTH, false), (0, true)], Some(Earliest(7))),
             (3, &[(MONTH, false), (MONTH, false), (MONTH, false)], None),
+            (3, &[(MONTH, true)], None),
+            (3, &[(MONTH, false), (0, false)], Some(Earliest(7))),
             (3, &[(MONTH, true), (0, true)], Some(Earliest(7))),
+            (3, &[(MONTH, true), (2 * MONTH, false)], Some(Earliest(7))),
             (2, &[(MONTH, true), (0, true)], Some(Earliest(7))),
             (1, &[(0, true), (MONTH, true), (MONTH, true)], Some(Majority(7))),
         ] {

@@ -116,13 +116,13 @@ impl Erasure {
         (self.run.is_some() && !self.is_busy) || self.next_wake().is_some_and(|at| at <= now.mono)
     }
 
-    /// The wall time of `now` is the one that appends get. Without `has_space`, the run waits.
+    /// The wall time of `now` is the one that appends get. Without `may_write`, the run waits.
     pub(crate) fn poll(
         &mut self,
         now: Now,
         commit: &Commit,
         counts: Checkpoints,
-        has_space: bool,
+        may_write: bool,
     ) -> Option<Need> {
         self.measure(now, commit);
         if self.run.is_none() {
@@ -133,7 +133,7 @@ impl Erasure {
             began_ms: now.wall_ms,
             checkpoints: counts.begun + SNAPSHOT_FILES.len() as u64,
         });
-        if self.is_writing || !has_space {
+        if self.is_writing || !may_write {
             return None;
         }
         if let Some(residue) = commit.erasable(run.below, !self.is_busy) {

@@ -177,11 +177,15 @@ impl Removal {
     pub(crate) fn is_idle(&self) -> bool {
         let is_queued =
             !self.waiting.is_empty() || !self.renames.is_empty() || self.spares.next_wake().is_some();
-        !is_queued && self.stack.is_empty() && self.step.is_none()
+        !is_queued && !self.is_removing()
+    }
+
+    pub(crate) fn is_removing(&self) -> bool {
+        !self.stack.is_empty() || self.step.is_some()
     }
 
     pub(crate) fn next_wake(&self) -> Option<u64> {
-        let idle = self.stack.is_empty() && self.step.is_none();
+        let idle = !self.is_removing();
         let removal = self
             .waiting
             .front()

@@ -53,8 +53,9 @@ impl Store {
             begun: self.checkpoint.begun(),
             completed: self.checkpoint.completed(),
         };
-        let (stamped, has_space) = (self.stamped(now), !self.is_disk_full());
-        match self.erasure.poll(stamped, &self.commit, counts, has_space) {
+        // Freeing space is more urgent.
+        let (stamped, may_write) = (self.stamped(now), !self.is_disk_full() && !self.removal.is_removing());
+        match self.erasure.poll(stamped, &self.commit, counts, may_write) {
             Some(Need::Zero(residue)) => self.zero(residue, out),
             // Where too little of the journal is free for that, a checkpoint frees more.
             Some(Need::LeaveFile) if self.commit.leave_file() => {}

@@ -604,7 +604,7 @@ impl Runner {
                             store.reuse_files();
                         });
                     }
-                    if self.plan.is_spread() {
+                    if self.plan.is_spread() || self.plan.script == Some(Script::Erase) {
                         node.call_all(|store, _, _| store.check_files());
                     }
                     if self.plan.tends_files() {

@@ -350,6 +350,8 @@ fn retention_by_bytes_moves_the_log_start() {
     });
     let gone = native.fetch(From::offset(p, start - 1)).expect("an answer");
     assert_eq!(gone.error, Some(WireError::OffsetOutOfRange));
+    // The journal has the new start once it has a later record.
+    native.produce(p, &plain(&[b"last"])).expect("a good batch");
     f.broker.kill_and_restart();
     let mut native = f.connect();
     let after = native
@@ -359,7 +361,7 @@ fn retention_by_bytes_moves_the_log_start() {
         .0;
     assert!(after >= start, "log start {start} went back to {after}");
     let kept = batch::records(&native.read_all(p, after));
-    assert_eq!(kept.last().map(|record| record.offset), Some(199));
+    assert_eq!(kept.last().map(|record| record.offset), Some(200));
 }
 
 /// Asks until there is an answer; the background work of a broker has no other sign of its end.

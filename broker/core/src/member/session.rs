@@ -43,7 +43,7 @@ pub(super) struct Session {
     last_sent: HeartbeatId,
     /// With the monotonic time at which each was sent.
     in_flight: BTreeMap<HeartbeatId, u64>,
-    /// The responses up to this one precede the request for a full update.
+    /// The responses up to this one precede the request for a full update, or a page that was applied.
     outdated_until: HeartbeatId,
     deadline: u64,
     /// While the session is expired: when the heartbeat was sent whose response is being applied.
@@ -154,7 +154,7 @@ impl Session {
             if epoch != self.newest.0 {
                 tracing::info!(epoch = epoch.0, "session with the controller established");
             }
-            (self.known, self.newest) = (revision, revision);
+            (self.known, self.newest, self.outdated_until) = (revision, revision, id);
             self.keeps_spares =
                 !self.is_controller_local && page.handovers.iter().any(|it| it.phase != Phase::Ready);
             self.followed.epoch = self.followed.epoch.max(epoch.0);

@@ -352,6 +352,7 @@ impl LiveSettings {
             .collect_tree();
         let mut reset = overlay(&self.base, &defaults);
         reset.given.retain(|name, _| !has_live_row(name));
+        reset.limit_entries.clone_from(&fresh.limit_entries);
         let settings = LiveSettings::new(overlay(&reset, new), self.stored.clone(), self.max_batch_bytes)
             .on_host(self.host_defaults.clone());
         settings.check(self)?;

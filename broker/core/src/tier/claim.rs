@@ -265,6 +265,11 @@ impl Claimant {
         progress.term = progress.term.max(Some(term));
     }
 
+    /// Whether its controller is later than the claim's, and nothing else marks it as a copy.
+    pub(super) fn is_ahead_of(&self, claim: &Claim) -> bool {
+        self.site.copy.is_none() && self.progress().term > claim.term
+    }
+
     fn progress(&self) -> MutexGuard<'_, Progress> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -87,6 +87,8 @@ pub(super) struct Identity {
     recent_until: u64,
     /// The holder of the claim, if that is not this cluster.
     displaced_by: Option<String>,
+    /// Until then, a claim that does not know this broker's controller may only be late.
+    doubt_until: Option<u64>,
     to_create: Option<BucketId>,
     step: Step,
     due: u64,
@@ -342,10 +344,13 @@ impl Identity {
         let standing = self
             .claimant
             .standing(self.claim.as_ref(), self.held, &|| has_majority(env));
+        if standing == Standing::Displaced(None) && self.awaits_term(env.now, tuning) {
+            return Ok(None);
+        }
         if let Standing::Displaced(note) = standing {
             return self.on_displaced(env, tuning, note);
         }
-        self.displaced_by = None;
+        (self.displaced_by, self.doubt_until) = (None, None);
         if let Some(id) = self.to_create.filter(|_| self.write_backoff.is_over(env.now)) {
             return Ok(Some(mark(prefix(env).identity(id))));
         }
@@ -358,6 +363,18 @@ impl Identity {
         }
         self.conclude(env, tuning, None);
         Ok(self.plan_write(env, standing, lacks_mark))
+    }
+
+    /// The holders record a new controller's term a moment after a new member has it. Until then, that gets no verdict.
+    fn awaits_term(&mut self, now: Now, tuning: TierTuning) -> bool {
+        let is_behind = self.claim.as_ref().is_some_and(|(_, it)| self.claimant.is_ahead_of(it));
+        let awaits = is_behind && now.mono < *self.doubt_until.get_or_insert(now.after_ms(tuning.settle_ms));
+        if awaits {
+            self.recent_until = 0;
+            self.backoff.pause(now);
+            self.due = now.mono;
+        }
+        awaits
     }
 
     fn on_displaced(&mut self, env: &Env<'_>, tuning: TierTuning, note: Option<Claim>) -> Next {

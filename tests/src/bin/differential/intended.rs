@@ -182,14 +182,6 @@ pub(crate) const INTENDED: &[Intended] = &[
         }),
     },
     Intended {
-        reason: "Future timestamps are accepted by default, because retention counts them as the time of writing",
-        evidence: Evidence::Matches(|_, d| {
-            d.path.ends_with("timestamp.after.max.ms/Value")
-                && d.kafka == "3600000"
-                && d.ringfence == "9223372036854775807"
-        }),
-    },
-    Intended {
         reason: "The synonyms of a setting are the broker settings that determine it here",
         evidence: Evidence::Matches(|_, d| {
             let synonym = d
@@ -212,9 +204,9 @@ pub(crate) const INTENDED: &[Intended] = &[
         }),
     },
     Intended {
-        reason: "Topics have three more settings",
+        reason: "Topics have four more settings",
         evidence: Evidence::Matches(|_, d| {
-            let settings = ["/durability/", "/deletion.protection/", "/commit.rule/"];
+            let settings = ["/durability/", "/deletion.protection/", "/commit.rule/", "/remote.storage.delete.delay.ms/"];
             d.kafka.is_null() && settings.iter().any(|name| d.path.contains(name))
         }),
     },

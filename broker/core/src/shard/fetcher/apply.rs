@@ -253,6 +253,7 @@ impl Fetcher {
                     "the leader lacks records that may be committed; refusing to truncate, replication stopped. Unless a replica that has them \
                      is elected now, see 'A replica has stopped' in docs/troubleshooting.md"
                 );
+                tracing::debug!(?part, ?view, "the response that stopped it");
                 cx.stats.replicas_stopped.add(1);
                 follower.stop(part, &view);
                 cx.store.set_stopped(id, true);

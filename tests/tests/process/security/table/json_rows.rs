@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 
-use ringfence_harness::acl::Operation::{Alter, Describe};
+use ringfence_harness::acl::Operation::{Alter, AlterConfigs, Describe};
 use ringfence_harness::acl::Resource::Cluster;
 use ringfence_harness::native::Native;
 
@@ -11,7 +11,8 @@ use super::row::Row;
 const BALANCE: u8 = 67;
 const TRAFFIC: u8 = 68;
 const SCENARIO: u8 = 69;
-pub(super) const APIS: [u8; 3] = [BALANCE, TRAFFIC, SCENARIO];
+const HELD_DEFAULTS: u8 = 74;
+pub(super) const APIS: [u8; 4] = [BALANCE, TRAFFIC, SCENARIO, HELD_DEFAULTS];
 
 /// An API and its request.
 pub(super) type Call = (u8, &'static str);
@@ -36,6 +37,7 @@ pub(super) fn all() -> Vec<Row<Call>> {
         command(r#"{"command": "cancel_drain", "node": 1}"#),
         command(r#"{"command": "rebalance"}"#),
         command(r#"{"command": "cancel_rebalance"}"#),
+        Row::new((HELD_DEFAULTS, r#""discard""#)).needs(AlterConfigs, Cluster),
         Row::new((SCENARIO, r#""list""#)).needs(Describe, Cluster),
         Row::new((SCENARIO, r#"{"start": {"scenario": "disconnect"}}"#)).needs(Alter, Cluster),
         Row::new((SCENARIO, r#"{"local": {"clear": {"restart": false}}}"#)).needs(Alter, Cluster),
