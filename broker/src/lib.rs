@@ -16,6 +16,9 @@ mod version;
 pub use cli::main;
 #[doc(no_inline)]
 pub use ringfence_client::{self as client, executor};
+// The types in the client's signatures.
+#[doc(hidden)]
+pub use ringfence_protocol::{error, native};
 #[cfg(feature = "sim")]
 #[doc(no_inline)]
 pub use ringfence_sim as sim;

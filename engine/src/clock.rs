@@ -276,7 +276,7 @@ pub struct Correction {
 impl Correction {
     /// By how much the steady time has moved.
     #[must_use]
-    pub fn step_ms(&self) -> i64 {
+    pub(crate) fn step_ms(&self) -> i64 {
         self.by
     }
 

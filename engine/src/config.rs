@@ -132,7 +132,7 @@ impl StoreConfig {
 
     /// Largest frame: a file holds at least four of them.
     #[must_use]
-    pub fn max_frame_bytes(&self, grain: usize) -> usize {
+    pub(crate) fn max_frame_bytes(&self, grain: usize) -> usize {
         ((self.journal_file_bytes as usize - grain) / 4) / grain * grain
     }
 
@@ -154,7 +154,7 @@ impl StoreConfig {
     ///
     /// # Errors
     /// The first constraint that is violated.
-    pub fn check(&self, grain: usize) -> Result<(), ConfigError> {
+    pub(crate) fn check(&self, grain: usize) -> Result<(), ConfigError> {
         let grain = grain as u64;
         let min_bytes = 65 * grain;
         if self.journal_file_bytes < min_bytes || !self.journal_file_bytes.is_multiple_of(grain) {

@@ -32,27 +32,41 @@
 //! | [`Batch`], [`Fetched`] | Records to append, and records that were read |
 //! | [`Pending`], [`EngineError`] | The result of a call |
 //! | [`LogStatus`], [`EngineStats`] | Offsets, sizes and counters |
-//!
-//! The modules below are what the broker is built from. To run your own event loop, use [`store::Store`]. It is sans-IO: it takes events
-//! and leaves operations in an [`store::Outbox`], for the ring ([`io::uring`]) or the seeded simulator ([`io::sim`]) to execute.
 
+#[doc(hidden)]
 pub mod canary;
+#[doc(hidden)]
 pub mod clock;
+#[doc(hidden)]
 pub mod config;
 mod embedded;
 pub mod error;
 mod extents;
+#[doc(hidden)]
 pub mod formats;
 pub mod io;
+#[doc(hidden)]
 pub mod journal;
+#[doc(hidden)]
 pub mod limits;
+#[doc(hidden)]
 pub mod maintenance;
+#[doc(hidden)]
 pub mod names;
+#[doc(hidden)]
 pub mod partition;
+#[doc(hidden)]
 pub mod recovery;
 mod stats;
+#[doc(hidden)]
 pub mod store;
+#[doc(hidden)]
 pub mod types;
+
+/// The records of a [`Batch`] and of [`Fetched`].
+pub mod batch {
+    pub use crate::formats::batch::{BatchError, NewRecord, Record};
+}
 
 pub use embedded::{
     Batch, Engine, EngineError, EngineStats, Fetched, LogHandle, LogStatus, Options, Pending,

@@ -13,7 +13,7 @@ pub const MAX_BATCH_BYTES: usize = 64 << 20;
 pub const MAX_SEGMENT_BYTES: u64 = (i32::MAX as u64) & !(BLOCK as u64 - 1);
 
 /// The maximum journal writes in flight per shard (`docs/internals/storage.md`).
-pub const MAX_FRAMES_IN_FLIGHT: usize = 8;
+pub(crate) const MAX_FRAMES_IN_FLIGHT: usize = 8;
 
 /// Deleted records get their space back before the rest of their segment once they take this many bytes.
 pub const MIN_FREED_BYTES: u64 = 1 << 20;

@@ -21,7 +21,7 @@ pub(crate) const REFILL: &str = "refill";
 /// Extension of the file that holds the known bytes of a segment whose own file is missing or incomplete.
 pub const STAND_IN: &str = "standin";
 /// Extension of a segment file that the cleaner is still writing.
-pub const CLEANING: &str = "cleaning";
+pub(crate) const CLEANING: &str = "cleaning";
 /// Extension of a file with batches that were [saved before a truncation](crate::store::Store::save_diverged). Its name
 /// has the form of a cleaned segment's, with a leader epoch as the generation.
 pub(crate) const DIVERGED: &str = "diverged";

@@ -4,7 +4,7 @@
 #[derive(Debug, Clone, Copy, Default)]
 pub struct StoreStats {
     /// Batches accepted.
-    pub batches: u64,
+    pub(crate) batches: u64,
     /// Bytes accepted.
     pub accepted_bytes: u64,
     /// Bytes written back to segments.
@@ -15,13 +15,13 @@ pub struct StoreStats {
     pub extents: u64,
     pub extent_bytes: u64,
     /// Zeros written over deleted records in the journal.
-    pub erased_bytes: u64,
+    pub(crate) erased_bytes: u64,
     /// Retried batches that the producer table recognised as duplicates.
-    pub duplicates: u64,
+    pub(crate) duplicates: u64,
     /// Appends refused because the disk is full.
-    pub no_space: u64,
+    pub(crate) no_space: u64,
     /// Appends refused because a budget was used up.
-    pub busy: u64,
+    pub(crate) busy: u64,
     /// Checkpoints completed.
     pub checkpoints: u64,
     /// Bytes of the last snapshot.
@@ -66,7 +66,7 @@ pub struct StoreGauges {
     /// Bytes of batches the journal can still take.
     pub journal_room: u64,
     /// All partitions, those that the store's owner has not claimed (strays), and those that are fenced.
-    pub partitions: usize,
+    pub(crate) partitions: usize,
     pub strays: usize,
     pub fenced: usize,
     /// Appends waiting for segment allocation, memory or journal space.

@@ -15,6 +15,12 @@ pub struct Lookups<T> {
     pending: BTreeMap<PartitionId, AbortHandle>,
 }
 
+impl<T: 'static> Default for Lookups<T> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl<T: 'static> Lookups<T> {
     pub fn new() -> Lookups<T> {
         Lookups {

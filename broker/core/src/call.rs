@@ -6,9 +6,9 @@ use ringfence_engine::types::ShardId;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct CallRef {
     /// The shard with the connection.
-    pub home: ShardId,
+    pub(crate) home: ShardId,
     /// The request's id on that shard.
-    pub call: u64,
+    pub(crate) call: u64,
 }
 
 impl CallRef {

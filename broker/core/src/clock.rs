@@ -60,8 +60,18 @@ pub(crate) struct ClockVotes {
 
 impl ClockVotes {
     pub(crate) fn on_vote(&mut self, now_ms: i64, node: u32, vote: ClockVote) {
-        let (host_ms, steady_ms) = (vote.host_ms.saturating_sub(now_ms), vote.steady_ms.saturating_sub(now_ms));
-        self.offsets.insert(node, ClockVote { host_ms, steady_ms, ..vote });
+        let (host_ms, steady_ms) = (
+            vote.host_ms.saturating_sub(now_ms),
+            vote.steady_ms.saturating_sub(now_ms),
+        );
+        self.offsets.insert(
+            node,
+            ClockVote {
+                host_ms,
+                steady_ms,
+                ..vote
+            },
+        );
     }
 
     /// `None` while the clocks that have voted agree, but are too few or unstable. `now_ms` is the controller's monotonic time.
@@ -181,7 +191,15 @@ mod tests {
         let mut count = ClockVotes::default();
         for (node, &(host_ms, is_stable)) in (0..).zip(votes) {
             let steady_ms = if is_stable { host_ms } else { 0 };
-            count.on_vote(0, node, ClockVote { host_ms, steady_ms, is_stable });
+            count.on_vote(
+                0,
+                node,
+                ClockVote {
+                    host_ms,
+                    steady_ms,
+                    is_stable,
+                },
+            );
         }
         count.agreed(7, 0..registered)
     }

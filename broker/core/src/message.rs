@@ -122,13 +122,13 @@ pub struct Handover {
     /// The descriptor; closed when dropped.
     pub socket: Socket,
     /// The peer's address.
-    pub peer: SocketAddr,
+    pub(crate) peer: SocketAddr,
     /// The Hello request, to which the new shard responds.
-    pub hello: HelloRequest,
+    pub(crate) hello: HelloRequest,
     /// The correlation id of the Hello request.
-    pub correlation: u64,
+    pub(crate) correlation: u64,
     /// Bytes received after the Hello.
-    pub rest: Vec<u8>,
+    pub(crate) rest: Vec<u8>,
 }
 
 /// The connection of a fetch session.

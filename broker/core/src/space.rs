@@ -165,14 +165,9 @@ impl DiskSpace {
         }
     }
 
-    /// Sets the total bytes of the segments' file system, and how many of them this process may still use.
-    pub fn set(&self, total: u64, free: u64) {
-        self.segments.set(total, free);
-    }
-
     /// The total and free bytes of the segments' file system, if known.
     #[must_use]
-    pub fn get(&self) -> Option<(u64, u64)> {
+    pub(crate) fn get(&self) -> Option<(u64, u64)> {
         self.segments.get()
     }
 

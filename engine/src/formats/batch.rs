@@ -43,7 +43,7 @@ use crate::types::{LeaderEpoch, Offset};
 /// Byte positions of the header's fields within a batch.
 pub mod field {
     /// i64: offset of the first record.
-    pub const BASE_OFFSET: usize = 0;
+    pub(crate) const BASE_OFFSET: usize = 0;
     /// i32: bytes after this field.
     pub const BATCH_LENGTH: usize = 8;
     /// i32: epoch of the leader that stamped the batch; -1 from a producer.
@@ -55,17 +55,17 @@ pub mod field {
     /// u16: see [`super::attribute`].
     pub const ATTRIBUTES: usize = 21;
     /// i32: offset of the last record minus the base offset.
-    pub const LAST_OFFSET_DELTA: usize = 23;
+    pub(crate) const LAST_OFFSET_DELTA: usize = 23;
     /// i64: what the records' timestamp deltas are added to (milliseconds since 1970).
-    pub const BASE_TIMESTAMP: usize = 27;
+    pub(crate) const BASE_TIMESTAMP: usize = 27;
     /// i64: largest timestamp of a record; the append time where the timestamp type bit is set.
-    pub const MAX_TIMESTAMP: usize = 35;
+    pub(crate) const MAX_TIMESTAMP: usize = 35;
     /// i64: idempotent producer, -1 without.
-    pub const PRODUCER_ID: usize = 43;
+    pub(crate) const PRODUCER_ID: usize = 43;
     /// i16: epoch of the producer id, -1 without.
-    pub const PRODUCER_EPOCH: usize = 51;
+    pub(crate) const PRODUCER_EPOCH: usize = 51;
     /// i32: sequence of the first record, -1 without a producer id.
-    pub const BASE_SEQUENCE: usize = 53;
+    pub(crate) const BASE_SEQUENCE: usize = 53;
     /// i32: number of records.
     pub const RECORD_COUNT: usize = 57;
 }
@@ -75,20 +75,20 @@ pub mod attribute {
     /// Compression codec: 0 none, 1 gzip, 2 snappy, 3 lz4, 4 zstd.
     pub const CODEC: u16 = 0b111;
     /// Set: the maximum timestamp is the leader's append time and counts for every record.
-    pub const LOG_APPEND_TIME: u16 = 1 << 3;
+    pub(crate) const LOG_APPEND_TIME: u16 = 1 << 3;
     /// Part of a transaction.
     pub const TRANSACTIONAL: u16 = 1 << 4;
     /// Holds control records.
-    pub const CONTROL: u16 = 1 << 5;
+    pub(crate) const CONTROL: u16 = 1 << 5;
     /// Every bit that a producer may set outside a transaction.
-    pub const FROM_PRODUCER: u16 = CODEC;
+    pub(crate) const FROM_PRODUCER: u16 = CODEC;
 }
 
 /// Bytes of a batch header, and so the minimum size of a batch.
 pub const HEADER_BYTES: usize = 61;
 
 /// Bytes of a batch's [`label`].
-pub const LABEL_BYTES: usize = field::ATTRIBUTES;
+pub(crate) const LABEL_BYTES: usize = field::ATTRIBUTES;
 
 /// The one batch format the engine stores.
 pub const MAGIC: u8 = 2;
@@ -215,7 +215,7 @@ impl BatchHeader {
 
     /// Whether the timestamps are the producer's or the leader's.
     #[must_use]
-    pub fn timestamp_type(&self) -> TimestampType {
+    pub(crate) fn timestamp_type(&self) -> TimestampType {
         if self.attributes & attribute::LOG_APPEND_TIME == 0 {
             TimestampType::CreateTime
         } else {
@@ -365,7 +365,7 @@ pub(crate) fn inspect(
 /// # Errors
 /// [`BatchError`] when the batch is damaged or has no leader epoch.
 #[inline]
-pub fn validate_copy(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
+pub(crate) fn validate_copy(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
     let header = BatchHeader::parse(bytes)?;
     if header.size < bytes.len() {
         return Err(BatchError::TrailingBytes(bytes.len() - header.size));

@@ -4,7 +4,7 @@
 
 /// Reads fields one after the other.
 #[derive(Debug, Clone)]
-pub(crate) struct Reader<'a> {
+pub struct Reader<'a> {
     rest: &'a [u8],
 }
 

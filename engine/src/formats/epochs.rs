@@ -41,7 +41,7 @@ pub enum EpochOf {
 }
 
 /// `leader.epoch.checkpoint.max.entries`: default bound of a table.
-pub const DEFAULT_MAX_ENTRIES: usize = 100;
+pub(crate) const DEFAULT_MAX_ENTRIES: usize = 100;
 
 /// Bytes of an entry in a snapshot.
 const ENTRY_BYTES: usize = 12;
@@ -183,7 +183,7 @@ impl EpochTable {
 
     /// Drops the entries beyond `log_end` during recovery, since no record can belong to them. An empty epoch that
     /// starts at `log_end` stays. Returns whether the table changed.
-    pub fn drop_above(&mut self, log_end: Offset) -> bool {
+    pub(crate) fn drop_above(&mut self, log_end: Offset) -> bool {
         let keep = self.entries.partition_point(|entry| entry.start <= log_end);
         self.truncate_entries(keep)
     }
@@ -196,7 +196,7 @@ impl EpochTable {
 
     /// Drops the entries below the new log start, except the newest one at or below `start`, which moves up to it.
     /// Returns whether the table changed.
-    pub fn truncate_from_start(&mut self, start: Offset) -> bool {
+    pub(crate) fn truncate_from_start(&mut self, start: Offset) -> bool {
         let below = self.entries.partition_point(|entry| entry.start <= start);
         let Some(newest) = below.checked_sub(1) else {
             return false;
@@ -238,7 +238,7 @@ impl EpochTable {
 
     /// Epoch of the record at `offset`, or that it would have at the log's end. `None` below the first entry.
     #[must_use]
-    pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+    pub(crate) fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
         let above = self.entries.partition_point(|entry| entry.start <= offset);
         let at = above.checked_sub(1)?;
         Some(self.entries[at].epoch)
@@ -248,7 +248,7 @@ impl EpochTable {
     /// the first entry, any epoch up to the first is allowed: the bound or the log start may have dropped entries, and
     /// a segment is scanned from its base even if the log starts in its middle.
     #[must_use]
-    pub fn allows(&self, first: Offset, last: Offset, epoch: LeaderEpoch) -> bool {
+    pub(crate) fn allows(&self, first: Offset, last: Offset, epoch: LeaderEpoch) -> bool {
         match (self.epoch_at(first), self.first()) {
             (Some(found), _) => found == epoch && self.epoch_at(last) == Some(epoch),
             (None, Some(oldest)) if last < oldest.start => epoch <= oldest.epoch,
@@ -259,7 +259,7 @@ impl EpochTable {
 
     /// The entries that matter to offsets `from..to` (of a segment), the first one moved up to `from` so that the
     /// slice stands on its own.
-    pub fn slice(&self, from: Offset, to: Offset) -> impl Iterator<Item = EpochEntry> {
+    pub(crate) fn slice(&self, from: Offset, to: Offset) -> impl Iterator<Item = EpochEntry> {
         let first = self
             .entries
             .partition_point(|entry| entry.start <= from)
@@ -299,7 +299,7 @@ impl EpochTable {
 
     /// The oldest entry.
     #[must_use]
-    pub fn first(&self) -> Option<EpochEntry> {
+    pub(crate) fn first(&self) -> Option<EpochEntry> {
         self.entries.front().copied()
     }
 
@@ -322,13 +322,13 @@ impl EpochTable {
 
     /// Whether the bound dropped epochs that the log still holds.
     #[must_use]
-    pub fn bounded(&self) -> bool {
+    pub(crate) fn bounded(&self) -> bool {
         self.bounded
     }
 
     /// Appends the table's snapshot form: u32 count, u8 bounded, then (u32 epoch, u64 start) each. The snapshot's
     /// checksum covers it.
-    pub fn encode_into(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode_into(&self, out: &mut Vec<u8>) {
         // max_entries bounds the length, and 2^32 entries would not fit in memory.
         out.put_u32(self.entries.len() as u32);
         out.put([u8::from(self.bounded)]);

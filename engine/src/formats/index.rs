@@ -27,13 +27,14 @@ mod resync;
 mod tests;
 
 use crate::formats::batch;
+#[cfg(test)]
 use crate::formats::epochs::EpochEntry;
 use crate::limits::MAX_SEGMENT_BYTES;
 use crate::types::{LeaderEpoch, Offset, PartitionId, Pos};
 
 pub use build::{IndexBuilder, WalkFault, WalkStop, walk};
 pub use file::{BLOCK_ENTRIES, IndexRead, decode, decode_seal};
-pub use resync::{Resync, Stretch};
+pub(crate) use resync::{Resync, Stretch};
 
 /// An interval closes once it holds this many bytes.
 pub const INTERVAL_BYTES: u64 = 32 << 10;
@@ -103,7 +104,7 @@ pub struct Interval {
     /// Largest timestamp in it (milliseconds since 1970, -1 for none).
     pub max_timestamp: i64,
     /// Base offset of the first batch that has this timestamp.
-    pub max_timestamp_base: Offset,
+    pub(crate) max_timestamp_base: Offset,
     /// Checksum, see [`SegmentKey::verify`].
     pub crc: u32,
 }
@@ -152,9 +153,9 @@ pub struct Seal {
     /// Largest timestamp, -1 for none.
     pub max_timestamp: i64,
     /// Base offset of the first batch that has it (the segment's base when there is no batch).
-    pub max_timestamp_base: Offset,
+    pub(crate) max_timestamp_base: Offset,
     /// First and last leader epoch; `None` when there is no batch.
-    pub epochs: Option<(LeaderEpoch, LeaderEpoch)>,
+    pub(crate) epochs: Option<(LeaderEpoch, LeaderEpoch)>,
     /// Number of intervals.
     pub intervals: u32,
 }
@@ -173,7 +174,7 @@ impl SegmentIndex {
 
     /// The index of a segment without a closed interval.
     #[must_use]
-    pub fn new(key: SegmentKey) -> SegmentIndex {
+    pub(crate) fn new(key: SegmentKey) -> SegmentIndex {
         SegmentIndex {
             key,
             entries: Vec::new(),
@@ -182,13 +183,13 @@ impl SegmentIndex {
 
     /// The segment.
     #[must_use]
-    pub fn key(&self) -> SegmentKey {
+    pub(crate) fn key(&self) -> SegmentKey {
         self.key
     }
 
     /// Position up to which the intervals reach.
     #[must_use]
-    pub fn end(&self) -> Pos {
+    pub(crate) fn end(&self) -> Pos {
         Pos(self.entries.last().map_or(0, Entry::end))
     }
 
@@ -212,7 +213,7 @@ impl SegmentIndex {
 
     /// The `at`-th interval.
     #[must_use]
-    pub fn get(&self, at: usize) -> Option<Interval> {
+    pub(crate) fn get(&self, at: usize) -> Option<Interval> {
         self.entries.get(at).map(|entry| self.interval(entry))
     }
 
@@ -223,7 +224,7 @@ impl SegmentIndex {
 
     /// The interval that holds the record at `offset`; `None` outside the closed intervals.
     #[must_use]
-    pub fn find_offset(&self, offset: Offset) -> Option<Interval> {
+    pub(crate) fn find_offset(&self, offset: Offset) -> Option<Interval> {
         let delta = offset.0.checked_sub(self.key.base.0)?;
         let after = self
             .entries
@@ -235,7 +236,8 @@ impl SegmentIndex {
     /// The first interval with a timestamp at or after `timestamp`. Timestamps need not rise, so this looks at the
     /// intervals one after the other.
     #[must_use]
-    pub fn find_time(&self, timestamp: i64) -> Option<Interval> {
+    #[cfg(test)]
+    pub(crate) fn find_time(&self, timestamp: i64) -> Option<Interval> {
         let found = self
             .entries
             .iter()
@@ -245,7 +247,7 @@ impl SegmentIndex {
 
     /// The interval that holds the byte at `pos`; `None` beyond the closed intervals.
     #[must_use]
-    pub fn covering(&self, pos: Pos) -> Option<Interval> {
+    pub(crate) fn covering(&self, pos: Pos) -> Option<Interval> {
         let after = self
             .entries
             .partition_point(|entry| u64::from(entry.pos) <= pos.0);
@@ -255,13 +257,13 @@ impl SegmentIndex {
 
     /// First offset of the closed intervals that has a higher epoch than `epoch`.
     #[must_use]
-    pub fn first_above(&self, epoch: LeaderEpoch) -> Option<Offset> {
+    pub(crate) fn first_above(&self, epoch: LeaderEpoch) -> Option<Offset> {
         let at = self.entries.partition_point(|entry| entry.epoch <= epoch.0);
         self.get(at).map(|interval| interval.first)
     }
 
     /// The intervals that hold bytes of `from..to`, in order.
-    pub fn covering_range(&self, from: Pos, to: Pos) -> impl Iterator<Item = Interval> {
+    pub(crate) fn covering_range(&self, from: Pos, to: Pos) -> impl Iterator<Item = Interval> {
         let first = self.entries.partition_point(|entry| entry.end() <= from.0);
         self.entries[first..]
             .iter()
@@ -271,13 +273,14 @@ impl SegmentIndex {
 
     /// Keeps the intervals that end at or below `end`, to which the segment was truncated. The bytes between the new
     /// [`SegmentIndex::end`] and `end` must be scanned again.
-    pub fn truncate(&mut self, end: Pos) {
+    pub(crate) fn truncate(&mut self, end: Pos) {
         let keep = self.entries.partition_point(|entry| entry.end() <= end.0);
         self.entries.truncate(keep);
     }
 
     /// The epochs of the intervals with their start offsets: the segment's slice of the epoch table.
-    pub fn epochs(&self) -> impl Iterator<Item = EpochEntry> {
+    #[cfg(test)]
+    pub(crate) fn epochs(&self) -> impl Iterator<Item = EpochEntry> {
         let mut last = None;
         self.iter().filter_map(move |interval| {
             let new = last != Some(interval.epoch);
@@ -291,7 +294,7 @@ impl SegmentIndex {
 
     /// The summary of all intervals.
     #[must_use]
-    pub fn seal(&self) -> Seal {
+    pub(crate) fn seal(&self) -> Seal {
         let mut seal = Seal {
             end: self.end(),
             next: self.next_offset(),

@@ -20,7 +20,7 @@ pub const META_BYTES: usize = 512;
 pub const COPY_AT: usize = 4096;
 
 /// Longest topic name, in bytes (Kafka's bound; it leaves a directory name room for suffixes).
-pub const MAX_TOPIC_NAME: usize = 249;
+pub(crate) const MAX_TOPIC_NAME: usize = 249;
 
 /// Magic, version, reserved.
 const HEAD_BYTES: usize = 16;

@@ -39,13 +39,13 @@ use crate::types::Offset;
 pub use codec::{ProducersError, decode_file, encode_file};
 
 /// Batches remembered per producer: Kafka's bound on requests in flight of an idempotent producer.
-pub const CACHED_BATCHES: usize = 5;
+pub(crate) const CACHED_BATCHES: usize = 5;
 
 /// `producer.id.expiration.ms`: how long an idle producer's state is kept by default.
-pub const DEFAULT_EXPIRATION_MS: u64 = 24 * 60 * 60 * 1000;
+pub(crate) const DEFAULT_EXPIRATION_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// Default bound of a partition's table.
-pub const DEFAULT_MAX_PRODUCERS: usize = 1000;
+pub(crate) const DEFAULT_MAX_PRODUCERS: usize = 1000;
 
 /// A batch that a producer appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -145,7 +145,7 @@ impl Producer {
 
 /// What to do with a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// The batch has the expected sequence, or no producer id.
     Append,
     /// The batch is already in the log at these offsets. The response must wait until the original could be
@@ -179,7 +179,7 @@ impl Default for ProducerTable {
 impl ProducerTable {
     /// An empty table that admits up to `max_producers` (at least 1) producers.
     #[must_use]
-    pub fn new(max_producers: usize) -> ProducerTable {
+    pub(crate) fn new(max_producers: usize) -> ProducerTable {
         ProducerTable {
             producers: BTreeMap::new(),
             incomplete: 0,
@@ -190,7 +190,7 @@ impl ProducerTable {
 
     /// What to do with a batch whose header passed [`crate::formats::batch::validate`]. Changes nothing.
     #[must_use]
-    pub fn check(&self, header: &BatchHeader) -> Verdict {
+    pub(crate) fn check(&self, header: &BatchHeader) -> Verdict {
         if !header.has_producer() {
             return Verdict::Append;
         }
@@ -227,7 +227,7 @@ impl ProducerTable {
 
     /// Records a batch that was appended or replayed at `base`, at wall time `now_ms`. A batch without a producer id
     /// changes nothing.
-    pub fn record(&mut self, header: &BatchHeader, base: Offset, now_ms: i64) {
+    pub(crate) fn record(&mut self, header: &BatchHeader, base: Offset, now_ms: i64) {
         if !header.has_producer() {
             return;
         }
@@ -273,7 +273,8 @@ impl ProducerTable {
 
     /// Drops the producers that have been idle for `expiration_ms` at wall time `now_ms`, and returns their number. A
     /// clock that went back expires nothing, and no producer expires inside its transaction.
-    pub fn expire(&mut self, now_ms: i64, expiration_ms: u64) -> usize {
+    #[cfg(test)]
+    pub(crate) fn expire(&mut self, now_ms: i64, expiration_ms: u64) -> usize {
         self.expire_if(|last_ms| {
             u64::try_from(now_ms.saturating_sub(last_ms)).is_ok_and(|silent| silent >= expiration_ms)
         })
@@ -309,7 +310,7 @@ impl ProducerTable {
     /// Drops every batch beyond `end`, to which the log was truncated. A producer that loses all its cached batches, or
     /// part of a full cache, becomes incomplete, and the table is stale until it is rebuilt. A producer epoch with no
     /// batch left may start again.
-    pub fn truncate(&mut self, end: Offset) {
+    pub(crate) fn truncate(&mut self, end: Offset) {
         self.transactions.truncate(end);
         let affected = self.iter().filter(|(_, producer)| producer.end() > end);
         let affected: Vec<i64> = affected.map(|(id, _)| id).collect();
@@ -355,7 +356,7 @@ impl ProducerTable {
     }
 
     /// Reports a batch in the log that the table was built without. The table is stale until it is rebuilt.
-    pub fn missed(&mut self, header: &BatchHeader, now_ms: i64) {
+    pub(crate) fn missed(&mut self, header: &BatchHeader, now_ms: i64) {
         if !header.has_producer() {
             return;
         }
@@ -383,7 +384,7 @@ impl ProducerTable {
     /// Adds the producers of `older` that are missing from this table, which was rebuilt from offset `first` on. A
     /// producer whose last batch lies below `first` keeps its state. Any other has lost its batches and gets none, so
     /// that its epoch is refused.
-    pub fn keep_known(&mut self, older: &ProducerTable, first: Offset) {
+    pub(crate) fn keep_known(&mut self, older: &ProducerTable, first: Offset) {
         for (id, producer) in older.iter() {
             if !self.producers.contains_key(&id) {
                 let mut known = match producer.end() <= first {
@@ -436,7 +437,7 @@ impl ProducerTable {
     }
 
     /// Marks all producers as complete, after a rebuild has found no further batches in the log.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         let producers = self.producers.values_mut();
         producers.for_each(|producer| producer.incomplete = false);
         self.incomplete = 0;
@@ -451,12 +452,12 @@ impl ProducerTable {
 
     /// Whether the log may hold batches that the table should remember and does not.
     #[must_use]
-    pub fn is_stale(&self) -> bool {
+    pub(crate) fn is_stale(&self) -> bool {
         self.incomplete > 0
     }
 
     /// Forgets every producer.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.producers.clear();
         self.transactions = TransactionTable::default();
         self.incomplete = 0;
@@ -464,7 +465,7 @@ impl ProducerTable {
 
     /// The state of one producer.
     #[must_use]
-    pub fn get(&self, producer_id: i64) -> Option<&Producer> {
+    pub(crate) fn get(&self, producer_id: i64) -> Option<&Producer> {
         self.producers.get(&producer_id)
     }
 
@@ -475,7 +476,7 @@ impl ProducerTable {
 
     /// Whether new producers are refused.
     #[must_use]
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.producers.len() >= self.max_producers
     }
 

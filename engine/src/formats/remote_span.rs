@@ -49,7 +49,7 @@ impl RemoteSpan {
         }
     }
 
-    pub(crate) fn decode(reader: &mut Reader<'_>) -> Option<RemoteSpan> {
+    pub fn decode(reader: &mut Reader<'_>) -> Option<RemoteSpan> {
         Some(RemoteSpan {
             generation: reader.u32()?,
             is_start_inherited: reader.u8()? != 0,

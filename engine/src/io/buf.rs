@@ -70,13 +70,13 @@ impl AppendBuf {
 
     /// Bytes written.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// Whether nothing is written yet.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
@@ -189,7 +189,7 @@ impl AppendBuf {
     ///
     /// # Panics
     /// When a slice of this buffer exists (it would see its bytes change) or the range is out of bounds.
-    pub fn patch(&mut self, at: usize, bytes: &[u8]) {
+    pub(crate) fn patch(&mut self, at: usize, bytes: &[u8]) {
         assert!(
             Arc::get_mut(&mut self.memory).is_some(),
             "patch only while nobody looks"

@@ -9,7 +9,9 @@
 //! submission if both sides have a ring, and through an eventfd otherwise.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+#[cfg(test)]
+use std::io::Read;
+use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::sync::atomic::{AtomicI32, AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -181,7 +183,8 @@ impl<M> Endpoint<M> {
 
     /// A lower bound on the free slots in the queue to endpoint `to`.
     #[must_use]
-    pub fn room(&self, to: usize) -> usize {
+    #[cfg(test)]
+    pub(crate) fn room(&self, to: usize) -> usize {
         self.to[to].queue.slots()
     }
 
@@ -233,7 +236,8 @@ impl<M> Endpoint<M> {
     ///
     /// # Errors
     /// When the eventfd cannot be read.
-    pub fn wait(&self) -> io::Result<()> {
+    #[cfg(test)]
+    pub(crate) fn wait(&self) -> io::Result<()> {
         while self.begin_wait() {
             (&self.bell.event).read_exact(&mut [0; 8])?;
             if self.end_wait() {

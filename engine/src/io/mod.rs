@@ -124,7 +124,7 @@ pub struct DirEntry {
     /// Whether the entry is a directory.
     pub is_dir: bool,
     /// Length in bytes (0 for directories).
-    pub len: u64,
+    pub(crate) len: u64,
 }
 
 /// A successful completion.

@@ -84,7 +84,8 @@ pub struct Needs {
 /// Checks the kernel, its limits, and the file system and device of `data_dir`. Takes a few milliseconds and writes a
 /// few blocks to an anonymous file.
 #[must_use]
-pub fn examine(data_dir: &Path, needs: Needs) -> Vec<Finding> {
+#[cfg(test)]
+pub(crate) fn examine(data_dir: &Path, needs: Needs) -> Vec<Finding> {
     examine_for_shards(data_dir, needs, 1)
 }
 

@@ -268,7 +268,8 @@ impl SimDisk {
 
     /// Number of operations in flight.
     #[must_use]
-    pub fn in_flight(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn in_flight(&self) -> usize {
         self.flights.len()
     }
 

@@ -36,7 +36,7 @@ const RESERVED_FILES: u64 = 2;
 
 /// The change that takes effect when a record is durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Effect {
+pub(crate) enum Effect {
     /// A partition's segment is durable up to `pos`, its log up to `next`.
     Appended {
         log: LogNo,
@@ -63,7 +63,7 @@ pub enum Effect {
 impl Effect {
     /// The owner's command that waits for this effect.
     #[must_use]
-    pub fn command(self) -> Option<(LogNo, u64)> {
+    pub(crate) fn command(self) -> Option<(LogNo, u64)> {
         match self {
             Effect::Command { log, token }
             | Effect::LogStart {
@@ -78,7 +78,7 @@ impl Effect {
 
 /// State of one journal file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RingState {
+pub(crate) enum RingState {
     /// Available for reuse.
     Free,
     /// Holds frames from `first` to `end` that may still be needed.
@@ -87,33 +87,33 @@ pub enum RingState {
 
 /// One file of the ring.
 #[derive(Debug, Clone, Copy)]
-pub struct RingFile {
+pub(crate) struct RingFile {
     /// Its descriptor.
-    pub file: FileId,
+    pub(crate) file: FileId,
     /// Free or used.
-    pub state: RingState,
+    pub(crate) state: RingState,
     pub(crate) content: Content,
 }
 
 /// Where the journal continues after recovery.
 #[derive(Debug)]
-pub struct Resume {
+pub(crate) struct Resume {
     /// All files.
-    pub files: Vec<RingFile>,
+    pub(crate) files: Vec<RingFile>,
     /// Index of the file that the next frame goes into.
-    pub current: usize,
+    pub(crate) current: usize,
     /// Incarnation of that file's header.
-    pub incarnation: u64,
+    pub(crate) incarnation: u64,
     /// Highest incarnation seen anywhere.
-    pub max_incarnation: u64,
+    pub(crate) max_incarnation: u64,
     /// Address of the next frame.
-    pub next_lsn: Lsn,
+    pub(crate) next_lsn: Lsn,
     /// Address of the frame before it.
-    pub prev_lsn: Lsn,
+    pub(crate) prev_lsn: Lsn,
     /// Directory of the frame before it.
-    pub directory: Directory,
+    pub(crate) directory: Directory,
     /// Bytes of extents that were replayed.
-    pub carried: u64,
+    pub(crate) carried: u64,
 }
 
 #[derive(Debug)]
@@ -135,7 +135,7 @@ pub struct CommitStats {
     /// Bytes of frames issued.
     pub bytes: u64,
     /// Bytes of batches in them.
-    pub payload_bytes: u64,
+    pub(crate) payload_bytes: u64,
     /// Empty frames that carried a durable_lsn.
     pub marks: u64,
     /// How often the journal rolled over to another file.
@@ -146,7 +146,7 @@ pub struct CommitStats {
 
 /// Group commit of one shard.
 #[derive(Debug)]
-pub struct Commit {
+pub(crate) struct Commit {
     cfg: StoreConfig,
     grain: usize,
     max_frame_bytes: usize,
@@ -195,15 +195,15 @@ pub struct Commit {
     carried: u64,
     recycled_extent_bytes: u64,
     /// Metrics.
-    pub stats: CommitStats,
+    pub(crate) stats: CommitStats,
     /// Latencies (ns) of journal writes completed since the owner last took them.
-    pub latencies: Vec<u64>,
+    pub(crate) latencies: Vec<u64>,
 }
 
 impl Commit {
     /// Continues the journal at `resume`.
     #[must_use]
-    pub fn new(cfg: &StoreConfig, grain: usize, checkpoint_lsn: Lsn, resume: Resume) -> Commit {
+    pub(crate) fn new(cfg: &StoreConfig, grain: usize, checkpoint_lsn: Lsn, resume: Resume) -> Commit {
         let mut commit = Commit {
             cfg: cfg.clone(),
             grain,
@@ -279,25 +279,25 @@ impl Commit {
 
     /// Bytes of frames that one file holds.
     #[must_use]
-    pub fn file_capacity(&self) -> u64 {
+    pub(crate) fn file_capacity(&self) -> u64 {
         self.cfg.journal_file_bytes - self.grain as u64
     }
 
     /// Address that the next frame will have (or skip from, at the end of a file).
     #[must_use]
-    pub fn next_lsn(&self) -> Lsn {
+    pub(crate) fn next_lsn(&self) -> Lsn {
         self.next
     }
 
     /// End of the durable prefix.
     #[must_use]
-    pub fn durable_lsn(&self) -> Lsn {
+    pub(crate) fn durable_lsn(&self) -> Lsn {
         self.durable
     }
 
     /// Journal writes in flight.
     #[must_use]
-    pub fn in_flight(&self) -> usize {
+    pub(crate) fn in_flight(&self) -> usize {
         self.flight.len()
     }
 
@@ -308,54 +308,54 @@ impl Commit {
 
     /// Whether nothing waits and nothing is in flight.
     #[must_use]
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.group.is_empty() && self.flight.is_empty()
     }
 
     /// Issue time of the oldest write in flight.
     #[must_use]
-    pub fn oldest_issue(&self) -> Option<u64> {
+    pub(crate) fn oldest_issue(&self) -> Option<u64> {
         self.flight.iter().find(|f| !f.done).map(|f| f.issued_at)
     }
 
     /// Bytes of batches that can still be accepted before the reserve is reached.
     #[must_use]
-    pub fn data_room(&self) -> u64 {
+    pub(crate) fn data_room(&self) -> u64 {
         self.unused
             .saturating_sub(RESERVED_FILES * self.file_capacity() + self.group.room() as u64)
             .saturating_sub(self.held + self.carried - self.recycled_extent_bytes)
     }
 
     /// Reserves journal space for a record that is pushed later.
-    pub fn promise_room(&mut self, bytes: u64) {
+    pub(crate) fn promise_room(&mut self, bytes: u64) {
         self.held += bytes;
     }
 
     /// Releases reserved space when its record is pushed.
-    pub fn take_room(&mut self, bytes: u64) {
+    pub(crate) fn take_room(&mut self, bytes: u64) {
         self.held -= bytes;
     }
 
     /// Counts the blocks of an extent as if the journal held them.
-    pub fn carry(&mut self, bytes: u64) {
+    pub(crate) fn carry(&mut self, bytes: u64) {
         self.carried += bytes;
     }
 
     /// The total size of the frames and extents of this run, including recycled ones.
     #[must_use]
-    pub fn volume(&self) -> u64 {
+    pub(crate) fn volume(&self) -> u64 {
         self.stats.bytes + self.carried
     }
 
     /// Bytes of extents so far.
     #[must_use]
-    pub fn carried(&self) -> u64 {
+    pub(crate) fn carried(&self) -> u64 {
         self.carried
     }
 
     /// Bytes that records of commands may still use, the reserve included.
     #[must_use]
-    pub fn control_room(&self) -> u64 {
+    pub(crate) fn control_room(&self) -> u64 {
         self.unused.saturating_sub(self.group.room() as u64)
     }
 
@@ -369,7 +369,7 @@ impl Commit {
 
     /// Bytes of frames that data may use in all.
     #[must_use]
-    pub fn data_capacity(&self) -> u64 {
+    pub(crate) fn data_capacity(&self) -> u64 {
         (self.files.len() as u64 - RESERVED_FILES) * self.file_capacity()
     }
 
@@ -420,18 +420,23 @@ impl Commit {
 
     /// The number of records pushed so far, which is also the sequence number of the last one.
     #[must_use]
-    pub fn taken(&self) -> u64 {
+    pub(crate) fn taken(&self) -> u64 {
         self.taken
     }
 
     /// Whether the record with sequence number `seq` is in an issued frame.
     #[must_use]
-    pub fn is_issued(&self, seq: u64) -> bool {
+    pub(crate) fn is_issued(&self, seq: u64) -> bool {
         self.issued >= seq
     }
 
     /// Issues the frames that are due. `new_op` supplies the ids of the writes.
-    pub fn issue(&mut self, now: Now, new_op: &mut dyn FnMut() -> OpId, ops: &mut Vec<(OpId, DiskOp)>) {
+    pub(crate) fn issue(
+        &mut self,
+        now: Now,
+        new_op: &mut dyn FnMut() -> OpId,
+        ops: &mut Vec<(OpId, DiskOp)>,
+    ) {
         while !self.failed && self.wants_frame(now) && self.is_within_budget(now) {
             if !self.issue_frame(now, new_op, ops) {
                 return;
@@ -509,7 +514,7 @@ impl Commit {
 
     /// When [`Commit::issue`] should be called again although nothing happened.
     #[must_use]
-    pub fn next_wake(&self) -> Option<u64> {
+    pub(crate) fn next_wake(&self) -> Option<u64> {
         if self.failed || self.stalled {
             return None;
         }
@@ -650,7 +655,7 @@ impl Commit {
 
     /// Handles a completed journal write, and appends the effects that are now durable to `effects`, in order. A failed
     /// write is final: no effect at or after it is ever released.
-    pub fn completed(&mut self, now: Now, op: OpId, ok: bool, effects: &mut Vec<Effect>) {
+    pub(crate) fn completed(&mut self, now: Now, op: OpId, ok: bool, effects: &mut Vec<Effect>) {
         let Some(entry) = self.flight.iter_mut().find(|f| f.op == op) else {
             return;
         };
@@ -678,7 +683,7 @@ impl Commit {
     }
 
     /// Stops the journal after a failure. Returns the commands whose records will never be durable.
-    pub fn abandon(&mut self) -> Vec<(LogNo, u64)> {
+    pub(crate) fn abandon(&mut self) -> Vec<(LogNo, u64)> {
         self.failed = true;
         self.group = Group::default();
         self.effects.drain(..).filter_map(Effect::command).collect()
@@ -686,7 +691,7 @@ impl Commit {
 
     /// Frees the files wholly below `lsn`, the older of the two valid checkpoints. The first `carried` bytes of extents
     /// lie below it too, and stop counting against the capacity.
-    pub fn recycle(&mut self, lsn: Lsn, carried: u64) {
+    pub(crate) fn recycle(&mut self, lsn: Lsn, carried: u64) {
         self.recycled_extent_bytes = carried;
         self.checkpoint_lsn = lsn;
         self.stalled = false;

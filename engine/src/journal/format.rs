@@ -30,7 +30,7 @@ pub const FILE_HEADER_BYTES: usize = 96;
 /// Bytes of a frame header.
 pub const FRAME_HEADER_BYTES: usize = 128;
 /// The maximum number of records in one frame; bounds the directory.
-pub const MAX_RECORDS: usize = 16_384;
+pub(crate) const MAX_RECORDS: usize = 16_384;
 const PLACED_BATCH_BYTES: usize = 44;
 
 /// Why journal bytes cannot be decoded. Recovery decides whether that is a torn tail or damage.
@@ -196,7 +196,7 @@ impl PlacedBatch {
 
     /// Whether `bytes` are this batch, and undamaged.
     #[must_use]
-    pub fn is(&self, bytes: &[u8]) -> bool {
+    pub(crate) fn is(&self, bytes: &[u8]) -> bool {
         bytes.len() == self.len as usize
             && batch::verify_crc(bytes)
             && crc32fast::hash(batch::label(bytes)) == self.crc
@@ -215,22 +215,22 @@ impl PlacedBatch {
 /// Example: a batch of 10,000 bytes at position 5000. The blocks 4096..12,288 of the segment hold its first 7288 bytes,
 /// after the last 904 of the previous batch. The frame holds its header and its last 2712 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ExtentPlace {
+pub(crate) struct ExtentPlace {
     /// First block.
-    pub from: Pos,
+    pub(crate) from: Pos,
     /// End of the last whole block.
-    pub to: Pos,
+    pub(crate) to: Pos,
     /// The number of bytes after the last whole block.
-    pub rest: usize,
+    pub(crate) rest: usize,
 }
 
 impl ExtentPlace {
     /// The minimum length of a batch that fills a whole block at any position.
-    pub const LEAST: usize = 2 * BLOCK;
+    pub(crate) const LEAST: usize = 2 * BLOCK;
 
     /// Splits a batch into blocks and rest; `None` if it is too short for an extent.
     #[must_use]
-    pub fn of(batch: &PlacedBatch) -> Option<ExtentPlace> {
+    pub(crate) fn of(batch: &PlacedBatch) -> Option<ExtentPlace> {
         let end = batch.end();
         let to = end.floor(BLOCK as u64);
         (batch.len as usize >= ExtentPlace::LEAST).then_some(ExtentPlace {
@@ -373,11 +373,11 @@ pub enum Body {
 #[derive(Debug, Clone)]
 pub struct Blocks {
     /// The blocks, one after the other.
-    pub slices: Vec<BufSlice>,
+    pub(crate) slices: Vec<BufSlice>,
     /// Where in the first block the record begins.
-    pub lead: u32,
+    pub(crate) lead: u32,
     /// Bytes of the record.
-    pub len: u32,
+    pub(crate) len: u32,
 }
 
 impl Blocks {
@@ -404,7 +404,7 @@ impl Body {
 
     /// The bytes of all its slices.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         match self {
             Body::None => 0,
             Body::Inline(slices) | Body::Blocks(Blocks { slices, .. }) => {
@@ -435,14 +435,8 @@ pub struct Directory {
 impl Directory {
     /// Bytes the copy takes in the next frame.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.bytes.len()
-    }
-
-    /// Whether there is nothing to repeat.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.bytes.is_empty()
     }
 
     /// Encodes `records` for recovery's first frame.
@@ -483,7 +477,7 @@ fn body_crc(frame: &[u8], mut at: usize, records: &[RedoRecord]) -> u32 {
 #[derive(Debug, Clone, Copy)]
 pub struct Frame<'a> {
     /// Its header, already checked.
-    pub header: FrameHeader,
+    pub(crate) header: FrameHeader,
     bytes: &'a [u8],
 }
 
@@ -537,7 +531,7 @@ impl<'a> Frame<'a> {
     ///
     /// # Errors
     /// When the directory points outside the frame.
-    pub fn body(&self, body_at: u32, len: u32) -> Result<&'a [u8], JournalError> {
+    pub(crate) fn body(&self, body_at: u32, len: u32) -> Result<&'a [u8], JournalError> {
         let start = body_at as usize;
         let end = start
             .checked_add(len as usize)

@@ -1,6 +1,6 @@
 //! A shard's journal: the format of its files and frames, and group commit.
 
-pub mod commit;
+pub(crate) mod commit;
 mod format;
 
 pub use format::*;

@@ -6,9 +6,9 @@ pub(crate) mod inventory;
 pub(crate) mod prerequisites;
 pub(crate) mod reclaim;
 pub mod removal;
-pub mod retention;
+pub(crate) mod retention;
 pub(crate) mod returns;
-pub mod scrub;
+pub(crate) mod scrub;
 pub(crate) mod spares;
 
 mod context;

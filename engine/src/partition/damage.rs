@@ -72,7 +72,7 @@ impl Damage {
     /// Whether snapshots store the range. Missing and unreadable ranges are checked again after a restart, since they
     /// may be transient.
     #[must_use]
-    pub fn is_kept(&self) -> bool {
+    pub(crate) fn is_kept(&self) -> bool {
         matches!(self.cause, Cause::Lost | Cause::Rotten)
     }
 }
@@ -83,7 +83,7 @@ pub struct GivenUp {
     /// The offsets.
     pub offsets: Range<u64>,
     /// Wall time (ms since 1970) of the operator's command.
-    pub since_ms: i64,
+    pub(crate) since_ms: i64,
 }
 
 /// The range that contains `offset`.
@@ -96,20 +96,20 @@ pub(crate) fn damage_at(sorted: &[Damage], offset: Offset) -> Option<&Damage> {
 impl Log {
     /// The damaged range that contains `offset`. Unreadable ranges do not count, because reads of them are retried.
     #[must_use]
-    pub fn damage_at(&self, offset: Offset) -> Option<&Damage> {
+    pub(crate) fn damage_at(&self, offset: Offset) -> Option<&Damage> {
         damage_at(&self.damage, offset)
     }
 
     /// The first damaged range that overlaps `from..to`.
     #[must_use]
-    pub fn damage_in(&self, from: Offset, to: Offset) -> Option<&Damage> {
+    pub(crate) fn damage_in(&self, from: Offset, to: Offset) -> Option<&Damage> {
         let at = self.damage.partition_point(|damage| damage.offsets.end <= from.0);
         self.damage.get(at).filter(|damage| damage.offsets.start < to.0)
     }
 
     /// The range given up that contains `offset`.
     #[must_use]
-    pub fn given_up_at(&self, offset: Offset) -> Option<&GivenUp> {
+    pub(crate) fn given_up_at(&self, offset: Offset) -> Option<&GivenUp> {
         let at = self
             .given_up
             .partition_point(|range| range.offsets.end <= offset.0);
@@ -166,7 +166,7 @@ impl Log {
     }
 
     /// Records a damaged range. Returns whether it is new.
-    pub fn add_damage(&mut self, mut damage: Damage) -> bool {
+    pub(crate) fn add_damage(&mut self, mut damage: Damage) -> bool {
         // Forget the repaired ones, which new damage would otherwise revive.
         self.superseded_losses = self.lost_in_missing_files().cloned().collect();
         let list = match damage.cause {
@@ -244,7 +244,7 @@ impl Log {
     }
 
     /// Records that `offsets` are given up.
-    pub fn give_up(&mut self, offsets: Range<u64>, since_ms: i64) {
+    pub(crate) fn give_up(&mut self, offsets: Range<u64>, since_ms: i64) {
         if !offsets.is_empty() && self.given_up_at(Offset(offsets.start)).is_none() {
             self.given_up.push(GivenUp { offsets, since_ms });
             self.given_up.sort_by_key(|range| range.offsets.start);
@@ -300,13 +300,13 @@ impl Log {
     /// Whether any range is damaged, unreadable or given up.
     #[must_use]
     #[inline]
-    pub fn has_losses(&self) -> bool {
+    pub(crate) fn has_losses(&self) -> bool {
         !(self.damage.is_empty() && self.unreadable.is_empty() && self.given_up.is_empty())
     }
 
     /// All ranges that are damaged, unreadable or given up, sorted by offset. Overlapping ranges are merged.
     #[must_use]
-    pub fn losses(&self) -> Vec<Damage> {
+    pub(crate) fn losses(&self) -> Vec<Damage> {
         let given_up = self.given_up.iter().map(|range| Damage {
             offsets: range.offsets.clone(),
             segment: self

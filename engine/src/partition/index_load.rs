@@ -1,7 +1,7 @@
 //! Loads a segment's index: takes the valid prefix of the index file, then scans the rest of the segment.
 
 use crate::canary::Mutant;
-use crate::formats::index::{self, IndexBuilder, Resync, SegmentIndex, SegmentKey, Stretch, WalkStop};
+use crate::formats::index::{self, IndexBuilder, Resync, SegmentKey, Stretch, WalkStop};
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
 use crate::limits::BLOCK;
 use crate::partition::damage::{Cause, Damage, damage_at};
@@ -50,7 +50,7 @@ enum Step {
 
 /// An index load in progress.
 #[derive(Debug)]
-pub struct Load {
+pub(crate) struct Load {
     builder: IndexBuilder,
     step: Step,
     /// The seal is enough for the reader that began it.
@@ -597,10 +597,4 @@ pub(crate) fn newest_time(index: &IndexState) -> Option<i64> {
         IndexState::Ready(builder) => Some(builder.max_timestamp()),
         IndexState::Unloaded | IndexState::Loading(_) => None,
     }
-}
-
-/// An empty index for a new segment.
-#[must_use]
-pub(crate) fn empty_index(key: SegmentKey) -> IndexState {
-    IndexState::Ready(IndexBuilder::resume(SegmentIndex::new(key)))
 }

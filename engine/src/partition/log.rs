@@ -32,8 +32,7 @@ use crate::partition::segment::{FileState, IndexState, Segment, SegmentState};
 use crate::partition::settings::LogSettings;
 use crate::partition::snapshot::Entry;
 use crate::partition::tiering::Tiering;
-pub use crate::types::LogNo;
-use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos, staggered};
+use crate::types::{LeaderEpoch, Offset, PartitionId, Pos, staggered};
 
 /// Segments of at least this size roll slightly early, so that evenly loaded partitions do not roll together.
 const STAGGERED_SEGMENT_BYTES: u64 = 256 << 20;
@@ -42,7 +41,7 @@ const STAGGERED_SEGMENT_MS: u64 = 600_000;
 
 /// Whether the segments below the active one are known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Listing {
+pub(crate) enum Listing {
     /// The directory has not been listed since startup.
     Unknown,
     /// The directory is being listed.
@@ -53,7 +52,7 @@ pub enum Listing {
 
 /// Whether the partition's directory exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DirState {
+pub(crate) enum DirState {
     /// Not checked since startup.
     Unknown,
     /// The directory is being created, or its `partition.meta` is being written.
@@ -64,7 +63,7 @@ pub enum DirState {
 
 /// Whether the log is open, being truncated or being deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LogState {
+pub(crate) enum LogState {
     /// The log accepts appends and reads.
     Open,
     /// A truncation to `to` waits for writes in flight or, once `recorded`, for its journal record to be durable.
@@ -80,7 +79,7 @@ pub enum LogState {
 
 /// How far back a truncation may go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reach {
+pub(crate) enum Reach {
     /// Exactly to the requested offset.
     Exact,
     /// Further back, if the bytes at the requested offset cannot be read.
@@ -106,20 +105,20 @@ pub struct PartitionView {
 
 /// One partition's log.
 #[derive(Debug)]
-pub struct Log {
-    pub id: PartitionId,
+pub(crate) struct Log {
+    pub(crate) id: PartitionId,
     /// Topic name, for `partition.meta` and for display.
-    pub name: Box<str>,
-    pub settings: LogSettings,
+    pub(crate) name: Box<str>,
+    pub(crate) settings: LogSettings,
     /// Whether the owner has opened the log since startup. Other logs are strays: they are kept but not served.
-    pub served: bool,
-    pub log_start: Offset,
+    pub(crate) served: bool,
+    pub(crate) log_start: Offset,
     /// The log start whose journal record is durable. Only files below it may be deleted, and only it is reported to
     /// the owner.
-    pub durable_start: Offset,
-    pub high_watermark: Offset,
-    pub durable_end: Offset,
-    pub segments: VecDeque<Segment>,
+    pub(crate) durable_start: Offset,
+    pub(crate) high_watermark: Offset,
+    pub(crate) durable_end: Offset,
+    pub(crate) segments: VecDeque<Segment>,
     /// No request waited for the last batch, so no reader is likely to want it soon.
     pub(crate) is_catching_up: bool,
     /// No limit applies to the size of its batches.
@@ -145,97 +144,97 @@ pub struct Log {
     pub(crate) recovered_end: Offset,
     /// A search for [returned files](super::returned) is queued or under way.
     pub(crate) is_searched: bool,
-    pub listing: Listing,
+    pub(crate) listing: Listing,
     /// Recovery dropped segments whose files may still exist under their original names. The next listing renames those
     /// files for deletion.
-    pub leftovers: bool,
+    pub(crate) leftovers: bool,
     /// The live segments according to a snapshot that was taken while the directory still had leftover files. From the
     /// first of these on, the next listing accepts no other segment.
-    pub vouched: Vec<Offset>,
+    pub(crate) vouched: Vec<Offset>,
     /// Segments that a truncation reopened, whose `.index` files describe removed bytes. Those files are renamed for
     /// deletion, like the files of later segments, before an index is written again.
-    pub stale_indexes: BTreeSet<Offset>,
+    pub(crate) stale_indexes: BTreeSet<Offset>,
     /// The number of renames for deletion in flight, of the log's files or its directory.
-    pub renaming: u32,
+    pub(crate) renaming: u32,
     /// A file was renamed for deletion during a listing, so the directory must be listed again.
-    pub relist: bool,
+    pub(crate) relist: bool,
     /// Base of the oldest segment that may exist on disk.
-    pub oldest: Offset,
-    pub epochs: EpochTable,
+    pub(crate) oldest: Offset,
+    pub(crate) epochs: EpochTable,
     /// `epochs` changed since the leader-epoch checkpoint was last written.
-    pub epochs_dirty: bool,
+    pub(crate) epochs_dirty: bool,
     /// The once-per-run rewrite of that file has been requested.
-    pub epochs_told: bool,
-    pub producers: ProducerTable,
-    pub fenced: Option<FenceReason>,
+    pub(crate) epochs_told: bool,
+    pub(crate) producers: ProducerTable,
+    pub(crate) fenced: Option<FenceReason>,
     /// Damaged ranges, which are not served. Sorted by first offset.
-    pub damage: Vec<Damage>,
+    pub(crate) damage: Vec<Damage>,
     /// Lost ranges that a missing file has replaced in `damage`; see [`Log::lost_in_missing_files`].
     pub(crate) superseded_losses: Vec<Damage>,
     /// Ranges whose last read failed with an I/O error.
-    pub unreadable: Vec<Damage>,
+    pub(crate) unreadable: Vec<Damage>,
     /// Ranges that the operator gave up, by first offset.
-    pub given_up: Vec<GivenUp>,
+    pub(crate) given_up: Vec<GivenUp>,
     /// Give-up commands whose journal records are not durable yet, by token. Their ranges still count as damaged.
-    pub giving_up: Vec<(u64, GivenUp)>,
+    pub(crate) giving_up: Vec<(u64, GivenUp)>,
     /// While fenced as [`FenceReason::Damaged`]: the number of lost journal bytes that may have held records after the
     /// log end.
-    pub unnamed_loss: u64,
+    pub(crate) unnamed_loss: u64,
     /// Wall time (ms) at which the last completed scrub began.
-    pub scrubbed_ms: Option<i64>,
-    pub dir: DirState,
+    pub(crate) scrubbed_ms: Option<i64>,
+    pub(crate) dir: DirState,
     /// The log is known to have files on disk, so a missing directory is damage.
-    pub expects_dir: bool,
-    pub state: LogState,
+    pub(crate) expects_dir: bool,
+    pub(crate) state: LogState,
     /// Appends that wait for segment space, for journal or memory room, or for another operation to end; in order.
     pub(crate) waiting: VecDeque<Waiting>,
     /// Records that wait for extents before they may enter the journal, in order.
     pub(crate) held: VecDeque<Held>,
     /// The log is in the store's queue of logs that wait for room.
-    pub awaits_room: bool,
+    pub(crate) awaits_room: bool,
     /// The store checks the waiting appends for timeouts.
     pub(crate) watched: bool,
     /// The durable end has moved, and the store has yet to report it.
     pub(crate) has_advanced: bool,
     /// In the write-back queue.
-    pub queued: bool,
+    pub(crate) queued: bool,
     /// A running checkpoint waits until the segments below this one are sealed and this one is written up to the
     /// position.
-    pub pin: Option<(Offset, Pos)>,
+    pub(crate) pin: Option<(Offset, Pos)>,
     /// The `Drop` record is durable.
-    pub dropped: bool,
+    pub(crate) dropped: bool,
     /// The sequence number of the `Drop` record in the group commit.
-    pub drop_seq: u64,
+    pub(crate) drop_seq: u64,
     /// Base offsets, ascending, of the newest segments whose `.producers` files are known to be complete and to match
     /// this log.
-    pub trusted_producers: Vec<Offset>,
+    pub(crate) trusted_producers: Vec<Offset>,
     /// The rebuild of the producer table, while one is in progress.
-    pub rebuild: Option<Box<Rebuild>>,
+    pub(crate) rebuild: Option<Box<Rebuild>>,
     /// The in-place repair of a damaged range, while one is in progress.
-    pub restoring: Option<Box<Restoring>>,
+    pub(crate) restoring: Option<Box<Restoring>>,
     /// The segment file that repair is rebuilding, and the rebuilds that are paused because no replica had their next
     /// batches.
-    pub refill: Option<Box<Refill>>,
-    pub waiting_refills: Vec<Refill>,
+    pub(crate) refill: Option<Box<Refill>>,
+    pub(crate) waiting_refills: Vec<Refill>,
     /// Monotonic time before which a failed allocation is not retried.
-    pub place_retry_at: u64,
+    pub(crate) place_retry_at: u64,
     /// Monotonic time before which it takes no appends, because a write-back found no space. They would fill the shard's memory.
-    pub unwritable_until: u64,
+    pub(crate) unwritable_until: u64,
     /// The error of the last failed allocation. Appends fail with it until the retry.
-    pub place_error: DiskError,
+    pub(crate) place_error: DiskError,
     /// Accepted bytes failed to get their directory, file or space, whatever the error. Snapshots hold those bytes.
-    pub is_displaced: bool,
+    pub(crate) is_displaced: bool,
     /// Bytes of the next allocation.
-    pub place_step: u64,
+    pub(crate) place_step: u64,
     /// [`crate::canary::Canary::DropByName`].
     #[cfg(feature = "canary")]
-    pub dir_by_name: bool,
+    pub(crate) dir_by_name: bool,
 }
 
 impl Log {
     /// A new, empty log.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         id: PartitionId,
         name: &str,
         settings: LogSettings,
@@ -316,13 +315,13 @@ impl Log {
     /// The active segment.
     #[must_use]
     #[inline(always)]
-    pub fn active(&self) -> &Segment {
+    pub(crate) fn active(&self) -> &Segment {
         self.segments.back().expect("a log always has its active segment")
     }
 
     /// The active segment.
     #[inline(always)]
-    pub fn active_mut(&mut self) -> &mut Segment {
+    pub(crate) fn active_mut(&mut self) -> &mut Segment {
         self.segments
             .back_mut()
             .expect("a log always has its active segment")
@@ -331,21 +330,21 @@ impl Log {
     /// Next offset to assign.
     #[must_use]
     #[inline]
-    pub fn log_end(&self) -> Offset {
+    pub(crate) fn log_end(&self) -> Offset {
         self.active().next
     }
 
     /// Current leader epoch; 0 before the first.
     #[must_use]
     #[inline]
-    pub fn epoch(&self) -> LeaderEpoch {
+    pub(crate) fn epoch(&self) -> LeaderEpoch {
         self.epochs.last().map(|entry| entry.epoch).unwrap_or_default()
     }
 
     /// The state that the owner can see.
     #[must_use]
     #[inline]
-    pub fn view(&self) -> PartitionView {
+    pub(crate) fn view(&self) -> PartitionView {
         PartitionView {
             log_start: self.log_start,
             log_end: self.log_end(),
@@ -358,7 +357,7 @@ impl Log {
 
     /// Estimates the bytes of the records in `from..to`. A partly covered segment counts in proportion to its offsets.
     #[must_use]
-    pub fn bytes_between(&self, from: Offset, to: Offset) -> u64 {
+    pub(crate) fn bytes_between(&self, from: Offset, to: Offset) -> u64 {
         let first = self.segment_at(from).unwrap_or(0);
         let segments = self.segments.range(first..).take_while(|s| s.base < to);
         let share = |segment: &Segment| {
@@ -373,7 +372,7 @@ impl Log {
     /// Index in `segments` of the segment that holds `offset` (the active one for the end), when it is known.
     #[must_use]
     #[inline]
-    pub fn segment_at(&self, offset: Offset) -> Option<usize> {
+    pub(crate) fn segment_at(&self, offset: Offset) -> Option<usize> {
         if self.segments.back()?.base <= offset {
             return Some(self.segments.len() - 1);
         }
@@ -384,7 +383,7 @@ impl Log {
 
     /// The segment that begins at `base`.
     #[inline]
-    pub fn segment_mut(&mut self, base: Offset) -> Option<&mut Segment> {
+    pub(crate) fn segment_mut(&mut self, base: Offset) -> Option<&mut Segment> {
         if self.segments.back()?.base == base {
             return self.segments.back_mut();
         }
@@ -394,7 +393,7 @@ impl Log {
 
     /// The segment that begins at `base`.
     #[must_use]
-    pub fn segment(&self, base: Offset) -> Option<&Segment> {
+    pub(crate) fn segment(&self, base: Offset) -> Option<&Segment> {
         self.segments
             .get(self.segment_at(base)?)
             .filter(|segment| segment.base == base)
@@ -482,7 +481,7 @@ impl Log {
 
     /// Finishes recovery and marks the directory's contents as unknown. If more than one segment is unsealed, files of
     /// truncated or unused segments may lie between them.
-    pub fn recovered(&mut self) {
+    pub(crate) fn recovered(&mut self) {
         (self.durable_start, self.recovered_end) = (self.log_start, self.log_end());
         self.forget_below_start();
         self.listing = Listing::Unknown;
@@ -491,7 +490,7 @@ impl Log {
 
     /// Base of the oldest segment that is not sealed.
     #[must_use]
-    pub fn first_unsealed(&self) -> Option<Offset> {
+    pub(crate) fn first_unsealed(&self) -> Option<Offset> {
         let unsealed = self.segments.iter().rev();
         let unsealed = unsealed.take_while(|s| s.state() != SegmentState::Sealed);
         unsealed.last().map(|s| s.base)
@@ -499,7 +498,7 @@ impl Log {
 
     /// Whether write-back has written everything that a checkpoint needs in the segment files.
     #[must_use]
-    pub fn is_written(&self) -> bool {
+    pub(crate) fn is_written(&self) -> bool {
         self.segments
             .iter()
             .rev()
@@ -523,7 +522,7 @@ impl Log {
 
     /// Whether a write-back, an extent or an allocation of its segments is in flight.
     #[must_use]
-    pub fn is_writing(&self) -> bool {
+    pub(crate) fn is_writing(&self) -> bool {
         self.segments.iter().any(|s| {
             !s.in_flight.is_empty() || s.allocating.is_some() || s.extents.iter().any(|e| !e.written)
         })
@@ -531,7 +530,7 @@ impl Log {
 
     /// Whether a segment has had its last append but is not yet on disk with its exact length.
     #[must_use]
-    pub fn is_sealing(&self) -> bool {
+    pub(crate) fn is_sealing(&self) -> bool {
         self.segments
             .iter()
             .rev()
@@ -541,7 +540,7 @@ impl Log {
 
     /// Whether a file operation is in flight that must complete before the files are renamed for deletion.
     #[must_use]
-    pub fn is_busy_on_disk(&self) -> bool {
+    pub(crate) fn is_busy_on_disk(&self) -> bool {
         let busy = |s: &Segment| s.file == FileState::Opening || s.readers > 0 || s.cutting || s.is_loading();
         self.is_writing()
             || self.renaming > 0
@@ -556,14 +555,14 @@ impl Log {
     /// Whether write-back may run. A truncation needs all I/O to stop while it locates its position and journals its
     /// record, but segments that are sealing must finish first.
     #[must_use]
-    pub fn may_write_back(&self) -> bool {
+    pub(crate) fn may_write_back(&self) -> bool {
         let cutting = matches!(self.state, LogState::Cutting { .. });
         self.fenced.is_none() && !self.is_dropping() && (!cutting || self.is_sealing())
     }
 
     /// The bytes that count against the dirty limit. A fenced log counts none, because it is never written back.
     #[must_use]
-    pub fn counted_dirty(&self) -> u64 {
+    pub(crate) fn counted_dirty(&self) -> u64 {
         if self.fenced.is_some() { 0 } else { self.dirty() }
     }
 
@@ -576,13 +575,13 @@ impl Log {
 
     /// Whether the log is being deleted.
     #[must_use]
-    pub fn is_dropping(&self) -> bool {
+    pub(crate) fn is_dropping(&self) -> bool {
         matches!(self.state, LogState::Dropping { .. })
     }
 
     /// Whether the bytes that the running checkpoint captured have been written back.
     #[must_use]
-    pub fn pin_satisfied(&self) -> bool {
+    pub(crate) fn pin_satisfied(&self) -> bool {
         let Some((base, pos)) = self.pin else { return false };
         let behind = |s: &Segment| match s.state() {
             SegmentState::Sealed => false,
@@ -594,20 +593,14 @@ impl Log {
 
     /// Bytes accepted and not yet in files.
     #[must_use]
-    pub fn dirty(&self) -> u64 {
+    pub(crate) fn dirty(&self) -> u64 {
         self.segments.iter().map(Segment::dirty).sum()
     }
 
     /// Bytes of memory that its tails hold.
     #[must_use]
-    pub fn memory(&self) -> u64 {
+    pub(crate) fn memory(&self) -> u64 {
         self.segments.iter().map(|s| s.tail.memory()).sum()
-    }
-
-    /// Whether the active segment must be closed before a batch of `len` bytes.
-    #[must_use]
-    pub fn wants_roll(&self, now: Now, header: &BatchHeader, len: u64) -> bool {
-        self.rolls_before(WallTime::trusted(now), header, len)
     }
 
     #[inline(always)]
@@ -643,12 +636,6 @@ impl Log {
     /// Whether all of its records have been deleted, and nothing else is changing it.
     pub(crate) fn is_all_deleted(&self) -> bool {
         self.durable_start == self.log_end() && self.fenced.is_none() && self.state == LogState::Open
-    }
-
-    /// Whether every record of the active segment is past `retention.ms`.
-    #[must_use]
-    pub fn active_expired(&self, now: Now) -> bool {
-        self.is_active_expired(WallTime::trusted(now))
     }
 
     pub(crate) fn is_active_expired(&self, time: WallTime) -> bool {
@@ -749,13 +736,13 @@ impl Log {
     }
 
     /// Adds a new active segment that begins at `base`.
-    pub fn push_segment(&mut self, base: Offset) {
+    pub(crate) fn push_segment(&mut self, base: Offset) {
         self.segments.push_back(Segment::empty(self.id, base));
     }
 
     /// Restores a log from its snapshot entry.
     #[must_use]
-    pub fn restored(entry: &Entry) -> Log {
+    pub(crate) fn restored(entry: &Entry) -> Log {
         let (epochs, producers) = (entry.epochs.clone(), entry.producers.clone());
         let mut log = Log::new(entry.id, "", LogSettings::default(), epochs, producers);
         log.segments = entry
@@ -811,7 +798,7 @@ impl Log {
     }
 
     /// Raises the log start in memory.
-    pub fn raise_start(&mut self, start: Offset) {
+    pub(crate) fn raise_start(&mut self, start: Offset) {
         self.log_start = self.log_start.max(start.min(self.log_end()));
         self.high_watermark = self.high_watermark.max(self.log_start);
         self.epochs.truncate_from_start(self.log_start);
@@ -821,12 +808,12 @@ impl Log {
 
     /// Whether `offset` is below the log start or above the log end, so that the log cannot be truncated to it.
     #[must_use]
-    pub fn lies_outside(&self, offset: Offset) -> bool {
+    pub(crate) fn lies_outside(&self, offset: Offset) -> bool {
         offset > self.log_end() || offset < self.log_start
     }
 
     /// Empties the log and restarts it at `offset`, which lies outside it. Returns the removed segments.
-    pub fn begin_at(&mut self, offset: Offset) -> Vec<Segment> {
+    pub(crate) fn begin_at(&mut self, offset: Offset) -> Vec<Segment> {
         let gone = self.segments.drain(..).collect();
         self.push_segment(offset);
         self.epochs.truncate_from_end(Offset(0));
@@ -850,7 +837,7 @@ impl Log {
 
     /// Directory of the partition, relative to the data directory.
     #[must_use]
-    pub fn dir(&self) -> String {
+    pub(crate) fn dir(&self) -> String {
         #[cfg(feature = "canary")]
         if self.dir_by_name {
             return format!("logs/{}", self.name);
@@ -860,7 +847,7 @@ impl Log {
 
     /// Path of a file that belongs to the segment at `base`.
     #[must_use]
-    pub fn path(&self, base: Offset, extension: &str) -> String {
+    pub(crate) fn path(&self, base: Offset, extension: &str) -> String {
         let segment = self
             .segment(base)
             .filter(|_| matches!(extension, "log" | "index"));

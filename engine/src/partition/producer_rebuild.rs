@@ -19,7 +19,7 @@ pub(crate) enum Step {
 
 /// A rebuild of the producer table in progress.
 #[derive(Debug)]
-pub struct Rebuild {
+pub(crate) struct Rebuild {
     pub(crate) step: Step,
     pub(crate) table: ProducerTable,
     /// The new transaction table, if one is wanted and no batch was skipped. It needs the whole log.
@@ -43,12 +43,12 @@ pub struct Rebuild {
 impl Rebuild {
     /// Whether an operation on a `.producers` file is in flight.
     #[must_use]
-    pub fn is_in_file(&self) -> bool {
+    pub(crate) fn is_in_file(&self) -> bool {
         self.step != Step::Batches
     }
 
     /// Records a repaired batch that the rebuild may already have skipped.
-    pub fn missed(&mut self, header: BatchHeader) {
+    pub(crate) fn missed(&mut self, header: BatchHeader) {
         self.repaired_batches.push(header);
     }
 

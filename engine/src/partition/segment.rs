@@ -39,7 +39,7 @@ impl Chunk {
 
 /// The bytes of a segment that are in memory: a contiguous run up to the segment's end.
 #[derive(Debug)]
-pub struct Tail {
+pub(crate) struct Tail {
     chunks: VecDeque<Chunk>,
     end: Pos,
     memory: u64,
@@ -51,7 +51,7 @@ impl Tail {
     /// # Panics
     /// When `at` is not a block multiple.
     #[must_use]
-    pub fn new(at: Pos, prefix: &[u8]) -> Tail {
+    pub(crate) fn new(at: Pos, prefix: &[u8]) -> Tail {
         assert!(at.0.is_multiple_of(B), "a tail begins at a block");
         let mut tail = Tail {
             chunks: VecDeque::new(),
@@ -66,26 +66,26 @@ impl Tail {
 
     /// First position in memory (the end when nothing is).
     #[must_use]
-    pub fn start(&self) -> Pos {
+    pub(crate) fn start(&self) -> Pos {
         self.chunks.front().map_or(self.end, |chunk| chunk.start)
     }
 
     /// Position after the last byte.
     #[must_use]
-    pub fn end(&self) -> Pos {
+    pub(crate) fn end(&self) -> Pos {
         self.end
     }
 
     /// Bytes of memory held.
     #[must_use]
-    pub fn memory(&self) -> u64 {
+    pub(crate) fn memory(&self) -> u64 {
         self.memory
     }
 
     /// Appends `bytes`. `hint` is the number of bytes that follow immediately, so that one chunk can take them all.
     /// With `room_ahead`, a new chunk also has spare capacity for later appends.
     #[inline(always)]
-    pub fn append_with(&mut self, bytes: &[u8], hint: usize, room_ahead: bool) {
+    pub(crate) fn append_with(&mut self, bytes: &[u8], hint: usize, room_ahead: bool) {
         match self.chunks.back_mut() {
             Some(last) if bytes.len() <= last.buf.remaining() => {
                 last.buf.append(bytes);
@@ -138,7 +138,7 @@ impl Tail {
     }
 
     /// Appends `bytes`.
-    pub fn append(&mut self, bytes: &[u8]) {
+    pub(crate) fn append(&mut self, bytes: &[u8]) {
         self.append_with(bytes, 0, true);
     }
 
@@ -174,7 +174,7 @@ impl Tail {
     /// # Panics
     /// When the range is not wholly in memory.
     #[must_use]
-    pub fn slices(&self, from: Pos, to: Pos) -> Vec<BufSlice> {
+    pub(crate) fn slices(&self, from: Pos, to: Pos) -> Vec<BufSlice> {
         self.views(from, to).collect()
     }
 
@@ -219,7 +219,7 @@ impl Tail {
     ///
     /// # Panics
     /// When `from` is below the start.
-    pub fn copy_to(&self, from: Pos, out: &mut [u8]) -> usize {
+    pub(crate) fn copy_to(&self, from: Pos, out: &mut [u8]) -> usize {
         let to = self.end.min(from.plus(out.len() as u64));
         if from >= to {
             return 0;
@@ -252,7 +252,7 @@ impl Tail {
 
     /// The block that contains `end`, zero-padded, when `end` is inside a block.
     #[must_use]
-    pub fn partial_block(&self) -> Option<BufSlice> {
+    pub(crate) fn partial_block(&self) -> Option<BufSlice> {
         let floor = self.end.floor(B);
         if floor == self.end {
             return None;
@@ -267,7 +267,7 @@ impl Tail {
 
     /// Frees the chunks that end at or below `pos`, and returns the bytes of memory freed. The last chunk stays while
     /// it has room, since the next append continues in it.
-    pub fn evict(&mut self, pos: Pos) -> u64 {
+    pub(crate) fn evict(&mut self, pos: Pos) -> u64 {
         let mut freed = 0;
         while let Some(chunk) = self.chunks.front() {
             let full = chunk.buf.remaining() == 0 || self.chunks.len() > 1;
@@ -301,7 +301,7 @@ impl Tail {
 
     /// Replaces a large last chunk, of which only bytes from `pos` on are still needed, by a small one.
     /// Returns the bytes of memory freed.
-    pub fn shrink(&mut self, pos: Pos) -> u64 {
+    pub(crate) fn shrink(&mut self, pos: Pos) -> u64 {
         let before = self.memory();
         let keep = pos.floor(B);
         if self.chunks.len() != 1 || before <= 4 * B || self.end.0 - keep.0 >= before / 4 {
@@ -313,7 +313,7 @@ impl Tail {
     }
 
     /// Overwrites the bytes at `from`, which must all be in memory. Slices returned earlier keep the old bytes.
-    pub fn replace(&mut self, from: Pos, bytes: &[u8]) {
+    pub(crate) fn replace(&mut self, from: Pos, bytes: &[u8]) {
         let floor = from.floor(B);
         let mut rest = self.copy_of(floor, self.end);
         let at = (from.0 - floor.0) as usize;
@@ -362,7 +362,7 @@ impl Tail {
 
 /// Descriptor of a segment's file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FileState {
+pub(crate) enum FileState {
     /// Not open; whether it exists is not known.
     Closed,
     /// An open, or the first allocation, is in flight.
@@ -373,18 +373,18 @@ pub enum FileState {
 
 /// Blocks that a large batch is, or was, written to directly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Extent {
+pub(crate) struct Extent {
     /// First block.
-    pub from: Pos,
+    pub(crate) from: Pos,
     /// End of the last one.
-    pub to: Pos,
+    pub(crate) to: Pos,
     /// The blocks are durable in the file.
-    pub written: bool,
+    pub(crate) written: bool,
 }
 
 /// Whether the name of a segment's file survives a power loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NameState {
+pub(crate) enum NameState {
     /// The name may not be durable until the next checkpoint.
     Unsynced,
     /// This many directory syncs are in flight.
@@ -395,7 +395,7 @@ pub enum NameState {
 
 /// The stage of a segment's lifecycle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SegmentState {
+pub(crate) enum SegmentState {
     /// Takes appends.
     Active,
     /// Takes no more appends; its last bytes are being written back.
@@ -406,50 +406,50 @@ pub enum SegmentState {
 
 /// One segment.
 #[derive(Debug)]
-pub struct Segment {
+pub(crate) struct Segment {
     /// Offset of its first record; names the file.
-    pub base: Offset,
+    pub(crate) base: Offset,
     /// Offset after its last record.
-    pub next: Offset,
+    pub(crate) next: Offset,
     /// Bytes in memory, up to the exact end.
-    pub tail: Tail,
+    pub(crate) tail: Tail,
     /// The position and offset of the batch boundary from which this run has written the segment.
-    pub began: (Pos, Offset),
+    pub(crate) began: (Pos, Offset),
     /// End covered by completed journal writes.
-    pub durable: Pos,
+    pub(crate) durable: Pos,
     /// End handed to the ring for write-back, a block multiple (or the end's block once sealing).
-    pub submitted: Pos,
+    pub(crate) submitted: Pos,
     /// End of the contiguous prefix that write-back has completed.
-    pub written: Pos,
+    pub(crate) written: Pos,
     /// Write-backs in flight: their end, and whether they completed (out of order).
-    pub in_flight: VecDeque<(Pos, bool)>,
+    pub(crate) in_flight: VecDeque<(Pos, bool)>,
     /// A write-back failed on a full disk. Once the others in flight have completed, all of them are repeated.
-    pub refused: bool,
+    pub(crate) refused: bool,
     /// Extents at or above `submitted`, ascending and disjoint.
-    pub extents: VecDeque<Extent>,
+    pub(crate) extents: VecDeque<Extent>,
     /// Whether the file's name is durable, which an extent requires.
-    pub name: NameState,
+    pub(crate) name: NameState,
     /// End of the space allocated in the file; 0 if this run has allocated none.
-    pub allocated: Pos,
+    pub(crate) allocated: Pos,
     /// The file's length when it was opened, which is the space that an earlier run allocated. 0 after a truncation.
-    pub found: Pos,
+    pub(crate) found: Pos,
     /// An allocation in flight reaches up to here.
-    pub allocating: Option<Pos>,
+    pub(crate) allocating: Option<Pos>,
     /// The descriptor.
-    pub file: FileState,
+    pub(crate) file: FileState,
     /// This run has made the file, or has checked its [first batch](super::first_batches).
     pub(crate) is_identified: bool,
     /// Active, sealing or sealed.
     state: SegmentState,
     file_name: SegmentName,
     /// Wall time (ms) of the first append, for `segment.ms`; 0 if unknown.
-    pub first_append_ms: i64,
+    pub(crate) first_append_ms: i64,
     /// Its file was a trimmed segment's, whose bytes lie beyond its end.
     pub(crate) is_reused: bool,
     /// Wall time (ms) of the last append; 0 if unknown.
-    pub last_append_ms: i64,
+    pub(crate) last_append_ms: i64,
     /// The index, as far as it is known.
-    pub index: IndexState,
+    pub(crate) index: IndexState,
     /// Stands in for a sealed segment's index while that is not in memory.
     pub(crate) summary: Option<TimeSummary>,
     /// Exists only between an eviction of the index and its next load or change.
@@ -457,21 +457,21 @@ pub struct Segment {
     /// Where the last read from the file began.
     pub(crate) last_read: Option<Pos>,
     /// Full index blocks in the index file.
-    pub index_blocks: usize,
+    pub(crate) index_blocks: usize,
     /// The index file ends with its seal.
-    pub index_sealed: bool,
+    pub(crate) index_sealed: bool,
     /// The index file disagreed with valid batches, so it is not read again.
-    pub index_distrusted: bool,
+    pub(crate) index_distrusted: bool,
     /// The next index load takes unreadable blocks for damage, because the segment is about to be truncated.
-    pub index_salvages: bool,
+    pub(crate) index_salvages: bool,
     /// The part of the index that survived a truncation. The next load continues from it.
-    pub index_kept: Option<SegmentIndex>,
+    pub(crate) index_kept: Option<SegmentIndex>,
     /// The distrusted index. When a scan meets damage, it suggests where batches may begin again.
-    pub index_hint: Option<SegmentIndex>,
+    pub(crate) index_hint: Option<SegmentIndex>,
     /// Disk reads of the file in flight.
-    pub readers: u32,
+    pub(crate) readers: u32,
     /// The file is being truncated to its exact length.
-    pub cutting: bool,
+    pub(crate) cutting: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -483,7 +483,7 @@ pub(crate) struct TimeSummary {
 
 /// The load state of a segment's index.
 #[derive(Debug)]
-pub enum IndexState {
+pub(crate) enum IndexState {
     /// Complete up to the segment's end (or up to damage).
     Ready(IndexBuilder),
     /// Not loaded since startup; it is read from the index file or rebuilt from the segment.
@@ -495,7 +495,7 @@ pub enum IndexState {
 impl Segment {
     /// A new empty segment at `base`.
     #[must_use]
-    pub fn empty(partition: PartitionId, base: Offset) -> Segment {
+    pub(crate) fn empty(partition: PartitionId, base: Offset) -> Segment {
         let index = IndexState::Ready(IndexBuilder::new(SegmentKey { partition, base }));
         Segment::at(base, base, Tail::new(Pos(0), &[]), index)
     }
@@ -541,7 +541,13 @@ impl Segment {
 
     /// A segment that continues at `end` with `tail`, the bytes after the last whole block in the file.
     #[must_use]
-    pub fn resumed(partition: PartitionId, base: Offset, next: Offset, end: Pos, tail: &[u8]) -> Segment {
+    pub(crate) fn resumed(
+        partition: PartitionId,
+        base: Offset,
+        next: Offset,
+        end: Pos,
+        tail: &[u8],
+    ) -> Segment {
         if end == Pos(0) {
             return Segment::empty(partition, base);
         }
@@ -556,7 +562,7 @@ impl Segment {
 
     /// A sealed segment found on disk.
     #[must_use]
-    pub fn sealed(base: Offset, next: Offset, len: u64) -> Segment {
+    pub(crate) fn sealed(base: Offset, next: Offset, len: u64) -> Segment {
         let end = Pos(len);
         let tail = Tail {
             chunks: VecDeque::new(),
@@ -612,7 +618,7 @@ impl Segment {
 
     /// Truncates the segment in memory to `pos` (offset `next`) and makes it active again. `prefix` holds the bytes of
     /// the truncated block before `pos`, in case they are not in memory.
-    pub fn reopen(&mut self, id: PartitionId, pos: Pos, next: Offset, prefix: &[u8]) {
+    pub(crate) fn reopen(&mut self, id: PartitionId, pos: Pos, next: Offset, prefix: &[u8]) {
         let floor = pos.floor(B);
         if self.tail.start() <= floor && pos <= self.tail.end() {
             self.tail.truncate(pos);
@@ -665,7 +671,13 @@ impl Segment {
 
     /// Adds an appended batch to the index if the index is up to date. Otherwise a later scan finds the batch.
     #[inline]
-    pub fn index_batch(&mut self, partition: PartitionId, header: &BatchHeader, pos: Pos, head: &[u8]) {
+    pub(crate) fn index_batch(
+        &mut self,
+        partition: PartitionId,
+        header: &BatchHeader,
+        pos: Pos,
+        head: &[u8],
+    ) {
         if let Some(builder) = self.index_up_to(header.base_offset, pos) {
             debug_assert_eq!(builder.key().partition, partition);
             builder.add_batch(header, pos, head);
@@ -682,7 +694,7 @@ impl Segment {
     }
 
     /// Adds a range of lost bytes to the index if the index is up to date. Otherwise a later scan skips them.
-    pub fn index_hole(&mut self, from: Pos, to: Pos, next: Offset) {
+    pub(crate) fn index_hole(&mut self, from: Pos, to: Pos, next: Offset) {
         if let IndexState::Ready(builder) = &mut self.index
             && (builder.end() != from || !builder.add_hole(to, next, -1))
         {
@@ -717,14 +729,14 @@ impl Segment {
 
     /// Largest timestamp, when the index is loaded or was evicted.
     #[must_use]
-    pub fn max_timestamp(&self) -> Option<i64> {
+    pub(crate) fn max_timestamp(&self) -> Option<i64> {
         let evicted = self.summary.filter(|it| it.is_untimed.is_some());
         crate::partition::index_load::newest_time(&self.index).or(evicted.map(|it| it.max_timestamp))
     }
 
     /// Whether some records have lost or unset timestamps, so that the largest timestamp is unreliable.
     #[must_use]
-    pub fn is_untimed(&self) -> bool {
+    pub(crate) fn is_untimed(&self) -> bool {
         match &self.index {
             IndexState::Ready(builder) => builder.is_untimed() || builder.next_offset() < self.next,
             IndexState::Unloaded | IndexState::Loading(_) => {
@@ -743,12 +755,12 @@ impl Segment {
 
     /// Whether the index is being loaded.
     #[must_use]
-    pub fn is_loading(&self) -> bool {
+    pub(crate) fn is_loading(&self) -> bool {
         matches!(self.index, IndexState::Loading(_))
     }
 
     /// Takes the file's descriptor, which the caller must close.
-    pub fn take_file(&mut self) -> Option<FileId> {
+    pub(crate) fn take_file(&mut self) -> Option<FileId> {
         let FileState::Open(file) = self.file else {
             return None;
         };
@@ -758,13 +770,13 @@ impl Segment {
 
     /// Position after the last byte.
     #[must_use]
-    pub fn end(&self) -> Pos {
+    pub(crate) fn end(&self) -> Pos {
         self.tail.end()
     }
 
     /// Whether the segment is active, sealing or sealed.
     #[must_use]
-    pub fn state(&self) -> SegmentState {
+    pub(crate) fn state(&self) -> SegmentState {
         self.state
     }
 
@@ -772,7 +784,7 @@ impl Segment {
     ///
     /// # Panics
     /// On any other transition.
-    pub fn set_state(&mut self, to: SegmentState) {
+    pub(crate) fn set_state(&mut self, to: SegmentState) {
         let legal = match to {
             SegmentState::Active => true,
             SegmentState::Sealing => self.state == SegmentState::Active,
@@ -785,7 +797,7 @@ impl Segment {
     /// The position up to which write-back may submit now: durable whole blocks, and the padded last block once the
     /// segment is sealing and wholly durable. It stops at the next extent; see [`Segment::pass_extents`].
     #[must_use]
-    pub fn writable_end(&self) -> Pos {
+    pub(crate) fn writable_end(&self) -> Pos {
         let end = if self.state == SegmentState::Sealing && self.durable == self.end() {
             self.end().ceil(B)
         } else {
@@ -796,7 +808,7 @@ impl Segment {
 
     /// Resets write-back after the file was lost. Everything in memory, extents included, must be written to the new
     /// file.
-    pub fn forget_written(&mut self) {
+    pub(crate) fn forget_written(&mut self) {
         self.extents.clear();
         self.in_flight.clear();
         self.refused = false;
@@ -807,7 +819,7 @@ impl Segment {
     }
 
     /// Records the completion of the extent write at `from`. If it failed, write-back writes those blocks.
-    pub fn extent_ended(&mut self, from: Pos, written: bool) {
+    pub(crate) fn extent_ended(&mut self, from: Pos, written: bool) {
         match self.extents.iter().position(|extent| extent.from == from) {
             Some(at) if written => self.extents[at].written = true,
             Some(at) => drop(self.extents.remove(at)),
@@ -816,7 +828,7 @@ impl Segment {
     }
 
     /// Moves write-back past extents that are written and durable in the journal too.
-    pub fn pass_extents(&mut self) {
+    pub(crate) fn pass_extents(&mut self) {
         while let Some(extent) = self.extents.front()
             && extent.written
             && !self.refused
@@ -832,7 +844,7 @@ impl Segment {
 
     /// Whether write-back has written everything that a checkpoint needs in the file.
     #[must_use]
-    pub fn is_written(&self) -> bool {
+    pub(crate) fn is_written(&self) -> bool {
         match self.state {
             SegmentState::Active => self.written >= self.end().floor(B),
             SegmentState::Sealing => false,
@@ -853,12 +865,12 @@ impl Segment {
 
     /// Bytes accepted and not yet in the file.
     #[must_use]
-    pub fn dirty(&self) -> u64 {
+    pub(crate) fn dirty(&self) -> u64 {
         self.end().0.saturating_sub(self.written.0)
     }
 
     /// Records a completed write-back up to `end`, and advances `written` along the contiguous prefix.
-    pub fn write_completed(&mut self, end: Pos) {
+    pub(crate) fn write_completed(&mut self, end: Pos) {
         for entry in &mut self.in_flight {
             if entry.0 == end {
                 entry.1 = true;
@@ -885,7 +897,7 @@ impl Segment {
     }
 
     /// Records that the write-back up to `end` failed on a full disk.
-    pub fn write_refused(&mut self, end: Pos) {
+    pub(crate) fn write_refused(&mut self, end: Pos) {
         self.refused = true;
         self.write_completed(end);
     }
@@ -927,7 +939,7 @@ impl Segment {
 
     /// The buffers of a write-back of `from..to`; the last one is padded where `to` lies beyond the end.
     #[must_use]
-    pub fn write_buffers(&self, from: Pos, to: Pos) -> Vec<BufSlice> {
+    pub(crate) fn write_buffers(&self, from: Pos, to: Pos) -> Vec<BufSlice> {
         let whole = to.min(self.end().floor(B));
         let mut bufs = self.tail.slices(from, whole.max(from));
         if to > whole {

@@ -55,15 +55,15 @@ pub struct SnapshotHeader {
     /// Bytes of the body, which begins at the second block.
     pub body_bytes: u64,
     /// Checksum of the body.
-    pub body_crc: u32,
+    pub(crate) body_crc: u32,
     /// `None` if the journal or the snapshots may hold deleted records. Otherwise the wall time before which they hold no record at all.
-    pub erased_before_ms: Option<i64>,
+    pub(crate) erased_before_ms: Option<i64>,
 }
 
 impl SnapshotHeader {
     /// Encodes into one block.
     #[must_use]
-    pub fn encode(&self) -> BufSlice {
+    pub(crate) fn encode(&self) -> BufSlice {
         let mut bytes = Vec::with_capacity(HEADER_BYTES);
         bytes.put_u32(MAGIC);
         bytes.put_u32(FORMAT_VERSION);
@@ -159,7 +159,7 @@ fn entry_crc(seed: u64, content: &[u8]) -> u32 {
 /// Appends the snapshot entry of `log`, checksummed with `seed` ([`entry_seed`]). The entry includes everything that
 /// the log accepted before LSN `applied`, and possibly more, which replay skips. With `carry`, it also holds every byte
 /// that is in no file yet. Otherwise the caller must write back all whole blocks before the snapshot becomes valid.
-pub fn encode_entry(log: &Log, seed: u64, applied: Lsn, carry: bool, out: &mut Vec<u8>) {
+pub(crate) fn encode_entry(log: &Log, seed: u64, applied: Lsn, carry: bool, out: &mut Vec<u8>) {
     let start = out.len();
     out.put_u32(0);
     out.put(log.id.topic.0);
@@ -308,19 +308,19 @@ pub struct SegmentEntry {
 pub struct Entry {
     pub id: PartitionId,
     /// The partition is fenced because recovery could not identify what was lost.
-    pub damaged: bool,
+    pub(crate) damaged: bool,
     /// If `damaged`: the number of lost journal bytes that may have held records of this partition.
-    pub unnamed_loss: u64,
+    pub(crate) unnamed_loss: u64,
     pub applied: Lsn,
     pub log_start: Offset,
     pub high_watermark: Offset,
-    pub oldest: Offset,
+    pub(crate) oldest: Offset,
     pub epochs: EpochTable,
     pub producers: ProducerTable,
     /// Base offsets of the segments whose `.producers` files are valid.
-    pub trusted_producers: Vec<Offset>,
+    pub(crate) trusted_producers: Vec<Offset>,
     /// Base offsets of the live segments, if the directory may also hold leftover files.
-    pub vouched: Vec<Offset>,
+    pub(crate) vouched: Vec<Offset>,
     pub damage: Vec<Damage>,
     pub given_up: Vec<GivenUp>,
     pub segments: Vec<SegmentEntry>,

@@ -51,19 +51,19 @@ pub use set::{JOURNAL_SET, open_drive_set, open_moved_set, open_set};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RecoveryReport {
     /// This startup created the journal.
-    pub fresh: bool,
+    pub(crate) fresh: bool,
     /// Number of the snapshot used (0: none).
-    pub snapshot: u64,
+    pub(crate) snapshot: u64,
     /// The newer snapshot was not usable.
     pub older_snapshot: bool,
     /// Frames replayed and their bytes.
-    pub frames: u64,
-    pub bytes: u64,
+    pub(crate) frames: u64,
+    pub(crate) bytes: u64,
     /// Partitions known.
-    pub partitions: usize,
+    pub(crate) partitions: usize,
     /// The LSN at which replay ended, and whether a torn frame was found there.
-    pub cut: Lsn,
-    pub torn: bool,
+    pub(crate) cut: Lsn,
+    pub(crate) torn: bool,
     /// Bad frames below a recorded durable LSN.
     pub damaged_frames: u64,
     /// Partitions fenced because of them.

@@ -15,6 +15,7 @@ use crate::error::AppendError;
 use crate::extents::policy::Route;
 use crate::formats::batch;
 use crate::formats::batch::marker::Marker;
+#[cfg(test)]
 use crate::io::buf::BufSlice;
 use crate::io::scheduler::IoClass;
 use crate::journal::commit::Effect;
@@ -25,7 +26,7 @@ use crate::partition::log::{Log, LogState};
 use crate::partition::requests::{AppendRequest, Appended};
 use crate::partition::segment::{FileState, SegmentState};
 use crate::store::allocation::allocate_ahead;
-use crate::store::validation::{Checked, Validated};
+use crate::store::validation::Checked;
 use crate::store::writeback::Usage;
 use crate::store::{LogHandle, Outbox, Store, StoreEvent};
 use crate::types::{LeaderEpoch, LogNo, Now, PartitionId};
@@ -47,11 +48,6 @@ impl Store {
         self.append_with_event(now, &request, checked, out);
     }
 
-    /// Like [`Store::append`], for a batch that passed validation.
-    pub fn append_validated(&mut self, now: Now, validated: Validated, out: &mut Outbox) {
-        self.append_with_event(now, &validated.request, Ok(validated.as_checked()), out);
-    }
-
     /// Like [`Store::append`], for a marker or a transactional batch that a coordinator has built. It is not validated.
     pub fn append_for_coordinator(&mut self, now: Now, request: AppendRequest, out: &mut Outbox) {
         let checked = self
@@ -65,7 +61,7 @@ impl Store {
     ///
     /// # Errors
     /// The error that the append would fail with now.
-    pub fn check_append(&self, request: &AppendRequest) -> Result<(), AppendError> {
+    pub(crate) fn check_append(&self, request: &AppendRequest) -> Result<(), AppendError> {
         self.check_append_at(
             self.handle_of(request.partition).unwrap_or(LogHandle::UNKNOWN),
             request,
@@ -75,7 +71,8 @@ impl Store {
     /// Appends one batch as a follower, keeping the leader's offsets, epoch and timestamp. The result is an `Appended`
     /// event, which is an error if the batch does not start at the log end. `is_awaited` is false for a follower that
     /// is catching up.
-    pub fn copy(
+    #[cfg(test)]
+    pub(crate) fn copy(
         &mut self,
         now: Now,
         token: u64,

@@ -81,7 +81,8 @@ impl Store {
     ///
     /// # Errors
     /// The reason why the follower must resync.
-    pub fn check_source(
+    #[cfg(test)]
+    pub(crate) fn check_source(
         &self,
         partition: PartitionId,
         epoch: LeaderEpoch,

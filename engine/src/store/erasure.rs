@@ -54,7 +54,10 @@ impl Store {
             completed: self.checkpoint.completed(),
         };
         // Freeing space is more urgent.
-        let (stamped, may_write) = (self.stamped(now), !self.is_disk_full() && !self.removal.is_removing());
+        let (stamped, may_write) = (
+            self.stamped(now),
+            !self.is_disk_full() && !self.removal.is_removing(),
+        );
         match self.erasure.poll(stamped, &self.commit, counts, may_write) {
             Some(Need::Zero(residue)) => self.zero(residue, out),
             // Where too little of the journal is free for that, a checkpoint frees more.

@@ -79,7 +79,8 @@ impl Store {
     /// They are served from then on, or, if the segment's file is being rebuilt, once its last batch has arrived.
     ///
     /// The caller must ensure that the batches are committed; the store checks everything else.
-    pub fn restore(
+    #[cfg(test)]
+    pub(crate) fn restore(
         &mut self,
         now: Now,
         token: u64,

@@ -437,7 +437,8 @@ impl Store {
     }
 
     /// Changes the settings of a partition, effective from the next append and retention check.
-    pub fn alter(&mut self, partition: PartitionId, settings: LogSettings) {
+    #[cfg(test)]
+    pub(crate) fn alter(&mut self, partition: PartitionId, settings: LogSettings) {
         if let Some(log) = self.find_no(partition).and_then(|no| self.log_mut(no)) {
             log.settings = settings;
         }

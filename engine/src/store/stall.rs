@@ -59,7 +59,7 @@ impl Wait {
 
 /// A transition reported by a [`StallWatch`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StallChange {
+pub(crate) enum StallChange {
     /// A wait reached the limit.
     Began(Wait),
     /// The disk has recovered. `lasted` is in nanoseconds since the wait began.
@@ -80,7 +80,7 @@ pub struct StallWatch {
 impl StallWatch {
     /// Creates a watch that treats a wait of `limit` nanoseconds as a stall; 0 disables it.
     #[must_use]
-    pub fn new(limit: u64) -> StallWatch {
+    pub(crate) fn new(limit: u64) -> StallWatch {
         StallWatch {
             limit,
             stalled: None,
@@ -92,7 +92,7 @@ impl StallWatch {
 
     /// The current stall, if any.
     #[must_use]
-    pub fn stalled(&self) -> Option<Wait> {
+    pub(crate) fn stalled(&self) -> Option<Wait> {
         self.stalled
     }
 
@@ -109,7 +109,7 @@ impl StallWatch {
     }
 
     /// Records a successful write that took `nanos`.
-    pub fn completed(&mut self, nanos: u64) {
+    pub(crate) fn completed(&mut self, nanos: u64) {
         self.last_write_was_fast = nanos < self.limit / 2;
     }
 
@@ -138,7 +138,7 @@ impl StallWatch {
     }
 
     /// Ends the current stall, if any, because nothing waits for the disk any more.
-    pub fn give_up(&mut self, now: u64) -> Option<StallChange> {
+    pub(crate) fn give_up(&mut self, now: u64) -> Option<StallChange> {
         self.stalled.map(|stall| self.end(now, stall))
     }
 
@@ -150,7 +150,7 @@ impl StallWatch {
 
     /// Returns the time at which the `longest` wait becomes a stall.
     #[must_use]
-    pub fn due(&self, longest: Option<Wait>) -> Option<u64> {
+    pub(crate) fn due(&self, longest: Option<Wait>) -> Option<u64> {
         let wait = longest.filter(|_| self.limit > 0 && self.stalled.is_none())?;
         Some(wait.since.saturating_add(self.limit))
     }

@@ -137,12 +137,6 @@ pub struct Validated {
 }
 
 impl Validated {
-    /// The header that the batch will be stored with, except for what the leader assigns.
-    #[must_use]
-    pub fn header(&self) -> &BatchHeader {
-        &self.header
-    }
-
     /// The borrowed form, for [`crate::store::Store::append_at`].
     #[must_use]
     pub fn as_checked(&self) -> Checked<'_> {
@@ -234,7 +228,7 @@ impl Validator {
 
     /// Like [`Validator::submit`], but copies its arguments only if the result is pending.
     #[inline]
-    pub fn check<'a>(
+    pub(crate) fn check<'a>(
         &mut self,
         request: &'a AppendRequest,
         rules: &Rules,

@@ -207,12 +207,6 @@ impl Store {
         log.into_iter().flat_map(|log| log.producers.iter())
     }
 
-    /// One of [`Store::producers`].
-    #[must_use]
-    pub fn producer(&self, partition: PartitionId, producer_id: i64) -> Option<&Producer> {
-        self.producer_at(self.handle_of(partition)?, producer_id)
-    }
-
     /// [`Store::producer`] by handle.
     #[inline]
     #[must_use]
@@ -342,19 +336,6 @@ impl Store {
     #[must_use]
     pub fn participant_at(&self, log: LogHandle, producer_id: i64) -> Option<&Participant> {
         self.served(log)?.producers.transactions.participant(producer_id)
-    }
-
-    /// The largest timestamp of a partition's records; `None` if no record has one.
-    ///
-    /// # Errors
-    /// [`Unread`]: not all indexes are in memory. [`Store::offset_for_time`] reads what it needs.
-    pub fn newest_time(&self, partition: PartitionId) -> Result<Option<i64>, Unread> {
-        let log = self.find_no(partition).and_then(|no| self.log(no));
-        let mut newest = None;
-        for segment in log.into_iter().flat_map(|log| &log.segments) {
-            newest = newest.max(segment.max_timestamp().map(Some).ok_or(Unread)?);
-        }
-        Ok(newest.filter(|time| *time >= 0))
     }
 
     /// Epoch of the last record in the log; `None` when there is none.

@@ -15,7 +15,7 @@ fn the_mirror_to_kafka_excludes_every_setting_that_only_ringfence_knows() {
         .lines()
         .find_map(|line| line.strip_prefix("config.properties.exclude = "));
     let excluded = Vec::from_iter(list.expect("the recipe has exclusions").split(',').map(str::trim));
-    let kafkas = read("broker/src/settings/kafka_values.txt");
+    let kafkas = read("broker/core/src/settings/kafka_values.txt");
     for (name, _) in TopicSettings::docs() {
         assert!(
             kafkas.contains(&format!("\ntopic {name} ")) || excluded.contains(&name),

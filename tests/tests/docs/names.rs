@@ -134,7 +134,7 @@ fn every_setting_exists() {
     let mut known = generated_names("docs/reference/configuration.md");
     assert!(known.contains("retention.ms") && known.contains("log.dirs"));
     // The settings of groups and of the commands' client have no generated table.
-    for file in files_below(&repository().join("broker/src")) {
+    for file in files_below(&repository().join("broker")) {
         let source = String::from_utf8_lossy(&fs::read(file).expect("the file is readable")).into_owned();
         let product = source
             .split("#[cfg(test)]\nmod tests {")

@@ -48,7 +48,10 @@ fn restart_without_flag(broker: &mut Broker) {
 }
 
 fn now_ms() -> i64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970").as_millis() as i64
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .expect("it is after 1970")
+        .as_millis() as i64
 }
 
 fn client(broker: &Broker) -> Client {

@@ -17,6 +17,7 @@ pub(crate) enum PartitionStage {
 
 impl PartitionStage {
     /// All states.
+    #[cfg(test)]
     pub(crate) const ALL: [PartitionStage; 4] = [
         PartitionStage::NonExistent,
         PartitionStage::New,

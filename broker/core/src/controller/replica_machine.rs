@@ -26,6 +26,7 @@ pub(crate) enum ReplicaStage {
 
 impl ReplicaStage {
     /// All states.
+    #[cfg(test)]
     pub(crate) const ALL: [ReplicaStage; 7] = [
         ReplicaStage::NonExistent,
         ReplicaStage::New,

@@ -1,7 +1,7 @@
 //! Which directories count as which drives.
 
-use ringfence_protocol::drives::Drives;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::drives::Drives;
 
 use super::identity::{Assignment, Content, Directory, DriveSet, Mismatch, Outage};
 use super::*;

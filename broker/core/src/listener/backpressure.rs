@@ -16,7 +16,7 @@ const MAX_MISSES: usize = 16;
 impl<S> Listener<S> {
     /// Bytes of the shard's budget still free.
     #[must_use]
-    pub fn free_bytes(&self) -> usize {
+    pub(crate) fn free_bytes(&self) -> usize {
         self.limits.max_shard_bytes.saturating_sub(self.held)
     }
 
@@ -33,7 +33,7 @@ impl<S> Listener<S> {
     }
 
     /// Sets how many of the requests in progress are fetches.
-    pub fn note_fetches(&mut self, fetches: usize) {
+    pub(crate) fn note_fetches(&mut self, fetches: usize) {
         self.fetches = fetches;
     }
 

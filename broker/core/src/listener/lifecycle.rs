@@ -119,14 +119,14 @@ impl<S> Listener<S> {
     }
 
     /// Marks Hello as complete, which allows larger frames and all requests.
-    pub fn greeted(&mut self, id: ConnId) {
+    pub(crate) fn greeted(&mut self, id: ConnId) {
         if let Some(conn) = self.conns.get_mut(&id) {
             conn.enter(Stage::Open);
         }
     }
 
     /// Marks a connection as coming from another broker.
-    pub fn is_from_broker(&mut self, id: ConnId) {
+    pub(crate) fn is_from_broker(&mut self, id: ConnId) {
         if let Some(conn) = self.conns.get_mut(&id) {
             conn.is_broker = true;
         }
@@ -164,7 +164,7 @@ impl<S> Listener<S> {
 
     /// Starts handing a connection over to another shard. It stays here until the driver has released it. The Hello's
     /// slot is dropped.
-    pub fn leave(&mut self, id: ConnId, net: &mut Vec<NetOp>) {
+    pub(crate) fn leave(&mut self, id: ConnId, net: &mut Vec<NetOp>) {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
         };
@@ -173,7 +173,7 @@ impl<S> Listener<S> {
     }
 
     /// Closes a connection: at once with `abort`, otherwise after its responses are sent.
-    pub fn close(&mut self, id: ConnId, abort: bool, net: &mut Vec<NetOp>) {
+    pub(crate) fn close(&mut self, id: ConnId, abort: bool, net: &mut Vec<NetOp>) {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
         };
@@ -211,12 +211,12 @@ impl<S> Listener<S> {
     }
 
     /// Refuses new connections from now on.
-    pub fn stop_accepting(&mut self) {
+    pub(crate) fn stop_accepting(&mut self) {
         self.accepting = false;
     }
 
     /// Closes every connection: at once with `abort`, otherwise after its responses are sent.
-    pub fn close_all(&mut self, abort: bool, net: &mut Vec<NetOp>) {
+    pub(crate) fn close_all(&mut self, abort: bool, net: &mut Vec<NetOp>) {
         let mut ids: Vec<ConnId> = self.conns.keys().copied().collect();
         ids.sort_unstable();
         for id in ids {
@@ -225,7 +225,7 @@ impl<S> Listener<S> {
     }
 
     /// Closes connections whose deadline passed, and resumes throttled ones.
-    pub fn tick(&mut self, now: Now, net: &mut Vec<NetOp>) {
+    pub(crate) fn tick(&mut self, now: Now, net: &mut Vec<NetOp>) {
         self.unmute(now, now.mono, net);
         let is_full = self.is_full_of_responses();
         self.listings.tick(now, is_full, &mut self.runnable);

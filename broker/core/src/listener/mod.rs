@@ -49,22 +49,22 @@ const WARNING_INTERVAL_MS: u64 = 10_000;
 
 /// A complete request frame and its position in the response order.
 #[derive(Debug)]
-pub struct Incoming {
+pub(crate) struct Incoming {
     /// The connection.
-    pub conn: ConnId,
+    pub(crate) conn: ConnId,
     /// The request's sequence number.
-    pub seq: Seq,
+    pub(crate) seq: Seq,
     /// The frame, including the length field.
-    pub frame: BufSlice,
+    pub(crate) frame: BufSlice,
     /// Whether the connection has completed Hello.
-    pub greeted: bool,
+    pub(crate) greeted: bool,
     /// The connection's protocol.
-    pub protocol: Protocol,
+    pub(crate) protocol: Protocol,
 }
 
 /// The connections of one shard. Each carries an `S`, the state that the protocols keep about it.
 #[derive(Debug)]
-pub struct Listener<S = ()> {
+pub(crate) struct Listener<S = ()> {
     limits: Limits,
     quota: ConnectionQuota,
     addresses: PerAddress,
@@ -147,15 +147,9 @@ impl<S> Listener<S> {
         self.conns.values().map(|conn| (conn.peer, &conn.state))
     }
 
-    /// Number of connections.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.conns.len()
-    }
-
     /// Whether there are no connections.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.conns.is_empty()
     }
 
@@ -179,7 +173,8 @@ impl<S> Listener<S> {
 
     /// Whether every response has been completed and sent.
     #[must_use]
-    pub fn is_settled(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_settled(&self) -> bool {
         self.conns
             .values()
             .all(|conn| conn.slots.is_empty() && conn.held.own() == 0)
@@ -187,13 +182,13 @@ impl<S> Listener<S> {
 
     /// The peer address of a connection.
     #[must_use]
-    pub fn peer(&self, conn: ConnId) -> Option<SocketAddr> {
+    pub(crate) fn peer(&self, conn: ConnId) -> Option<SocketAddr> {
         self.conns.get(&conn).map(|conn| conn.peer)
     }
 
     /// The next deadline, in monotonic nanoseconds.
     #[must_use]
-    pub fn next_deadline(&self) -> Option<u64> {
+    pub(crate) fn next_deadline(&self) -> Option<u64> {
         let retry = self.listings.next_deadline();
         let Some((timer, _)) = self.timers.first() else {
             return retry;

@@ -23,7 +23,7 @@ fn frame_deadline(now: Now, limits: &Limits, len: usize) -> u64 {
 
 impl<S> Listener<S> {
     /// Handles bytes from the network, or those left over from a handover.
-    pub fn received(&mut self, now: Now, id: ConnId, data: &[u8], net: &mut Vec<NetOp>) {
+    pub(crate) fn received(&mut self, now: Now, id: ConnId, data: &[u8], net: &mut Vec<NetOp>) {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
         };
@@ -44,7 +44,7 @@ impl<S> Listener<S> {
     }
 
     /// Takes back a buffer from [`Listener::lend_buffers`], with the received bytes appended.
-    pub fn filled(&mut self, now: Now, id: ConnId, buf: AppendBuf, net: &mut Vec<NetOp>) {
+    pub(crate) fn filled(&mut self, now: Now, id: ConnId, buf: AppendBuf, net: &mut Vec<NetOp>) {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
         };
@@ -62,7 +62,7 @@ impl<S> Listener<S> {
 
     /// Lets the driver read the rest of large frames directly into their buffers. Call it after all events of a turn,
     /// because a buffer that is lent out cannot take bytes from [`Listener::received`].
-    pub fn lend_buffers(&mut self, net: &mut Vec<NetOp>) {
+    pub(crate) fn lend_buffers(&mut self, net: &mut Vec<NetOp>) {
         for id in self.large.drain(..) {
             let Some(conn) = self.conns.get_mut(&id) else {
                 continue;
@@ -224,7 +224,7 @@ impl<S> Listener<S> {
 
     /// Dispatches the next complete frame, round-robin over the connections.
     #[inline]
-    pub fn next_frame(&mut self) -> Option<Incoming> {
+    pub(crate) fn next_frame(&mut self) -> Option<Incoming> {
         let is_full = self.is_full_of_responses();
         while let Some(id) = self.next_runnable() {
             let Some(conn) = self.conns.get_mut(&id) else {

@@ -11,7 +11,14 @@ use crate::stats::stages::ProduceTimes;
 
 impl<S> Listener<S> {
     /// Queues the response to a request.
-    pub fn answer(&mut self, now: Now, id: ConnId, seq: Seq, response: Vec<BufSlice>, net: &mut Vec<NetOp>) {
+    pub(crate) fn answer(
+        &mut self,
+        now: Now,
+        id: ConnId,
+        seq: Seq,
+        response: Vec<BufSlice>,
+        net: &mut Vec<NetOp>,
+    ) {
         let bytes = response.iter().map(|piece| piece.len()).sum();
         self.settle(now, id, seq, Some(response), bytes, net);
     }
@@ -35,7 +42,7 @@ impl<S> Listener<S> {
     }
 
     /// Completes a request that has no response.
-    pub fn skip(&mut self, now: Now, id: ConnId, seq: Seq, net: &mut Vec<NetOp>) {
+    pub(crate) fn skip(&mut self, now: Now, id: ConnId, seq: Seq, net: &mut Vec<NetOp>) {
         self.settle(now, id, seq, None, 0, net);
     }
 
@@ -118,7 +125,7 @@ impl<S> Listener<S> {
     }
 
     /// Records that `bytes` were sent to the peer.
-    pub fn sent(&mut self, now: Now, id: ConnId, bytes: usize, net: &mut Vec<NetOp>) {
+    pub(crate) fn sent(&mut self, now: Now, id: ConnId, bytes: usize, net: &mut Vec<NetOp>) {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
         };
@@ -157,7 +164,7 @@ impl<S> Listener<S> {
 
     /// Charges a request in progress for memory beyond its frame.
     #[inline]
-    pub fn charge(&mut self, id: ConnId, seq: Seq, bytes: usize) {
+    pub(crate) fn charge(&mut self, id: ConnId, seq: Seq, bytes: usize) {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
         };

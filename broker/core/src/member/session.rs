@@ -237,6 +237,18 @@ mod tests {
     }
 
     #[test]
+    fn a_page_that_a_later_response_has_overtaken_is_no_news() {
+        let mut session = session();
+        let (earlier, later) = (session.on_send(0), session.on_send(0));
+        assert!(session.on_response(0, later, &update(1, 7, Some(true))).is_news);
+        assert!(
+            !session
+                .on_response(0, earlier, &update(1, 6, Some(false)))
+                .is_news
+        );
+    }
+
+    #[test]
     fn the_session_counts_from_the_send_and_is_short_beside_the_controller() {
         for (is_local, expected) in [
             (false, [Some(3_000), None, Some(3_400)]),

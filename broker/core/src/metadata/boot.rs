@@ -15,7 +15,7 @@ pub struct Boot {
     /// The number of this start, from 1. It is the leader epoch of every partition that this node leads.
     pub epoch: LeaderEpoch,
     /// When the store was created, in milliseconds since 1970.
-    pub created_ms: i64,
+    pub(crate) created_ms: i64,
     /// See [`BootRecord::rebooted`].
     pub rebooted: bool,
     /// See [`BootRecord::lives`]; the last one is the current incarnation.

@@ -34,17 +34,17 @@ pub const PRODUCER_BLOCK: i64 = 1000;
 
 /// A topic to create.
 #[derive(Debug, Clone)]
-pub struct NewTopic<'a> {
+pub(crate) struct NewTopic<'a> {
     /// The topic name.
-    pub name: &'a str,
+    pub(crate) name: &'a str,
     /// A fresh random id.
-    pub id: TopicId,
+    pub(crate) id: TopicId,
     /// Number of partitions.
-    pub partitions: u32,
+    pub(crate) partitions: u32,
     /// Replicas per partition.
-    pub replication_factor: u16,
+    pub(crate) replication_factor: u16,
     /// The topic's config overrides.
-    pub config: TopicConfig,
+    pub(crate) config: TopicConfig,
 }
 
 /// The catalog of a single node.
@@ -120,7 +120,7 @@ impl<S: MetadataStore> Catalog<S> {
 
     /// The node's defaults of topic settings.
     #[must_use]
-    pub fn defaults(&self) -> &TopicSettings {
+    pub(crate) fn defaults(&self) -> &TopicSettings {
         &self.defaults
     }
 
@@ -143,7 +143,7 @@ impl<S: MetadataStore> Catalog<S> {
     ///
     /// # Errors
     /// When it does not exist, the store fails or a record is damaged.
-    pub fn topic(&self, name: &str) -> Result<Arc<Topic>, TopicError> {
+    pub(crate) fn topic(&self, name: &str) -> Result<Arc<Topic>, TopicError> {
         let (record, _) = self.record(name)?;
         Ok(Arc::new(self.assemble(name, record)?))
     }
@@ -152,7 +152,7 @@ impl<S: MetadataStore> Catalog<S> {
     ///
     /// # Errors
     /// When the store fails or a record is damaged.
-    pub fn tombstones(&self) -> Result<Vec<(TopicId, Tombstone)>, MetadataError> {
+    pub(crate) fn tombstones(&self) -> Result<Vec<(TopicId, Tombstone)>, MetadataError> {
         self.store
             .list(TOMBSTONES)?
             .into_iter()
@@ -167,7 +167,7 @@ impl<S: MetadataStore> Catalog<S> {
     ///
     /// # Errors
     /// See [`TopicError`].
-    pub fn create(
+    pub(crate) fn create(
         &mut self,
         mut new: NewTopic<'_>,
         now_ms: i64,
@@ -222,7 +222,7 @@ impl<S: MetadataStore> Catalog<S> {
     ///
     /// # Errors
     /// See [`TopicError`].
-    pub fn delete(
+    pub(crate) fn delete(
         &mut self,
         name: &str,
         wanted: Option<TopicId>,
@@ -274,7 +274,7 @@ impl<S: MetadataStore> Catalog<S> {
     ///
     /// # Errors
     /// When the store fails.
-    pub fn deletion_finished(&mut self, id: TopicId) -> Result<(), TopicError> {
+    pub(crate) fn deletion_finished(&mut self, id: TopicId) -> Result<(), TopicError> {
         let mut transaction = Transaction::default();
         transaction.remove(tombstone_key(id));
         self.apply(transaction)
@@ -284,7 +284,7 @@ impl<S: MetadataStore> Catalog<S> {
     ///
     /// # Errors
     /// See [`TopicError`].
-    pub fn alter<'a>(
+    pub(crate) fn alter<'a>(
         &mut self,
         name: &str,
         set: impl IntoIterator<Item = (&'a str, &'a str)>,
@@ -318,7 +318,7 @@ impl<S: MetadataStore> Catalog<S> {
     ///
     /// # Errors
     /// See [`TopicError`].
-    pub fn add_partitions(&mut self, request: &AddPartitions) -> Result<Arc<Topic>, TopicError> {
+    pub(crate) fn add_partitions(&mut self, request: &AddPartitions) -> Result<Arc<Topic>, TopicError> {
         let (name, total) = (&*request.name, request.total);
         let (mut record, version) = self.record(name)?;
         self.limits.check_partitions(total)?;
@@ -363,7 +363,7 @@ impl<S: MetadataStore> Catalog<S> {
     ///
     /// # Errors
     /// When the store fails, another writer took a block concurrently, or the ids are exhausted.
-    pub fn producer_block(&mut self) -> Result<Range<i64>, TopicError> {
+    pub(crate) fn producer_block(&mut self) -> Result<Range<i64>, TopicError> {
         let found = fetch::<ProducerIdRecord>(&self.store, PRODUCER_IDS)?;
         let (first, version) = found.map_or((0, Version(0)), |(record, version)| (record.next, version));
         let next = first
@@ -393,7 +393,7 @@ impl<S: MetadataStore> Catalog<S> {
     ///
     /// # Errors
     /// When the store fails.
-    pub fn follow(&mut self, followed: FollowedRecord) -> Result<(), MetadataError> {
+    pub(crate) fn follow(&mut self, followed: FollowedRecord) -> Result<(), MetadataError> {
         self.put_record(FOLLOWED, encode(followed))
     }
 

@@ -34,11 +34,11 @@ pub const RESTORED: &str = "restored";
 /// Key that every transaction of a controller writes: its version is the revision of the last one.
 pub const LAST_WRITE: &str = "last-write";
 /// Key of [`ThrottleRecord`]; exists while a throttle is set.
-pub const THROTTLE: &str = "throttle";
+pub(crate) const THROTTLE: &str = "throttle";
 /// Prefix of the keys of [`TopicRecord`]s.
 pub const TOPICS: &str = "topics/";
 /// Prefix of the keys of [`Tombstone`]s.
-pub const TOMBSTONES: &str = "tombstones/";
+pub(crate) const TOMBSTONES: &str = "tombstones/";
 
 /// Prefix of the keys of [`BrokerRecord`]s.
 pub const BROKERS: &str = "brokers/";
@@ -59,7 +59,7 @@ pub fn topic_key(name: &str) -> String {
 
 /// Prefix of a topic's partition records.
 #[must_use]
-pub fn partitions_prefix(id: TopicId) -> String {
+pub(crate) fn partitions_prefix(id: TopicId) -> String {
     format!("{PARTITIONS}{id}/")
 }
 
@@ -86,19 +86,19 @@ pub struct ClusterRecord {
 
 /// The node's boot counter and incarnations. On a single node the counter is the leader epoch of every partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BootRecord {
+pub(crate) struct BootRecord {
     /// The number of starts, from 1; at most `i32::MAX`.
-    pub starts: u32,
+    pub(crate) starts: u32,
     /// The kernel's boot id at the last start.
     #[serde(default)]
-    pub machine: String,
+    pub(crate) machine: String,
     /// The node started without a clean shutdown since the cluster last verified its replicas, so they may lack
     /// acknowledged records.
     #[serde(default)]
-    pub rebooted: bool,
+    pub(crate) rebooted: bool,
     /// Random ids of the node's latest incarnations, back to the last one that the cluster verified.
     #[serde(default)]
-    pub lives: Vec<u64>,
+    pub(crate) lives: Vec<u64>,
 }
 
 /// Earlier incarnations to remember while the cluster verifies none of them.
@@ -110,7 +110,7 @@ impl BootRecord {
     /// Unverified replicas stay unverified across restarts. Otherwise a node that lost a record in a power failure, and
     /// was killed again before the log comparison, could restart with the same boot id, lead, and make the others
     /// truncate that record.
-    pub fn begin(&mut self, life: u64, machine: &str) {
+    pub(crate) fn begin(&mut self, life: u64, machine: &str) {
         self.rebooted |= self.starts > 0 && (self.machine != machine || machine.is_empty());
         machine.clone_into(&mut self.machine);
         self.lives
@@ -121,7 +121,7 @@ impl BootRecord {
 
     /// Like [`BootRecord::begin`], given whether the previous incarnation recorded a clean shutdown. Without one the directory may be a
     /// snapshot of that incarnation, whether or not the machine rebooted.
-    pub fn restart(&mut self, life: u64, machine: &str, was_clean: bool) {
+    pub(crate) fn restart(&mut self, life: u64, machine: &str, was_clean: bool) {
         let is_unverified = self.rebooted || (self.starts > 0 && !was_clean);
         self.begin(life, machine);
         if !Mutant::SnapshotTrusted.is_on() {
@@ -159,7 +159,7 @@ pub struct FollowedRecord {
     /// The controller's epoch.
     pub epoch: u32,
     /// The latest store revision that the broker has seen.
-    pub seen: u64,
+    pub(crate) seen: u64,
 }
 
 /// The controller epoch counter.
@@ -171,18 +171,18 @@ pub struct ControllerEpochRecord {
 
 /// Records that etcd was restored from a backup, and so was older than the brokers' state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestoredRecord {
+pub(crate) struct RestoredRecord {
     /// Partition records with a leader epoch below this are stale; 0 once all of them are current again.
-    pub floor: u32,
+    pub(crate) floor: u32,
     /// The last controller epoch of the history that the restore lost.
-    pub forgotten: u32,
+    pub(crate) forgotten: u32,
 }
 
 /// The cluster-wide throttle on replication to the new replicas of moves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ThrottleRecord {
+pub(crate) struct ThrottleRecord {
     /// The limit per broker.
-    pub bytes_per_second: u64,
+    pub(crate) bytes_per_second: u64,
 }
 
 /// A topic: its name is in the key.
@@ -389,26 +389,26 @@ pub struct Tombstone {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BrokerRecord {
     /// The boot generation of that incarnation.
-    pub generation: u64,
+    pub(crate) generation: u64,
     /// The random id of that incarnation.
     #[serde(default)]
     pub life: u64,
     /// The id of its data directory: 32 hexadecimal digits.
-    pub disk: String,
+    pub(crate) disk: String,
     /// The advertised host of the native listener.
     pub host: String,
     /// The advertised native port.
     pub port: u16,
     /// Its number of shards.
-    pub shards: u16,
+    pub(crate) shards: u16,
     /// Its rack; may be empty.
-    pub rack: String,
+    pub(crate) rack: String,
     /// The advertised host of the Kafka listener; empty if it has none.
     #[serde(default)]
-    pub kafka_host: String,
+    pub(crate) kafka_host: String,
     /// The advertised Kafka port; 0 if it has none.
     #[serde(default)]
-    pub kafka_port: u16,
+    pub(crate) kafka_port: u16,
 }
 
 #[derive(Serialize)]

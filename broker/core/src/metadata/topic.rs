@@ -23,7 +23,7 @@ pub struct Topic {
 impl Topic {
     /// The smallest replica count of any partition once its reassignment completes. It bounds `min.insync.replicas`.
     #[must_use]
-    pub fn replication_factor(&self) -> u16 {
+    pub(crate) fn replication_factor(&self) -> u16 {
         self.replica_counts().min().unwrap_or(0)
     }
 

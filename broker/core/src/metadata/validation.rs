@@ -162,7 +162,7 @@ pub enum TopicError {
 impl TopicError {
     /// The error and message for the client.
     #[must_use]
-    pub fn refusal(&self) -> Refusal {
+    pub(crate) fn refusal(&self) -> Refusal {
         let kind = match self {
             TopicError::Name(_) => WireError::InvalidTopic,
             TopicError::Config(_) | TopicError::MinInsync { .. } | TopicError::MessageBytes { .. } => {

@@ -26,7 +26,7 @@ pub const UNRECONCILED: &str = "metadata_unreconciled_brokers";
 
 /// The cluster metadata as one broker has it.
 #[derive(Debug, Default)]
-pub struct Records {
+pub(crate) struct Records {
     epoch: ControllerEpoch,
     /// The last stale controller epoch that was logged.
     refused: ControllerEpoch,
@@ -54,15 +54,15 @@ pub struct Records {
 
 /// Metadata changes for the shards.
 #[derive(Debug, Default)]
-pub struct Update {
+pub(crate) struct Update {
     /// Topics in their latest form.
-    pub topics: Vec<Arc<Topic>>,
+    pub(crate) topics: Vec<Arc<Topic>>,
     /// Deleted topics, whose files must be removed.
-    pub gone: Vec<TopicGone>,
+    pub(crate) gone: Vec<TopicGone>,
     /// Topics that left the metadata without a deletion. Their files stay.
-    pub forgotten: Vec<TopicId>,
+    pub(crate) forgotten: Vec<TopicId>,
     /// The new [`Records::throttle`], if it changed.
-    pub throttle: Option<u64>,
+    pub(crate) throttle: Option<u64>,
 }
 
 impl Update {
@@ -84,7 +84,7 @@ impl Update {
 impl Records {
     /// Empty metadata for a broker that has followed this controller epoch, and ignores older ones.
     #[must_use]
-    pub fn after(followed: ControllerEpoch) -> Records {
+    pub(crate) fn after(followed: ControllerEpoch) -> Records {
         Records {
             epoch: followed,
             ..Records::default()
@@ -93,7 +93,7 @@ impl Records {
 
     /// The highest controller epoch that the broker has followed.
     #[must_use]
-    pub fn epoch(&self) -> ControllerEpoch {
+    pub(crate) fn epoch(&self) -> ControllerEpoch {
         self.epoch
     }
 
@@ -237,7 +237,7 @@ impl Records {
 
     /// Live brokers.
     #[must_use]
-    pub fn brokers(&self) -> &[BrokerInfo] {
+    pub(crate) fn brokers(&self) -> &[BrokerInfo] {
         &self.brokers.live
     }
 
@@ -248,24 +248,24 @@ impl Records {
 
     /// Bytes per second that each broker may send to replicas outside the ISR; 0 leaves it to the broker's setting.
     #[must_use]
-    pub fn throttle(&self) -> u64 {
+    pub(crate) fn throttle(&self) -> u64 {
         self.throttle
     }
 
     /// All topics.
-    pub fn topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
+    pub(crate) fn topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
         self.topics.values()
     }
 
     /// One topic.
     #[must_use]
-    pub fn topic(&self, id: TopicId) -> Option<&Arc<Topic>> {
+    pub(crate) fn topic(&self, id: TopicId) -> Option<&Arc<Topic>> {
         self.topics.get(&id)
     }
 
     /// A live broker.
     #[must_use]
-    pub fn broker(&self, node: Option<u32>) -> Option<&BrokerInfo> {
+    pub(crate) fn broker(&self, node: Option<u32>) -> Option<&BrokerInfo> {
         self.brokers().iter().find(|broker| Some(broker.node.0) == node)
     }
 }

@@ -50,7 +50,7 @@ impl FailedReplicas {
     }
 
     /// Notes that replicas were deleted. An empty partition list means the whole topic.
-    pub fn dropped(&mut self, dropped: &PartitionsDropped) {
+    pub(crate) fn dropped(&mut self, dropped: &PartitionsDropped) {
         let PartitionsDropped { topic, partitions } = dropped;
         self.failed
             .retain(|at, _| at.topic != *topic || !(partitions.is_empty() || partitions.contains(&at.index)));

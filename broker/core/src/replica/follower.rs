@@ -130,7 +130,7 @@ impl Follower {
 
     /// Whether this replica is in the ISR, according to the partition record.
     #[must_use]
-    pub fn is_in_sync(&self) -> bool {
+    pub(crate) fn is_in_sync(&self) -> bool {
         self.in_sync
     }
 
@@ -152,7 +152,7 @@ impl Follower {
 
     /// The partition epoch of the last applied partition record.
     #[must_use]
-    pub fn partition_epoch(&self) -> u32 {
+    pub(crate) fn partition_epoch(&self) -> u32 {
         self.partition_epoch
     }
 

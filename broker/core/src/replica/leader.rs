@@ -46,13 +46,13 @@ pub struct FollowerIdentity {
 
 /// A follower's replication lag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ReplicaLag {
+pub(crate) struct ReplicaLag {
     /// The follower's node id.
-    pub node: u32,
+    pub(crate) node: u32,
     /// The follower's counted end offset.
-    pub end: Offset,
+    pub(crate) end: Offset,
     /// Nanoseconds since the follower was last caught up.
-    pub lasts: u64,
+    pub(crate) lasts: u64,
 }
 
 /// A replica's state as the leader in one leader epoch.
@@ -174,20 +174,20 @@ impl Leader {
 
     /// Whether there are other replicas.
     #[must_use]
-    pub fn has_followers(&self) -> bool {
+    pub(crate) fn has_followers(&self) -> bool {
         self.replicas.len() > 1
     }
 
     /// Whether `follower_id` is one of the other replicas. Any other requester reads only committed records, whatever id it
     /// claims.
     #[must_use]
-    pub fn has_replica(&self, follower_id: FollowerIdentity) -> bool {
+    pub(crate) fn has_replica(&self, follower_id: FollowerIdentity) -> bool {
         follower_id.node != self.me && self.replicas.contains(&follower_id.node)
     }
 
     /// Whether acknowledgements wait for `node`, because it is in the ISR or in a proposed ISR.
     #[must_use]
-    pub fn waits_for(&self, node: u32) -> bool {
+    pub(crate) fn waits_for(&self, node: u32) -> bool {
         self.isr.contains(&node) || self.proposals.iter().flatten().any(|member| *member == node)
     }
 
@@ -214,7 +214,7 @@ impl Leader {
 
     /// The log end offset, including records that are not yet synced.
     #[must_use]
-    pub fn accepted_end(&self) -> Offset {
+    pub(crate) fn accepted_end(&self) -> Offset {
         self.accepted_end
     }
 
@@ -225,12 +225,12 @@ impl Leader {
 
     /// Whether the topic has `durability=memory`, so that records are acknowledged before they are synced.
     #[must_use]
-    pub fn is_memory(&self) -> bool {
+    pub(crate) fn is_memory(&self) -> bool {
         self.durability == Durability::Memory
     }
 
     /// Applies changed topic settings. Returns whether the high watermark advanced.
-    pub fn alter(&mut self, settings: &TopicSettings) -> bool {
+    pub(crate) fn alter(&mut self, settings: &TopicSettings) -> bool {
         self.durability = settings.durability;
         self.min_insync = settings.min_insync_replicas;
         self.advance()
@@ -251,7 +251,7 @@ impl Leader {
 
     /// Whether the ISR is smaller than the replica set.
     #[must_use]
-    pub fn is_under_replicated(&self) -> bool {
+    pub(crate) fn is_under_replicated(&self) -> bool {
         self.isr.len() < self.replicas.len()
     }
 
@@ -259,7 +259,7 @@ impl Leader {
     ///
     /// # Errors
     /// `NotEnoughReplicas` for acks=all while too few replicas are in sync.
-    pub fn admit(&self, acks: Acks) -> Result<(), WireError> {
+    pub(crate) fn admit(&self, acks: Acks) -> Result<(), WireError> {
         if acks == Acks::All && !self.has_min_isr() {
             return Err(WireError::NotEnoughReplicas);
         }
@@ -289,7 +289,7 @@ impl Leader {
 
     /// The exclusive end of the records that may be acknowledged with `acks`.
     #[must_use]
-    pub fn acknowledged(&self, acks: Acks) -> Offset {
+    pub(crate) fn acknowledged(&self, acks: Acks) -> Offset {
         match acks {
             Acks::None => self.accepted_end,
             Acks::Leader => self.counted_end(),

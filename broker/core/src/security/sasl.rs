@@ -1,10 +1,7 @@
 //! The broker's side of the SASL exchanges.
 
-
 use base64::prelude::{BASE64_STANDARD as BASE64, Engine};
-use ringfence_protocol::exchange::{
-    Password, SaslError, attributes, decode, escape, nonce, require, text,
-};
+use ringfence_protocol::exchange::{Password, SaslError, attributes, decode, escape, nonce, require, text};
 use ringfence_protocol::sasl::{Hash, Mechanism};
 use ringfence_protocol::scram::Verifier;
 

@@ -7,8 +7,7 @@ use std::time::Duration;
 use ringfence_protocol::connection::security::EtcdTls;
 use thiserror::Error;
 
-/// etcd's default client port.use ringfence_protocol::connection::security::EtcdTls;
-
+/// etcd's default client port.
 const PORT: u16 = 2379;
 /// The interval between keep-alive pings while a response is awaited; etcd refuses less than 5 s.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(6);

@@ -8,7 +8,9 @@ use crate::budget::Budgets;
 use crate::clock::NodeClock;
 use crate::listener::ConnectionQuota;
 use crate::metadata_cache::NodeInfo;
-use crate::settings::{BrokerSettings, Limits};
+#[cfg(test)]
+use crate::settings::BrokerSettings;
+use crate::settings::Limits;
 use crate::tier::claim::Claimant;
 use crate::tuning::Tuning;
 
@@ -42,6 +44,7 @@ impl NodeResources {
     }
 
     /// For a shard that is made apart from the others: it has its own budgets, and an equal share of the connections.
+    #[cfg(test)]
     pub(crate) fn unshared(node: NodeInfo, limits: Limits) -> NodeResources {
         let (shards, budgets) = (
             node.shards,

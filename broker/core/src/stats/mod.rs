@@ -31,7 +31,7 @@ impl MetricCell {
 
     /// Subtracts `n`, saturating at 0.
     #[inline]
-    pub fn sub(&self, n: u64) {
+    pub(crate) fn sub(&self, n: u64) {
         self.set(self.get().saturating_sub(n));
     }
 

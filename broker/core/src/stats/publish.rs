@@ -44,14 +44,14 @@ impl ShardStats {
     }
 
     /// Counts a request.
-    pub fn request(&self, api: Api) {
+    pub(crate) fn request(&self, api: Api) {
         if let Some(at) = Api::ALL.iter().position(|known| *known == api) {
             self.requests[at].add(1);
         }
     }
 
     /// Counts a log truncation, and the bytes of records that it removed.
-    pub fn cut(&self, cause: TruncationKind, bytes: u64) {
+    pub(crate) fn cut(&self, cause: TruncationKind, bytes: u64) {
         self.cuts[cause as usize].add(1);
         self.cut_bytes[cause as usize].add(bytes);
     }
@@ -110,7 +110,7 @@ impl ShardStats {
     }
 
     /// Publishes the metrics for disk stalls and resource shortages.
-    pub fn publish_stalls(&self, store: &Store, now: u64) {
+    pub(crate) fn publish_stalls(&self, store: &Store, now: u64) {
         let (watch, stalled) = (store.stall_watch(), store.stalled());
         let oldest = store.oldest_journal_write();
         let oldest = oldest.map_or(0, |since| now.saturating_sub(since));
@@ -125,7 +125,7 @@ impl ShardStats {
     }
 
     /// Publishes the store's metrics.
-    pub fn publish_store(&self, store: &Store, gauges: &StoreGauges) {
+    pub(crate) fn publish_store(&self, store: &Store, gauges: &StoreGauges) {
         self.publish_cleaner(store);
         let (stats, commit) = (store.stats(), store.commit_stats());
         let once = stats.extent_bytes.saturating_sub(self.extent_bytes.get());

@@ -367,7 +367,10 @@ impl Identity {
 
     /// The holders record a new controller's term a moment after a new member has it. Until then, that gets no verdict.
     fn awaits_term(&mut self, now: Now, tuning: TierTuning) -> bool {
-        let is_behind = self.claim.as_ref().is_some_and(|(_, it)| self.claimant.is_ahead_of(it));
+        let is_behind = self
+            .claim
+            .as_ref()
+            .is_some_and(|(_, it)| self.claimant.is_ahead_of(it));
         let awaits = is_behind && now.mono < *self.doubt_until.get_or_insert(now.after_ms(tuning.settle_ms));
         if awaits {
             self.recent_until = 0;

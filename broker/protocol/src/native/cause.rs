@@ -1,7 +1,7 @@
 //! Causes of refusals for which protocol version 1 has no error code.
 //!
 //! They travel as a general code and a fixed phrase in the message. Earlier releases send and recognize those phrases, so
-//! `broker/fixtures/native/refusal-causes.txt` pins them. No other module interprets a refusal's message.
+//! `broker/protocol/fixtures/native/refusal-causes.txt` pins them. No other module interprets a refusal's message.
 
 use std::fmt::Display;
 

@@ -85,6 +85,7 @@ pub(crate) trait Wire: Sized {
 }
 
 /// Reads one value that must fill all of `bytes`.
+#[cfg(test)]
 pub(crate) fn decode_all<T: Wire>(bytes: &[u8]) -> Result<T, DecodeError> {
     let mut input = Reader::new(bytes);
     let value = T::take(&mut input)?;

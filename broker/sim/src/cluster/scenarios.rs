@@ -675,7 +675,10 @@ impl Scenario {
         match self {
             Scenario::LostTail => [("min.insync.replicas", "2"), ("durability", "memory")],
             // No majority tells node 1 that it is a day behind the producers.
-            Scenario::WrongClocks => [("min.insync.replicas", "2"), ("message.timestamp.after.max.ms", "864000000")],
+            Scenario::WrongClocks => [
+                ("min.insync.replicas", "2"),
+                ("message.timestamp.after.max.ms", "864000000"),
+            ],
             Scenario::PastSession => [
                 ("min.insync.replicas", "1"),
                 ("unclean.leader.election.enable", "true"),

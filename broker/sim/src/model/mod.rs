@@ -50,7 +50,7 @@ pub mod rules;
 /// The replicas, preferred leader first.
 const NODES: [u32; 3] = [1, 2, 3];
 
-/// A rule that is broken on purpose; named like the canaries of `broker/src/canary.rs`.
+/// A rule that is broken on purpose; named like the canaries of `broker/core/src/canary.rs`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Flaw {

@@ -1,5 +1,5 @@
 //! A replica: its log, and the broker's own leader or follower on top of it. This module reimplements what a shard does
-//! between its store and its peers (`broker/src/core/shard/`), with every step completing at once.
+//! between its store and its peers (`broker/core/src/shard/`), with every step completing at once.
 
 use std::fmt;
 

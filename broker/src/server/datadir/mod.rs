@@ -155,7 +155,7 @@ impl DataDir {
     }
 
     /// Reserves space for the next start on a full disk, as far as space is available.
-    pub fn keep_reserve(&self) {
+    pub(crate) fn keep_reserve(&self) {
         let keep = || -> io::Result<u64> {
             let file = File::options()
                 .create(true)
@@ -189,7 +189,7 @@ impl DataDir {
 
     /// The absolute path of the directory.
     #[must_use]
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
@@ -278,7 +278,7 @@ impl DataDir {
 
     /// The error for a metadata file of another cluster.
     #[must_use]
-    pub fn foreign_metadata(&self) -> DataDirError {
+    pub(crate) fn foreign_metadata(&self) -> DataDirError {
         DataDirError::OtherCluster {
             path: self.metadata(),
         }
@@ -286,7 +286,7 @@ impl DataDir {
 
     /// The error for a directory that has an identity but no metadata.
     #[must_use]
-    pub fn lost_metadata(&self) -> DataDirError {
+    pub(crate) fn lost_metadata(&self) -> DataDirError {
         DataDirError::Missing {
             path: self.metadata(),
         }

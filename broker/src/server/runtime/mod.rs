@@ -136,7 +136,7 @@ pub enum ServeError {
 impl ServeError {
     /// Exit status of the process: 1 for a refused start, 70 and above for a fatal error or a rejection by the cluster.
     #[must_use]
-    pub fn exit_status(&self) -> u8 {
+    pub(crate) fn exit_status(&self) -> u8 {
         match self {
             ServeError::Fatal(Fatal::Ring(_)) => 70,
             ServeError::Fatal(Fatal::Panic(_)) => 71,

@@ -94,7 +94,7 @@ struct Opened {
 impl Embedded {
     /// Whether the metadata file at `path` or its copy exists, or an error hides that.
     #[must_use]
-    pub fn exists(path: &Path) -> bool {
+    pub(crate) fn exists(path: &Path) -> bool {
         may_exist(path) || may_exist(&copy_of(path))
     }
 

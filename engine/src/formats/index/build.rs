@@ -54,7 +54,7 @@ impl IndexBuilder {
 
     /// Continues where the intervals of `index` end; [`walk`] the bytes from there to the segment's end.
     #[must_use]
-    pub fn resume(index: SegmentIndex) -> IndexBuilder {
+    pub(crate) fn resume(index: SegmentIndex) -> IndexBuilder {
         IndexBuilder {
             end: index.end(),
             next: index.next_offset(),
@@ -69,7 +69,7 @@ impl IndexBuilder {
 
     /// Sets the segment's known end offset. A batch beyond it stops a [`walk`] even if it is valid, because it may be
     /// left over from before a truncation.
-    pub fn set_limit(&mut self, next: Offset) {
+    pub(crate) fn set_limit(&mut self, next: Offset) {
         self.limit = Some(next);
     }
 
@@ -79,7 +79,7 @@ impl IndexBuilder {
     /// # Panics
     /// When the batch does not continue the segment (position, offset, epoch) or does not fit it
     /// ([`SegmentKey::fits`]): the caller's log is then wrong already.
-    pub fn add_batch(&mut self, header: &BatchHeader, pos: Pos, head: &[u8]) -> usize {
+    pub(crate) fn add_batch(&mut self, header: &BatchHeader, pos: Pos, head: &[u8]) -> usize {
         let closed_before = self.index.len();
         self.add_labeled(header, pos, LabelCrc::of(head));
         self.index.len() - closed_before
@@ -167,7 +167,7 @@ impl IndexBuilder {
     }
 
     /// Closes the open interval, if there is one: before a seal, when its last bytes are final.
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         let Some(open) = self.open.take() else { return };
         let base = self.index.key().base.0;
         // add_batch demanded SegmentKey::fits, so every difference is below 2^32.
@@ -195,13 +195,13 @@ impl IndexBuilder {
 
     /// The closed intervals.
     #[must_use]
-    pub fn index(&self) -> &SegmentIndex {
+    pub(crate) fn index(&self) -> &SegmentIndex {
         &self.index
     }
 
     /// The closed intervals, without the open one; for use with [`SegmentIndex::truncate`].
     #[must_use]
-    pub fn into_index(self) -> SegmentIndex {
+    pub(crate) fn into_index(self) -> SegmentIndex {
         self.index
     }
 
@@ -225,7 +225,7 @@ impl IndexBuilder {
 
     /// Position and offset where the open interval starts; the segment's end when none is open.
     #[must_use]
-    pub fn open_start(&self) -> (Pos, Offset) {
+    pub(crate) fn open_start(&self) -> (Pos, Offset) {
         self.open
             .as_ref()
             .map_or((self.end, self.next), |open| (open.pos, open.first))
@@ -251,7 +251,7 @@ impl IndexBuilder {
 
     /// Largest timestamp in the segment, -1 for none.
     #[must_use]
-    pub fn max_timestamp(&self) -> i64 {
+    pub(crate) fn max_timestamp(&self) -> i64 {
         self.max_timestamp
     }
 
@@ -264,13 +264,13 @@ impl IndexBuilder {
 
     /// Whether some interval lacks a timestamp, so that the largest timestamp is unreliable.
     #[must_use]
-    pub fn is_untimed(&self) -> bool {
+    pub(crate) fn is_untimed(&self) -> bool {
         self.untimed
     }
 
     /// Leader epoch of the last batch.
     #[must_use]
-    pub fn last_epoch(&self) -> Option<LeaderEpoch> {
+    pub(crate) fn last_epoch(&self) -> Option<LeaderEpoch> {
         let open = self.open.as_ref().map(|open| open.epoch);
         open.or_else(|| self.index.entries.last().map(|entry| LeaderEpoch(entry.epoch)))
     }

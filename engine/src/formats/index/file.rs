@@ -53,7 +53,7 @@ impl SegmentIndex {
 
     /// Blocks that will not change any more.
     #[must_use]
-    pub fn full_blocks(&self) -> usize {
+    pub(crate) fn full_blocks(&self) -> usize {
         self.entries.len() / BLOCK_ENTRIES
     }
 

@@ -14,20 +14,20 @@ const MAX_WINDOW: u64 = 2 * MAX_BATCH_BYTES as u64 + (1 << 20);
 
 /// A range of a segment whose first bytes are damaged.
 #[derive(Debug, Clone, Copy)]
-pub struct Stretch<'a> {
+pub(crate) struct Stretch<'a> {
     /// The offset expected at its first byte.
-    pub first: Offset,
+    pub(crate) first: Offset,
     /// The offset after its last record.
-    pub next: Offset,
+    pub(crate) next: Offset,
     /// Its length in bytes.
-    pub len: u64,
+    pub(crate) len: u64,
     /// The epochs of its offsets.
-    pub epochs: &'a EpochTable,
+    pub(crate) epochs: &'a EpochTable,
 }
 
 /// The result of a search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Resync {
+pub(crate) enum Resync {
     /// The damage ends after `skip` bytes, where offset `next` begins or the range ends.
     At {
         /// Bytes damaged.
@@ -57,7 +57,7 @@ enum Run {
 impl Stretch<'_> {
     /// Finds the first trustworthy batch in `bytes`, which begin at the start of the range.
     #[must_use]
-    pub fn resync(&self, bytes: &[u8]) -> Resync {
+    pub(crate) fn resync(&self, bytes: &[u8]) -> Resync {
         let bytes = &bytes[..bytes.len().min(self.len as usize)];
         match self.follow_headers(bytes) {
             Resync::Nothing => self.search(bytes),

@@ -35,7 +35,7 @@ impl ProducerTable {
     /// Appends the snapshot form: u32 count, then per producer (by id) i64 id, i16 epoch, u8 batches, u8 1 if
     /// incomplete, i64 last_ms, and per batch i32 first sequence, i32 last sequence, u64 base, u64 end. The snapshot's
     /// checksum covers it.
-    pub fn encode_into(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode_into(&self, out: &mut Vec<u8>) {
         // max_producers bounds the count
         out.put_u32(self.len() as u32);
         for (id, producer) in self.iter() {

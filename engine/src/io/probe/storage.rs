@@ -18,19 +18,19 @@ const MAX_GRAIN: u64 = 64 << 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct BlockSizes {
     /// Alignment of memory for direct I/O (statx, Linux 6.1).
-    pub direct_memory: u32,
+    pub(crate) direct_memory: u32,
     /// Alignment of positions and lengths for direct I/O (statx, Linux 6.1).
-    pub direct_offset: u32,
+    pub(crate) direct_offset: u32,
     /// Physical block of the device.
-    pub physical: u64,
+    pub(crate) physical: u64,
     /// Block of the file system.
-    pub file_system: u64,
+    pub(crate) file_system: u64,
 }
 
 impl BlockSizes {
     /// The direct I/O alignment, which is also the minimum journal frame grain: a power of two from 4096 to 65536.
     #[must_use]
-    pub fn grain(&self) -> usize {
+    pub(crate) fn grain(&self) -> usize {
         let sizes = [
             BLOCK as u64,
             u64::from(self.direct_memory),

@@ -395,13 +395,6 @@ impl Reactor {
         self.ring.features
     }
 
-    /// Whether a direct I/O file had to be opened buffered, because the file system refuses O_DIRECT. The journal is
-    /// still written with O_DSYNC then.
-    #[must_use]
-    pub fn direct_io_refused(&self) -> bool {
-        self.disk.direct_refused()
-    }
-
     /// Installs a fault injector for this reactor's disk operations. Call before the first operation: files that are
     /// already open have no path for a rule to match.
     pub fn inject(&mut self, injector: Injector) {

@@ -121,11 +121,11 @@ pub struct RingFeatures {
     /// Completion work runs when the shard asks, not by interrupting it (SINGLE_ISSUER and DEFER_TASKRUN, Linux 6.1).
     pub deferred: bool,
     /// The ring's descriptor is registered, which saves a look-up per enter (5.18).
-    pub registered: bool,
+    pub(crate) registered: bool,
     /// Ftruncate is a ring operation (6.9).
-    pub ftruncate: bool,
+    pub(crate) ftruncate: bool,
     /// A ring can wake another one (5.18).
-    pub msg_ring: bool,
+    pub(crate) msg_ring: bool,
 }
 
 /// Counters of the ring, since it was made.
@@ -138,7 +138,7 @@ pub struct RingStats {
     /// Completions reaped.
     pub completions: u64,
     /// Completions for unknown requests. A nonzero value indicates a bug.
-    pub stale: u64,
+    pub(crate) stale: u64,
     /// Operations submitted again after EINTR, EAGAIN or a short transfer.
     pub resubmitted: u64,
     /// Receives that ended because no buffer was free.

@@ -127,7 +127,7 @@ impl RedoRecord {
     /// Bytes of the record in a directory.
     #[must_use]
     #[inline]
-    pub fn dir_bytes(&self) -> usize {
+    pub(crate) fn dir_bytes(&self) -> usize {
         RECORD_HEAD_BYTES
             + match self {
                 RedoRecord::Append { .. } | RedoRecord::Extent { .. } => PLACED_BATCH_BYTES,

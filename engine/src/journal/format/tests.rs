@@ -229,7 +229,7 @@ fn journal_through_tails(values: &[(usize, usize)], frame_bytes: usize) -> (usiz
         let (tail, batch) = (&mut tails[tail], bytes(index, value));
         let from = tail.end();
         tail.append(&batch);
-        group.push(append(index, value).0.into(), tail.slices(from, tail.end()));
+        group.push(append(index, value).0, tail.slices(from, tail.end()));
         expected.push_back(batch);
     }
     let chunks: Vec<BufSlice> = tails

@@ -48,7 +48,7 @@ enum Step {
 
 /// An in-place repair in progress.
 #[derive(Debug)]
-pub struct Restoring {
+pub(crate) struct Restoring {
     /// `None` for batches from a returned file.
     token: Option<u64>,
     file: FileId,

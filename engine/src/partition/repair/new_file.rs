@@ -86,7 +86,7 @@ struct Piece {
 
 /// A segment file that is being rebuilt.
 #[derive(Debug)]
-pub struct Refill {
+pub(crate) struct Refill {
     lost: LostSegment,
     /// Base offset of the new file.
     base: Offset,
@@ -116,7 +116,7 @@ impl Refill {
 
     /// Whether a piece is being written.
     #[must_use]
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.piece.is_some()
     }
 }

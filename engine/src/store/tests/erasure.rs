@@ -55,10 +55,12 @@ impl Rig {
     }
 }
 
-const WAYS: [(&str, fn(&mut Rig)); 5] = [
+type Deletion = fn(&mut Rig);
+
+const WAYS: [(&str, Deletion); 5] = [
     ("drop", Rig::drop_secret),
     ("trim", |rig| {
-        rig.call(|store, now, out| store.set_log_start(now, 3, P, Offset(1), out))
+        rig.call(|store, now, out| store.set_log_start(now, 3, P, Offset(1), out));
     }),
     ("truncation", |rig| {
         rig.put_keyed(b"later");

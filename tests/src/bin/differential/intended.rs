@@ -206,7 +206,12 @@ pub(crate) const INTENDED: &[Intended] = &[
     Intended {
         reason: "Topics have four more settings",
         evidence: Evidence::Matches(|_, d| {
-            let settings = ["/durability/", "/deletion.protection/", "/commit.rule/", "/remote.storage.delete.delay.ms/"];
+            let settings = [
+                "/durability/",
+                "/deletion.protection/",
+                "/commit.rule/",
+                "/remote.storage.delete.delay.ms/",
+            ];
             d.kafka.is_null() && settings.iter().any(|name| d.path.contains(name))
         }),
     },

@@ -44,7 +44,10 @@ fn wait_for_offsets(members: &Members, end: i64) {
 /// Covers offsets and timestamps too.
 fn ledger_digest(members: &Members) -> String {
     wait_for_offsets(members, 4 + i64::from(ALL_LINES));
-    let records = members.brokers[0].run("consume ledger --from beginning --isolation uncommitted --json", "");
+    let records = members.brokers[0].run(
+        "consume ledger --from beginning --isolation uncommitted --json",
+        "",
+    );
     let fields = records.lines().flat_map(|line| {
         let record: serde_json::Value = serde_json::from_str(line).expect("JSON");
         ["offset", "timestamp", "value"].map(|key| record.get(key).expect(key).to_string())

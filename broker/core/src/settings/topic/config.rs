@@ -109,7 +109,7 @@ impl TopicConfig {
     ///
     /// # Errors
     /// When it is unknown or its value out of range; nothing is changed then.
-    pub fn set(&mut self, key: &str, value: &str) -> Result<(), TopicConfigError> {
+    pub(crate) fn set(&mut self, key: &str, value: &str) -> Result<(), TopicConfigError> {
         let value = value.trim();
         let mut values = TopicValues {
             settings: TopicSettings::default(),
@@ -138,7 +138,7 @@ impl TopicConfig {
     ///
     /// # Errors
     /// When the key is unknown.
-    pub fn unset(&mut self, key: &str) -> Result<bool, TopicConfigError> {
+    pub(crate) fn unset(&mut self, key: &str) -> Result<bool, TopicConfigError> {
         if InertKey::find(key).is_none() {
             find(key)?;
         }
@@ -277,7 +277,7 @@ impl TopicConfig {
 
     /// Every effective setting as text, plus overrides that have no effect. `settings` is the result of [`Self::over`].
     #[must_use]
-    pub fn describe(&self, settings: &TopicSettings) -> BTreeMap<&str, String> {
+    pub(crate) fn describe(&self, settings: &TopicSettings) -> BTreeMap<&str, String> {
         let values = TopicValues {
             settings: settings.clone(),
             options: self.apply(TopicValues::default()).options,

@@ -137,7 +137,7 @@ impl TopicSettings {
 
     /// The part the engine needs.
     #[must_use]
-    pub fn log(&self) -> LogSettings {
+    pub(crate) fn log(&self) -> LogSettings {
         LogSettings {
             segment_bytes: self.segment_bytes,
             segment_ms: self.segment_ms,

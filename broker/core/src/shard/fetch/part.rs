@@ -266,7 +266,12 @@ mod tests {
     /// A batch of one record, at offset 0.
     fn record() -> Vec<u8> {
         let mut builder = BatchBuilder::new();
-        builder.push(NewRecord { timestamp: 0, ..NewRecord::default() }).unwrap();
+        builder
+            .push(NewRecord {
+                timestamp: 0,
+                ..NewRecord::default()
+            })
+            .unwrap();
         builder.finish().unwrap()
     }
 

@@ -1,4 +1,4 @@
-//! Golden fixtures: one request and one response of every api, compared byte by byte with `broker/fixtures/native`.
+//! Golden fixtures: one request and one response of every api, compared byte by byte with `broker/protocol/fixtures/native`.
 //!
 //! `UPDATE_FIXTURES=1 cargo test -p ringfence-broker golden` rewrites them after a deliberate change. A change to an
 //! existing layout needs a new version of its api instead.

@@ -26,7 +26,7 @@ pub struct Leadership {
     /// The revision at which the controller key was created, which identifies the term in etcd.
     pub create_revision: Version,
     /// The id of the key's lease.
-    pub lease: i64,
+    pub(crate) lease: i64,
     /// The lease's TTL, counted from just before the grant or the last renewal was sent. At least the requested TTL.
     pub ttl: Duration,
 }
