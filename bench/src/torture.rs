@@ -177,15 +177,10 @@ struct RunArgs {
     #[arg(long, default_value_t = 120.0, value_parser = flags::positive_seconds)]
     ready_timeout: f64,
     /// Shell command that causes a fault; run repeatedly
-    #[arg(long, value_name = "COMMAND", alias = "kill-command")]
+    #[arg(long, value_name = "COMMAND")]
     break_command: Option<String>,
     /// Shell command that fixes the fault
-    #[arg(
-        long,
-        value_name = "COMMAND",
-        requires = "break_command",
-        alias = "restart-command"
-    )]
+    #[arg(long, value_name = "COMMAND", requires = "break_command")]
     mend_command: Option<String>,
     /// Mean time until the next fault, in seconds
     #[arg(long, default_value_t = 20.0, value_parser = flags::positive_seconds)]

@@ -170,7 +170,6 @@ impl Client {
     /// All topics, sorted by name.
     pub async fn list_topics(&self) -> Result<Vec<TopicListed>, ClientError> {
         let mut topics = call!(self, Request::ListTopics, Response::ListTopics(topics) => topics)?;
-        // The clusters of earlier releases order them by id.
         topics.order_by(|a, b| a.name.cmp(&b.name));
         Ok(topics)
     }

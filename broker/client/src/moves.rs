@@ -124,10 +124,9 @@ impl ClusterView {
 
     /// Replaces the controller's estimates. It knows only the moves that it started, and their sizes at that time.
     pub fn measure(&self, status: BalanceStatus) -> BalanceStatus {
-        let measured = status.bytes_waiting.map(|waiting| waiting + self.bytes_to_copy());
         BalanceStatus {
             moves_running: status.moves_running.max(self.moves().count()),
-            bytes_left: measured.unwrap_or(status.bytes_left),
+            bytes_left: status.bytes_waiting + self.bytes_to_copy(),
             blocked: status.blocked.or_else(|| self.why_moves_wait()),
             ..status
         }

@@ -34,13 +34,6 @@ impl ScenarioClient {
                 Err(error) if error.retriable() && Instant::now() < deadline => {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
-                // How an older release refuses a newer scenario or option.
-                Err(ClientError::Refused { error, message })
-                    if message.starts_with("unknown field") || message.starts_with("unknown variant") =>
-                {
-                    let message = format!("{message}; upgrade the broker at {address}");
-                    return Err(ClientError::Refused { error, message });
-                }
                 result => return result,
             }
         }

@@ -417,7 +417,7 @@ pub enum Mutant {
     GapIsAccepted,
     /// A follower never returns credit.
     CreditIsKept,
-    /// A follower announces no window, like one of 0.4.0.
+    /// A follower announces no window.
     FetchNeverStaysOpen,
     /// A full bucket is freed before the followers know the new start.
     FullBucketIsFreedEarly,

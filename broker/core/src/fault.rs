@@ -105,7 +105,7 @@ pub struct RuleFile {
     after: u64,
     probability: Option<f64>,
     times: Option<u64>,
-    #[serde(default, alias = "stall_ms", deserialize_with = "milliseconds")]
+    #[serde(default, deserialize_with = "milliseconds")]
     stall_ms: Option<u32>,
 }
 

@@ -509,7 +509,7 @@ impl ArmedScenarios {
 
 #[cfg(test)]
 mod tests {
-    use ringfence_protocol::native::scenario::LocalRequest;
+
     use serde_json::{Value, json};
 
     use super::*;
@@ -645,26 +645,5 @@ mod tests {
             }
         });
         assert_eq!(json!(shared.all[0].status()), json!(alone.all[0].status()));
-    }
-
-    #[test]
-    fn only_a_selective_scenario_is_sent_in_a_form_that_older_brokers_refuse() {
-        let sent = |options| json!(LocalRequest::arm(started(options)));
-        assert!(sent(json!({"count": 2}))["arm"].is_object());
-        assert_eq!(sent(json!({"after": 2}))["arm_selective"]["after"], 2);
-        assert_eq!(
-            sent(json!({"probability": 0.5}))["arm_selective"]["probability"],
-            0.5
-        );
-        assert_eq!(
-            sent(json!({"duration_ms": 5, "after": 2}))["arm_narrowed"]["duration_ms"],
-            5
-        );
-        let plain = json!(complete(started(json!({})).scenario).unwrap());
-        assert!(
-            ["after", "probability", "seed"]
-                .iter()
-                .all(|key| plain.get(key).is_none())
-        );
     }
 }

@@ -264,7 +264,7 @@ impl Describe {
             false => describe_named(&client, &names, &mut deletions).await?,
         };
         let resources = Vec::from_iter(topics.iter().map(|topic| Resource::Topic(&topic.name)));
-        // Earlier releases do not serve this, and a topic may be deleted meanwhile.
+        // A topic may be deleted meanwhile.
         let sources = Endpoint::any(&client).await?.describe(&resources, None).await;
         let mut sources = sources.unwrap_or_default().into_iter();
         // A topic description lacks offline brokers and reassignments.

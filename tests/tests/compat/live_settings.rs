@@ -8,27 +8,6 @@ use super::{Release, assert_holds_lines, released_cluster};
 
 const KEEP_LONGER: &str = "config set log.retention.ms=30d";
 
-pub(super) fn upgrade_cluster(release: Release) {
-    let ca = Authority::new("compat");
-    let (mut members, topic) = released_cluster(release, &ca);
-    let args = Vec::from_iter(KEEP_LONGER.split(' ').chain(["--broker", "1"]));
-    for node in [1, 2] {
-        restart(&mut members, node, true);
-        let output = members.node(1).cli(&args, b"");
-        let cause = format!("broker {} runs a release without", node + 1);
-        assert!(output.code == 1 && output.stderr.contains(&cause), "{output:?}");
-        assert_holds_lines(release, &members, topic, 1_000);
-    }
-    restart(&mut members, 3, true);
-    members.node(1).run(KEEP_LONGER, "");
-    wait_until("the new retention", || {
-        members.brokers[2]
-            .run("topics describe kept", "")
-            .contains("2592000000")
-    });
-    assert_holds_lines(release, &members, topic, 1_000);
-}
-
 pub(super) fn upgrade_node(release: Release) {
     let dir = scratch();
     let old = Setup::of(release.program(), dir.path()).small();

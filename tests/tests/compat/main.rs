@@ -115,17 +115,29 @@ for_releases! {
     a_killed_node_opens_whole: |release| upgrade_single_node(release, Broker::kill, Setup::small_server);
     a_killed_node_opens_whole_on_fewer_shards: |release| upgrade_single_node(release, Broker::kill, |setup| setup.cores("1"));
     a_killed_cluster_and_its_etcd_records_open_whole: upgrade_killed_cluster;
+}
+
+// Only the previous release shares a cluster with this one.
+for_releases! {
+    [seventh: Seventh]
     a_cluster_upgrades_one_broker_at_a_time_under_load: upgrade_under_load;
+    an_upgrade_keeps_settings_users_and_acls_throughout: registry::upgrade_cluster;
+    a_tiered_cluster_upgrades_one_broker_at_a_time: tiering::upgrade_tiered_cluster;
+    a_release_copies_a_rewritten_segment: repair::copy_rewritten_segment;
     the_current_consumer_reads_from_a_released_broker: consume_from;
 }
 
 for_releases! {
+    [first: First, sixth: Sixth]
+    the_controller_refuses_an_older_broker: refuse_older_broker;
+    a_broker_refuses_an_older_controller: refuse_older_controller;
+}
+
+for_releases! {
     [third: Third, fourth: Fourth, fifth: Fifth, sixth: Sixth, seventh: Seventh]
-    an_upgrade_keeps_settings_users_and_acls_throughout: registry::upgrade_cluster;
     a_release_replays_the_current_journal: downgrade::replay_journal;
     a_release_opens_a_stopped_replica: downgrade::open_stopped_replica;
     a_release_ignores_stored_revocations: downgrade::ignore_revocations;
-    a_release_copies_a_rewritten_segment: repair::copy_rewritten_segment;
 }
 
 for_releases! {
@@ -136,28 +148,14 @@ for_releases! {
 // This release lacks share groups.
 for_releases! {
     [third: Third]
-    share_groups_begin_after_the_last_upgrade: shares::upgrade_cluster;
     share_groups_end_the_way_back: shares::upgrade_node;
-}
-
-// This release lacks tiered storage.
-for_releases! {
-    [fourth: Fourth]
-    tiering_begins_after_the_last_upgrade: tiering::upgrade_cluster;
-}
-
-for_releases! {
-    [fifth: Fifth, sixth: Sixth, seventh: Seventh]
-    a_tiered_cluster_upgrades_one_broker_at_a_time: tiering::upgrade_tiered_cluster;
 }
 
 // These releases lack what the tests are about.
 for_releases! {
     [first: First, second: Second]
     a_lost_etcd_is_rebuilt_from_logs_alone: recover_without_a_copy;
-    transactions_begin_after_the_last_upgrade: transactions::upgrade_cluster;
     a_release_never_misreads_transactions: transactions::upgrade_node;
-    topic_defaults_are_stored_after_the_last_upgrade: live_settings::upgrade_cluster;
     only_stored_topic_defaults_end_the_way_back: live_settings::upgrade_node;
 }
 
@@ -520,14 +518,11 @@ impl Drop for Load {
 
 fn upgrade_under_load(release: Release) {
     let ca = Authority::new("compat");
-    let (mut members, topic) = match release >= Release::Fifth {
-        // On a busy machine, an old broker that lacks CPU would be evicted for longer than the test waits.
-        true => released_cluster_with(release, &ca, |setup| {
-            setup.eight_cores().config("slow.broker.eviction.enable", "false")
-        }),
-        false => released_cluster(release, &ca),
-    };
-    let mut additions = release.additions(&members.brokers, &ca);
+    // On a busy machine, an old broker that lacks CPU would be evicted for longer than the test waits.
+    let (mut members, topic) = released_cluster_with(release, &ca, |setup| {
+        setup.eight_cores().config("slow.broker.eviction.enable", "false")
+    });
+    let mut additions = Additions::create(&members.brokers, &ca);
     let dir = scratch();
     let load = Load::start(&members, dir.path());
     for node in 1..=3 {
@@ -537,44 +532,46 @@ fn upgrade_under_load(release: Release) {
         members.node(node).setup.program = program().to_owned();
         members.restart(node);
         assert_holds_lines(release, &members, topic, 1_000 * (node + 1));
-        assert_quorum_waits_for_all(members.node(node), node == 3 || release >= Release::Fourth);
-        match &mut additions {
-            Some(additions) => additions.assert_kept(members.node(node)),
-            None => {
-                assert!(node == 3 || !has_coordinator(members.node(node)));
-                assert_eq!(members.topic("__consumer_offsets"), None);
-            }
-        }
+        additions.assert_kept(members.node(node));
     }
     wait_until("a group coordinator", || has_coordinator(&members.brokers[0]));
     load.assert_lossless();
-    if release == Release::First {
-        assert_refuses_downgrade(&mut members);
-    }
 }
 
-/// An earlier controller would elect a replica that a commit has skipped.
-fn assert_quorum_waits_for_all(broker: &Broker, is_upgraded: bool) {
-    for command in [
-        "topics alter load --config commit.rule=quorum",
-        "config set log.commit.rule=quorum",
-    ] {
-        let output = broker.cli(&Vec::from_iter(command.split(' ')), b"");
-        assert_eq!(output.code == 0, is_upgraded, "{command}: {output:?}");
-        assert!(
-            is_upgraded || output.stderr.contains("commit"),
-            "{command}: {output:?}"
-        );
-    }
+const WAY_FORWARD: &str = "upgrade every broker to 0.6.0 first, or stop all brokers and upgrade them at once";
+
+/// Two brokers are upgraded at once, and the third is forgotten.
+fn refuse_older_broker(release: Release) {
+    let ca = Authority::new("compat");
+    let (mut members, topic) = released_cluster(release, &ca);
+    members
+        .brokers
+        .iter_mut()
+        .for_each(|it| assert!(it.stop().success()));
+    (1..=2).for_each(|node| members.node(node).setup.program = program().to_owned());
+    members.restart_together(&[1, 2]);
+    let mut old = members.node(3).setup.spawn().expect("the broker starts");
+    wait_until("the refusal", || old.output().contains(WAY_FORWARD));
+    old.kill();
+    members.node(3).setup.program = program().to_owned();
+    members.restart(3);
+    assert_holds_lines(release, &members, topic, 1_000);
 }
 
-fn assert_refuses_downgrade(members: &mut Members) {
-    assert!(members.node(3).stop().success());
-    members.node(3).setup.program = Release::First.program();
-    let old = members.node(3).setup.spawn().expect("the broker starts");
-    wait_until("the refusal of a downgrade", || {
-        old.output().contains("the cluster uses consumer groups")
-    });
+/// The first step of a rolling upgrade fails, and leaves the way back.
+fn refuse_older_controller(release: Release) {
+    let ca = Authority::new("compat");
+    let (mut members, topic) = released_cluster(release, &ca);
+    let node = members.controller().expect("a controller") % 3 + 1;
+    assert!(members.node(node).stop().success());
+    let mut setup = members.node(node).setup.clone();
+    setup.program = program().to_owned();
+    let mut new = setup.spawn().expect("the broker starts");
+    assert_eq!(new.wait_exit().code(), Some(73));
+    assert!(new.output().contains(WAY_FORWARD), "{}", new.output());
+    members.produce(node % 3 + 1, "kept", 1_000..2_000);
+    members.restart(node);
+    assert_holds_lines(release, &members, topic, 2_000);
 }
 
 fn output(program: &Path, args: &[&str]) -> String {

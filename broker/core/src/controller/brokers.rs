@@ -630,10 +630,6 @@ impl Brokers {
         Availability::of(self.decommissioning.contains(&node), true, self.is_drained(node)).without(impaired)
     }
 
-    pub(super) fn have_several_drives(&self) -> bool {
-        self.all.values().any(|broker| broker.drives.are_several())
-    }
-
     pub(super) fn failed_drives(&self) -> FailedDrives {
         let failed = |broker: &Broker| (broker.info.node.0, broker.failed_drives());
         FailedDrives(
@@ -679,7 +675,8 @@ impl Brokers {
             node: request.broker.node.0,
             id: request.incarnation(),
         };
-        self.newcomers.on_heartbeat(now, sender, request.reach.take());
+        self.newcomers
+            .on_heartbeat(now, sender, std::mem::take(&mut request.reach));
     }
 
     /// See [`Newcomers::review`].
@@ -703,12 +700,6 @@ impl Brokers {
     /// Whether it would, and no operator objects.
     pub(super) fn may_relieve(&self, node: u32, at: PartitionId) -> bool {
         self.may_take_over(node, at) && !self.is_drained(node)
-    }
-
-    /// Whether a broker has this feature level.
-    pub(super) fn has_level(&self, node: u32, level: FeatureLevel) -> bool {
-        self.get(node)
-            .is_some_and(|broker| FeatureLevel::of(broker.incarnation) >= level)
     }
 
     /// Whether a replica can at least serve reads.

@@ -44,7 +44,7 @@ fn policy_rank(policy: &str) -> Option<u64> {
 }
 
 impl Profile {
-    /// A broker before 0.4.0 reports no cleanup policy, and has `delete`.
+    /// A profile that was stored before 0.4.0 has no cleanup policy, which means `delete`.
     fn rank(&self, key: &str) -> Option<u64> {
         match self.get(key) {
             None if key == POLICY && self.get("delete.retention.ms").is_some() => policy_rank("delete"),
@@ -100,10 +100,6 @@ impl ClusterDefaults {
 
     pub(super) fn agreed(&self) -> &TopicSettings {
         &self.agreed.settings
-    }
-
-    pub(super) fn has_stored(&self) -> bool {
-        !self.stored.is_empty()
     }
 
     /// Returns whether the settings of topics may have changed.
@@ -189,16 +185,9 @@ impl ClusterDefaults {
         transaction.put(KEPT_DEFAULTS, encode(&self.kept));
     }
 
-    /// Whether a broker runs 0.3.0 or later, and so understands what that release adds to a topic's settings.
-    pub(super) fn knows_sources(&self, node: u32) -> bool {
-        self.profiles
-            .get(&node)
-            .is_some_and(|it| it.get(Profile::KNOWS_SOURCES).is_some())
-    }
-
     /// What a broker's copy needs for [`ClusterDefaults::recover`].
     pub(super) fn prevailing_over(&self, node: u32) -> PrevailingDefaults {
-        let profile = self.profiles.get(&node).filter(|_| self.knows_sources(node));
+        let profile = self.profiles.get(&node);
         let ranks = kept_keys().filter_map(|key| {
             let own = profile?.get(key)?;
             let rank = self.prevailing(key).filter(|rank| *rank != own)?;
@@ -420,17 +409,13 @@ impl ClusterDefaults {
             return update;
         };
         let config = self.config_for(profile, topic);
-        if self.knows_sources(node) {
-            update.set_settings(config.overrides());
-            update.inherited = config.inherited().clone().into_iter().collect();
-            let chosen = limit_keys().filter(|key| config.is_chosen(key));
-            update.fallbacks = chosen
-                .filter_map(|key| Some((key.to_owned(), self.fallback(profile, key)?)))
-                .collect();
-        } else {
-            update.set_settings(config.applied());
-        }
-        update.goal = config.goal.filter(|_| profile.get(DEFAULT_FACTOR).is_some());
+        update.set_settings(config.overrides());
+        update.inherited = config.inherited().clone().into_iter().collect();
+        let chosen = limit_keys().filter(|key| config.is_chosen(key));
+        update.fallbacks = chosen
+            .filter_map(|key| Some((key.to_owned(), self.fallback(profile, key)?)))
+            .collect();
+        update.goal = config.goal;
         update
     }
 

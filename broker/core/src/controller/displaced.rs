@@ -2,7 +2,7 @@
 //!
 //! Such a replica stops being a candidate. But nothing is committed without a leader, so its earlier directory still has every
 //! committed record, and is eligible again if it returns in the same leader epoch. The entries are stored in the chunks of
-//! partitions, and so change atomically with the candidates. A controller of an earlier release drops them, which is safe.
+//! partitions, and so change atomically with the candidates.
 
 use std::collections::BTreeMap;
 

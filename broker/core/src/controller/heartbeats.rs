@@ -4,7 +4,7 @@
 //! change, when its wait expires, or when the broker sends the next one. A broker can therefore get one update per round trip.
 //! During a planned handover writes would wait for that, so the broker then sends *spare* heartbeats, each good for one more response.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use ringfence_engine::types::{Offset, PartitionId, TopicId};
 use ringfence_protocol::native::{ControllerEpoch, NodeId, Response, TopicGone};
@@ -14,7 +14,6 @@ use super::changes::Item;
 use super::{Controller, MS, Outbox, respond};
 use crate::canary::Mutant;
 use crate::clock::ClockVotes;
-use crate::features::FeatureLevel;
 use crate::metadata::fenced::RegisteredBrokers;
 use crate::metadata::handovers::SPARE_HEARTBEATS;
 use crate::metadata::page::{MetadataPage, TopicUpdate};
@@ -32,8 +31,6 @@ struct ParkedHeartbeat {
     calls: VecDeque<(u64, u64)>,
     /// The broker's revision; `None` if it has no metadata of this term.
     known: Option<u64>,
-    /// An earlier release would take the [counts](crate::metadata::rollback) for deleted topics.
-    wants_counts: bool,
     wants_time: bool,
 }
 
@@ -55,8 +52,6 @@ pub(super) struct Sessions {
     sent: BTreeMap<u32, SentPage>,
     /// Replicas that brokers shall report on, when they were asked, and the log start to adopt first.
     asked: BTreeMap<(u32, PartitionId), (u64, Option<Offset>)>,
-    /// Brokers that keep a [copy of the metadata](crate::metadata::copy).
-    pub(super) stamped: BTreeSet<u32>,
     /// The revision at which each broker's last full update of this term began.
     full_update_at: BTreeMap<u32, u64>,
     /// Per broker, the last reported revision that could not be updated incrementally. If the full update is lost, the
@@ -168,7 +163,6 @@ impl Controller {
         let mut heartbeat = ParkedHeartbeat {
             calls: VecDeque::new(),
             known: (request.controller_epoch == self.epoch).then_some(request.known),
-            wants_counts: !request.counts.is_empty(),
             wants_time: request.clock.is_some(),
         };
         if let Some(vote) = request.clock {
@@ -208,7 +202,7 @@ impl Controller {
             .calls
             .pop_front()
             .expect("a parked heartbeat has a call");
-        if heartbeat.wants_counts && self.has_taken_over() {
+        if self.has_taken_over() {
             response.counts = self.brokers.heartbeat_counts();
         }
         if heartbeat.wants_time && self.has_taken_over() {
@@ -290,32 +284,20 @@ impl Controller {
         }
     }
 
-    /// What every page repeats, as far as the release of `node` understands it.
+    /// What every page repeats.
     fn cluster_state_for(&self, node: u32) -> MetadataPage {
-        let is_stamped = self.sessions.stamped.contains(&node);
-        let fenced = self.brokers.fenced().filter(|_| is_stamped);
         MetadataPage {
             controller_epoch: self.epoch,
             store_revision: self.latest_revision.0,
             brokers: RegisteredBrokers {
                 live: self.live().cloned().collect(),
-                fenced: fenced.map(|broker| broker.info.clone()).collect(),
+                fenced: self.brokers.fenced().map(|broker| broker.info.clone()).collect(),
             },
             throttle: self.effective_throttle(),
-            notice: is_stamped.then(|| self.notice()),
-            slow: self
-                .brokers
-                .slow()
-                .filter(|_| self.brokers.has_level(node, FeatureLevel::SLOW_BROKERS))
-                .map(|mut it| {
-                    it.keeps_rack &= self.brokers.newcomers().reads_extension(node);
-                    it
-                }),
-            failed_drives: match self.brokers.has_level(node, FeatureLevel::DRIVES) {
-                true => self.brokers.failed_drives(),
-                false => Default::default(),
-            },
-            unreached: self.brokers.newcomers().unreached_for(node),
+            notice: Some(self.notice()),
+            slow: self.brokers.slow(),
+            failed_drives: self.brokers.failed_drives(),
+            unreached: self.brokers.newcomers().unreached().clone(),
             prevailing: self.defaults.prevailing_over(node),
             handovers: self.elections.handovers_for(NodeId(node), |at| self.record(at)),
             ..MetadataPage::default()
@@ -340,7 +322,7 @@ impl Controller {
             metadata.begins_full_update = true;
         }
         let cut_at = self.add_changes(node, known.unwrap_or(0), &mut metadata);
-        // A full update always has a page, by which the broker tells this controller from an older one.
+        // A full update always has a page, which ends the broker's direct access to the store.
         let needs_page = known.is_none() || self.registrar.has_changes_for(node);
         let registry = needs_page.then(|| self.registrar.page(node)).flatten();
         metadata.revision = cut_at.unwrap_or(self.changes.last());
@@ -386,20 +368,14 @@ impl Controller {
                 continue;
             };
             let topic = topics.entry(id).or_insert_with(|| TopicUpdate {
-                held: stored
-                    .topic
-                    .config
-                    .held
-                    .clone()
-                    .filter(|_| self.brokers.newcomers().reads_extension(node)),
-                // Every release with tiered topics reads the extension.
+                held: stored.topic.config.held.clone(),
                 closing: self.closings.id(id),
                 ..self.defaults.topic_for(node, &stored.topic)
             });
             if let Some(index) = index {
-                let mut record = stored.topic.partitions[index as usize].clone();
-                record.before.retain(|_| self.defaults.knows_sources(node));
-                topic.partitions.push((index, record));
+                topic
+                    .partitions
+                    .push((index, stored.topic.partitions[index as usize].clone()));
             }
         }
         page.topics = topics.into_values().collect();

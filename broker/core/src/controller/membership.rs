@@ -15,11 +15,9 @@ use super::takeover::Readiness;
 use super::writes::Waiter;
 use super::{ChunkId, Controller, Effect, Outbox, respond};
 use crate::canary::{self, Canary};
-use crate::features::FeatureLevel;
+use crate::features::{self, FeatureLevel};
 use crate::metadata::records::{CHUNK, PartitionRecord};
-use crate::metadata::topic::Topic;
-use crate::settings::COMMIT_RULE;
-use crate::settings::compaction::Cleanup;
+use crate::settings::tier::GRACE;
 use crate::wire::{Heartbeat, Profile};
 
 impl Controller {
@@ -76,7 +74,7 @@ impl Controller {
         self.elections
             .on_heartbeat(now, NodeId(node), take(&mut request.isr_changes));
         self.elections
-            .on_ready_handovers(now, NodeId(node), request.ready_handovers.take());
+            .on_ready_handovers(now, NodeId(node), &request.ready_handovers);
         for dropped in &request.dropped {
             self.on_dropped(node, dropped);
         }
@@ -92,73 +90,24 @@ impl Controller {
     /// Checks that the sender of a heartbeat may belong to this cluster.
     fn check_sender(&mut self, now: u64, request: &Heartbeat) -> Result<(), Refusal> {
         let node = request.broker.node.0;
+        self.check_level(node, FeatureLevel::of(request.incarnation()))?;
         self.check_history(now, request)?;
-        if self.balancer.is_removed(node, request.disk) {
-            return Err(RefusalCause::Decommissioned.refusal(node));
+        match self.balancer.is_removed(node, request.disk) {
+            true => Err(RefusalCause::Decommissioned.refusal(node)),
+            false => Ok(()),
         }
-        let level = FeatureLevel::of(request.incarnation());
-        if let Some(feature) = self.feature_above(level) {
-            let message =
-                format!("the cluster uses {feature}, which the release on node {node} lacks; upgrade it");
-            return Err(Refusal::because(WireError::UnsupportedVersion, message));
-        }
-        if request.drives.are_several()
-            && let Some(old) = self.brokers.first_below(FeatureLevel::DRIVES)
-        {
-            let message = crate::features::lacking(old, "several log.dirs");
-            return Err(Refusal::because(WireError::UnsupportedVersion, message));
-        }
-        Ok(())
     }
 
-    /// A feature in use that a broker at `level` lacks.
-    fn feature_above(&self, level: FeatureLevel) -> Option<&'static str> {
-        if level < FeatureLevel::GROUPS
-            && self
-                .names
-                .contains_key(ringfence_protocol::topic_name::OFFSETS_TOPIC)
-        {
-            return Some("consumer groups");
-        }
-        let mut policies = self
-            .topics
-            .values()
-            .map(|stored| stored.topic.config.own_cleanup());
-        if level < FeatureLevel::COMPACTION && policies.any(|policy| policy != Cleanup::DELETE) {
-            return Some("compaction");
-        }
-        if level < FeatureLevel::STORED_DEFAULTS && self.defaults.has_stored() {
-            return Some("stored topic defaults");
-        }
-        let uses_quorum = |topic: &Topic| {
-            topic.config.is_chosen(COMMIT_RULE) || topic.partitions.iter().any(PartitionRecord::has_voters)
+    /// Refuses a broker whose release is too old, or lacks a feature in use.
+    fn check_level(&self, node: u32, level: FeatureLevel) -> Result<(), Refusal> {
+        let message = if level < FeatureLevel::OLDEST {
+            features::too_old(&format!("broker {node}"))
+        } else if level < FeatureLevel::GRACE_SETTING && self.topics().any(|it| it.config.has_own_grace()) {
+            format!("the cluster uses {GRACE}, which the release on node {node} lacks; upgrade it")
+        } else {
+            return Ok(());
         };
-        if level < FeatureLevel::QUORUM_COMMIT && self.topics().any(uses_quorum) {
-            return Some("quorum commit");
-        }
-        if level < FeatureLevel::SHARE_GROUPS && self.topics().any(|it| it.config.has_share_groups()) {
-            return Some("share groups");
-        }
-        if level < FeatureLevel::TIERING && self.topics().any(|it| it.config.needs_tiering()) {
-            return Some("tiered storage");
-        }
-        if level < FeatureLevel::RECORD_LIMIT && self.topics().any(|it| it.config.has_record_limit()) {
-            return Some(crate::settings::RECORD_LIMIT);
-        }
-        if level < FeatureLevel::GRACE_SETTING && self.topics().any(|it| it.config.has_own_grace()) {
-            return Some(crate::settings::tier::GRACE);
-        }
-        if level < FeatureLevel::CAPPED_MIN_ISR && self.topics().any(Topic::lacks_replicas_for_min_isr) {
-            return Some(crate::features::CAPPED_MIN_ISR);
-        }
-        if level < FeatureLevel::DRIVES && self.brokers.have_several_drives() {
-            return Some("several log.dirs");
-        }
-        (level < FeatureLevel::TRANSACTIONS
-            && self
-                .names
-                .contains_key(ringfence_protocol::topic_name::TRANSACTIONS_TOPIC))
-        .then_some("transactions")
+        Err(Refusal::because(WireError::UnsupportedVersion, message))
     }
 
     /// Waits for the takeover, by which all witnesses have reported.
@@ -179,8 +128,7 @@ impl Controller {
         let is_on = self
             .live
             .as_ref()
-            .is_none_or(|live| live.values().evicts_slow_brokers)
-            && self.brokers.first_below(FeatureLevel::SLOW_BROKERS).is_none();
+            .is_none_or(|live| live.values().evicts_slow_brokers);
         let may_be_slow = |node| is_on && self.brokers.is_alive(node) && !self.brokers.is_arriving(node);
         let (before, slow) = (self.brokers.slow(), self.slow_brokers.review(now, may_be_slow));
         if slow == before {

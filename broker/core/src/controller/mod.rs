@@ -448,11 +448,6 @@ impl Controller {
         self.registrar.position()
     }
 
-    /// Whether some broker may write the registry without the controller, because it runs an earlier release.
-    pub fn may_be_bypassed(&self) -> bool {
-        !self.has_taken_over() || self.registrar.has_older_broker()
-    }
-
     pub fn configure_balancer(&mut self, config: crate::settings::BalanceConfig) {
         self.balancer.configure(config);
     }

@@ -32,7 +32,6 @@ struct Reporter {
     wait: Option<Wait>,
 }
 
-/// Brokers of earlier releases neither wait nor are waited for.
 #[derive(Debug, Default)]
 pub(super) struct Newcomers {
     reporters: BTreeMap<u32, Reporter>,
@@ -40,28 +39,18 @@ pub(super) struct Newcomers {
 }
 
 impl Newcomers {
-    pub(super) fn on_heartbeat(&mut self, now: u64, incarnation: Incarnation, reach: Option<Reach>) {
-        let known = self
-            .reporters
-            .remove(&incarnation.node)
-            .filter(|it| it.incarnation == incarnation);
-        if let Some(Reach {
-            is_reached,
-            connected,
-        }) = reach
-        {
-            let wait = known.map_or(Some(Wait::default()), |it| it.wait);
-            let wait = wait.filter(|_| !is_reached && !Mutant::DialingOutProvesReach.is_on());
-            self.reporters.insert(
-                incarnation.node,
-                Reporter {
-                    incarnation,
-                    connected,
-                    heard_at: now,
-                    wait,
-                },
-            );
-        }
+    pub(super) fn on_heartbeat(&mut self, now: u64, incarnation: Incarnation, reach: Reach) {
+        let known = self.reporters.remove(&incarnation.node);
+        let wait = known
+            .filter(|it| it.incarnation == incarnation)
+            .map_or(Some(Wait::default()), |it| it.wait);
+        let reporter = Reporter {
+            incarnation,
+            connected: reach.connected,
+            heard_at: now,
+            wait: wait.filter(|_| !reach.is_reached && !Mutant::DialingOutProvesReach.is_on()),
+        };
+        self.reporters.insert(incarnation.node, reporter);
     }
 
     /// Returns the brokers whose state has changed. `is_witness` selects those that can be expected to connect.
@@ -109,19 +98,6 @@ impl Newcomers {
         &self.unreached
     }
 
-    /// False for a broker of an earlier release.
-    pub(super) fn reads_extension(&self, node: u32) -> bool {
-        self.reporters.contains_key(&node)
-    }
-
-    /// Empty for a broker of an earlier release.
-    pub(super) fn unreached_for(&self, node: u32) -> UnreachedBrokers {
-        self.reporters
-            .get(&node)
-            .map(|_| self.unreached.clone())
-            .unwrap_or_default()
-    }
-
     pub(super) fn is_overdue(&self, node: u32) -> bool {
         self.reporters
             .get(&node)
@@ -136,15 +112,15 @@ mod tests {
 
     const NEW: Incarnation = Incarnation { node: 1, id: 7 };
 
-    /// Whether broker 1 still waits. Each peer has connected to this incarnation of it, or is of an earlier release.
-    fn waits(now: u64, peers: &[Option<u64>]) -> bool {
+    /// Whether broker 1 still waits. Each peer has connected to this incarnation of it.
+    fn waits(now: u64, peers: &[u64]) -> bool {
         let mut newcomers = Newcomers::default();
-        newcomers.on_heartbeat(0, NEW, Some(Reach::default()));
+        newcomers.on_heartbeat(0, NEW, Reach::default());
         for (node, id) in (2..).zip(peers) {
-            let reach = id.map(|id| Reach {
+            let reach = Reach {
                 is_reached: true,
-                connected: [Incarnation { id, ..NEW }].into(),
-            });
+                connected: [Incarnation { id: *id, ..NEW }].into(),
+            };
             newcomers.on_heartbeat(now, Incarnation { node, id: 1 }, reach);
         }
         newcomers.review(0, |_| true, |_| true);
@@ -154,15 +130,14 @@ mod tests {
 
     #[test]
     fn every_peer_must_reach_this_incarnation() {
-        assert!(waits(0, &[Some(7), Some(6)]));
-        assert!(!waits(0, &[Some(7), Some(7)]));
-        assert!(!waits(0, &[Some(7), None]));
+        assert!(waits(0, &[7, 6]));
+        assert!(!waits(0, &[7, 7]));
         assert!(!waits(0, &[]));
     }
 
     #[test]
     fn one_broken_peer_does_not_keep_a_broker_out_for_ever() {
-        assert!(!waits(MAJORITY_NS, &[Some(7), Some(6)]));
-        assert!(waits(MAJORITY_NS, &[Some(6)]));
+        assert!(!waits(MAJORITY_NS, &[7, 6]));
+        assert!(waits(MAJORITY_NS, &[6]));
     }
 }

@@ -70,8 +70,7 @@ pub(super) struct Registrar {
     index: Index<String>,
     /// Earlier positions are from before the index was rebuilt.
     first_sequence: u64,
-    /// `None` for a broker of an earlier release, which reads and writes the store itself.
-    reports: BTreeMap<u32, Option<Report>>,
+    reports: BTreeMap<u32, Report>,
     queue: VecDeque<Queued>,
     in_flight: Option<InFlight>,
     /// It waits for the write in flight.
@@ -195,16 +194,12 @@ impl Registrar {
         });
     }
 
-    pub(super) fn on_report(&mut self, node: u32, report: Option<Report>) {
+    pub(super) fn on_report(&mut self, node: u32, report: Report) {
         self.reports.insert(node, report);
     }
 
     fn report(&self, node: u32) -> Option<&Report> {
-        self.reports.get(&node)?.as_ref()
-    }
-
-    pub(super) fn has_older_broker(&self) -> bool {
-        self.reports.values().any(Option::is_none)
+        self.reports.get(&node)
     }
 
     /// Whether a broker that has sent a heartbeat may still know changes that the registry lacks.
@@ -337,7 +332,7 @@ impl Registrar {
     }
 
     fn next_maintenance(&mut self, is_reconciled: bool) -> Option<Batch> {
-        for report in self.reports.values_mut().flatten() {
+        for report in self.reports.values_mut() {
             // An empty offer stays, because the broker may have more.
             let offer = report.offer.as_mut().map(std::mem::take);
             if let Some(batch) = offer.and_then(|offer| self.registry.accept(offer, report.digest)) {
@@ -398,7 +393,7 @@ impl Registrar {
             let lagging = self
                 .reports
                 .iter()
-                .find(|(node, report)| report.as_ref().is_some_and(lags) && is_live(**node));
+                .find(|(node, report)| lags(report) && is_live(**node));
             let response = match lagging.filter(|_| !Mutant::ResponsePrecedesEffect.is_on()) {
                 None if !self.is_rewriting_topics => Response::AlterTopic,
                 _ if committed.at >= overdue => return true,
@@ -415,7 +410,7 @@ impl Registrar {
             .is_some_and(|report| report.received != Some(self.position()))
     }
 
-    /// The next page for a broker; `None` for one of an earlier release.
+    /// The next page for a broker that has sent a heartbeat.
     pub(super) fn page(&self, node: u32) -> Option<Page> {
         let report = self.report(node)?;
         let (start, after) = match report.received.filter(|received| self.is_indexed(*received)) {

@@ -25,7 +25,7 @@ use crate::metadata::copy::{MAX_DELETED, MetadataCopy};
 use crate::metadata::records::{
     CONTROLLER_EPOCH, ControllerEpochRecord, PartitionRecord, RESTORED, RestoredRecord, decode, encode,
 };
-use crate::metadata::stamp::{Notice, Stamp};
+use crate::metadata::stamp::Notice;
 use crate::metadata::{MetadataError, Transaction, Version, Versioned};
 use crate::settings::held::Limits;
 use crate::wire::{Heartbeat, Profile};
@@ -245,12 +245,12 @@ impl Controller {
     /// Refuses a heartbeat while restored metadata is reconciled, or because it shows that this is necessary.
     pub(super) fn check_history(&mut self, now: u64, request: &Heartbeat) -> Result<(), Refusal> {
         let (node, stamp) = (request.broker.node.0, request.stamp);
-        let is_behind = self.is_store_behind(request, stamp) && !canary::has(Canary::BackupUnnoticed);
+        let is_behind = self.is_store_behind(request) && !canary::has(Canary::BackupUnnoticed);
         let is_stranger = self.is_stranger(request);
         if is_behind && !Mutant::RefusedCloneIsMerged.is_on() {
             self.check_clone(now, request, is_stranger)?;
         }
-        if !is_stranger && self.brokers.is_registered(node) && stamp.is_some_and(|it| it.revision > 0) {
+        if !is_stranger && self.brokers.is_registered(node) && stamp.revision > 0 {
             self.restore.witnesses.note(node, !is_behind);
         }
         if is_behind {
@@ -264,10 +264,6 @@ impl Controller {
                 "the controller is reconciling restored metadata",
             ));
         }
-        match stamp {
-            Some(_) => self.sessions.stamped.insert(node),
-            None => self.sessions.stamped.remove(&node),
-        };
         Ok(())
     }
 
@@ -278,7 +274,7 @@ impl Controller {
             Some(known) => (&known.info.host, known.info.port) == (&sender.host, sender.port),
             None => self.topics.is_empty() || !self.restore.awaited().is_empty(),
         };
-        !is_known && request.stamp.is_some_and(|it| !it.is_import())
+        !is_known && !request.stamp.is_import()
     }
 
     /// Whether a stranger must be a clone. During a recovery, the brokers in session may be the outdated ones.
@@ -324,40 +320,32 @@ impl Controller {
     }
 
     /// Whether a broker has seen metadata that the store lacks.
-    fn is_store_behind(&self, request: &Heartbeat, stamp: Option<Stamp>) -> bool {
-        let node = request.broker.node.0;
-        match stamp {
-            Some(stamp) if stamp.is_import() => {
-                // A single node has epoch 0. The logs of a former member add nothing to intact metadata.
-                let is_needed = stamp.epoch == 0
-                    || self.topics.is_empty()
-                    || (self.restore.recovery.is_manual && self.restore.floors.floor > 0);
-                is_needed && !self.brokers.is_registered(node) && !self.lineage.covers(stamp)
-            }
-            Some(stamp) if stamp.term != 0 => !self.lineage.covers(stamp) || request.followed > self.epoch,
-            Some(stamp)
-                if self.restore.recovery.pending.contains(&node)
-                    && stamp.epoch <= self.restore.recovery.epoch =>
-            {
-                !self.lineage.covers(stamp) || request.followed > self.epoch
-            }
-            // Brokers of earlier releases report only epochs and revisions.
-            _ if request.followed.0 <= self.restore.floors.forgotten => false,
-            _ => {
-                let later = request.followed >= self.epoch
-                    || self
-                        .restore
-                        .start_revision
-                        .is_some_and(|start| request.seen >= start.0);
-                request.followed > self.epoch || (later && !self.sessions.has_sent_metadata(node))
-            }
+    fn is_store_behind(&self, request: &Heartbeat) -> bool {
+        let (node, stamp, recovery) = (request.broker.node.0, request.stamp, &self.restore.recovery);
+        if stamp.is_import() {
+            // A single node has epoch 0. The logs of a former member add nothing to intact metadata.
+            let is_needed = stamp.epoch == 0
+                || self.topics.is_empty()
+                || (recovery.is_manual && self.restore.floors.floor > 0);
+            return is_needed && !self.brokers.is_registered(node) && !self.lineage.covers(stamp);
         }
+        if stamp.term != 0 || (recovery.pending.contains(&node) && stamp.epoch <= recovery.epoch) {
+            return !self.lineage.covers(stamp) || request.followed > self.epoch;
+        }
+        // A directory without a stored term knows only epochs and revisions.
+        let later = request.followed >= self.epoch
+            || self
+                .restore
+                .start_revision
+                .is_some_and(|start| request.seen >= start.0);
+        request.followed.0 > self.restore.floors.forgotten
+            && (request.followed > self.epoch || (later && !self.sessions.has_sent_metadata(node)))
     }
 
     /// Suspends decisions, and keeps the newest copy that brokers send. A stranger's comes last.
     fn collect(&mut self, now: u64, request: &Heartbeat, is_stranger: bool) {
         self.takeover.revoke();
-        let timeout = request.stamp.map_or(0, |_| self.session_ns());
+        let timeout = self.session_ns();
         let restore = self.restore.phase.get_or_insert(Restore::Collecting {
             followed: request.followed,
             until: now + timeout,

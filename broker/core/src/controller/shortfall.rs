@@ -9,7 +9,6 @@ use super::placement::Load;
 use super::topics::replica_lists;
 use super::{Controller, MS, Outbox, chunk_of};
 use crate::coordinator::topic::missing_settings;
-use crate::features::FeatureLevel;
 use crate::metadata::topic::Topic;
 use crate::settings::TopicConfig;
 use crate::settings::goal::ReplicaGoal;
@@ -80,10 +79,8 @@ impl Controller {
     /// The topic's configuration with the goal and minimum ISR that fit its present replicas, and what an upgrade adds.
     fn config_due(&self, topic: &Topic) -> TopicConfig {
         let (mut config, factor) = (topic.config.clone(), settled_factor(topic));
-        if self.brokers.first_below(FeatureLevel::COMPACTION).is_none() {
-            for (key, value) in missing_settings(topic) {
-                config.set(key, value).expect("these settings are valid");
-            }
+        for (key, value) in missing_settings(topic) {
+            config.set(key, value).expect("these settings are valid");
         }
         let (min_isr, derived) = (
             topic.settings.min_insync_replicas,

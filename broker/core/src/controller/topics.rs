@@ -8,7 +8,6 @@ use ringfence_protocol::native::{
     AddPartitions, AlterTopic, CreateTopic, DeleteTopic, NodeId, Refusal, Response, TopicCreated,
 };
 use ringfence_protocol::ordered::CollectTree;
-use ringfence_protocol::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 
 use super::admin::{Outcome, Result, nodes, numbers, refuse};
 use super::elections::unprompted_record;
@@ -27,7 +26,6 @@ use crate::metadata::topic_memory::{TopicBudget, TopicShape};
 use crate::metadata::validation::{TopicError, authorize_deletion, check_replicas, check_stored_name};
 use crate::metadata::{Transaction, Version};
 use crate::settings::TopicConfig;
-use crate::settings::compaction::Cleanup;
 use crate::settings::goal::{Factors, MIN_ISR};
 use crate::settings::held::HoldRequest;
 use crate::settings::tier::{self, TierSupport};
@@ -161,16 +159,6 @@ impl Controller {
         if self.names.contains_key(&request.name) {
             return Err(refused(TopicError::Exists(request.name.clone())));
         }
-        if request.name == OFFSETS_TOPIC {
-            self.require(FeatureLevel::GROUPS, "consumer groups", WireError::InvalidTopic)?;
-        }
-        if request.name == TRANSACTIONS_TOPIC {
-            self.require(
-                FeatureLevel::TRANSACTIONS,
-                "transactions",
-                WireError::InvalidTopic,
-            )?;
-        }
         let chosen = of_new(request, &self.assignable()).map_err(refused)?;
         let (count, factor) = chosen.unwrap_or_else(|| self.resolve_size(request));
         self.settings
@@ -190,7 +178,6 @@ impl Controller {
         let settings = config.over(self.defaults.agreed());
         self.settings.limits.check_settings(&config).map_err(refused)?;
         check_replicas(factor, self.size()).map_err(refused)?;
-        self.check_min_isr(settings.min_insync_replicas, factor)?;
         let restored = config
             .begin_tier(&request.name, &settings, self.tier_support())
             .map_err(|error| refused(error.into()))?;
@@ -255,24 +242,6 @@ impl Controller {
         }
     }
 
-    /// Refuses a feature that a registered broker lacks.
-    fn require(&self, level: FeatureLevel, feature: &str, error: WireError) -> Result<()> {
-        self.brokers.first_below(level).map_or(Ok(()), |node| {
-            Err(Refusal::because(error, features::lacking(node, feature)))
-        })
-    }
-
-    fn check_min_isr(&self, min_isr: u32, factor: u16) -> Result<()> {
-        match min_isr > u32::from(factor) {
-            true => self.require(
-                FeatureLevel::CAPPED_MIN_ISR,
-                features::CAPPED_MIN_ISR,
-                WireError::InvalidConfig,
-            ),
-            false => Ok(()),
-        }
-    }
-
     fn tier_support(&self) -> TierSupport {
         self.live
             .as_ref()
@@ -280,39 +249,15 @@ impl Controller {
             .unwrap_or_default()
     }
 
+    /// Refuses a setting that a registered broker lacks: it would discard all of the topic's settings.
     fn check_features(&self, config: &TopicConfig) -> Result<()> {
-        if config.needs_tiering() {
-            self.require(FeatureLevel::TIERING, "tiered storage", WireError::InvalidConfig)?;
-        }
-
-        // An older broker would discard all of the topic's settings for one that it does not know.
-        if config.is_chosen(crate::settings::COMMIT_RULE) {
-            self.require(
-                FeatureLevel::QUORUM_COMMIT,
-                "quorum commit",
+        let older = self.brokers.first_below(FeatureLevel::GRACE_SETTING);
+        match older.filter(|_| config.has_own_grace()) {
+            Some(node) => Err(Refusal::because(
                 WireError::InvalidConfig,
-            )?;
-        }
-        if config.has_record_limit() {
-            self.require(
-                FeatureLevel::RECORD_LIMIT,
-                crate::settings::RECORD_LIMIT,
-                WireError::InvalidConfig,
-            )?;
-        }
-        if config.has_own_grace() {
-            self.require(FeatureLevel::GRACE_SETTING, tier::GRACE, WireError::InvalidConfig)?;
-        }
-        if config.has_share_groups() {
-            self.require(
-                FeatureLevel::SHARE_GROUPS,
-                "share groups",
-                WireError::UnsupportedVersion,
-            )?;
-        }
-        match config.own_cleanup() {
-            Cleanup::DELETE => Ok(()),
-            _ => self.require(FeatureLevel::COMPACTION, "compaction", WireError::InvalidConfig),
+                features::lacking(node, tier::GRACE),
+            )),
+            None => Ok(()),
         }
     }
 
@@ -464,7 +409,6 @@ impl Controller {
         }
         let altered = topic.config.alter(set, request.unset.iter().map(String::as_str));
         altered.map_err(|error| refused(error.into()))?;
-        let factor = topic.replication_factor();
         self.check_features(&topic.config)?;
         if topic.config.applied().all(|(key, _)| key != MIN_ISR) {
             let replicas = min_isr::derive(topic, self.defaults.min_isr());
@@ -484,7 +428,6 @@ impl Controller {
             .limits
             .check_change(&stored.topic.config, &topic.config)
             .map_err(refused)?;
-        self.check_min_isr(topic.settings.min_insync_replicas, factor)?;
         self.check_memory(Some(TopicShape::of(&stored.topic)), TopicShape::of(topic))?;
         Ok(self.store_change(call, request, changed.topic, out))
     }

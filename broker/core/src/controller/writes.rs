@@ -461,7 +461,7 @@ impl Controller {
                 self.latest_revision = self.latest_revision.max(version);
                 version
             }
-            // Brokers of earlier releases write the registry too.
+            // Brokers that are starting write the registry too.
             Ok(Commit::Conflict { .. }) if matches!(write, Write::Registry) => {
                 return self.registrar.on_written(now.mono, result, out);
             }

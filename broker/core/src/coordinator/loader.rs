@@ -95,7 +95,7 @@ impl Loader {
     ) -> Result<bool, RecordError> {
         self.end = end;
         if self.next < start {
-            // An earlier release trims the log, and with it the tombstones of what was read so far.
+            // The log was trimmed, and with it the tombstones of what was read so far.
             state.clear();
             self.next = start;
         }

@@ -76,8 +76,7 @@ pub struct Member {
     tuning: Tuning,
     /// `None` only in the simulator.
     rollback: Option<RollbackDetector>,
-    /// Likewise.
-    contacts: Option<Contacts>,
+    contacts: Contacts,
     profile: Profile,
     /// No update has said yet where the defaults in `profile` are overruled.
     awaits_topics: bool,
@@ -100,7 +99,7 @@ impl Member {
     ) -> Member {
         let mut member = Member {
             rollback: Some(RollbackDetector::new(&identity.incarnations)),
-            contacts: Some(Contacts::default()),
+            contacts: Contacts::default(),
             identity,
             stats,
             session: Session::new(timing, admin.followed()),
@@ -150,11 +149,11 @@ impl Member {
 
     /// The brokers that the driver must keep dialing, until it can call [`Member::on_peer_reached`].
     pub fn peers_to_reach(&self) -> Vec<Incarnation> {
-        self.contacts.iter().flat_map(Contacts::missing).collect()
+        self.contacts.missing().collect()
     }
 
     pub fn on_peer_reached(&mut self, peer: Incarnation) {
-        if self.contacts.as_mut().is_some_and(|it| it.on_connected(peer)) {
+        if self.contacts.on_connected(peer) {
             self.reports.hurry();
         }
     }
@@ -251,13 +250,13 @@ impl Member {
                 .as_ref()
                 .map(RollbackDetector::counts)
                 .unwrap_or_default(),
-            stamp: Some(admin.copy().head.stamp),
+            stamp: admin.copy().head.stamp,
             copy: std::mem::take(&mut self.is_copy_wanted).then(|| Box::new(admin.copy().clone())),
-            registry: Some(publisher.mirror().borrow().report()),
+            registry: publisher.mirror().borrow().report(),
             clock: Some(vote),
             keeps_spares: self.session.keeps_spares(),
-            ready_handovers: Some(reports.ready_handovers),
-            reach: self.contacts.as_ref().map(Contacts::report),
+            ready_handovers: reports.ready_handovers,
+            reach: self.contacts.report(),
         };
         heartbeat.latencies.is_catching_up |= now < *self.rejoins_until.get_or_insert(now + MAX_REJOIN_NS);
         (id, heartbeat)
@@ -328,8 +327,9 @@ impl Member {
             .filter(|it| Profile::of(it) != self.profile);
         update.metadata.is_last &= changed.is_none();
         self.awaits_topics &= !update.metadata.is_last;
-        if let Some(contacts) = self.contacts.as_mut().filter(|_| update.metadata.is_last) {
-            contacts.on_update(self.identity.broker.node, &update.metadata.unreached);
+        if update.metadata.is_last {
+            self.contacts
+                .on_update(self.identity.broker.node, &update.metadata.unreached);
         }
         let mut commands = Commands::new();
         let is_complete = update.metadata.is_last;
@@ -369,14 +369,15 @@ impl Member {
 
 #[cfg(feature = "sim")]
 impl Member {
-    /// Hides a rollback from the controller, as an earlier release does.
+    /// Hides a rollback from the controller, as when no other broker has seen a later heartbeat.
     pub fn stop_counting_heartbeats(&mut self) {
         self.rollback = None;
     }
 
-    /// Neither dials new brokers nor waits to be dialed, like an earlier release.
-    pub fn stop_reaching_peers(&mut self) {
-        self.contacts = None;
+    /// Starts as a broker that the others have reached already.
+    pub fn assume_reached(&mut self) {
+        self.contacts
+            .on_update(self.identity.broker.node, &Default::default());
     }
 
     /// The monotonic time until which the shards may act as leaders on their own.

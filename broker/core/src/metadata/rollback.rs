@@ -15,10 +15,6 @@ use crate::canary::Mutant;
 pub(crate) struct HeartbeatCounts(BTreeMap<u64, u32>);
 
 impl HeartbeatCounts {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     pub(crate) fn get(&self, incarnation: u64) -> Option<u32> {
         self.0.get(&incarnation).copied()
     }

@@ -39,7 +39,7 @@ impl Stamp {
     }
 }
 
-/// What the controller adds to every metadata update for a broker that reports a stamp.
+/// What the controller adds to every metadata update.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Notice {
     /// See [`Stamp::term`].

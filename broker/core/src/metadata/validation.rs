@@ -141,9 +141,6 @@ pub enum TopicError {
         "no broker can take partitions now: each is starting, stopping or failed; `ringfence cluster` shows them"
     )]
     NoBroker,
-    /// Only earlier releases return it.
-    #[error("min.insync.replicas {min} is above the replication factor {factor}")]
-    MinInsync { min: u32, factor: u16 },
     #[error("{0}")]
     Assignment(String),
     #[error("a replica assignment already determines partition count and replication factor; omit those")]
@@ -165,9 +162,7 @@ impl TopicError {
     pub(crate) fn refusal(&self) -> Refusal {
         let kind = match self {
             TopicError::Name(_) => WireError::InvalidTopic,
-            TopicError::Config(_) | TopicError::MinInsync { .. } | TopicError::MessageBytes { .. } => {
-                WireError::InvalidConfig
-            }
+            TopicError::Config(_) | TopicError::MessageBytes { .. } => WireError::InvalidConfig,
             TopicError::Exists(_) => WireError::TopicAlreadyExists,
             TopicError::Unknown(_) => WireError::UnknownTopicOrPartition,
             TopicError::OtherId { .. } => WireError::UnknownTopicId,

@@ -5,8 +5,7 @@
 //! uncommitted fork.
 //!
 //! A follower accepts an epoch by copying its first batch, or by writing its own `EpochStart` once both logs end at the
-//! same offset. It then sends that epoch as its last fetched epoch. Followers of earlier releases do not
-//! announce support, and count without accepting.
+//! same offset. It then sends that epoch as its last fetched epoch.
 
 use ringfence_engine::types::Offset;
 

@@ -2,9 +2,6 @@
 //!
 //! Followers learn the leader's log start from fetch responses, and report their own once it is durable. The leader
 //! needs the reports to acknowledge DeleteRecords, and to keep a replica that still has deleted records out of the ISR.
-//!
-//! A follower announces that it reports. An older follower is taken to have
-//! applied a response when it fetches again.
 
 use std::collections::BTreeMap;
 
@@ -53,8 +50,6 @@ struct FollowerStart {
     start: Offset,
     /// The highest log start reported in this session.
     highest: Offset,
-    /// For a follower that does not report: its log start once it has applied the last response.
-    implied: Offset,
     /// Fetches in a row that did not continue the leader's log.
     refusals: u8,
     /// Of a tiered log: the span that it was last sent, and the start that it has reported.
@@ -107,21 +102,12 @@ impl LogStarts {
         }
     }
 
-    /// The start of a follower's tiered log, and its session.
-    pub(crate) fn remote_of(&self, node: u32) -> Option<(Offset, u64)> {
-        self.followers
-            .get(&node)
-            .map(|known| (known.remote_start, known.session))
+    /// The start of a follower's tiered log.
+    pub(crate) fn remote_of(&self, node: u32) -> Option<Offset> {
+        self.followers.get(&node).map(|known| known.remote_start)
     }
 
-    /// Records that a follower that sends no reports was sent a response that moves its log start to `start`.
-    pub(crate) fn implied(&mut self, follower_id: FollowerIdentity, start: Offset) {
-        if let Some(known) = self.entry(follower_id) {
-            known.implied = start;
-        }
-    }
-
-    /// Records a fetch from `offset`, which confirms the implied log start.
+    /// Records a fetch from `offset`.
     pub(crate) fn fetched(&mut self, follower_id: FollowerIdentity, offset: Offset, is_valid: bool) {
         if let Some(known) = self.entry(follower_id) {
             known.refusals = if is_valid {
@@ -129,7 +115,7 @@ impl LogStarts {
             } else {
                 known.refusals.saturating_add(1)
             };
-            known.start = known.start.max(std::mem::take(&mut known.implied)).min(offset);
+            known.start = known.start.min(offset);
         }
     }
 
@@ -203,15 +189,6 @@ mod tests {
             (0..count).for_each(|_| starts.fetched(session(1), Offset(1), is_valid));
             assert_eq!(starts.is_stuck(2), expected);
         }
-    }
-
-    #[test]
-    fn an_older_follower_confirms_by_fetching_again() {
-        let mut starts = LogStarts::default();
-        starts.implied(session(1), Offset(50));
-        assert_eq!(starts.of(2), Offset(0));
-        starts.fetched(session(1), Offset(100), true);
-        assert_eq!(starts.of(2), Offset(50));
     }
 
     #[test]

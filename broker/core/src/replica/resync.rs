@@ -221,7 +221,7 @@ fn verified_end(part: &FetchedPartition<BufSlice>, next: Offset) -> Option<Offse
             (Some(start), _) if start > next => Some(start),
             // The response to an earlier read.
             (_, Some(committed)) if committed > next => None,
-            // No committed record is left. Leaders before 0.2.0 send neither offset.
+            // No committed record is left.
             _ => Some(Offset(u64::MAX)),
         },
         Some(_) => None,

@@ -75,7 +75,6 @@ impl LastCommitted {
             return match response.log_start.zip(response.log_end) {
                 Some((_, end)) if end <= self.offset && is_leader => Evidence::Lacks,
                 Some((start, _)) if start <= self.offset => Evidence::Inconclusive,
-                // Leaders of earlier releases do not send both offsets.
                 _ => not_comparable,
             };
         }

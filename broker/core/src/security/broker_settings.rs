@@ -12,11 +12,10 @@ use super::registry::Edit;
 use super::room::Room;
 use super::state::{SETTINGS, Write};
 use crate::budget::Budget;
-use crate::features::FeatureLevel;
 use crate::metadata::records::encode;
+use crate::settings::GroupConfig;
 use crate::settings::live::{self, LiveSettings, Overrides, Scope};
 use crate::settings::memory::StateKind;
-use crate::settings::{GroupConfig, RECORD_LIMIT};
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct SettingsRecord {
@@ -33,20 +32,6 @@ pub enum SettingsChange {
 }
 
 impl SettingsChange {
-    /// The feature that every broker needs for this change, and its name.
-    pub fn required_feature(&self) -> Option<(FeatureLevel, &'static str)> {
-        let SettingsChange::Broker(change) = self else {
-            return None;
-        };
-        let feature = |setting: &Setting| match setting.key.as_str() {
-            "log.commit.rule" => Some((FeatureLevel::QUORUM_COMMIT, "quorum commit")),
-            RECORD_LIMIT => Some((FeatureLevel::RECORD_LIMIT, RECORD_LIMIT)),
-            key => live::is_topic_default(key)
-                .then_some((FeatureLevel::STORED_DEFAULTS, "stored topic defaults")),
-        };
-        change.set.iter().filter_map(feature).max()
-    }
-
     /// Brokers are few, so their settings are never refused.
     pub fn check_memory(&self, state: &SecurityState, budget: &Budget, edit: &Edit) -> Result<(), Refusal> {
         let SettingsChange::Group(change) = self else {

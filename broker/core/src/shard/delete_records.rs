@@ -286,7 +286,7 @@ impl Shard {
             .iter()
             .filter(|node| **node != self.metadata.node().node.0);
         let local = followers.clone().filter_map(start_of).fold(own, Offset::min);
-        // The manifest must have it too: a restore and a leader of 0.4.0 know nothing else.
+        // The manifest must have it too: a restore knows nothing else.
         let Some(stored) = self
             .tier
             .stored_start(id)
@@ -297,10 +297,7 @@ impl Shard {
         let reports = followers
             .filter(|node| start_of(node).is_some())
             .filter_map(|node| leader.log_starts.remote_of(*node));
-        let remote = reports.filter(|(_, session)| !self.follower_sessions.ignores_spans(*session));
-        Ok(remote
-            .map(|(start, _)| start)
-            .fold(local.min(stored), Offset::min))
+        Ok(reports.fold(local.min(stored), Offset::min))
     }
 
     pub(super) fn settle_deletion(

@@ -14,7 +14,6 @@
 //! Replicas outside the ISR are throttled. Their backlog has a window of its own, or else at most half of a response.
 
 mod capacity;
-mod catch_up;
 mod parked;
 mod session;
 mod sessions;
@@ -141,7 +140,7 @@ impl Shard {
             .on_catch_up_credit(now, follower_id.session, credit.returned, window);
     }
 
-    /// Handles a `FetchAck`: the follower's progress, credit or announcements.
+    /// Handles a `FetchAck`: the follower's progress or credit.
     pub(super) fn on_acks(
         &mut self,
         now: Now,
@@ -150,8 +149,8 @@ impl Shard {
         acks: &[Ack],
         out: &mut Outbox,
     ) {
-        if let Some(capability) = Capability::of(acks) {
-            return self.follower_sessions.on_announcement(follower_id, capability);
+        if Capability::is_announced_by(acks) {
+            return;
         }
         for ack in acks {
             match FollowerAck::of(ack) {

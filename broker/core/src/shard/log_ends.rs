@@ -115,7 +115,7 @@ impl Shard {
                     .get(&id)
                     .map_or(Offset(0), |it| it.tier.deferred_start),
             )?,
-            accepted: Some(self.store.accepted_epoch(id).unwrap_or_default()),
+            accepted: self.store.accepted_epoch(id).unwrap_or_default(),
             fenced_in: follower
                 .filter(|it| has_voters && it.leader().is_none())
                 .map(|it| it.epoch()),

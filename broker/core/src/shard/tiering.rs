@@ -47,7 +47,7 @@ impl Replicas for ShardReplicas<'_> {
             .filter(|it| **it != self.metadata.node().node.0);
         let candidates = followers.filter(|it| leader.waits_for(**it) || record.eligible.contains(it));
         candidates
-            .map(|it| leader.log_starts.remote_of(*it).unwrap_or_default().0)
+            .map(|it| leader.log_starts.remote_of(*it).unwrap_or_default())
             .fold(Offset(u64::MAX), Offset::min)
     }
 

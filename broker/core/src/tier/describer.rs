@@ -14,7 +14,6 @@ use crate::metadata::topic::Topic;
 use crate::settings::tier::{Limits, STATE, TierState, TierSupport};
 
 pub(super) const REPORT_RETRY_MS: u64 = 1_000;
-/// A controller of an earlier release ignores parts of a report, for as long as the upgrade takes.
 const MAX_REPORT_RETRY_MS: u64 = 60_000;
 /// The controller may still have a shorter default.
 const STAND_IN_RETRY_MS: u64 = 10_000;
@@ -190,14 +189,13 @@ impl Describer {
             );
             self.request(cx, (!is_recorded || bucket.is_some()).then_some(report));
         }
-        // A controller of 0.5.0 records no revisions.
-        if !is_recorded && (state.revision.is_some() || !env.metadata.is_clustered()) {
+        if !is_recorded {
             return Ok(None);
         }
         let wanted = Descriptor {
             cluster: found.cluster.clone(),
             restores: found.restores,
-            revision: if is_recorded { revision } else { found.revision },
+            revision,
             partitions: own.partitions.max(found.partitions),
             ..own
         };

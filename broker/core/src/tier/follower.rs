@@ -145,7 +145,7 @@ impl Follower {
         };
         manifest.check_holds(self.prefix, span.start..sought)?;
         (self.covered, self.backoff) = (sought.max(Offset(manifest.end())), Backoff::default());
-        // A leader of 0.4.0 sends no span.
+        // The manifest may be ahead of the last span that the leader has sent.
         Ok((span.end < sought).then(|| {
             let mut known = manifest.span(span);
             (known.start, known.end) = (known.start.min(sought.max(span.start)), known.end.min(sought));

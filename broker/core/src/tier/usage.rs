@@ -14,7 +14,7 @@ pub struct Usage {
     pub failing_partitions: u64,
     /// Of deleted records that the bucket keeps for the grace period.
     pub pending_deletion_bytes: u64,
-    /// The shortest of the leaders; `None` if they all run an earlier release.
+    /// The shortest that a leader reports.
     pub grace_ms: Option<u64>,
 }
 

@@ -16,18 +16,16 @@ use crate::metadata::unreached::UnreachedBrokers;
 use crate::settings::held::HeldChange;
 use crate::settings::tier::ClosingId;
 
-/// Controllers before 0.4.0 ignore it.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct HeartbeatExtension {
-    reach: Option<Reach>,
+    reach: Reach,
     lossy_peers: BTreeSet<u32>,
     is_catching_up: bool,
     congested_peers: BTreeSet<u32>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     lacks_cpu: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    ready_handovers: Option<BTreeSet<HandoverId>>,
+    ready_handovers: BTreeSet<HandoverId>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     keeps_spares: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -44,8 +42,8 @@ impl HeartbeatExtension {
             clock,
             ..
         }: &Heartbeat,
-    ) -> Option<HeartbeatExtension> {
-        let extension = HeartbeatExtension {
+    ) -> HeartbeatExtension {
+        HeartbeatExtension {
             reach: reach.clone(),
             ready_handovers: ready_handovers.clone(),
             keeps_spares: *keeps_spares,
@@ -54,8 +52,7 @@ impl HeartbeatExtension {
             congested_peers: latencies.congested_peers.clone(),
             is_catching_up: latencies.is_catching_up,
             lacks_cpu: latencies.lacks_cpu,
-        };
-        (extension != HeartbeatExtension::default()).then_some(extension)
+        }
     }
 
     pub(super) fn add_to(self, heartbeat: &mut Heartbeat) {
@@ -68,7 +65,6 @@ impl HeartbeatExtension {
     }
 }
 
-/// Only for a broker whose heartbeats have an extension. An earlier release would take it for a topic.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct UpdateExtension {

@@ -18,7 +18,7 @@ use crate::metadata::stamp::Stamp;
 use crate::metadata::unreached::Incarnation;
 use crate::security::registry::wire::Report;
 
-/// A long poll for metadata changes. What an earlier release does not send is `None` or empty.
+/// A long poll for metadata changes.
 #[derive(Debug)]
 pub struct Heartbeat {
     pub broker: BrokerInfo,
@@ -49,15 +49,16 @@ pub struct Heartbeat {
     pub(crate) latencies: Latencies,
     pub(crate) counts: HeartbeatCounts,
     /// Of its copy of the metadata.
-    pub(crate) stamp: Option<Stamp>,
+    pub(crate) stamp: Stamp,
     /// Only when the controller has [asked](MetadataCopy::WANTED) for it.
     pub(crate) copy: Option<Box<MetadataCopy>>,
-    pub(crate) registry: Option<Report>,
-    pub(crate) reach: Option<Reach>,
-    /// The planned handovers for which it has become ready. A release that takes part in them always sends this.
-    pub ready_handovers: Option<BTreeSet<HandoverId>>,
+    pub(crate) registry: Report,
+    pub(crate) reach: Reach,
+    /// The planned handovers for which it has become ready.
+    pub(crate) ready_handovers: BTreeSet<HandoverId>,
     /// Its earlier heartbeats stay parked as spares.
     pub(crate) keeps_spares: bool,
+    /// 0.6.0 sends none.
     pub(crate) clock: Option<ClockVote>,
 }
 
@@ -102,7 +103,7 @@ pub struct IsrChange {
     pub(crate) request: IsrRequest,
 }
 
-/// The members in requests other than `Set` are the present ISR, which is all that an earlier controller sees of them.
+/// The members in requests other than `Set` are the present ISR.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IsrRequest {
     /// The leader proposes this ISR.
@@ -129,10 +130,9 @@ pub type LogPosition = (Option<LeaderEpoch>, Offset);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogReport {
     pub(crate) partition: PartitionId,
-    /// Its log start, where its recent epochs end, and its log end. Release 0.1.0 may report only the last.
+    /// Its log start, where its recent epochs end, and its log end.
     pub(crate) positions: Vec<LogPosition>,
-    /// `None` from a release that does not record accepted epochs.
-    pub(crate) accepted: Option<LeaderEpoch>,
+    pub(crate) accepted: LeaderEpoch,
     /// The leaderless epoch in which a voter made the report.
     pub(crate) fenced_in: Option<LeaderEpoch>,
 }

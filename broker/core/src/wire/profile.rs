@@ -9,7 +9,7 @@ use crate::settings::agreement::{EXTRAS, RULES};
 use crate::settings::live::LiveSettings;
 use crate::settings::{BrokerSettings, TopicSettings, TopicValues};
 
-/// Empty for a broker of an early release. It is stored in the broker's record.
+/// It is stored in the broker's record, and is empty if that has none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Profile {
     #[serde(rename = "profile", default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -19,7 +19,7 @@ pub(crate) struct Profile {
 impl Profile {
     /// The largest batch that the broker can store.
     pub(crate) const MAX_BATCH_BYTES: &str = "journal.max.batch.bytes";
-    /// Reported by a broker that tells inherited values from chosen ones. Others get both as settings of the topic.
+    /// Without it, a controller of 0.6.0 sends inherited values as settings of the topic.
     pub(crate) const KNOWS_SOURCES: &str = "knows.sources";
 
     pub(crate) fn new(defaults: &TopicSettings, max_batch_bytes: usize) -> Profile {

@@ -9,7 +9,7 @@ use ringfence_protocol::native::{Ack, ApiVersions, FetchPartition, FetchedPartit
 
 /// Out of range in any log.
 const PROBE_OFFSET: Offset = Offset(i64::MAX as u64);
-/// A leader of the first release ignores it like any epoch but its own.
+/// Marks the report of a log start.
 const REPORT_EPOCH: LeaderEpoch = LeaderEpoch(i32::MAX as u32);
 /// The same, for what concerns the bucket.
 const SPAN_EPOCH: LeaderEpoch = LeaderEpoch(i32::MAX as u32 - 1);
@@ -22,7 +22,6 @@ const SPAN_ANNOUNCEMENT: Ack = Ack {
     epoch: SPAN_EPOCH,
     ..ANNOUNCEMENT
 };
-/// Such a leader ignores it as an unknown partition.
 const ANNOUNCEMENT: Ack = Ack {
     partition: PartitionId {
         topic: TopicId(*b"accepts-epochs.."),
@@ -147,7 +146,7 @@ impl FollowerAck {
     }
 }
 
-/// What a follower announces at the start of a connection, each in a request of its own.
+/// What a follower announces at the start of a connection, each in a request of its own. Only a leader of 0.6.0 reads them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Capability {
     ReportsLogStarts,
@@ -157,13 +156,8 @@ pub(crate) enum Capability {
 
 impl Capability {
     #[inline]
-    pub(crate) fn of(acks: &[Ack]) -> Option<Capability> {
-        match acks {
-            [] => Some(Capability::ReportsLogStarts),
-            [only] if *only == ANNOUNCEMENT => Some(Capability::AcceptsEpochs),
-            [only] if *only == SPAN_ANNOUNCEMENT => Some(Capability::KeepsSpans),
-            _ => None,
-        }
+    pub(crate) fn is_announced_by(acks: &[Ack]) -> bool {
+        matches!(acks, [only] if *only == ANNOUNCEMENT || *only == SPAN_ANNOUNCEMENT)
     }
 
     pub(crate) fn encode(self) -> Vec<Ack> {

@@ -50,7 +50,6 @@ fn request() -> SessionRequest {
         (TOPIC, 4, None, 10),
         (TOPIC, 4, None, 8),
         (TOPIC, 4, Some(7), 20),
-        (TOPIC, 5, Some(1), 30),
         (b"broker-defaults.", 0, None, 4096),
         (b"broker-defaults.", 99, None, 1),
         (b"disktime\0\0\0\0\0\0\x01\0", 0, None, 0),
@@ -64,8 +63,13 @@ fn request() -> SessionRequest {
         (b"rf-stamp\0\0\0\0\0\0\0\x05", 0, Some(2), 77),
     ];
     let report = br#"{"digest":123,"received":null,"merged":null,"applied":null,"offer":null}"#;
-    let report = report.as_chunks().0.iter().map(|word| u32::from_le_bytes(*word));
-    let dropped = [(TOPIC, vec![1]), (b"rf-registry.v1..", report.collect())];
+    let extension = br#"{"reach":{"is_reached":false,"connected":[]},"lossy_peers":[],"is_catching_up":false,"congested_peers":[],"ready_handovers":[]} "#;
+    let words = |text: &[u8]| Vec::from_iter(text.as_chunks().0.iter().map(|word| u32::from_le_bytes(*word)));
+    let dropped = [
+        (TOPIC, vec![1]),
+        (b"rf-registry.v1..", words(report)),
+        (b"rf-extension....", words(extension)),
+    ];
     SessionRequest {
         broker: broker(1, 4),
         disk: DiskId([1; 16]),
@@ -101,18 +105,10 @@ fn a_heartbeat_keeps_its_reserved_values() {
     let of_voter = LogReport {
         partition: PARTITION,
         positions: vec![(None, Offset(10)), (Some(LeaderEpoch(7)), Offset(20))],
-        accepted: Some(LeaderEpoch(8)),
+        accepted: LeaderEpoch(8),
         fenced_in: Some(LeaderEpoch(9)),
     };
-    let of_first_release = LogReport {
-        partition: PartitionId {
-            index: 5,
-            ..PARTITION
-        },
-        positions: vec![(Some(LeaderEpoch(1)), Offset(30))],
-        ..LogReport::default()
-    };
-    assert_eq!(heartbeat.logs, [of_voter, of_first_release]);
+    assert_eq!(heartbeat.logs, [of_voter]);
     let latencies = Latencies {
         disk: Some(256),
         slowest: Drives::from_bits(4, 2),
@@ -134,11 +130,11 @@ fn a_heartbeat_keeps_its_reserved_values() {
     assert!(heartbeat.counts.iter().eq([(6, 50)]));
     assert_eq!(
         heartbeat.stamp,
-        Some(Stamp {
+        Stamp {
             epoch: 2,
             term: 5,
             revision: 77
-        })
+        }
     );
     assert_eq!(
         heartbeat.shards,
@@ -148,7 +144,7 @@ fn a_heartbeat_keeps_its_reserved_values() {
         }
     );
     assert_eq!(heartbeat.dropped, request().dropped[..1]);
-    assert_eq!(heartbeat.registry.as_ref().unwrap().digest, 123);
+    assert_eq!(heartbeat.registry.digest, 123);
     assert_eq!(SessionRequest::from(heartbeat), request());
 }
 

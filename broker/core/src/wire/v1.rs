@@ -1,7 +1,7 @@
 //! Heartbeats and their responses in protocol version 1, whose layouts are frozen.
 //!
-//! What they have no field for travels in list entries with reserved values (`docs/internals/native-protocol.md`). Earlier
-//! controllers ignore those, and earlier brokers are never sent them. The order of the entries is part of the protocol.
+//! What they have no field for travels in list entries with reserved values (`docs/internals/native-protocol.md`). The
+//! order of the entries is part of the protocol.
 
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId};
 use ringfence_protocol::drives::Drives;
@@ -59,7 +59,7 @@ const ORIGIN: &str = "origin.";
 /// Marks a shard id among the fenced ones.
 const EXHAUSTED: u16 = 1 << 15;
 
-/// Generations of a last ISR member with the highest node id, which an earlier controller drops.
+/// Generations of a last ISR member with the highest node id.
 const YIELD: u64 = 1 << 62;
 const BEGIN_QUORUM: u64 = YIELD + 1;
 const END_QUORUM: u64 = YIELD + 2;
@@ -98,8 +98,8 @@ impl From<Heartbeat> for SessionRequest {
         let extension = HeartbeatExtension::of(&heartbeat);
         let (ends, mut dropped) = (encode_ends(&heartbeat), heartbeat.dropped);
         dropped.extend(heartbeat.copy.and_then(|copy| pack_copy(&copy)));
-        dropped.extend(heartbeat.registry.map(|report| pack_json(REGISTRY, &report)));
-        dropped.extend(extension.map(|it| pack_json(EXTENSION, &it)));
+        dropped.push(pack_json(REGISTRY, &heartbeat.registry));
+        dropped.push(pack_json(EXTENSION, &extension));
         let ShardHealth { failed, exhausted } = heartbeat.shards;
         let exhausted = exhausted.into_iter().map(|shard| ShardId(shard.0 | EXHAUSTED));
         let wanted = heartbeat.isr_changes.into_iter().map(|change| IsrProposal {
@@ -159,11 +159,11 @@ impl From<SessionRequest> for Heartbeat {
             profile: Profile::default(),
             latencies: Latencies::default(),
             counts: Default::default(),
-            stamp: None,
+            stamp: Default::default(),
             copy: None,
-            registry: None,
-            reach: None,
-            ready_handovers: None,
+            registry: Default::default(),
+            reach: Default::default(),
+            ready_handovers: Default::default(),
             keeps_spares: false,
             clock: None,
         };
@@ -172,7 +172,7 @@ impl From<SessionRequest> for Heartbeat {
             match split(entry.topic) {
                 (COPY, len) => heartbeat.copy = unpack_copy(&entry, len),
                 _ if entry.topic == REGISTRY => {
-                    heartbeat.registry = serde_json::from_slice(&unpack(&entry)).ok();
+                    heartbeat.registry = serde_json::from_slice(&unpack(&entry)).unwrap_or_default();
                 }
                 _ if entry.topic == EXTENSION => {
                     let extension: HeartbeatExtension =
@@ -202,11 +202,12 @@ fn encode_ends(heartbeat: &Heartbeat) -> Vec<ReplicaEnd> {
             .chain(counts)
             .map(end_entry),
     );
-    ends.extend(heartbeat.stamp.map(|stamp| ReplicaEnd {
+    let stamp = heartbeat.stamp;
+    ends.push(ReplicaEnd {
         epoch: Some(LeaderEpoch(stamp.epoch)),
         end: Offset(stamp.revision),
         ..end_entry((reserved(STAMP, stamp.term), 0))
-    }));
+    });
     ends
 }
 
@@ -230,12 +231,11 @@ fn decode_ends(ends: Vec<ReplicaEnd>, heartbeat: &mut Heartbeat) {
             (DRIVE, id) => drives.push(DriveId(id)),
             (COUNT, incarnation) => heartbeat.counts.insert(incarnation, index),
             (STAMP, term) => {
-                let revision = entry.end.0;
-                heartbeat.stamp = entry.epoch.map(|LeaderEpoch(epoch)| Stamp {
-                    epoch,
+                heartbeat.stamp = Stamp {
+                    epoch: entry.epoch.unwrap_or_default().0,
                     term,
-                    revision,
-                });
+                    revision: entry.end.0,
+                };
             }
             _ => logs.push(entry),
         }
@@ -308,7 +308,7 @@ pub(crate) fn encode_logs(reports: &[LogReport]) -> Vec<ReplicaEnd> {
                 .map(|epoch| end_entry((reserved(FENCED_IN, epoch.0.into()), 0))),
         );
         let (partition, mut rest) = (report.partition, report.positions.iter().copied());
-        let accepted = report.accepted.map(|epoch| (None, Offset(epoch.0.into())));
+        let accepted = [(None, Offset(report.accepted.0.into()))];
         let positions = rest.next().into_iter().chain(accepted).chain(rest);
         ends.extend(positions.map(|(epoch, end)| ReplicaEnd {
             partition,
@@ -328,10 +328,10 @@ pub(crate) fn decode_logs(ends: &[ReplicaEnd]) -> Vec<LogReport> {
             continue;
         }
         let mut positions = Vec::from_iter(entries.iter().map(|entry| (entry.epoch, entry.end)));
-        let has_accepted = matches!(positions[..], [_, (None, _), _, ..]);
+        let accepted = (positions.len() > 1).then(|| positions.remove(1));
         reports.push(LogReport {
             partition,
-            accepted: has_accepted.then(|| LeaderEpoch(positions.remove(1).1.0 as u32)),
+            accepted: LeaderEpoch(accepted.map_or(0, |(_, epoch)| epoch.0 as u32)),
             positions,
             fenced_in: fenced_in.take(),
         });

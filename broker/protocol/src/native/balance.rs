@@ -54,8 +54,8 @@ pub struct BalanceStatus {
     pub moves_waiting: usize,
     /// What those moves still have to copy. The controller estimates it, and a client with a view of the cluster measures it.
     pub bytes_left: u64,
-    /// The share of the moves that have not started; `None` from a controller before 0.3.0.
-    pub bytes_waiting: Option<u64>,
+    /// The share of the moves that have not started.
+    pub bytes_waiting: u64,
     /// Bytes per second and broker; 0 is unlimited.
     pub throttle: u64,
     /// Why the work cannot finish.
@@ -79,7 +79,6 @@ pub struct BrokerStatus {
     pub decommissioning: bool,
     pub replicas: usize,
     pub leaders: usize,
-    /// 0 from a controller before 0.4.0.
     pub drives: u16,
     pub failed_drives: Vec<u16>,
     /// The failed or full drives of a broker that takes replicas on its others.

@@ -178,11 +178,6 @@ impl Scenario {
         self.after.is_some() || self.probability.is_some()
     }
 
-    /// Whether it has an option that release 0.5.0 lacks.
-    fn is_narrowed(&self) -> bool {
-        self.client_id.is_some() || self.group.is_some() || self.duration_ms.is_some()
-    }
-
     /// Those that are set, as `key=value`.
     pub fn options(&self) -> String {
         let fields = serde_json::json!(self);
@@ -261,26 +256,14 @@ pub enum ScenarioRequest {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LocalRequest {
+    /// 0.6.0 has two more names for it.
+    #[serde(alias = "arm_selective", alias = "arm_narrowed")]
     Arm(Box<Started>),
-    /// A release without `after` and `probability` refuses this. In `Arm` it would ignore them, and hit the next request.
-    ArmSelective(Box<Started>),
-    /// The same for a release without `client_id`, `group` and `duration_ms`.
-    ArmNarrowed(Box<Started>),
     List,
     Clear {
         restart: bool,
     },
     End(Kind),
-}
-
-impl LocalRequest {
-    pub fn arm(started: Started) -> LocalRequest {
-        match &started.scenario {
-            it if it.is_narrowed() => LocalRequest::ArmNarrowed(started.into()),
-            it if it.is_selective() => LocalRequest::ArmSelective(started.into()),
-            _ => LocalRequest::Arm(started.into()),
-        }
-    }
 }
 
 impl ScenarioRequest {

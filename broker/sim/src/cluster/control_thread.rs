@@ -63,7 +63,7 @@ impl Cluster {
             self.tuning.clone(),
         ));
         if !self.plan.reaches_peers() {
-            session.member.stop_reaching_peers();
+            session.member.assume_reached();
         }
         let damaged = ShardEvent::ReplicasFailed(process.failed_in_recovery.clone());
         self.command_now(node, Member::first_commands(self.all_shards(node).len() as u16));
@@ -141,10 +141,7 @@ impl Cluster {
     /// Sends the heartbeats that are due.
     pub(super) fn send_heartbeat(&mut self, node: u32) {
         self.reach_peers(node);
-        while let Some((from, mut heartbeat)) = self.next_heartbeat(node) {
-            heartbeat
-                .ready_handovers
-                .take_if(|_| !self.plan.prepares_handovers());
+        while let Some((from, heartbeat)) = self.next_heartbeat(node) {
             if !self.isolated.contains(&node) && !self.is_lost(20) {
                 let (delay, heartbeat) = (self.jitter.between(50_000, 12 * MS), Box::new(heartbeat));
                 let delay = super::operations::control_delay(&self.plan, node).unwrap_or(delay);

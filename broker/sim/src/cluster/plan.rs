@@ -265,7 +265,7 @@ impl Plan {
         self.has_hosted_controller || self.scenario == Some(Scenario::DeposedController)
     }
 
-    /// Otherwise the brokers join their ISRs without being reached, like those of earlier releases.
+    /// Otherwise the brokers count as reached from their start.
     pub(super) fn reaches_peers(&self) -> bool {
         self.has_hosted_controller
             || matches!(self.scenario, Some(Scenario::OrdinaryDay | Scenario::SickInZones))
@@ -329,11 +329,6 @@ impl Plan {
                         | Scenario::Operations
                 )
             )
-    }
-
-    /// Otherwise the leaders are replaced at once, like those of earlier releases. A rolling upgrade has both kinds.
-    pub(super) fn prepares_handovers(&self) -> bool {
-        self.scenario != Some(Scenario::ElectedInBackoff)
     }
 
     /// A canary is there to test the judges, so by default no invariant ends its run before they see the effect.

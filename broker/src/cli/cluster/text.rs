@@ -6,14 +6,12 @@ use ringfence_client::ClusterView;
 use ringfence_client::broker_state::BrokerProblem;
 use ringfence_core::metadata::view::UNRECONCILED;
 use ringfence_core::text::joined;
-use ringfence_protocol::health::Subject;
 use ringfence_protocol::native::{ClusterInfo, NodeId, PartitionStatus, ShardStatus};
 use ringfence_protocol::ordered::{SharedSort, Tree};
 
 use super::super::followers;
 use super::super::output::{Table, or_dash};
 use super::{metric_total, names};
-use crate::server::http::Blocker;
 use crate::server::partition_state::{State, is_moving, is_under_replicated, observed_state};
 
 pub(super) fn cluster(look: &ClusterView, figures: bool) -> String {
@@ -83,8 +81,7 @@ pub(super) fn listed_problems(look: &ClusterView) -> String {
     {
         brokers.entry(problem).or_default().push(node);
     }
-    let has_blockers = brokers.keys().any(|it| it.subject == Subject::Etcd);
-    let mut text = Blocker::describe(|metric| !has_blockers && metric_total(&look.info, metric).is_some());
+    let mut text = String::new();
     for (problem, mut nodes) in brokers {
         nodes.sort_unstable();
         text += &format!("broker {}: {problem}\n", joined(&nodes));

@@ -13,7 +13,6 @@ use serde_json::json;
 use super::{REQUEST_TIMEOUT, names};
 use crate::cli::Remote;
 use crate::cli::output::{self, CliError, line};
-use crate::server::http::Blocker;
 use crate::server::partition_state::{State, is_moving, out_of_sync, state};
 
 const POLL: Duration = Duration::from_millis(250);
@@ -147,18 +146,9 @@ fn broker_obstacle(view: &ClusterView, node: NodeId) -> Option<String> {
             shard.shard, shard.fenced
         ));
     }
-    if let Some((_, problem)) = view
-        .listed_problems()
+    view.listed_problems()
         .find(|(of, it)| *of == node && it.impact >= Impact::StopsRollout)
-    {
-        return Some(format!("broker {node}: {problem}"));
-    }
-    let blockers = Blocker::describe(|name| {
-        shards()
-            .flat_map(|shard| &shard.figures)
-            .any(|it| it.name == name)
-    });
-    blockers.lines().next().map(str::to_owned)
+        .map(|(_, problem)| format!("broker {node}: {problem}"))
 }
 
 /// Whether all shards of a broker have raised this gauge.

@@ -512,13 +512,13 @@ impl Term {
         }
     }
 
-    /// Whether an event is an admin request that may follow a change which an older broker wrote to etcd.
+    /// Whether an event is an admin request that may follow a change which a starting broker wrote to etcd.
     fn may_follow_bypass(&self, event: &Event) -> bool {
         let is_admin = match event {
             Event::Request { request, .. } => !matches!(**request, Request::Session(_)),
             other => matches!(other, Event::Balance { .. } | Event::Proposed { .. }),
         };
-        is_admin && self.controller.may_be_bypassed()
+        is_admin && !self.controller.has_taken_over()
     }
 
     fn open_call(&mut self, reply: Reply) -> u64 {

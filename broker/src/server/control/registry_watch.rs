@@ -1,4 +1,4 @@
-//! Tells the controller of registry writes that bypassed it: those of earlier releases, and of brokers that are starting.
+//! Tells the controller of registry writes that bypassed it: those of brokers that are starting.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Serves requests about users, ACLs, quotas and stored settings.
 //!
-//! A request is planned on this broker's mirror of the registry, and its edits are proposed to the controller. Where no controller
-//! takes proposals, the broker uses the store [directly](direct).
+//! A request is planned on this broker's mirror of the registry, and its edits are proposed to the controller. A single node, and a
+//! broker that has not heard a controller yet, use the store [directly](direct).
 
 pub(super) mod direct;
 
@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 use ringfence_client::executor::spawn_local;
 use ringfence_core::budget;
 use ringfence_core::command::ControlCommand;
-use ringfence_core::features::{self, FeatureLevel};
 use ringfence_core::member::SharedMirror;
 use ringfence_core::message::{AdminCall, Message, SecurityCall, SecurityEvent};
 use ringfence_core::metadata::MetadataError;
@@ -36,7 +35,6 @@ use tokio::sync::mpsc;
 use super::broker_session::ControllerLink;
 use crate::server::runtime::mailbox::{Post, Receipt};
 use crate::server::store::embedded::Embedded;
-use crate::server::store::etcd::Etcd;
 use direct::DirectAccess;
 
 /// How often etcd is read while no controller sends the changes.
@@ -111,16 +109,6 @@ async fn respond_once_applied(tasks: mpsc::UnboundedSender<Task>, shard: ShardId
     let _ = tasks.send(Task::Barrier(receipt));
     receipts.recv().await;
     let _ = tasks.send(Task::Respond(shard, response));
-}
-
-/// Refuses while a registered broker lacks a feature.
-async fn check_upgraded(etcd: &Etcd, (level, feature): (FeatureLevel, &str)) -> Result<(), Refusal> {
-    let brokers = etcd.brokers().await.map_err(|_| store_failed())?;
-    let older = brokers.iter().find(|(_, it)| FeatureLevel::of(it.life) < level);
-    older.map_or(Ok(()), |(node, _)| {
-        let why = features::lacking(*node, feature);
-        Err(Refusal::because(WireError::InvalidRequest, why))
-    })
 }
 
 fn ended<E>(_: E) -> MetadataError {
@@ -224,9 +212,6 @@ impl SecurityService {
     }
 
     async fn alter_settings(&mut self, change: Arc<SettingsChange>, arrived: Instant) -> Result<(), Refusal> {
-        if let Some((etcd, feature)) = self.direct.etcd().zip(change.required_feature()) {
-            check_upgraded(etcd, feature).await?;
-        }
         let (config, memory) = (BrokerSettings::of(&self.settings).groups, self.memory.clone());
         let result = self
             .change(arrived, move |state, edits| {

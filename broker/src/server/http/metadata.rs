@@ -48,21 +48,6 @@ impl Blocker {
         }
     }
 
-    /// The blocker's name among the metrics that a broker reports to `ringfence cluster`.
-    fn metric(self) -> String {
-        format!("failover_blocked_{}", self.label())
-    }
-
-    /// A line for each blocker whose metric a broker reports. Brokers before 0.5.0 have no list of problems.
-    pub(crate) fn describe(is_reported: impl Fn(&str) -> bool) -> String {
-        let blockers = Blocker::ALL
-            .into_iter()
-            .filter(|blocker| is_reported(&blocker.metric()));
-        let line =
-            |blocker: Blocker| format!("cannot fail over ({}): {}\n", blocker.label(), blocker.advice());
-        blockers.map(line).collect()
-    }
-
     fn advice(self) -> &'static str {
         match self {
             Blocker::EtcdUnavailable => "check that etcd runs and can be reached",
@@ -116,16 +101,6 @@ impl MetadataHealth {
             tracing::info!("the cluster can fail over again");
         }
         *known = blockers;
-    }
-
-    /// The metrics of the present blockers.
-    pub(crate) fn blocker_metrics(&self) -> Vec<String> {
-        self.state()
-            .blockers
-            .iter()
-            .flatten()
-            .map(|(blocker, _)| blocker.metric())
-            .collect()
     }
 
     pub(crate) fn set_etcd_size(&self, size: Option<DatabaseSize>) {

@@ -159,19 +159,13 @@ impl Health {
         stalled.map(|(shard, _)| ShardId(shard))
     }
 
-    /// The problems, for this broker's cluster report. Earlier releases read only the blockers.
+    /// The problems, for this broker's cluster report.
     pub(crate) fn figures(&self) -> Vec<MetricValue> {
-        let blockers = self
-            .metadata
-            .blocker_metrics()
-            .into_iter()
-            .map(|name| MetricValue { name, value: 1 });
         let held = self.problems.held();
         self.problems
             .list()
             .iter()
             .map(Problem::figure)
-            .chain(blockers)
             .chain(held.iter().map(Held::figure))
             .collect()
     }

@@ -77,9 +77,7 @@ impl LocalScenarios {
 
     pub(super) async fn handle(self: &Rc<Self>, request: LocalRequest) -> Result<ScenarioReport, Refusal> {
         match request {
-            LocalRequest::Arm(started)
-            | LocalRequest::ArmSelective(started)
-            | LocalRequest::ArmNarrowed(started) => self.arm(*started).await,
+            LocalRequest::Arm(started) => self.arm(*started).await,
             LocalRequest::List => Ok(self.report(&self.known.borrow())),
             LocalRequest::Clear { restart } => {
                 Ok(self.clear(|_| true, restart || self.setup.is_disposable).await)

@@ -135,7 +135,7 @@ impl ScenarioService {
             ScenarioRequest::Local(request) => return self.local.handle(request).await,
             ScenarioRequest::Start(scenario) => (
                 self.turn.lock().await,
-                LocalRequest::arm(self.resolve(*scenario).await?),
+                LocalRequest::Arm(self.resolve(*scenario).await?.into()),
             ),
             ScenarioRequest::List => (self.turn.lock().await, LocalRequest::List),
             ScenarioRequest::Clear { restart } => (self.turn.lock().await, LocalRequest::Clear { restart }),
@@ -179,9 +179,7 @@ impl ScenarioService {
     async fn ask_peers(&self, request: &LocalRequest) -> Result<(ScenarioReport, bool), Refusal> {
         let (mut report, mut restarting) = (ScenarioReport::default(), Vec::new());
         let target = match request {
-            LocalRequest::Arm(started)
-            | LocalRequest::ArmSelective(started)
-            | LocalRequest::ArmNarrowed(started) => started.scenario.broker,
+            LocalRequest::Arm(started) => started.scenario.broker,
             // Rules concern one broker, and must work while etcd or other brokers are down.
             LocalRequest::List | LocalRequest::Clear { restart: false }
                 if self.local.last_id() == 0 && !self.setup().is_disposable =>

@@ -402,7 +402,7 @@ impl Balancer {
             moves_running: self.running.len(),
             moves_waiting: self.waiting.len(),
             bytes_left: waiting + self.running.values().sum::<u64>(),
-            bytes_waiting: Some(waiting),
+            bytes_waiting: waiting,
             throttle: self.throttle(),
             blocked: self.check_progress(cluster).err(),
         }

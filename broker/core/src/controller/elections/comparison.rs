@@ -29,21 +29,7 @@ impl LogReport {
 
     fn rank(&self) -> (LeaderEpoch, Offset) {
         let (last, end) = self.end();
-        (last.max(self.accepted).unwrap_or_default(), end)
-    }
-
-    /// Whether this log starts at or after the end of `other`, and ends later. Without an accepted epoch, nothing else
-    /// shows that an empty log is the newer one.
-    fn is_past(&self, other: &LogReport) -> bool {
-        let (_, end) = other.end();
-        self.accepted.is_none() && self.positions.len() > 1 && self.start() >= end && self.end().1 > end
-    }
-
-    /// Whether this log continues `other`.
-    fn extends(&self, other: &LogReport) -> bool {
-        let (epoch, end) = other.end();
-        let has_last_record = || self.positions.iter().any(|own| own.0 == epoch && own.1 >= end);
-        self.end().1 > end && (epoch.is_none() || has_last_record() || self.start() >= end)
+        (last.unwrap_or_default().max(self.accepted), end)
     }
 
     /// The offset up to which the log start of `other` applies to this log. Records of epochs that `other` never
@@ -91,15 +77,14 @@ impl Reports {
     /// The nodes with the greatest (accepted epoch, log end) among those that `include` selects.
     fn greatest(&self, include: impl Fn(u32) -> bool) -> Vec<u32> {
         let logs = || self.0.iter().filter(|(node, _)| include(**node));
-        let current = || logs().filter(|(_, log)| !logs().any(|(_, other)| other.is_past(log)));
-        let greatest = current().map(|(_, log)| log.rank()).max();
-        let best = current().filter(|(_, log)| Some(log.rank()) == greatest);
+        let greatest = logs().map(|(_, log)| log.rank()).max();
+        let best = logs().filter(|(_, log)| Some(log.rank()) == greatest);
         best.map(|(node, _)| *node).collect()
     }
 
-    /// The log start that `node` must have to lead, if it lacks it. An earlier release cannot be told to adopt one.
+    /// The log start that `node` must have to lead, if it lacks it. A log that is disregarded lacks none.
     pub(super) fn missing_start(&self, node: u32) -> Option<Offset> {
-        let log = self.0.get(&node).filter(|log| log.accepted.is_some())?;
+        let log = self.0.get(&node).filter(|log| !log.positions.is_empty())?;
         let start = self.0.values().map(|other| log.start_by(other)).max()?;
         (start > log.start() && !Mutant::WinnerKeepsLogStart.is_on()).then_some(start)
     }
@@ -114,16 +99,10 @@ impl Reports {
         best
     }
 
-    /// The winners, if electing them can lose nothing. A candidate of an earlier release may have committed its tail in an epoch that it
-    /// did not record, so only a log that continues its own beats it.
+    /// The winners, if there is a report.
     pub(super) fn verdict(&self, record: &PartitionRecord) -> Option<Verdict> {
         let isr = self.winners(record);
-        let winner = *isr.first()?;
-        let best = self.greatest(|node| is_candidate(record, node));
-        let is_safe = best.first().map(|node| &self.0[node]).is_none_or(|candidate| {
-            candidate.accepted.is_some() || best.contains(&winner) || self.0[&winner].extends(candidate)
-        });
-        is_safe.then_some(Verdict {
+        (!isr.is_empty()).then_some(Verdict {
             leader_epoch: record.leader_epoch,
             isr,
         })
@@ -172,8 +151,8 @@ pub(super) fn due_at(
 mod tests {
     use super::*;
 
-    /// A log's start, its accepted epoch unless an earlier release reports it, and the (epoch, end) of its epochs.
-    type Log<'a> = (u64, Option<u32>, &'a [(u32, u64)]);
+    /// A log's start, its accepted epoch, and the (epoch, end) of its epochs.
+    type Log<'a> = (u64, u32, &'a [(u32, u64)]);
 
     fn reports(logs: [Log<'_>; 2]) -> Reports {
         let mut reports = Reports::default();
@@ -188,7 +167,7 @@ mod tests {
                 node,
                 LogReport {
                     positions,
-                    accepted: accepted.map(LeaderEpoch),
+                    accepted: LeaderEpoch(accepted),
                     ..LogReport::default()
                 },
             );
@@ -208,19 +187,17 @@ mod tests {
 
     #[test]
     fn a_replica_that_continues_the_candidates_log_wins() {
-        for accepted in [None, Some(5)] {
-            for (start, epochs) in [(0, &[(5, 20)][..]), (0, &[(5, 10), (6, 20)]), (15, &[(6, 20)])] {
-                let longer = (start, accepted, epochs);
-                assert_eq!(verdict(&[1], [(0, accepted, &[(5, 10)]), longer]), Some(vec![2]));
-                assert_eq!(verdict(&[1], [(0, accepted, &[]), longer]), Some(vec![2]));
-            }
+        for (start, epochs) in [(0, &[(5, 20)][..]), (0, &[(5, 10), (6, 20)]), (15, &[(6, 20)])] {
+            let longer = (start, 5, epochs);
+            assert_eq!(verdict(&[1], [(0, 5, &[(5, 10)]), longer]), Some(vec![2]));
+            assert_eq!(verdict(&[1], [(0, 5, &[]), longer]), Some(vec![2]));
         }
     }
 
     #[test]
     fn a_replica_with_the_same_log_or_less_confirms_the_candidate() {
-        for (accepted, end) in [(None, 9), (None, 10), (Some(5), 9), (Some(5), 10)] {
-            let logs = [(0, accepted, &[(5, 10)][..]), (0, accepted, &[(5, end)])];
+        for end in [9, 10] {
+            let logs = [(0, 5, &[(5, 10)][..]), (0, 5, &[(5, end)])];
             assert_eq!(verdict(&[1], logs), Some(vec![1]));
         }
     }
@@ -228,26 +205,25 @@ mod tests {
     /// Node 1 committed offsets 8 and 9 in the empty epoch 7, or else it is a snapshot from epoch 5.
     #[test]
     fn the_accepted_epoch_decides_between_forks() {
-        let fork = (0, Some(6), &[(5, 8), (6, 20)][..]);
-        assert_eq!(verdict(&[1], [(0, Some(7), &[(5, 10)]), fork]), Some(vec![1]));
-        assert_eq!(verdict(&[1], [(0, Some(5), &[(5, 10)]), fork]), Some(vec![2]));
-        assert_eq!(verdict(&[1], [(0, None, &[(5, 10)]), fork]), None);
+        let fork = (0, 6, &[(5, 8), (6, 20)][..]);
+        assert_eq!(verdict(&[1], [(0, 7, &[(5, 10)]), fork]), Some(vec![1]));
+        assert_eq!(verdict(&[1], [(0, 5, &[(5, 10)]), fork]), Some(vec![2]));
     }
 
     #[test]
     fn a_log_emptied_by_retention_beats_an_older_copy() {
         assert_eq!(
-            verdict(&[1, 2], [(0, None, &[(5, 10)]), (20, None, &[])]),
+            verdict(&[1, 2], [(0, 5, &[(5, 10)]), (20, 5, &[])]),
             Some(vec![2])
         );
     }
 
     #[test]
     fn the_winner_adopts_a_log_start_only_across_records_that_it_was_meant_for() {
-        let missing = |winner| reports([winner, (8, Some(5), &[(5, 10)])]).missing_start(1);
-        assert_eq!(missing((0, Some(5), &[(5, 14)])), Some(Offset(8)));
-        assert_eq!(missing((8, Some(5), &[(5, 14)])), None);
+        let missing = |winner| reports([winner, (8, 5, &[(5, 10)])]).missing_start(1);
+        assert_eq!(missing((0, 5, &[(5, 14)])), Some(Offset(8)));
+        assert_eq!(missing((8, 5, &[(5, 14)])), None);
         // After an unclean election, epoch 9 wrote other records from offset 3 on.
-        assert_eq!(missing((0, Some(9), &[(5, 3), (9, 30)])), Some(Offset(3)));
+        assert_eq!(missing((0, 9, &[(5, 3), (9, 30)])), Some(Offset(3)));
     }
 }

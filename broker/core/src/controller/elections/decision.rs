@@ -152,7 +152,7 @@ impl Elections {
         next: &PartitionRecord,
     ) -> Option<PartitionRecord> {
         let planned = record.leader.zip(next.leader).and_then(|(leader, successor)| {
-            if leader == successor || !self.handovers.takes_part(NodeId(leader)) {
+            if leader == successor {
                 return None;
             }
             let inputs = PartitionInputs {

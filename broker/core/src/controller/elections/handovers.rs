@@ -31,8 +31,6 @@ struct Pending {
 
 #[derive(Debug, Default)]
 pub(super) struct Handovers {
-    /// The brokers whose release prepares handovers.
-    participants: BTreeSet<NodeId>,
     pending: BTreeMap<PartitionId, Pending>,
     last_id: HandoverId,
     /// The list has changed in a way that brokers must hear of at once.
@@ -40,13 +38,7 @@ pub(super) struct Handovers {
 }
 
 impl Handovers {
-    /// `ready` is `None` from an earlier release.
-    pub(super) fn on_heartbeat(&mut self, now: u64, from: NodeId, ready: Option<BTreeSet<HandoverId>>) {
-        let Some(ready) = ready else {
-            self.participants.remove(&from);
-            return;
-        };
-        self.participants.insert(from);
+    pub(super) fn on_heartbeat(&mut self, now: u64, from: NodeId, ready: &BTreeSet<HandoverId>) {
         if ready.is_empty() {
             return;
         }
@@ -55,10 +47,6 @@ impl Handovers {
                 (it.handover.phase, it.due_at) = (Phase::Ready, now);
             }
         }
-    }
-
-    pub(super) fn takes_part(&self, node: NodeId) -> bool {
-        self.participants.contains(&node)
     }
 
     fn of(&self, at: PartitionId, record: &PartitionRecord) -> Option<&Pending> {
@@ -128,10 +116,8 @@ impl Handovers {
         let mut chunks = Vec::new();
         for (at, it) in &mut self.pending {
             let has_heard = |node: &u32| {
-                !self.participants.contains(&NodeId(*node))
-                    || it
-                        .revision
-                        .is_some_and(|revision| cx.sessions.has_acknowledged(*node, revision))
+                it.revision
+                    .is_some_and(|revision| cx.sessions.has_acknowledged(*node, revision))
             };
             if it.handover.phase == Phase::Announced
                 && (now >= it.holds_at

@@ -168,8 +168,7 @@ impl Elections {
             record_of(it.partition)
                 .is_some_and(|it| it.replicas.contains(&node.0) || it.dropping.contains(&node.0))
         };
-        let listed = self.handovers.takes_part(node).then(|| self.handovers.listed());
-        listed.into_iter().flatten().filter(has_replica).collect()
+        self.handovers.listed().filter(has_replica).collect()
     }
 
     /// Calls `publish` if brokers must hear of a change of the handovers. That returns its revision.
@@ -177,7 +176,7 @@ impl Elections {
         self.handovers.publish_news(publish);
     }
 
-    pub(super) fn on_ready_handovers(&mut self, now: u64, from: NodeId, ready: Option<BTreeSet<HandoverId>>) {
+    pub(super) fn on_ready_handovers(&mut self, now: u64, from: NodeId, ready: &BTreeSet<HandoverId>) {
         self.handovers.on_heartbeat(now, from, ready);
     }
 

@@ -15,7 +15,6 @@ use super::rules::{PartitionInputs, RequestedElection, start_epoch};
 use crate::canary::Mutant;
 use crate::controller::brokers::Brokers;
 use crate::controller::{ChunkId, MS, chunk_of};
-use crate::features::FeatureLevel;
 use crate::metadata::quorum::Quorum;
 use crate::metadata::records::{CHUNK, PartitionRecord};
 use crate::metadata::slowness::least_copies;
@@ -26,13 +25,8 @@ const OBJECTION_NS: u64 = 3_000 * MS;
 const DEFERRAL_NS: u64 = 3_000 * MS;
 
 /// Grants a leader's request to begin the quorum, if the record is still the one that it saw.
-pub(super) fn begin(record: &PartitionRecord, next: &mut PartitionRecord, brokers: &Brokers, min_isr: u32) {
-    if next == record
-        && !next.has_voters()
-        && !next.is_moving()
-        && next.isr.len() > least_copies(min_isr)
-        && brokers.first_below(FeatureLevel::QUORUM_COMMIT).is_none()
-    {
+pub(super) fn begin(record: &PartitionRecord, next: &mut PartitionRecord, min_isr: u32) {
+    if next == record && !next.has_voters() && !next.is_moving() && next.isr.len() > least_copies(min_isr) {
         next.set_quorum(Quorum::On);
     }
 }

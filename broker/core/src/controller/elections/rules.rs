@@ -249,7 +249,7 @@ pub(super) fn next_record(
     remove_stopping_followers(&mut next, brokers, min_isr);
     slow_brokers::evict(&mut next, at, brokers, min_isr);
     if matches!(of_leader, Some(IsrRequest::BeginQuorum(_))) && !inputs.keeps_leader {
-        quorum::begin(record, &mut next, brokers, min_isr);
+        quorum::begin(record, &mut next, min_isr);
     }
     for replica in inputs.displaced {
         replica.reinstate(&mut next, at, settings, brokers);
@@ -467,7 +467,7 @@ pub fn begin_reassignment(record: &mut PartitionRecord, target: &[u32]) {
     }
     let mut origin = std::mem::take(&mut record.before);
     if origin.is_empty() {
-        // An older broker's copy lacks it. It must be stored now, because added replicas may pass to `removing`.
+        // A broker's copy may lack it. It must be stored now, because added replicas may pass to `removing`.
         origin.clone_from(&before);
     }
     let target = if target.is_empty() { &origin[..] } else { target };

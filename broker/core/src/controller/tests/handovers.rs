@@ -1,7 +1,5 @@
 //! Elections that wait for a planned handover, and moves that need no election.
 
-use std::collections::BTreeSet;
-
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::TopicId;
 use ringfence_protocol::native::{
@@ -29,12 +27,10 @@ fn elect() -> Request<BufSlice> {
     })
 }
 
-/// Node 1 leads, and node 2 is preferred. Only `participants` run a release with handovers.
-fn cluster(participants: &[u32]) -> (Rig, TopicId) {
+/// Node 1 leads, and node 2 is preferred. The leader is not ready until the test says so.
+fn cluster() -> (Rig, TopicId) {
     let mut rig = Rig::new(4);
-    for node in participants {
-        rig.brokers.get_mut(node).unwrap().ready_handovers = Some(BTreeSet::new());
-    }
+    rig.brokers.get_mut(&1).unwrap().holds_handovers = true;
     let topic = rig.create_on("orders", &[&[1, 2, 3]]);
     reassign(&mut rig, &[2, 1, 3]);
     (rig, topic)
@@ -46,13 +42,13 @@ fn told(rig: &Rig) -> [usize; 4] {
 
 #[test]
 fn an_election_waits_until_the_leader_is_ready() {
-    let (mut rig, topic) = cluster(&[1, 2, 4]);
+    let (mut rig, topic) = cluster();
     let call = rig.call(elect());
     rig.run(3);
-    assert_eq!((rig.record(topic, 0).leader, told(&rig)), (Some(1), [1, 1, 0, 0]));
+    assert_eq!((rig.record(topic, 0).leader, told(&rig)), (Some(1), [1, 1, 1, 0]));
     let leader = rig.brokers.get_mut(&1).unwrap();
     assert_eq!(leader.handovers[0].phase, Phase::Holding);
-    leader.ready_handovers = Some([leader.handovers[0].id].into());
+    leader.holds_handovers = false;
     rig.run(2);
     assert_eq!(rig.record(topic, 0).leader, Some(2));
     assert_eq!(rig.brokers[&2].handovers[0].phase, Phase::Ready);
@@ -60,25 +56,23 @@ fn an_election_waits_until_the_leader_is_ready() {
 }
 
 #[test]
-fn a_silent_leader_is_replaced_anyway_and_an_earlier_release_at_once() {
-    for (participants, rounds) in [(&[1, 2, 3][..], 35), (&[2, 3], 1)] {
-        let (mut rig, topic) = cluster(participants);
-        rig.call(elect());
-        rig.run(rounds);
-        assert_eq!(rig.record(topic, 0).leader, Some(2));
-        assert!(
-            rig.brokers[&2]
-                .handovers
-                .iter()
-                .all(|it| it.phase != Phase::Ready)
-        );
-    }
+fn a_silent_leader_is_replaced_anyway() {
+    let (mut rig, topic) = cluster();
+    rig.call(elect());
+    rig.run(35);
+    assert_eq!(rig.record(topic, 0).leader, Some(2));
+    assert!(
+        rig.brokers[&2]
+            .handovers
+            .iter()
+            .all(|it| it.phase != Phase::Ready)
+    );
 }
 
 #[test]
 fn a_failure_does_not_wait_for_a_handover() {
     for (lost, leader) in [(1, 2), (2, 1)] {
-        let (mut rig, topic) = cluster(&[1, 2, 3]);
+        let (mut rig, topic) = cluster();
         rig.call(elect());
         rig.run(1);
         rig.kill(lost);
@@ -89,7 +83,7 @@ fn a_failure_does_not_wait_for_a_handover() {
 
 #[test]
 fn a_move_that_keeps_its_leader_begins_an_epoch_only_to_readmit_a_replica() {
-    let (mut rig, topic) = cluster(&[]);
+    let (mut rig, topic) = cluster();
     let epoch = rig.record(topic, 0).leader_epoch;
     reassign(&mut rig, &[1, 2, 4]);
     rig.catch_up(topic);

@@ -20,24 +20,6 @@ use crate::security::registry::{Edit, Mirror, Registry, VERSION, Writer};
 use crate::security::state::{ListenersRecord, PREFIX, write_user};
 use crate::settings::live::Scope;
 
-fn mirrored(count: u32) -> Rig {
-    let mut rig = cluster(count);
-    for node in 1..=count {
-        let (local, listeners) = (
-            Memory::default(),
-            ListenersRecord {
-                node,
-                ..Default::default()
-            },
-        );
-        rig.mirrors
-            .insert(node, (Mirror::load(&local, &listeners).unwrap(), local));
-        rig.start(node, node as u8);
-    }
-    rig.run(5);
-    rig
-}
-
 fn retention(node: Option<u32>, ms: &str) -> Vec<Edit> {
     vec![write_settings(node, [("log.retention.ms".into(), ms.into())].into()).into()]
 }
@@ -107,7 +89,7 @@ fn error(rig: &mut Rig, call: u64) -> Option<WireError> {
 fn a_change_costs_the_same_beside_few_entries_and_many() {
     let entries = std::env::var("REGISTRY_ENTRIES").map_or(10_000, |count| count.parse().unwrap());
     let [small, large] = [100, entries].map(|count| {
-        let mut rig = mirrored(1);
+        let mut rig = cluster(1);
         bypass(&mut rig, &Vec::from_iter((10..10 + count).map(numbered)));
         let listing = Listing::of(PREFIX, &rig.store.snapshot()).unwrap();
         rig.mirrors.get_mut(&1).unwrap().0 =
@@ -131,7 +113,7 @@ fn a_change_costs_the_same_beside_few_entries_and_many() {
 
 #[test]
 fn pages_hold_back_the_topics_and_a_failover_sends_none_again() {
-    let mut rig = mirrored(2);
+    let mut rig = cluster(2);
     rig.kill(2);
     rig.edit((0..2_100).map(numbered).collect());
     let id = rig.create("t", 1, &[]);
@@ -152,7 +134,7 @@ fn pages_hold_back_the_topics_and_a_failover_sends_none_again() {
 
 #[test]
 fn the_response_waits_for_every_live_broker_but_not_for_ever() {
-    let mut rig = mirrored(3);
+    let mut rig = cluster(3);
     rig.brokers.get_mut(&3).unwrap().deaf = true;
     let call = rig.propose(None, retention(None, "5"));
     assert_eq!(error(&mut rig, call), Some(WireError::RequestTimedOut));
@@ -166,7 +148,7 @@ fn the_response_waits_for_every_live_broker_but_not_for_ever() {
 
 #[test]
 fn a_topics_durability_is_not_acknowledged_while_a_live_broker_lacks_it() {
-    let mut rig = mirrored(3);
+    let mut rig = cluster(3);
     rig.create("t", 1, &[("durability", "memory")]);
     rig.brokers.get_mut(&3).unwrap().deaf = true;
     for (key, value) in [("durability", "sync"), ("min.insync.replicas", "3")] {
@@ -177,7 +159,7 @@ fn a_topics_durability_is_not_acknowledged_while_a_live_broker_lacks_it() {
 
 #[test]
 fn the_response_waits_for_the_topics_that_inherit_a_minimum_isr() {
-    let mut rig = mirrored(3);
+    let mut rig = cluster(3);
     rig.create("t", 1, &[]);
     rig.commits_left = 1;
     let edits = vec![write_settings(None, [("min.insync.replicas".into(), "3".into())].into()).into()];
@@ -194,7 +176,7 @@ fn the_response_waits_for_the_topics_that_inherit_a_minimum_isr() {
 
 #[test]
 fn only_changes_of_the_same_record_conflict() {
-    let mut rig = mirrored(1);
+    let mut rig = cluster(1);
     let base = rig.mirrors[&1].0.position();
     let calls = [None, None, Some(1)].map(|node| rig.propose(base, retention(node, "5")));
     assert_eq!(
@@ -205,7 +187,7 @@ fn only_changes_of_the_same_record_conflict() {
 
 #[test]
 fn neither_a_full_store_nor_another_writer_ends_the_term() {
-    let mut rig = mirrored(1);
+    let mut rig = cluster(1);
     rig.full = true;
     let call = rig.propose(None, retention(None, "5"));
     assert_eq!(error(&mut rig, call), Some(WireError::StorageError));
@@ -226,7 +208,7 @@ fn neither_a_full_store_nor_another_writer_ends_the_term() {
 #[test]
 fn a_removed_broker_takes_its_settings_along_even_if_the_controller_fails() {
     for commits in [1, usize::MAX] {
-        let mut rig = mirrored(3);
+        let mut rig = cluster(3);
         rig.edit([retention(Some(2), "5"), retention(Some(3), "5")].concat());
         rig.kill(3);
         rig.commits_left = commits;
@@ -245,7 +227,7 @@ fn a_removed_broker_takes_its_settings_along_even_if_the_controller_fails() {
 
 #[test]
 fn an_edit_that_no_controller_could_load_is_refused() {
-    let mut rig = mirrored(1);
+    let mut rig = cluster(1);
     for key in ["serial", "history/acls/x", "settings/cluster"] {
         let call = rig.propose(None, vec![(key.to_owned(), Some(b"{}".to_vec())).into()]);
         assert_eq!(error(&mut rig, call), Some(WireError::InvalidRequest));
@@ -254,7 +236,7 @@ fn an_edit_that_no_controller_could_load_is_refused() {
 
 #[test]
 fn a_recovery_waits_for_the_settings_of_a_broker_without_replicas() {
-    let mut rig = mirrored(2);
+    let mut rig = cluster(2);
     rig.create_on("t", &[&[1]]);
     rig.run(3);
     rig.kill(1);
@@ -289,7 +271,7 @@ fn a_recovery_waits_for_the_settings_of_a_broker_without_replicas() {
 
 #[test]
 fn a_topics_retention_is_acknowledged_when_no_live_broker_has_the_old_one() {
-    let mut rig = mirrored(3);
+    let mut rig = cluster(3);
     let id = rig.create("t", 1, &[]);
     rig.run(3);
     rig.brokers.get_mut(&3).unwrap().deaf = true;
@@ -309,7 +291,7 @@ fn a_topics_retention_is_acknowledged_when_no_live_broker_has_the_old_one() {
 
 #[test]
 fn users_and_acls_that_only_a_late_copy_has_can_be_revoked() {
-    let mut rig = mirrored(2);
+    let mut rig = cluster(2);
     rig.create_on("t", &[&[1]]);
     rig.run(3);
     rig.kill(1);

@@ -1,5 +1,6 @@
 //! A test cluster for the controller: an in-memory store, and brokers that only send heartbeats.
 
+use crate::security::state::ListenersRecord;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::{Offset, ShardId};
@@ -8,11 +9,11 @@ use ringfence_protocol::native::{CreateTopic, DiskId, FailedReplica, NodeId, Par
 use super::*;
 use crate::metadata::MetadataStore;
 use crate::metadata::copy::MetadataCopy;
-use crate::metadata::handovers::{HandoverId, PlannedHandover};
+use crate::metadata::handovers::{Phase, PlannedHandover};
 use crate::metadata::memory::Memory;
 use crate::metadata::records::{CONTROLLER_EPOCH, ControllerEpochRecord, fetch};
 use crate::security::registry::{Edit, Mirror};
-use crate::wire::{Heartbeat, IsrChange, IsrRequest, LogReport, Profile, ShardHealth, Update};
+use crate::wire::{Heartbeat, IsrChange, IsrRequest, LogReport, Profile, Reach, ShardHealth, Update};
 
 /// A simulated broker: what it has received and what it will report.
 #[derive(Debug, Clone, Default)]
@@ -40,15 +41,14 @@ pub(super) struct FakeBroker {
     known: u64,
     pub(super) topics: BTreeMap<TopicId, Topic>,
     pub(super) wanted: Vec<IsrChange>,
-    /// `None` plays a release without planned handovers.
-    pub(super) ready_handovers: Option<std::collections::BTreeSet<HandoverId>>,
+    /// It never becomes ready for a planned handover.
+    pub(super) holds_handovers: bool,
     pub(super) handovers: Vec<PlannedHandover>,
     pub(super) dropped: Vec<PartitionsDropped>,
     logs: Vec<LogReport>,
     /// The end offset that it reports for all its logs in a comparison.
     pub(super) end: u64,
-    /// Their start, if it reports that and an accepted epoch.
-    pub(super) start: Option<u64>,
+    pub(super) start: u64,
 }
 
 /// The state of a broker that keeps a copy of the metadata.
@@ -68,7 +68,7 @@ pub(super) struct Rig {
     /// What brokers report of their defaults.
     pub(super) profiles: BTreeMap<u32, Profile>,
     pub(super) responses: BTreeMap<u64, Response<BufSlice>>,
-    /// The brokers that get the registry, each with its own store.
+    /// Each broker's copy of the registry, with its own store.
     pub(super) mirrors: BTreeMap<u32, (Mirror, Memory)>,
     pub(super) resigned: Option<String>,
     /// The store is full.
@@ -136,9 +136,16 @@ impl Rig {
         if fake.disk != disk {
             lives.clear();
         }
-        lives.push(match self.mirrors.contains_key(&node) {
-            true => crate::features::incarnation_id(fake.generation + 1),
-            false => fake.generation + 1,
+        lives.push(crate::features::incarnation_id(fake.generation + 1));
+        self.mirrors.entry(node).or_insert_with(|| {
+            let (local, listeners) = (
+                Memory::default(),
+                ListenersRecord {
+                    node,
+                    ..Default::default()
+                },
+            );
+            (Mirror::load(&local, &listeners).unwrap(), local)
         });
         *fake = FakeBroker {
             lives,
@@ -318,15 +325,14 @@ impl Rig {
             fake.dropped.push(PartitionsDropped { topic, partitions });
         }
         for request in update.log_requests {
-            fake.start = request.start.map(|start| start.0).or(fake.start);
-            let start = fake.start.map(|start| (None, Offset(start)));
+            fake.start = request.start.map_or(fake.start, |start| start.0);
             fake.logs.push(LogReport {
                 partition: request.partition,
-                positions: start
-                    .into_iter()
-                    .chain([(Some(LeaderEpoch(1)), Offset(fake.end))])
-                    .collect(),
-                accepted: start.map(|_| LeaderEpoch(1)),
+                positions: vec![
+                    (None, Offset(fake.start)),
+                    (Some(LeaderEpoch(1)), Offset(fake.end)),
+                ],
+                accepted: LeaderEpoch(1),
                 fenced_in: None,
             });
         }
@@ -354,10 +360,18 @@ impl Rig {
     pub(super) fn send_heartbeat(&mut self, node: u32) {
         let fake = self.brokers.get_mut(&node).unwrap();
         let mut request = Heartbeat {
-            reach: None,
+            reach: Reach {
+                is_reached: true,
+                ..Reach::default()
+            },
             clock: None,
             keeps_spares: false,
-            ready_handovers: fake.ready_handovers.as_mut().map(std::mem::take),
+            ready_handovers: fake
+                .handovers
+                .iter()
+                .filter(|it| it.phase == Phase::Holding && !fake.holds_handovers)
+                .map(|it| it.id)
+                .collect(),
             broker: BrokerInfo {
                 node: NodeId(node),
                 generation: fake.generation,
@@ -389,12 +403,12 @@ impl Rig {
             drives: Default::default(),
             latencies: Default::default(),
             counts: Default::default(),
-            stamp: None,
+            stamp: Default::default(),
             copy: None,
-            registry: self.mirrors.get(&node).map(|(mirror, _)| mirror.report()),
+            registry: self.mirrors[&node].0.report(),
         };
         if let Some(keeper) = self.keepers.get_mut(&node) {
-            request.stamp = Some(keeper.copy.head.stamp);
+            request.stamp = keeper.copy.head.stamp;
             request.copy = std::mem::take(&mut keeper.is_wanted).then(|| Box::new(keeper.copy.clone()));
         }
         self.asked.insert(self.calls + 1, node);

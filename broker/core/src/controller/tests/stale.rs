@@ -197,13 +197,13 @@ fn the_winner_adopts_the_highest_log_start_before_it_is_elected() {
     let (mut rig, id) = killed_in_turn(1);
     for (node, start, end) in [(1, 8, 10), (2, 0, 14), (3, 0, 5)] {
         recover(&mut rig, node, end);
-        rig.brokers.get_mut(&node).unwrap().start = Some(start);
+        rig.brokers.get_mut(&node).unwrap().start = start;
     }
     while leader_after(&mut rig, id, 1).is_none() {
         assert!(rig.now.mono < 10_000 * MS, "no election");
     }
     assert_eq!(leader_after(&mut rig, id, 0), Some((2, false)));
-    assert_eq!(rig.brokers[&2].start, Some(8));
+    assert_eq!(rig.brokers[&2].start, 8);
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! FindCoordinator. The first one of each kind creates its internal topic.
 
 use ringfence_protocol::acl::{AclOperation, ResourceType};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::metadata::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse, MetadataBroker,
@@ -67,16 +66,7 @@ impl Handler<'_> {
                 .any(|key| self.access.allows(right, kind.resource, key))
         {
             let respond = finish(move |handler, created| {
-                let created = outcome(created.first());
-                // A controller of an earlier release only says that the name is reserved.
-                let cause =
-                    created
-                        .message
-                        .map(|cause| match created.error == WireError::InvalidTopic.code() {
-                            true => format!("upgrade all brokers first: {cause}"),
-                            false => cause,
-                        });
-                Box::new(handler.coordinators(right, request, cause))
+                Box::new(handler.coordinators(right, request, outcome(created.first()).message))
             });
             return Plan::Admin(
                 vec![Operation::CreateInternalTopic(

@@ -61,10 +61,9 @@ impl Leader {
         was_awaited && self.advance()
     }
 
-    /// A follower that has to ask for each record always has one, so it does not count there.
     fn has_unsent_backlog(&self, node: u32) -> bool {
         let progress = self.followers.get(&node);
-        progress.is_some_and(|it| it.takes_catch_up_pushes && it.matched < self.high_watermark)
+        progress.is_some_and(|it| it.matched < self.high_watermark)
     }
 
     #[inline]

@@ -37,8 +37,6 @@ pub(super) struct Progress {
     /// When the controller refused to add this incarnation to the ISR.
     pub(super) refused_at: Option<u64>,
     pub(super) acceptance: Acceptance,
-    /// Its backlog is pushed, so it can get each record at once without being in the ISR.
-    pub(super) takes_catch_up_pushes: bool,
 }
 
 impl Progress {
@@ -186,7 +184,6 @@ impl Leader {
                 sent_high_watermark: Offset(0),
                 refused_at: None,
                 acceptance,
-                takes_catch_up_pushes: false,
             });
         if follower_id.generation < progress.follower_id.generation {
             return false;
@@ -276,22 +273,13 @@ impl Leader {
         let is_before_acceptance = next <= self.epoch_start && next < self.replicated_end();
         let progress = self.followers.get(&follower_id.node);
         progress.is_some_and(|it| {
-            it.follower_id == follower_id
-                && it.takes_catch_up_pushes
-                && (it.acceptance != Acceptance::Missing || is_before_acceptance)
+            it.follower_id == follower_id && (it.acceptance != Acceptance::Missing || is_before_acceptance)
         }) && self.needs_no_confirmation(follower_id.node)
     }
 
     #[inline]
     fn needs_no_confirmation(&self, node: u32) -> bool {
         !self.has_voters() || (self.has_confirmed(node) && !self.awaits_confirmation())
-    }
-
-    /// Records whether a follower's session has a window for catching up.
-    pub(crate) fn set_catch_up_pushes(&mut self, follower_id: FollowerIdentity, are_taken: bool) {
-        if let Some(progress) = self.session(follower_id) {
-            progress.takes_catch_up_pushes = are_taken;
-        }
     }
 
     /// Counts session activity as progress for followers at the log end, because they send nothing about an idle

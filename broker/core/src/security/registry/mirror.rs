@@ -26,7 +26,7 @@ pub enum Source {
     /// From the store, until a controller responds.
     #[default]
     Unknown,
-    /// From the store: this is a single node, or its controller runs an earlier release.
+    /// From the store: this is a single node.
     Store,
     Controller,
 }
@@ -147,9 +147,8 @@ impl Mirror {
             Some(Ok(page)) => self.stage(page),
             Some(Err(error)) => {
                 tracing::error!(%error, "cannot read the controller's settings, users and ACLs");
-                self.start_over(Source::Controller);
+                self.start_over();
             }
-            None if metadata.begins_full_update => self.start_over(Source::Store),
             None => {}
         }
         metadata.is_last &= !self.lacks_pages;
@@ -163,8 +162,8 @@ impl Mirror {
         }
     }
 
-    fn start_over(&mut self, source: Source) {
-        (self.source, self.lacks_pages) = (source, source == Source::Controller);
+    fn start_over(&mut self) {
+        (self.source, self.lacks_pages) = (Source::Controller, true);
         (self.staged, self.received, self.merged) = (None, None, None);
     }
 
@@ -183,7 +182,7 @@ impl Mirror {
                 self.staged = None;
                 self.outdated.clear();
             }
-            Start::After(_) | Start::Digest(_) => return self.start_over(Source::Controller),
+            Start::After(_) | Start::Digest(_) => return self.start_over(),
         }
         let staged = &mut self.staged.get_or_insert_default().batch;
         staged.entries.extend(page.batch.entries);

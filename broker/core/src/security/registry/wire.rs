@@ -46,7 +46,7 @@ impl JsonRequest for Proposal {
 }
 
 /// What a broker says of its mirror in each heartbeat.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) digest: u64,
     /// The end of the last page.

@@ -131,7 +131,7 @@ impl Source<'_> {
         let serves = |node| {
             leader
                 .follower_id(node)
-                .is_some_and(|it| authority.followers.serves_consumers(it))
+                .is_some_and(|it| authority.followers.is_connected(it))
         };
         let has_offset = |node| {
             leader.log_starts.of(node) <= offset && (!leader.has_voters() || leader.has_synced(node, offset))

@@ -247,7 +247,7 @@ impl ForkCheck {
         }
     }
 
-    /// Only the leader knows its candidates in time. A leader before 0.3.0 does not say, but its offsets may show it.
+    /// Only the leader knows its candidates in time.
     pub(super) fn on_probed<B>(&mut self, probe: &FetchedPartition<B>) {
         self.is_candidate = FetchOutcome::of(probe) == FetchOutcome::Plain
             && probe.high_watermark <= Some(self.own.view.log_end);
@@ -408,8 +408,7 @@ impl ForkCheck {
         self.unchecked.start = self.unchecked.end;
     }
 
-    /// Deleted records need no comparison. Otherwise the log supplies nothing more: a leader before 0.3.0 serves only
-    /// committed records.
+    /// Deleted records need no comparison. Otherwise the log supplies nothing more.
     fn continue_at_log_start(&mut self, start: Option<Offset>) {
         let start = start.filter(|start| *start > self.unchecked.start);
         self.unchecked.start = start.unwrap_or(self.unchecked.end);

@@ -6,7 +6,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::{ConnId, NetOp, Socket};
 use ringfence_engine::types::Now;
 use ringfence_protocol::Protocol;
-use ringfence_protocol::native::catch_up::{self, CatchUpCredit};
+use ringfence_protocol::native::catch_up::CatchUpCredit;
 use ringfence_protocol::native::push::Registration;
 use ringfence_protocol::native::{
     self, Ack, Api, FetchAck, FetchRequest, Frame, HelloRequest, NodeId, Request, Response,
@@ -23,7 +23,7 @@ use crate::metadata_cache::NodeInfo;
 use crate::shard::partitions::Slot;
 use crate::shard::peer_reads::{PeerRead, PeerReads};
 use crate::tuning::{Threshold, Tuning};
-use crate::wire::replication::{BATCHED_READS, Capability, FollowerAck, MAX_BATCHED_READS};
+use crate::wire::replication::{Capability, FollowerAck, MAX_BATCHED_READS};
 
 /// Maximum fetches in flight per link.
 pub(super) const MAX_IN_FLIGHT: usize = 3;
@@ -100,8 +100,6 @@ pub(super) struct Link {
     pub(super) attached: usize,
     pub(super) registered: usize,
     pub(super) has_queued_reads: bool,
-    /// Brokers before 0.4.0 take one per request.
-    max_reads: usize,
     wants_ping: bool,
     /// A planned handover is about to need it.
     is_expected: bool,
@@ -136,7 +134,6 @@ impl Link {
             attached: 0,
             registered: 0,
             has_queued_reads: false,
-            max_reads: 1,
             wants_ping: false,
             is_expected: false,
             extra_fetches: 0,
@@ -273,12 +270,13 @@ impl Link {
         });
         let mut bufs = vec![self.call(&hello, now.after_ms(REQUEST_TIMEOUT_MS), Call::Hello)];
         if self.id.lane != LinkId::PING_LANE {
-            bufs.push(self.ack_frame(me, Capability::ReportsLogStarts.encode()));
-            bufs.extend(
-                (!Mutant::FollowersSkipEmptyEpochs.is_on())
-                    .then(|| self.ack_frame(me, Capability::AcceptsEpochs.encode())),
-            );
-            bufs.push(self.ack_frame(me, Capability::KeepsSpans.encode()));
+            for capability in [
+                Capability::ReportsLogStarts,
+                Capability::AcceptsEpochs,
+                Capability::KeepsSpans,
+            ] {
+                bufs.push(self.ack_frame(me, capability.encode()));
+            }
         }
         if self.id.replicates() && !Mutant::FetchNeverStaysOpen.is_on() {
             bufs.push(self.ack_frame(me, vec![FollowerAck::Window(windows.awaited).encode_for_link()]));
@@ -403,7 +401,7 @@ impl Link {
             0 => return None,
             _ if self.in_flight.len() >= MAX_IN_FLIGHT => return None,
             1..=MAX_IN_FLIGHT => 1,
-            _ => self.max_reads,
+            _ => MAX_BATCHED_READS.min(self.max_partitions),
         };
         let reads = queue.take(self.id, most);
         let largest = reads.iter().map(|it| it.max_bytes).max()?;
@@ -448,15 +446,11 @@ impl Link {
                     return None;
                 };
                 self.state = LinkState::Open(conn);
-                if self.id.replicates() && hello.apis.contains(&catch_up::API) {
+                if self.id.replicates() {
                     self.feedback.return_catch_up_credit(0);
                 }
                 self.max_partitions =
                     ((hello.max_frame as usize).saturating_sub(REQUEST_BYTES) / PART_BYTES).max(1);
-                self.max_reads = match hello.apis.contains(&BATCHED_READS) {
-                    true => MAX_BATCHED_READS.min(self.max_partitions),
-                    false => 1,
-                };
                 Vec::new()
             }
             // The request stays in the queue, and is retried when the connection closes.

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, VecDeque};
 use ringfence_engine::types::{Now, PartitionId};
 
 use super::PendingRequest;
-use super::catch_up::CatchUpPace;
 use super::window::Window;
 use crate::replica::leader::FollowerIdentity;
 use crate::shard::fetch::FetchPart;
@@ -53,9 +52,9 @@ pub(super) struct Session {
     /// Slots in the order in which they became ready for a response, or for a push.
     pub(super) ready: VecDeque<Slot>,
     pub(super) ready_to_push: VecDeque<Slot>,
-    /// Followers before 0.5.0 announce none.
+    /// A connection that only reads for repairs announces none.
     pub(super) window: Option<Window>,
-    /// Followers before 0.6.0 announce none, and fetch each piece of a backlog.
+    /// The first credit for catching up opens it.
     pub(super) catch_up_window: Option<Window>,
     /// Fetches whose divergence check waits for old epochs, with the token of the store call.
     pub(super) comparing: BTreeMap<PartitionId, u64>,
@@ -64,12 +63,6 @@ pub(super) struct Session {
     /// Slots to check again, in order, when the response or the window has room.
     pub(super) no_room: Vec<Slot>,
     pub(super) buffered: BufferedBytes,
-    pub(super) catch_up: CatchUpPace,
-    /// The follower reports its log starts; see [`crate::replica::log_start`].
-    pub(super) reports_starts: bool,
-    pub(super) keeps_spans: bool,
-    /// See [`crate::replica::acceptance`].
-    pub(super) accepts_epochs: bool,
     /// The connection is closed.
     pub(super) closed: bool,
 }
@@ -88,10 +81,6 @@ impl Session {
             refused: Vec::new(),
             no_room: Vec::new(),
             buffered: BufferedBytes::default(),
-            catch_up: CatchUpPace::default(),
-            reports_starts: false,
-            keeps_spans: false,
-            accepts_epochs: false,
             closed: false,
         }
     }

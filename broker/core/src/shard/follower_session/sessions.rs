@@ -20,7 +20,7 @@ use super::shipment::{len_of, may_stream, must_send_starts, ship, ship_open, spa
 use super::unclean_copies::{UncleanCopies, purgeable};
 use super::window::Window;
 use super::{Context, PendingRequest};
-use crate::canary::{self, Canary};
+use crate::canary::{self, Canary, Mutant};
 use crate::metadata_cache::MetadataCache;
 use crate::replica::acceptance::Acceptance;
 use crate::replica::leader::{FollowerIdentity, Leader};
@@ -32,7 +32,7 @@ use crate::shard::fetch::{FetchPart, expected_bytes};
 use crate::shard::partition::Partition;
 use crate::shard::partitions::{Slot, not_hosted};
 use crate::tuning::Threshold;
-use crate::wire::replication::{Capability, FetchOutcome, FetchPosition};
+use crate::wire::replication::{FetchOutcome, FetchPosition};
 
 /// How long a new high watermark waits for records to travel with. That saves a busy partition every second message.
 const WATERMARK_LINGER_MS: u64 = 1;
@@ -148,10 +148,8 @@ impl FollowerSessions {
         self.sessions.get(position(&self.sessions, follower_id.session)?)
     }
 
-    /// Whether the follower is connected and serves consumers. That came in the same release as accepted epochs.
-    pub(in crate::shard) fn serves_consumers(&self, follower_id: FollowerIdentity) -> bool {
-        self.of(follower_id)
-            .is_some_and(|it| it.accepts_epochs && !it.closed)
+    pub(in crate::shard) fn is_connected(&self, follower_id: FollowerIdentity) -> bool {
+        self.of(follower_id).is_some_and(|it| !it.closed)
     }
 
     /// The time of the follower's last request, if its session still exists.
@@ -175,13 +173,6 @@ impl FollowerSessions {
             self.sessions.insert(at, Session::new(follower_id));
             at
         })
-    }
-
-    pub(super) fn on_announcement(&mut self, follower_id: FollowerIdentity, capability: Capability) {
-        let at = self.open(follower_id);
-        self.sessions[at].reports_starts = true;
-        self.sessions[at].accepts_epochs |= capability == Capability::AcceptsEpochs;
-        self.sessions[at].keeps_spans |= capability == Capability::KeepsSpans;
     }
 
     pub(super) fn on_window(&mut self, follower_id: FollowerIdentity, window: Window) {
@@ -216,6 +207,7 @@ impl FollowerSessions {
             }
             None => {
                 session.catch_up_window = Some(window());
+                self.parked.make_room(session, &mut self.queues);
                 self.resize_windows();
             }
         }
@@ -251,11 +243,6 @@ impl FollowerSessions {
         self.wake(key.1);
     }
 
-    /// Whether the session is that of a follower of 0.4.0.
-    pub(in crate::shard) fn ignores_spans(&self, id: u64) -> bool {
-        position(&self.sessions, id).is_some_and(|at| !self.sessions[at].keeps_spans)
-    }
-
     pub(super) fn on_request(&mut self, now: Now, follower_id: FollowerIdentity, pending: PendingRequest) {
         let at = self.open(follower_id);
         let session = &mut self.sessions[at];
@@ -286,7 +273,6 @@ impl FollowerSessions {
             session.comparing.remove(&requested.partition);
         }
         self.parked.cancel(session, slot);
-        session.catch_up.on_fetch(cx.now.mono, slot);
         let leading = state.leading(requested.epoch).map(|_| &*state);
         let part = match FetchPart::validate(cx.store, leading, requested) {
             Ok(part) => part,
@@ -404,7 +390,7 @@ impl FollowerSessions {
         let room = match is_pushed {
             true if is_catch_up => session.room_to_catch_up(cx.store.background_bytes()),
             true => session.room_to_push(|| cx.store.bytes_between(fetch.part.partition, next, limit)),
-            false => session.room(outside_isr.then(|| catch_up_piece(cx, session))),
+            false => session.room(outside_isr.then(|| cx.store.background_bytes().unwrap_or(usize::MAX))),
         };
         let Some(mut room) = room else {
             cx.metadata.tuning().count_if(Threshold::WindowBytes, is_pushed);
@@ -512,15 +498,8 @@ impl FollowerSessions {
         {
             let key = (session.id(), slot);
             if let Some(fetch) = self.parked.get_mut(key) {
-                let buffered = fetch.set_buffered(BufferedBytes::default(), session);
-                bytes += buffered.all;
-                let part = ship(cx, session, slot, &mut fetch.part);
-                if buffered.catch_up > 0 {
-                    let has_more = part.log_end > Some(fetch.part.next);
-                    let produced = has_more.then(|| cx.stats.produced_bytes.get());
-                    session.catch_up.on_sent(cx.now.mono, slot, produced);
-                }
-                parts.push(part);
+                bytes += fetch.set_buffered(BufferedBytes::default(), session).all;
+                parts.push(ship(cx, session, slot, &mut fetch.part));
                 self.parked.remove(key);
             }
         }
@@ -634,21 +613,19 @@ fn record_fetch(
     leader
         .log_starts
         .fetched(session.follower_id, requested.offset, is_valid);
-    let acceptance = match session.accepts_epochs {
-        true => leader.acceptance(requested),
-        false => Acceptance::Durable,
+    let acceptance = match Mutant::FollowersSkipEmptyEpochs.is_on() {
+        true => Acceptance::Durable,
+        false => leader.acceptance(requested),
     };
     let synced = requested.durable_end.unwrap_or(Offset(0));
-    let has_advanced = (is_valid || canary::has(Canary::UnmatchedAck))
+    (is_valid || canary::has(Canary::UnmatchedAck))
         && leader.fetched_with(
             now.mono,
             session.follower_id,
             requested.offset,
             synced,
             acceptance,
-        );
-    leader.set_catch_up_pushes(session.follower_id, session.catch_up_window.is_some());
-    has_advanced
+        )
 }
 
 /// Whether writes have followed a handover. A response without them would cost their commit a round trip.
@@ -679,13 +656,6 @@ fn state_at_end(
         FetchState::Lingering(_) => state,
         _ => FetchState::Lingering(cx.now.after_ms(WATERMARK_LINGER_MS)),
     }
-}
-
-/// Without producers, a replica outside the ISR takes all the room that a response has for it.
-#[cold]
-fn catch_up_piece(cx: &Context<'_>, session: &Session) -> usize {
-    let piece = |least| session.catch_up.piece(least, cx.stats.produced_bytes.get());
-    cx.store.background_bytes().map_or(usize::MAX, piece)
 }
 
 /// Whether a repair may remove tombstones of the records below `limit` without another change of `purged`.

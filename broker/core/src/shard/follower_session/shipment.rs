@@ -43,10 +43,9 @@ pub(super) fn must_send_starts(
 }
 
 fn owes_span(store: &Store, leader: &Leader, session: &Session, id: PartitionId) -> bool {
-    session.keeps_spans
-        && store
-            .remote_span(id)
-            .is_some_and(|it| leader.log_starts.lacks_span(session.follower_id.node, it))
+    store
+        .remote_span(id)
+        .is_some_and(|it| leader.log_starts.lacks_span(session.follower_id.node, it))
 }
 
 /// The span that must precede a part, if the follower lacks it.
@@ -56,7 +55,7 @@ pub(super) fn span_before(
     session: &Session,
     part: &FetchedPartition<BufSlice>,
 ) -> Option<FetchedPartition<BufSlice>> {
-    if !session.keeps_spans || !matches!(part.error, None | Some(WireError::OffsetOutOfRange)) {
+    if !matches!(part.error, None | Some(WireError::OffsetOutOfRange)) {
         return None;
     }
     let leader = cx.partitions.get_mut(&part.partition)?.leader_mut()?;
@@ -88,7 +87,7 @@ pub(super) fn ship(
     };
     part.error = state.leading(part.epoch).err().or(part.error);
     match state.leader_mut() {
-        Some(leader) if part.error.is_none() => record_shipment(cx.store, leader, session, part),
+        Some(leader) if part.error.is_none() => record_shipment(leader, session, part),
         _ => {
             part.records.clear();
             // The follower fetches again, and gets the producers with that refusal.
@@ -108,19 +107,13 @@ pub(super) fn ship(
 }
 
 /// Records how a response changes the end and the start of the follower's log.
-fn record_shipment(store: &Store, leader: &mut Leader, session: &Session, part: &FetchPart) {
+fn record_shipment(leader: &mut Leader, session: &Session, part: &FetchPart) {
     leader.shipped(session.follower_id, part.next);
     let first = part.records.first().and_then(|piece| batch::peek(piece));
     let base = first
         .filter(is_copied_whole)
         .map_or(part.next, |header| header.base_offset);
     leader.log_starts.shipped(session.follower_id, base);
-    if !session.reports_starts
-        && let Some(view) = store.view(part.partition)
-        && view.log_start <= base
-    {
-        leader.log_starts.implied(session.follower_id, view.log_start);
-    }
 }
 
 /// Builds the next part of an open fetch, and schedules the one after it if there are more records.

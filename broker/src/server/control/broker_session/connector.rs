@@ -1,5 +1,6 @@
 //! The task that keeps a connection to whichever node is the controller, and relays the responses to heartbeats.
 
+use ringfence_core::features;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -23,6 +24,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// A broker that is refused as a duplicate for this many session timeouts exits. A previous incarnation would have
 /// expired by then.
 const DUPLICATE_ID_SESSIONS: u32 = 3;
+
+const TOO_OLD: WireError = WireError::UnsupportedVersion;
 
 enum Traffic {
     Sent,
@@ -56,6 +59,8 @@ pub(super) struct Connector {
     session_events: UnboundedSender<SessionEvent>,
     /// Since when the controller has refused this node id as a duplicate.
     refused_since: Option<Instant>,
+    /// A controller of a release that this one can follow has responded.
+    has_met_controller: bool,
 }
 
 impl Connector {
@@ -64,6 +69,7 @@ impl Connector {
             setup,
             session_events,
             refused_since: None,
+            has_met_controller: false,
         }
     }
 
@@ -123,7 +129,12 @@ impl Connector {
             () = replaced(self.setup.controller_watch.clone(), active) => Err(replaced_error()),
         };
         match greeted {
+            Ok(connection) if features::is_too_old(&connection.hello().software) => ClientError::Refused {
+                error: TOO_OLD,
+                message: features::too_old(&format!("the controller, broker {},", identity.node)),
+            },
             Ok(connection) => {
+                self.has_met_controller = true;
                 let error = self.relay(active, Rc::new(connection), last_error).await;
                 self.notify(SessionEvent::Disconnected {
                     is_copy_wanted: error.wire() == Some(MetadataCopy::WANTED),
@@ -134,9 +145,12 @@ impl Connector {
         }
     }
 
-    /// Whether another process has this node id for good. A previous incarnation that has just ended still counts as
-    /// alive for one session timeout.
+    /// Whether this broker was started in a cluster that is too old, or another process has its node id for good. A
+    /// previous incarnation that has just ended still counts as alive for one session timeout.
     fn is_refused_for_good(&mut self, error: &ClientError) -> bool {
+        if error.wire() == Some(TOO_OLD) && !self.has_met_controller {
+            return true;
+        }
         if error.wire() != Some(WireError::DuplicateBrokerRegistration) {
             self.refused_since = None;
             return false;

@@ -1,5 +1,4 @@
-//! Reads and writes the registry in the metadata store itself: on a single node, while a broker starts, and under a
-//! controller of an earlier release.
+//! Reads and writes the registry in the metadata store itself: on a single node, and while a broker starts.
 
 use ringfence_core::metadata::{Commit, MetadataError, MetadataStore, Versioned};
 use ringfence_core::security::registry::{Batch, Budget, Edit, Listing, Source, VERSION, Writer};
