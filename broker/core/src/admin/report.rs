@@ -72,7 +72,7 @@ impl<S: MetadataStore> AdminService<S> {
             shard: info.shard,
             replicas: info.replicas,
             isr: info.isr,
-            eligible: record.eligible_nodes().map(NodeId).collect(),
+            eligible: record.eligible.iter().copied().map(NodeId).collect(),
             unclean: record.unclean,
             adding: nodes(&record.adding),
             removing: nodes(&record.removing),

@@ -47,7 +47,7 @@ impl DisplacedReplica {
     /// Precedes an election. The broker may have started with the wrong directory again before the right one was admitted.
     pub(super) fn withhold(&self, record: &mut PartitionRecord, settings: &TopicSettings, brokers: &Brokers) {
         if self.applies_to(record, settings) && brokers.is_arriving(self.node) {
-            record.retain_eligible(|node| *node != self.node);
+            record.eligible.retain(|node| *node != self.node);
         }
     }
 
@@ -70,7 +70,7 @@ impl DisplacedReplica {
             );
             record.eligible.push(self.node);
             if self.is_voter {
-                record.set_quorum(Quorum::On);
+                record.quorum = Quorum::On;
             }
         }
     }

@@ -113,7 +113,7 @@ fn check_record(record: &PartitionRecord) -> Checked {
         dropping,
         ..
     } = record;
-    let eligible = &Vec::from_iter(record.eligible_nodes());
+    let eligible = &record.eligible;
     ensure(is_distinct(replicas), "no node is listed twice")?;
     for nodes in [isr, eligible, adding, removing] {
         if nodes.is_empty() || nodes == replicas {

@@ -5,6 +5,7 @@
 //! then lose their leader and ISR, and are elected by [comparison](super::elections::comparison) once all their replicas have reported. Retention and
 //! compaction wait until every broker has been heard, because a missing one may know newer settings.
 
+use crate::metadata::quorum::Quorum;
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, VecDeque};
 
@@ -225,6 +226,7 @@ pub(super) fn reset_to_floor(record: &PartitionRecord, floor: u32) -> PartitionR
         partition_epoch: record.partition_epoch.max(floor) + 1,
         isr: Vec::new(),
         eligible: Vec::new(),
+        quorum: Quorum::Off,
         unclean: false,
         ..record.clone()
     }

@@ -29,8 +29,8 @@ impl StoredChunk {
         moved: &MoveHistory,
         displaced: Vec<DisplacedReplica>,
     ) -> Vec<u8> {
-        let quorums = records.iter().map(PartitionRecord::quorum).enumerate();
-        let mut stored = StoredChunk {
+        let quorums = records.iter().map(|it| it.quorum).enumerate();
+        let stored = StoredChunk {
             partitions: records.to_vec(),
             quorum: quorums.filter(|(_, it)| *it != Quorum::Off).collect(),
             moved: moved
@@ -39,14 +39,10 @@ impl StoredChunk {
                 .collect(),
             displaced,
         };
-        if stored.quorum.is_empty() {
-            return encode(stored);
+        match stored.quorum.is_empty() {
+            true => encode(stored),
+            false => encode_upgraded(stored),
         }
-        stored
-            .partitions
-            .iter_mut()
-            .for_each(|record| record.set_quorum(Quorum::Off));
-        encode_upgraded(stored)
     }
 
     /// Adds this chunk's entries to those of its topic.
@@ -60,7 +56,7 @@ impl StoredChunk {
     pub(super) fn into_records(mut self) -> Vec<PartitionRecord> {
         for (position, quorum) in self.quorum {
             if let Some(record) = self.partitions.get_mut(position) {
-                record.set_quorum(quorum);
+                record.quorum = quorum;
             }
         }
         self.partitions
@@ -79,7 +75,7 @@ mod tests {
         for (quorum, format) in [(Quorum::Off, 1), (Quorum::On, 2), (Quorum::Ending, 2)] {
             let mut records = vec![PartitionRecord::single(1, LeaderEpoch(1)); 2];
             records[1].eligible.push(2);
-            records[1].set_quorum(quorum);
+            records[1].quorum = quorum;
             let bytes = StoredChunk::encode(&records, &MoveHistory::default(), Vec::new());
             let json: serde_json::Value = serde_json::from_slice(&bytes).unwrap();
             assert_eq!(json["format"], format);

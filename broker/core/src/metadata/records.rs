@@ -3,6 +3,7 @@
 //! Values are JSON with a format number, so that operators and later releases can read them. Unknown fields are
 //! ignored.
 
+use super::quorum::Quorum;
 use ringfence_engine::types::{LeaderEpoch, TopicId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -219,6 +220,9 @@ pub struct PartitionRecord {
     /// they have every committed record.
     #[serde(default)]
     pub eligible: Vec<u32>,
+    /// A chunk stores it beside its records.
+    #[serde(skip)]
+    pub quorum: Quorum,
     /// The leader won an unclean election, or some replica had not caught up with one when this epoch began. Followers
     /// may then truncate committed records.
     #[serde(default)]
@@ -270,13 +274,15 @@ impl PartitionRecord {
             replicas,
             isr,
             eligible,
+            quorum,
             unclean,
             adding,
             removing,
             before,
             dropping,
         } = self;
-        (self.version(), *leader, *unclean) == (other.version(), other.leader, other.unclean)
+        (self.version(), *leader, *unclean, *quorum)
+            == (other.version(), other.leader, other.unclean, other.quorum)
             && same_nodes([
                 (replicas, &other.replicas),
                 (isr, &other.isr),
@@ -331,7 +337,7 @@ impl PartitionRecord {
     /// Whether the partition has no leader and no candidate for a clean election.
     #[must_use]
     pub fn has_no_candidate(&self) -> bool {
-        self.leader.is_none() && self.isr.is_empty() && self.eligible.is_empty()
+        self.leader.is_none() && self.isr.is_empty() && self.eligible.is_empty() && !self.has_voters()
     }
 
     /// A partition whose only replica is `node`, which leads it from `epoch` on.
@@ -344,6 +350,7 @@ impl PartitionRecord {
             replicas: vec![node],
             isr: vec![node],
             eligible: Vec::new(),
+            quorum: Quorum::Off,
             unclean: false,
             adding: Vec::new(),
             removing: Vec::new(),

@@ -35,8 +35,7 @@ pub(crate) fn inherits_unclean(before: &PartitionRecord, after: &PartitionRecord
         Some(_) => before.isr.contains(&node) || before.eligible.contains(&node),
         // An unclean election can choose an unverified candidate, but it leaves no other.
         None => {
-            after.partition_epoch == before.partition_epoch + 1
-                && after.isr.len() + after.eligible_nodes().count() > 1
+            after.partition_epoch == before.partition_epoch + 1 && after.isr.len() + after.eligible.len() > 1
         }
     };
     before.unclean && before.leader_epoch < after.leader_epoch && after.leader.is_none_or(is_clean)

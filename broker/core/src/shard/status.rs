@@ -244,7 +244,7 @@ impl Shard {
             },
             eligible: record
                 .iter()
-                .flat_map(|it| it.eligible_nodes())
+                .flat_map(|it| it.eligible.iter().copied())
                 .map(NodeId)
                 .collect(),
             unclean: record.is_some_and(|record| record.unclean),

@@ -310,7 +310,7 @@ fn the_quorum_crosses_the_wire_beside_any_node() {
                 eligible: eligible.to_vec(),
                 ..PartitionRecord::single(1, LeaderEpoch(1))
             };
-            record.set_quorum(quorum);
+            record.quorum = quorum;
             let sent = v1::encode_partition(0, &record);
             assert!(
                 sent.eligible

@@ -696,7 +696,7 @@ pub(crate) fn encode_partition(index: u32, record: &PartitionRecord) -> Partitio
     let nodes = |list: &[u32]| list.iter().copied().map(NodeId).collect();
     let prefix = QUORUM_PREFIXES
         .iter()
-        .filter(|(quorum, _)| *quorum == record.quorum());
+        .filter(|(quorum, _)| *quorum == record.quorum);
     let prefix = prefix.flat_map(|(_, prefix)| *prefix).copied();
     PartitionState {
         index,
@@ -705,7 +705,9 @@ pub(crate) fn encode_partition(index: u32, record: &PartitionRecord) -> Partitio
         partition_epoch: record.partition_epoch,
         replicas: nodes(&record.replicas),
         isr: nodes(&record.isr),
-        eligible: prefix.chain(record.eligible_nodes().map(NodeId)).collect(),
+        eligible: prefix
+            .chain(record.eligible.iter().copied().map(NodeId))
+            .collect(),
         unclean: record.unclean,
         adding: nodes(&record.adding),
         removing: nodes(&record.removing),
@@ -720,7 +722,8 @@ impl From<PartitionState> for PartitionRecord {
             .iter()
             .find_map(|(quorum, prefix)| Some((*quorum, state.eligible.strip_prefix(*prefix)?)));
         let (quorum, eligible) = found.unwrap_or((Quorum::Off, &state.eligible));
-        let mut record = PartitionRecord {
+        PartitionRecord {
+            quorum,
             leader: state.leader.map(|node| node.0),
             leader_epoch: state.leader_epoch.0,
             partition_epoch: state.partition_epoch,
@@ -732,8 +735,6 @@ impl From<PartitionState> for PartitionRecord {
             removing: nodes(state.removing),
             before: Vec::new(),
             dropping: nodes(state.dropping),
-        };
-        record.set_quorum(quorum);
-        record
+        }
     }
 }

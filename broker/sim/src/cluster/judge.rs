@@ -563,7 +563,7 @@ impl Cluster {
 
 /// The replicas that the metadata counts on: the ISR, or the voters.
 fn complete_replicas(record: &PartitionRecord) -> Vec<u32> {
-    let absent = record.eligible_nodes().filter(|_| record.has_voters());
+    let absent = record.eligible.iter().copied().filter(|_| record.has_voters());
     record.isr.iter().copied().chain(absent).collect()
 }
 

@@ -164,7 +164,7 @@ fn may_restore(cluster: &Cluster, node: u32, backup: &Backup) -> bool {
                 .isr
                 .iter()
                 .copied()
-                .chain(record.eligible_nodes())
+                .chain(record.eligible.iter().copied())
                 .filter(|other| *other != node);
             others.count() > usize::from(record.has_voters())
         })

@@ -110,7 +110,7 @@ impl Reports {
 }
 
 pub(in crate::controller) fn candidates(record: &PartitionRecord) -> impl Iterator<Item = u32> {
-    record.isr.iter().copied().chain(record.eligible_nodes())
+    record.isr.iter().copied().chain(record.eligible.iter().copied())
 }
 
 pub(in crate::controller) fn is_candidate(record: &PartitionRecord, node: u32) -> bool {

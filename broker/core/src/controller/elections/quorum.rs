@@ -27,7 +27,7 @@ const DEFERRAL_NS: u64 = 3_000 * MS;
 /// Grants a leader's request to begin the quorum, if the record is still the one that it saw.
 pub(super) fn begin(record: &PartitionRecord, next: &mut PartitionRecord, min_isr: u32) {
     if next == record && !next.has_voters() && !next.is_moving() && next.isr.len() > least_copies(min_isr) {
-        next.set_quorum(Quorum::On);
+        next.quorum = Quorum::On;
     }
 }
 
@@ -45,7 +45,7 @@ pub(super) fn review_election(
     }
     *next = before;
     match next.leader {
-        Some(leader) if !must_go && can_end(next, leader, at, brokers) => next.set_quorum(Quorum::Ending),
+        Some(leader) if !must_go && can_end(next, leader, at, brokers) => next.quorum = Quorum::Ending,
         Some(_) => start_epoch(next, None),
         None => {}
     }
@@ -77,7 +77,7 @@ fn verified<'a>(
 
 /// Whether a voter outside the ISR may so far have objected only to the predecessor of a controller of this age.
 pub(super) fn may_miss_objection(record: &PartitionRecord, brokers: &Brokers, age_ns: u64) -> bool {
-    age_ns < OBJECTION_NS && record.eligible_nodes().any(|node| brokers.is_alive(node))
+    age_ns < OBJECTION_NS && record.eligible.iter().copied().any(|node| brokers.is_alive(node))
 }
 
 /// What the controller remembers about partitions with voters. Losing it costs only time.
@@ -122,7 +122,7 @@ impl Quorums {
         (record, next): (&PartitionRecord, &PartitionRecord),
         inputs: &PartitionInputs<'_>,
     ) {
-        if inputs.requested == Some(RequestedElection::Preferred) && next.quorum() == Quorum::Ending {
+        if inputs.requested == Some(RequestedElection::Preferred) && next.quorum == Quorum::Ending {
             self.deferred.entry(at).or_insert(now + DEFERRAL_NS);
         } else {
             self.deferred.remove(&at);

@@ -189,7 +189,7 @@ pub(super) fn next_record(
         .filter(|isr_request| isr_request.is_current(record));
     let of_leader = isr_request.map(|it| &it.change.request);
     if matches!(of_leader, Some(IsrRequest::EndQuorum(_))) && !inputs.keeps_quorum {
-        next.eligible.clear();
+        next.keep_only_isr();
     }
     if let Some(isr) = isr_request.and_then(|it| it.granted(record, brokers, at, min_isr)) {
         set_isr(&mut next, isr, min_isr);
@@ -206,7 +206,7 @@ pub(super) fn next_record(
     if let Some(verdict) = inputs.verdict.filter(|it| applies(it, record, at, brokers)) {
         apply_verdict(&mut next, verdict, min_isr);
         // The winner would otherwise wait for it to confirm the log.
-        next.retain_eligible(|node| Some(*node) != inputs.unreadable);
+        next.eligible.retain(|node| Some(*node) != inputs.unreadable);
     }
     remove_unavailable_replicas(&mut next, &record.isr, at, settings, brokers);
     for replica in inputs.displaced {
@@ -256,7 +256,7 @@ pub(super) fn next_record(
     }
     // A leader has every committed record. Once it has stopped leading, nothing would show that.
     if candidates(&next).all(|node| next.leader == Some(node)) {
-        next.set_quorum(Quorum::Off);
+        next.quorum = Quorum::Off;
     }
     // All changes share one partition epoch. A refused ISR request raises it too, because the leader counts the
     // proposed members until it sees a newer record. If one of them had stopped, no write would be acknowledged any
@@ -271,7 +271,7 @@ pub(super) fn next_record(
 fn end_eligibility(record: &mut PartitionRecord, node: u32, at: PartitionId, brokers: &Brokers) {
     let is_live = |leader| record.isr.contains(&leader) && brokers.may_lead(leader, at);
     if record.leader.is_some_and(is_live) {
-        record.retain_eligible(|other| *other != node);
+        record.eligible.retain(|other| *other != node);
     }
 }
 
@@ -318,7 +318,9 @@ fn replace_yielding_leader(record: &mut PartitionRecord, at: PartitionId, broker
         return;
     }
     let successor = record
-        .eligible_nodes()
+        .eligible
+        .iter()
+        .copied()
         .find(|node| brokers.may_take_over(*node, at));
     let successor = successor.filter(|_| record.isr.len() == 1);
     elect(record, |node| Some(node) == successor.or(leader), min_isr);
@@ -381,7 +383,7 @@ fn remove_unavailable_replicas(
     });
     // A restart loses records acknowledged from memory. If all candidates restarted, the logs are compared
     // ([`has_lost_tail`]).
-    let mut members = record.isr.iter().copied().chain(record.eligible_nodes().last());
+    let mut members = record.isr.iter().copied().chain(record.eligible.last().copied());
     let last = members.next_back().filter(|_| canary::has(Canary::LastBackLeads));
     let lost_unsynced = |node: u32| {
         let restarted = settings.durability == Durability::Memory && brokers.is_arriving(node);
@@ -391,7 +393,9 @@ fn remove_unavailable_replicas(
     if isr != record.isr {
         set_isr(record, isr, record.min_isr(settings));
     }
-    record.retain_eligible(|node| !lost_unsynced(*node) && !lost(*node));
+    record
+        .eligible
+        .retain(|node| !lost_unsynced(*node) && !lost(*node));
 }
 
 /// Elects one of the ISR members that are `able`. Returns whether there is any.
@@ -487,7 +491,7 @@ pub fn begin_reassignment(record: &mut PartitionRecord, target: &[u32]) {
     record.dropping = without(&record.dropping, &replicas);
     record.dropping.extend(unwanted);
     record.isr.retain(|node| replicas.contains(node));
-    record.retain_eligible(|node| replicas.contains(node));
+    record.eligible.retain(|node| replicas.contains(node));
     if !adding.is_empty() || !removing.is_empty() {
         record.before = origin;
     }
@@ -587,7 +591,7 @@ fn choose_leader(
         && record.replicas.contains(&node)
         && brokers.may_serve(node, at)
     {
-        record.eligible.clear();
+        record.keep_only_isr();
         record.isr = vec![node];
         start_epoch(record, Some(node));
         record.unclean = true;

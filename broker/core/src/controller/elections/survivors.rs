@@ -19,9 +19,10 @@ pub(super) fn sole_survivor(
     inputs: &PartitionInputs<'_>,
 ) -> Option<u32> {
     // A lowered minimum must clear the eligible set at once, and an input is used only once.
-    let can_wait = record.eligible.is_empty() && inputs.is_empty() && !Mutant::ShrinksToSilentBroker.is_on();
+    let has_only_isr = |it: &PartitionRecord| it.eligible.is_empty() && !it.has_voters();
+    let can_wait = has_only_isr(record) && inputs.is_empty() && !Mutant::ShrinksToSilentBroker.is_on();
     match next.isr[..] {
-        [node] if can_wait && record.isr.len() > 1 && next.eligible.is_empty() => Some(node),
+        [node] if can_wait && record.isr.len() > 1 && has_only_isr(next) => Some(node),
         _ => None,
     }
 }

@@ -118,7 +118,7 @@ impl Handler<'_> {
                 leader_epoch: known.leader_epoch,
                 replicas: known.replicas,
                 isr: known.isr,
-                eligible: self.view().replicas(&Vec::from_iter(record.eligible_nodes()), at),
+                eligible: self.view().replicas(&record.eligible, at),
                 last_known_eligible: Vec::new(),
                 offline: known.offline,
             }

@@ -90,10 +90,10 @@ impl Leader {
         patience: impl Fn(u32) -> u64,
     ) {
         if self.confirmations.is_log_copied {
-            let is_settled = record.eligible_nodes().next().is_none() && self.have_confirmed(&self.isr);
+            let is_settled = record.eligible.is_empty() && self.have_confirmed(&self.isr);
             self.confirmations.is_log_copied = !is_settled;
         }
-        let mut candidates = self.isr.iter().copied().chain(record.eligible_nodes());
+        let mut candidates = self.isr.iter().copied().chain(record.eligible.iter().copied());
         let waits_from = self.confirmations.waits_from.filter(|from| {
             candidates.any(|node| now.saturating_sub(*from) < patience(node) && !self.have_confirmed(&[node]))
         });

@@ -55,7 +55,7 @@ impl Leader {
         self.handover.has_had_min_isr
             && self.isr.len() == 1
             && !self.has_min_isr()
-            && record.eligible_nodes().any(is_live)
+            && record.eligible.iter().copied().any(is_live)
             && !self.replicas.iter().any(is_heard)
     }
 

@@ -33,15 +33,15 @@ pub(super) struct QuorumState {
 
 impl QuorumState {
     pub(super) fn update(&mut self, now: u64, record: &PartitionRecord) {
-        let is_refused = record.quorum() == self.mode;
+        let is_refused = record.quorum == self.mode;
         self.next_request_at = match self.requested.take() {
             Some(IsrRequest::BeginQuorum(_)) if is_refused => now + BEGIN_BACKOFF_NS,
             Some(_) if is_refused => self.next_request_at,
             Some(_) => 0,
             None => self.next_request_at,
         };
-        (self.mode, self.is_moving) = (record.quorum(), record.is_moving());
-        self.absent = Vec::from_iter(record.eligible_nodes().filter(|_| record.has_voters()));
+        (self.mode, self.is_moving) = (record.quorum, record.is_moving());
+        self.absent = Vec::from_iter(record.eligible.iter().copied().filter(|_| record.has_voters()));
     }
 
     #[inline]
