@@ -91,7 +91,9 @@ impl Drive {
                 (self.device.read(now, len as u64).end, Ok(done), false)
             }
             DiskOp::Resize { file, len } => (self.truncate(now, (shard, file), len), Ok(Done::Ok), false),
-            DiskOp::Sync { .. } | DiskOp::SyncAll | DiskOp::Allocate { .. } => (now, Ok(Done::Ok), true),
+            DiskOp::Sync { .. } | DiskOp::SyncAll | DiskOp::Allocate { .. } | DiskOp::PunchHole { .. } => {
+                (now, Ok(Done::Ok), true)
+            }
             DiskOp::Open { file, ref path, .. } => {
                 let endless = self.open((shard, file), path);
                 let opened = files.run(vec![what])?.remove(0);

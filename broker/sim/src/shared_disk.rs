@@ -68,7 +68,8 @@ fn on_shard(mut op: DiskOp, shard: u16) -> DiskOp {
         | DiskOp::Read { file, .. }
         | DiskOp::Sync { file }
         | DiskOp::Resize { file, .. }
-        | DiskOp::Allocate { file, .. } => {
+        | DiskOp::Allocate { file, .. }
+        | DiskOp::PunchHole { file, .. } => {
             assert!(file.0 < 1 << FILE_BITS, "file ids of a shard stay small");
             *file = FileId((u32::from(shard) << FILE_BITS) | file.0);
         }

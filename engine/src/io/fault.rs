@@ -145,7 +145,7 @@ impl OpKind {
             DiskOp::Read { .. } => OpKind::Read,
             DiskOp::Sync { .. } => OpKind::Sync,
             DiskOp::Resize { .. } => OpKind::Resize,
-            DiskOp::Allocate { .. } => OpKind::Allocate,
+            DiskOp::Allocate { .. } | DiskOp::PunchHole { .. } => OpKind::Allocate,
             DiskOp::Rename { .. } => OpKind::Rename,
             DiskOp::Unlink { .. } => OpKind::Unlink,
             DiskOp::MakeDir { .. } => OpKind::MakeDir,

@@ -87,10 +87,9 @@ pub enum DiskOp {
     /// Sets the length (ftruncate).
     Resize { file: FileId, len: u64 },
     /// Allocates the range and extends the length to cover it (fallocate, mode 0).
-    ///
-    /// A `pos` of `u64::MAX` frees the first `len` bytes instead, which then read as zeros (`FALLOC_FL_PUNCH_HOLE`). A
-    /// store asks for that only after [`Store::reclaim_space`](crate::store::Store::reclaim_space).
     Allocate { file: FileId, pos: u64, len: u64 },
+    /// Frees the first `len` bytes, which then read as zeros (`FALLOC_FL_PUNCH_HOLE`). Fault plans count it as an allocation.
+    PunchHole { file: FileId, len: u64 },
     /// Renames; replaces an existing target.
     Rename { from: String, to: String },
     /// Removes a file. A missing one is [`DiskError::NotFound`].
@@ -111,10 +110,6 @@ pub enum DiskOp {
     /// Lists a directory. Completes with [`Done::Listed`].
     List { path: String },
 }
-
-/// The position that turns a [`DiskOp::Allocate`] into its opposite. Drivers match [`DiskOp`] exhaustively, so it cannot
-/// get another variant.
-pub(crate) const FREE_FRONT: u64 = u64::MAX;
 
 /// A directory entry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

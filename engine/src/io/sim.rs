@@ -467,7 +467,8 @@ impl SimDisk {
             | DiskOp::Read { file, .. }
             | DiskOp::Sync { file }
             | DiskOp::Resize { file, .. }
-            | DiskOp::Allocate { file, .. } => {
+            | DiskOp::Allocate { file, .. }
+            | DiskOp::PunchHole { file, .. } => {
                 let handle = self.handle(*file);
                 (Some(handle.class), handle.path.clone())
             }
@@ -493,6 +494,7 @@ impl SimDisk {
             DiskOp::Read { pos, len, .. } => format!("{kind:?} {path} {pos}+{len}"),
             DiskOp::Allocate { pos, len, .. } => format!("{kind:?} {path} {pos}+{len}"),
             DiskOp::Resize { len, .. } => format!("{kind:?} {path} to {len}"),
+            DiskOp::PunchHole { len, .. } => format!("PunchHole {path} below {len}"),
             _ => format!("{kind:?} {path}"),
         }
     }
@@ -521,7 +523,8 @@ impl SimDisk {
             | DiskOp::Read { file, .. }
             | DiskOp::Sync { file }
             | DiskOp::Resize { file, .. }
-            | DiskOp::Allocate { file, .. } => *file,
+            | DiskOp::Allocate { file, .. }
+            | DiskOp::PunchHole { file, .. } => *file,
             _ => return None,
         };
         let handle = self.handle(file);
@@ -548,7 +551,7 @@ impl SimDisk {
         let path = &handle.path;
         let changes = matches!(
             op,
-            DiskOp::Write { .. } | DiskOp::Resize { .. } | DiskOp::Allocate { .. }
+            DiskOp::Write { .. } | DiskOp::Resize { .. } | DiskOp::Allocate { .. } | DiskOp::PunchHole { .. }
         );
         assert!(handle.write || !changes, "{path} is open for reading only");
         if !is_direct(handle.class) {
@@ -593,13 +596,21 @@ impl SimDisk {
                     | DiskOp::Sync { file }
                     | DiskOp::Resize { file, .. }
                     | DiskOp::Allocate { file, .. }
+                    | DiskOp::PunchHole { file, .. }
                     | DiskOp::Close { file } => *file,
                     _ => continue,
                 };
                 assert!(other != file, "{path} is closed under {:?}", flight.op);
             }
-            let resized =
-                |a: &DiskOp, b: &DiskOp| matches!((a, b), (DiskOp::Resize { .. }, DiskOp::Allocate { .. }));
+            let resized = |a: &DiskOp, b: &DiskOp| {
+                matches!(
+                    (a, b),
+                    (
+                        DiskOp::Resize { .. },
+                        DiskOp::Allocate { .. } | DiskOp::PunchHole { .. }
+                    )
+                )
+            };
             assert!(
                 !resized(op, &flight.op) && !resized(&flight.op, op),
                 "{path} is resized and allocated at once"
@@ -693,11 +704,7 @@ impl SimDisk {
                 self.tree.file_mut(inode).resize(seq, len);
                 Ok(Done::Ok)
             }
-            DiskOp::Allocate {
-                pos: super::FREE_FRONT,
-                len,
-                ..
-            } => {
+            DiskOp::PunchHole { len, .. } => {
                 self.tree.file_mut(inode).free_front(seq, len);
                 Ok(Done::Ok)
             }
@@ -1080,6 +1087,7 @@ fn hash_of(op: &DiskOp) -> u64 {
         DiskOp::Close { file } | DiskOp::Sync { file } => u64::from(file.0),
         DiskOp::Resize { file, len } => (u64::from(file.0) << 32) ^ rng::mix(*len),
         DiskOp::Allocate { file, pos, len } => (u64::from(file.0) << 32) ^ rng::mix(*pos ^ rng::mix(*len)),
+        DiskOp::PunchHole { file, len } => (u64::from(file.0) << 32) ^ rng::mix(!rng::mix(*len)),
         DiskOp::Rename { from, to } => text(from) ^ (text(to) << 32),
         DiskOp::Unlink { path }
         | DiskOp::MakeDir { path }

@@ -11,7 +11,7 @@ use super::prerequisites::Missing;
 use crate::canary::Mutant;
 use crate::formats::batch::{self, HEADER_BYTES};
 use crate::io::scheduler::IoClass;
-use crate::io::{DiskError, DiskOp, Done, FREE_FRONT, FileId};
+use crate::io::{DiskError, DiskOp, Done, FileId};
 use crate::limits::{BLOCK, MIN_FREED_BYTES};
 use crate::partition::deleted_prefix::DeletedPrefix;
 use crate::partition::log::{Listing, Log, LogState};
@@ -202,11 +202,7 @@ impl Reclaim {
                 .issue(hole, hole.read_header(file), cx)
                 .and(Some(Step::Confirm)),
             (FileState::Open(file), Step::Free(to)) => {
-                let free = DiskOp::Allocate {
-                    file,
-                    pos: FREE_FRONT,
-                    len: to.0,
-                };
+                let free = DiskOp::PunchHole { file, len: to.0 };
                 self.issue(hole, free, cx).and(Some(step))
             }
         }

@@ -165,8 +165,8 @@ impl Store {
         self.retention.may_delete(now)
     }
 
-    /// Frees the space of deleted records also in a segment that still has others. The driver must support the second
-    /// form of [`DiskOp::Allocate`](crate::io::DiskOp::Allocate). While space `is_scarce` or the disk is full, retention
+    /// Frees the space of deleted records also in a segment that still has others.
+    /// While space `is_scarce` or the disk is full, retention
     /// deletes parts of segments too. Repeat the call when that changes.
     #[doc(hidden)]
     pub fn reclaim_space(&mut self, is_scarce: bool) {

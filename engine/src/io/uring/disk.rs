@@ -31,7 +31,7 @@ use super::{RingConfig, clock};
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::io::fault::FaultKind;
 use crate::io::file_systems::{Device, directory_used_by};
-use crate::io::{Completion, DiskError, DiskOp, Done, FREE_FRONT, FileClass, FileId, OpId, OpenHow};
+use crate::io::{Completion, DiskError, DiskOp, Done, FileClass, FileId, OpId, OpenHow};
 use crate::names::DELETE_SUFFIX;
 
 /// The maximum iovecs per write (UIO_MAXIOV). A longer vector continues like a short write.
@@ -526,11 +526,7 @@ impl DiskDriver {
             DiskOp::Read { file, pos, len } => Step::Read(self.prepare_read(file, pos, len)?),
             DiskOp::Sync { file } => Step::Sync(self.file(file)?.fd),
             DiskOp::Resize { file, len } => Step::Resize(self.file(file)?.fd, len),
-            DiskOp::Allocate {
-                file,
-                pos: FREE_FRONT,
-                len,
-            } => {
+            DiskOp::PunchHole { file, len } => {
                 let open = self.file(file)?;
                 open.check_unshared()?;
                 Step::Allocate {
@@ -960,7 +956,8 @@ fn class_and_path<'a>(
         | DiskOp::Read { file, .. }
         | DiskOp::Sync { file }
         | DiskOp::Resize { file, .. }
-        | DiskOp::Allocate { file, .. } => {
+        | DiskOp::Allocate { file, .. }
+        | DiskOp::PunchHole { file, .. } => {
             let open = files.get(file);
             let path = open.and_then(|open| open.path.as_deref()).unwrap_or_default();
             (open.map(|open| open.class), path.into())

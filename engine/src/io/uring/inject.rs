@@ -160,7 +160,7 @@ fn range_of(op: &DiskOp) -> (Option<u64>, Option<u64>) {
         DiskOp::Write { pos, bufs, .. } => (Some(*pos), Some(total(bufs) as u64)),
         DiskOp::Read { pos, len, .. } => (Some(*pos), Some(*len as u64)),
         DiskOp::Allocate { pos, len, .. } => (Some(*pos), Some(*len)),
-        DiskOp::Resize { len, .. } => (None, Some(*len)),
+        DiskOp::Resize { len, .. } | DiskOp::PunchHole { len, .. } => (None, Some(*len)),
         _ => (None, None),
     }
 }

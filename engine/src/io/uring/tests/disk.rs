@@ -216,9 +216,8 @@ fn the_front_of_a_file_is_freed_unless_it_has_another_link() {
     std::fs::write(&path, [7; 16_384]).unwrap();
     let mut disk = reactor(dir.path());
     opened(&mut disk, open("segment", FileClass::Segment));
-    let free = DiskOp::Allocate {
+    let free = DiskOp::PunchHole {
         file: FILE,
-        pos: crate::io::FREE_FRONT,
         len: 8_192,
     };
     std::fs::hard_link(&path, &link).unwrap();
