@@ -171,7 +171,7 @@ impl Channel {
     /// A Kafka request and its response.
     pub(super) async fn kafka(&mut self, request: Vec<BufSlice>) -> Result<BufSlice, ClientError> {
         let frame = self.exchange(&concat(&envelope::wrap(0, 0, request))).await?;
-        match envelope::is_envelope(&frame.header) && frame.tail().len() >= kafka::LENGTH {
+        match frame.header.is(Api::Envelope) && frame.tail().len() >= kafka::LENGTH {
             true => Ok(BufSlice::copy_of(&frame.tail())),
             false => Err(self.unexpected("the broker is too old for groups, users and ACLs")),
         }
@@ -181,25 +181,25 @@ impl Channel {
     pub(super) async fn report(&mut self, partition: PartitionId) -> Result<Report, ClientError> {
         self.exchange_json(
             &report::request(partition),
-            report::is_report,
+            Api::PartitionReport,
             "to report its epochs",
         )
         .await
     }
 
     pub(super) async fn call<R: JsonRequest>(&mut self, request: &R) -> Result<R::Response, ClientError> {
-        self.exchange_json(&request.encode(), R::is_in, "for this command")
+        self.exchange_json(&request.encode(), R::API, "for this command")
             .await
     }
 
     async fn exchange_json<T: serde::de::DeserializeOwned>(
         &mut self,
         request: &[BufSlice],
-        is_response: fn(&Header) -> bool,
+        api: Api,
         purpose: &str,
     ) -> Result<T, ClientError> {
         let frame = self.exchange(&concat(request)).await?;
-        if is_response(&frame.header) {
+        if frame.header.is(api) {
             return serde_json::from_slice(&frame.tail())
                 .map_err(|error| self.unexpected(&error.to_string()));
         }

@@ -290,7 +290,7 @@ impl Link {
         };
         let frame = Frame::open(Bytes::from(bytes), self.max_frame)
             .map_err(|error| ClientError::framing(&self.address, &error))?;
-        if envelope::is_envelope(&frame.header)
+        if frame.header.is(Api::Envelope)
             && let Some(step) = self.login_step.take()
         {
             _ = step.send(frame.tail());

@@ -38,7 +38,7 @@ pub async fn call<R: JsonRequest>(
             credentials,
         )
         .await?;
-        if hello.apis.iter().all(|known| known.api != R::API.api) {
+        if hello.apis.iter().all(|known| known.api != R::API.number()) {
             return Err(RefusalCause::TooOld.refusal(hello.node).into());
         }
         channel.call(request).await

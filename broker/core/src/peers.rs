@@ -2,6 +2,7 @@
 //!
 //! Nothing is repeated here. A call whose connection fails or is too slow ends with [`UNAVAILABLE`].
 
+use ringfence_protocol::native::Api;
 use std::collections::{BTreeMap, VecDeque};
 
 use ringfence_engine::io::buf::BufSlice;
@@ -87,9 +88,9 @@ impl PeerCall {
     fn encode(self, correlation: u64) -> Option<Vec<BufSlice>> {
         Some(match self {
             PeerCall::Transaction(call) => {
-                transaction::encode(&transaction::API, 0, correlation, &call.into_wire()?)
+                transaction::encode(Api::Transaction, 0, correlation, &call.into_wire()?)
             }
-            PeerCall::Share(_, request) => transaction::encode(&share::API, 0, correlation, &request),
+            PeerCall::Share(_, request) => transaction::encode(Api::ShareState, 0, correlation, &request),
         })
     }
 }
@@ -99,12 +100,12 @@ impl Kind {
     fn result(self, frame: Option<&Frame<BufSlice>>) -> PeerResult {
         match self {
             Kind::Transaction => {
-                let frame = frame.filter(|it| transaction::is_transaction(&it.header));
+                let frame = frame.filter(|it| it.header.is(Api::Transaction));
                 let response = frame.and_then(|it| transaction::decode(&it.tail()));
                 PeerResult::Transaction(response.map_or(Err(UNAVAILABLE), crate::transaction::peer_result))
             }
             Kind::Share => {
-                let frame = frame.filter(|it| share::is_share_state(&it.header));
+                let frame = frame.filter(|it| it.header.is(Api::ShareState));
                 let response = frame.and_then(|it| transaction::decode(&it.tail()));
                 PeerResult::Share(response.unwrap_or(StateResponse::failed(UNAVAILABLE.code)))
             }

@@ -151,39 +151,36 @@ pub(crate) enum WorkResult {
     Producers(Vec<(u32, ProducersResult)>),
 }
 
-/// A result of the native protocol, and what that has no fields for.
 #[derive(Debug)]
-pub(crate) struct Extended<T, X> {
-    pub(crate) native: T,
-    pub(crate) extra: X,
+pub(crate) struct FetchResult {
+    pub(crate) fetched: FetchedPartition<BufSlice>,
+    pub(crate) stability: Stability,
 }
 
-impl<T, X: Default> From<T> for Extended<T, X> {
-    fn from(native: T) -> Self {
-        Extended {
-            native,
-            extra: X::default(),
+impl From<FetchedPartition<BufSlice>> for FetchResult {
+    fn from(fetched: FetchedPartition<BufSlice>) -> FetchResult {
+        FetchResult {
+            fetched,
+            stability: Stability::default(),
         }
     }
 }
 
-impl<T, X> Deref for Extended<T, X> {
-    type Target = T;
-
-    fn deref(&self) -> &T {
-        &self.native
-    }
+#[derive(Debug)]
+pub(crate) struct ProducersResult {
+    pub(crate) producers: PartitionProducers,
+    /// The transactional producers by id.
+    pub(crate) participants: BTreeMap<i64, Participant>,
 }
 
-impl<T, X> DerefMut for Extended<T, X> {
-    fn deref_mut(&mut self) -> &mut T {
-        &mut self.native
+impl From<PartitionProducers> for ProducersResult {
+    fn from(producers: PartitionProducers) -> ProducersResult {
+        ProducersResult {
+            producers,
+            participants: BTreeMap::new(),
+        }
     }
 }
-
-pub(crate) type FetchResult = Extended<FetchedPartition<BufSlice>, Stability>;
-/// With the transactional producers by id.
-pub(crate) type ProducersResult = Extended<PartitionProducers, BTreeMap<i64, Participant>>;
 
 /// What transactions mean for the records of a fetch.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -225,14 +222,14 @@ pub(crate) fn add_aborted(
 
 impl FetchResult {
     pub(crate) fn stable_offset(&self) -> Option<Offset> {
-        self.extra.stable.or(self.high_watermark)
+        self.stability.stable.or(self.fetched.high_watermark)
     }
 
     /// The end of what its reader may see.
     pub(crate) fn visible_end(&self) -> Option<Offset> {
-        match self.extra.is_committed {
+        match self.stability.is_committed {
             true => self.stable_offset(),
-            false => self.high_watermark,
+            false => self.fetched.high_watermark,
         }
     }
 }

@@ -219,22 +219,7 @@ impl Connections {
             shards: node.shards,
             max_frame: self.max_frame,
             max_in_flight: self.max_in_flight,
-            apis: [
-                ApiVersions::ours(),
-                vec![
-                    ringfence_protocol::native::envelope::API,
-                    ringfence_protocol::native::report::API,
-                    ringfence_protocol::native::transaction::API,
-                    BalanceRequest::API,
-                    TrafficRequest::API,
-                    ringfence_protocol::native::scenario::ScenarioRequest::API,
-                    ringfence_protocol::native::share::API,
-                    crate::wire::replication::BATCHED_READS,
-                    ringfence_protocol::native::catch_up::API,
-                    ringfence_protocol::native::held::HeldDefaults::API,
-                ],
-            ]
-            .concat(),
+            apis: ApiVersions::of(|api| api != Api::Proposal),
             software: SOFTWARE.to_owned(),
         });
         let frame = response.encode(call.api, call.correlation).into_pieces();

@@ -122,7 +122,7 @@ impl FetchPlan {
         let bytes: usize = self
             .results
             .iter()
-            .map(|(_, result)| length(&result.records))
+            .map(|(_, result)| length(&result.fetched.records))
             .sum();
         let missing = self.limits.min_bytes.saturating_sub(bytes);
         let waits = self.may_wait && missing > 0 && now < self.limits.deadline;
@@ -207,7 +207,7 @@ impl FetchPlan {
         let mut bytes = 0;
         for (_, result) in &results {
             self.may_wait &= is_readable(result);
-            bytes += length(&result.records);
+            bytes += length(&result.fetched.records);
         }
         self.merge(results);
         let Some(awaited) = self.awaited.take() else {
@@ -244,18 +244,18 @@ impl FetchPlan {
             let is_too_large = part.bytes > room;
             let had_backlog = is_too_large.then(|| part.has_backlog());
             if is_too_large {
-                truncate(&mut result.records, room, !has_records);
+                truncate(&mut result.fetched.records, room, !has_records);
             }
             if !has_records {
-                has_records = headers(&result.records).any(|header| header.count > 0);
-            } else if !result.records.is_empty()
-                && headers(&result.records).all(|it| it.count == 0 && !it.is_given_up())
+                has_records = headers(&result.fetched.records).any(|header| header.count > 0);
+            } else if !result.fetched.records.is_empty()
+                && headers(&result.fetched.records).all(|it| it.count == 0 && !it.is_given_up())
                 && had_backlog.unwrap_or_else(|| Part::new(request, Some(&*result)).has_backlog())
             {
                 // Its owner found no room for the record that follows.
-                result.records.clear();
+                result.fetched.records.clear();
             }
-            total += length(&result.records);
+            total += length(&result.fetched.records);
         }
         if self.rotation > 0 {
             self.results.rotate_right(self.rotation);
@@ -269,7 +269,7 @@ impl FetchPlan {
 
 impl<'a> Part<'a> {
     fn new(request: &'a FetchPartition, result: Option<&'a FetchResult>) -> Part<'a> {
-        let bytes = result.map_or(0, |result| length(&result.records));
+        let bytes = result.map_or(0, |result| length(&result.fetched.records));
         Part {
             request,
             result,
@@ -282,7 +282,9 @@ impl<'a> Part<'a> {
     }
 
     fn next_offset(&self) -> Offset {
-        let last = self.result.and_then(|result| headers(&result.records).last());
+        let last = self
+            .result
+            .and_then(|result| headers(&result.fetched.records).last());
         last.map_or(self.request.offset, |header| header.next_offset())
     }
 
@@ -297,7 +299,7 @@ impl<'a> Part<'a> {
         match self.result.filter(|_| self.bytes > 0) {
             None => self.request.clone(),
             Some(result) => FetchPartition {
-                epoch: result.epoch,
+                epoch: result.fetched.epoch,
                 offset: self.next_offset(),
                 max_bytes: self.limit().saturating_sub(self.bytes) as u32,
                 last_fetched_epoch: None,
@@ -309,19 +311,24 @@ impl<'a> Part<'a> {
 
 /// Continues a partition's result with that of a later round.
 fn extend(earlier: &mut FetchResult, mut result: FetchResult) {
-    if length(&earlier.records) > 0 {
+    if length(&earlier.fetched.records) > 0 {
         if !is_readable(&result) {
             // Clients ignore records that come with an error. Their next fetch gets the error instead.
             return;
         }
-        result.records.splice(..0, earlier.records.drain(..));
-        add_aborted(&mut result.extra.aborted, earlier.extra.aborted.drain(..));
+        result
+            .fetched
+            .records
+            .splice(..0, earlier.fetched.records.drain(..));
+        add_aborted(&mut result.stability.aborted, earlier.stability.aborted.drain(..));
     }
     *earlier = result;
 }
 
 fn is_readable(result: &FetchResult) -> bool {
-    result.error.is_none() && result.diverging_epoch.is_none() && result.extra.preferred_replica.is_none()
+    result.fetched.error.is_none()
+        && result.fetched.diverging_epoch.is_none()
+        && result.stability.preferred_replica.is_none()
 }
 
 #[inline]

@@ -49,7 +49,7 @@ macro_rules! results {
             /// Any one partition of the result; all of them have the same owner.
             pub(super) fn first_partition(&self) -> Option<PartitionId> {
                 match self {
-                    $(WorkResult::$kind(parts) => parts.first().map(|(_, part)| part.partition),)*
+                    $(WorkResult::$kind(parts) => parts.first().map(|(_, part)| part.fetched.producers.partition),)*
                 }
             }
 
@@ -80,7 +80,7 @@ macro_rules! results {
             /// The errors of its items or of its refusal, for the counters.
             pub(super) fn errors(&self) -> Vec<WireError> {
                 match self {
-                    $(OperationResult::$kind(parts) => parts.iter().filter_map(|part| part.error).collect(),)*
+                    $(OperationResult::$kind(parts) => parts.iter().filter_map(|part| part.fetched.producers.error).collect(),)*
                     OperationResult::Refused(refusal) => refusal.error.into_iter().collect(),
                     OperationResult::InitProducer(_) | OperationResult::Admin(_) | OperationResult::Group(_) | OperationResult::Transaction(_) | OperationResult::Share(_) => Vec::new(),
                 }

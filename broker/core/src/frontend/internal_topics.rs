@@ -121,19 +121,16 @@ const APPEND_TIMEOUT_MS: u32 = 5_000;
 pub(super) fn result(result: OperationResult) -> Option<LogResult> {
     let failed = |error: Option<WireError>| LogResult::Failed(error.unwrap_or(WireError::UnknownServerError));
     match result {
-        OperationResult::Fetch(parts) => {
-            parts
-                .into_items()
-                .next()
-                .map(|part| match (part.error, part.log_start, part.log_end) {
-                    (None | Some(WireError::OffsetOutOfRange), Some(start), Some(end)) => LogResult::Read {
-                        records: part.native.records,
-                        start,
-                        end,
-                    },
-                    (error, ..) => failed(error),
-                })
-        }
+        OperationResult::Fetch(parts) => parts.into_items().next().map(|part| {
+            match (part.fetched.error, part.fetched.log_start, part.fetched.log_end) {
+                (None | Some(WireError::OffsetOutOfRange), Some(start), Some(end)) => LogResult::Read {
+                    records: part.fetched.records,
+                    start,
+                    end,
+                },
+                (error, ..) => failed(error),
+            }
+        }),
         OperationResult::Produce(parts) => {
             parts
                 .into_items()

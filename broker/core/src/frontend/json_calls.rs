@@ -3,6 +3,7 @@
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_protocol::acl::AclOperation;
 use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::Api;
 use ringfence_protocol::native::balance::BalanceRequest;
 use ringfence_protocol::native::held::HeldDefaults;
 use ringfence_protocol::native::json::JsonRequest;
@@ -19,13 +20,15 @@ const MAX_CALLS: usize = 16;
 
 /// `None` if the frame is of another API.
 pub(super) fn decode(frame: &Frame<BufSlice>) -> Option<Result<JsonCall, Refusal>> {
-    if BalanceRequest::is_in(&frame.header) {
+    if frame.header.is(Api::Balance) {
         return Some(BalanceRequest::decode(&frame.tail()).map(JsonCall::Balance));
     }
-    if HeldDefaults::is_in(&frame.header) {
+    if frame.header.is(Api::HeldDefaults) {
         return Some(HeldDefaults::decode(&frame.tail()).map(JsonCall::HeldDefaults));
     }
-    ScenarioRequest::is_in(&frame.header)
+    frame
+        .header
+        .is(Api::Scenario)
         .then(|| ScenarioRequest::decode(&frame.tail()).map(JsonCall::Scenario))
 }
 

@@ -250,15 +250,18 @@ impl Metering {
             OperationResult::Fetch(parts) => self.accounting.count_topics(
                 at,
                 parts.numbered(),
-                |(_, it)| it.partition.topic,
+                |(_, it)| it.fetched.partition.topic,
                 |run| {
                     [
                         (Count::Requests, 1),
                         (
                             Count::BytesOut,
-                            run.iter().map(|(_, it)| length(&it.records) as u64).sum(),
+                            run.iter().map(|(_, it)| length(&it.fetched.records) as u64).sum(),
                         ),
-                        (Count::Errors, run.iter().any(|(_, it)| it.error.is_some()).into()),
+                        (
+                            Count::Errors,
+                            run.iter().any(|(_, it)| it.fetched.error.is_some()).into(),
+                        ),
                     ]
                 },
             ),

@@ -665,7 +665,7 @@ impl Frontend {
             Protocol::Native => match Frame::open(incoming.frame, self.limits.max_request_bytes) {
                 Ok(frame)
                     if incoming.greeted
-                        && envelope::is_envelope(&frame.header)
+                        && frame.header.is(Api::Envelope)
                         && frame.tail().len() >= ringfence_protocol::kafka::LENGTH =>
                 {
                     return self.on_frame(
@@ -679,7 +679,9 @@ impl Frontend {
                 }
                 Ok(frame) => {
                     // The refusal of an unknown API has Hello's number; the client matches it by correlation id.
-                    let api = Api::from_number(frame.header.api).unwrap_or(Api::Hello);
+                    let api = Api::from_number(frame.header.api)
+                        .filter(|it| it.has_layout())
+                        .unwrap_or(Api::Hello);
                     let call = NativeCall {
                         conn,
                         seq,

@@ -5,6 +5,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, ShardId};
 use ringfence_protocol::acl::AclOperation;
 use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::Api;
 use ringfence_protocol::native::catch_up::CatchUpCredit;
 use ringfence_protocol::native::json::JsonRequest;
 use ringfence_protocol::native::push::Registration;
@@ -50,19 +51,19 @@ impl Frontend {
             );
             return self.listener.close(call.conn, false, &mut cx.out.net);
         }
-        if greeted && report::is_report(&frame.header) {
+        if greeted && frame.header.is(Api::PartitionReport) {
             return match self.reported_partition(cx, call.conn, &frame.tail()) {
                 Ok(partition) => self.actions.push_back(Action::Report(call, partition)),
                 Err(refusal) => self.respond(cx, call, Response::Refused(refusal)),
             };
         }
-        if greeted && (transaction::is_transaction(&frame.header) || share::is_share_state(&frame.header)) {
+        if greeted && (frame.header.is(Api::Transaction) || frame.header.is(Api::ShareState)) {
             return self.on_peer_call(cx, call, frame);
         }
-        if greeted && CatchUpCredit::is_in(&frame.header) {
+        if greeted && frame.header.is(Api::CatchUpCredit) {
             return self.on_catch_up_credit(cx, call, &frame.tail());
         }
-        if greeted && TrafficRequest::is_in(&frame.header) {
+        if greeted && frame.header.is(Api::Traffic) {
             return self.on_traffic_request(cx, call, &frame.tail());
         }
 
@@ -177,7 +178,7 @@ impl Frontend {
     }
 
     fn on_peer_call(&mut self, cx: &mut Context<'_>, call: NativeCall, frame: &Frame<BufSlice>) {
-        let request = match share::is_share_state(&frame.header) {
+        let request = match frame.header.is(Api::ShareState) {
             true => transaction::decode(&frame.tail()).map(|it| {
                 (
                     share_io::operation(cx.metadata, ShareIo::State(it)),

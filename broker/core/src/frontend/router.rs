@@ -640,9 +640,12 @@ impl Router {
             CallState::Gather(results) => results.into_result(),
             CallState::Fetch(plan) => {
                 let partitions = plan.finish();
-                self.stats
-                    .fetched_bytes
-                    .add(partitions.iter().map(|part| length(&part.records) as u64).sum());
+                self.stats.fetched_bytes.add(
+                    partitions
+                        .iter()
+                        .map(|part| length(&part.fetched.records) as u64)
+                        .sum(),
+                );
                 OperationResult::Fetch(partitions)
             }
             CallState::Single | CallState::Share(_) => return,

@@ -3,6 +3,7 @@
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::Api;
 use ringfence_protocol::native::{FLAG_RESPONSE, Refusal, Request, Response, share, transaction};
 
 use super::metering::Metering;
@@ -133,8 +134,7 @@ impl Frontend {
             }
             ReplyTo::Peer(call) => {
                 let response = crate::transaction::peer_response(&result.into_transaction());
-                let frame =
-                    transaction::encode(&transaction::API, FLAG_RESPONSE, call.correlation, &response);
+                let frame = transaction::encode(Api::Transaction, FLAG_RESPONSE, call.correlation, &response);
                 (self.listener).answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
             }
             ReplyTo::ShareIo(token) => self
@@ -142,7 +142,7 @@ impl Frontend {
                 .push_back(Action::ShareIoDone(token, Box::new(share_io::result(result)))),
             ReplyTo::SharePeer(call) => {
                 let response = share_io::state_response(result);
-                let frame = transaction::encode(&share::API, FLAG_RESPONSE, call.correlation, &response);
+                let frame = transaction::encode(Api::ShareState, FLAG_RESPONSE, call.correlation, &response);
                 (self.listener).answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
             }
             ReplyTo::Coordinator(term) => {

@@ -375,8 +375,8 @@ impl Shard {
             (
                 index,
                 ProducersResult {
-                    native: response,
-                    extra,
+                    producers: response,
+                    participants: extra,
                 },
             )
         });

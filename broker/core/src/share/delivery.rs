@@ -37,7 +37,7 @@ pub(super) fn horizon(window: &Window, settings: &ShareSettings) -> u64 {
 impl Delivery<'_> {
     /// Returns the offset after the read, unless a limit has kept it from getting there.
     pub(super) fn run(mut self, from: u64, read: &FetchResult) -> Option<u64> {
-        let is_withheld = read.extra.marker_or_aborted();
+        let is_withheld = read.stability.marker_or_aborted();
         let takes_markers = self.allowance.takes_markers;
         let is_hidden = |it: &BatchHeader| match it {
             // Empty batches stand for compacted or given-up offsets.
@@ -46,7 +46,7 @@ impl Delivery<'_> {
             _ => is_withheld(it) && !Mutant::ShareDeliversAborted.is_on(),
         };
         let (mut next, mut position, mut sent) = (from, 0, Vec::<Range<usize>>::new());
-        let is_whole = headers(&read.records).all(|header| {
+        let is_whole = headers(&read.fetched.records).all(|header| {
             debug_assert!(
                 header.base_offset.0 <= next,
                 "empty batches cover the gaps of a log"
@@ -76,7 +76,7 @@ impl Delivery<'_> {
             is_done
         });
         self.window.settle();
-        self.outcome.records.extend(select(&read.records, &sent));
+        self.outcome.records.extend(select(&read.fetched.records, &sent));
         is_whole.then_some(next)
     }
 

@@ -334,7 +334,7 @@ impl Queue {
         if allowance.is_spent() {
             return None;
         }
-        let end = headers(&read.records)
+        let end = headers(&read.fetched.records)
             .last()
             .map_or(from, |last| last.next_offset().0);
         let room = self.room_for_locks(now, end.saturating_sub(from));
@@ -342,7 +342,7 @@ impl Queue {
             self.paused_until = Some(now.after_ms(PAUSE_MS));
             // Clients discard records that come with an error.
             let is_reported = |error: &WireError| !TRANSIENT.contains(error) && outcome.acquired.is_empty();
-            outcome.error = read.error.filter(is_reported).map(GroupError::from);
+            outcome.error = read.fetched.error.filter(is_reported).map(GroupError::from);
             return Some(from);
         }
         let delivery = Delivery {

@@ -206,7 +206,7 @@ impl Queues {
         } = &mut visit.found;
         let (reader, outcome) = (
             (&visit.interest.key.member, visit.position.1),
-            outcomes.entry(read.partition).or_default(),
+            outcomes.entry(read.fetched.partition).or_default(),
         );
         match self.update(cx, id, |queue, cx, _| {
             queue.on_read(cx.now, reader, &read, (&mut visit.pace, allowance, outcome))
@@ -215,7 +215,7 @@ impl Queues {
             Some(None) => visit.next_partition(),
             // The locks of earlier reads have ended with the queue.
             None => {
-                outcomes.remove(&read.partition);
+                outcomes.remove(&read.fetched.partition);
                 visit.begin_partition();
             }
         }

@@ -47,7 +47,7 @@ impl Timer {
         let (table, number) = match protocol {
             Protocol::Kafka => (KAFKA, kafka_key(frame)?),
             Protocol::Native => match Header::peek(frame, usize::MAX).ok()?? {
-                header if envelope::is_envelope(&header) => (ENVELOPED, kafka_key(tail(frame)?)?),
+                header if header.is(native::Api::Envelope) => (ENVELOPED, kafka_key(tail(frame)?)?),
                 header => (NATIVE, usize::from(header.api)),
             },
         };
@@ -112,7 +112,7 @@ impl RequestLatencies {
 
 /// Protocol and histogram index of every served API, and the API, whose debug form is its name.
 fn served() -> impl Iterator<Item = (&'static str, usize, &'static dyn std::fmt::Debug)> {
-    let native = native::Api::ALL.iter();
+    let native = native::Api::LAYOUTS.iter();
     let native = native.map(|api| ("native", NATIVE + usize::from(api.number()), api as _));
     let kafka = |protocol, table: usize| {
         let apis = kafka::Api::ALL.iter();

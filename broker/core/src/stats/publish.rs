@@ -45,7 +45,7 @@ impl ShardStats {
 
     /// Counts a request.
     pub(crate) fn request(&self, api: Api) {
-        if let Some(at) = Api::ALL.iter().position(|known| *known == api) {
+        if let Some(at) = Api::LAYOUTS.iter().position(|known| *known == api) {
             self.requests[at].add(1);
         }
     }

@@ -30,8 +30,8 @@ macro_rules! define_metrics {
             pub stalled_since: MetricCell,
             /// The lag of the followers of the partitions led here.
             pub followers: Followers,
-            /// Requests by api, in the order of [`Api::ALL`].
-            pub requests: Group<{ Api::ALL.len() }>,
+            /// Requests by api, in the order of [`Api::LAYOUTS`].
+            pub requests: Group<{ Api::LAYOUTS.len() }>,
             /// Errors sent, by code, in the order of [`WireError::ALL`].
             pub errors: Group<{ WireError::ALL.len() }>,
             /// Log truncations by cause, in the order of [`TruncationKind::ALL`].

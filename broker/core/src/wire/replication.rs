@@ -31,12 +31,6 @@ const ANNOUNCEMENT: Ack = Ack {
     durable_end: Offset(0),
 };
 
-/// Listed in the Hello response of a broker that takes several [`ReplicaRead`]s in one fetch.
-pub(crate) const BATCHED_READS: ApiVersions = ApiVersions {
-    api: 72,
-    first: 1,
-    last: 1,
-};
 pub(crate) const MAX_BATCHED_READS: usize = 256;
 
 /// Where a follower's fetch begins.

@@ -13,22 +13,14 @@ messages! {
     struct ApiVersionsRequest {
         software: String [3..],
         software_version: String [3..],
-        // Read by `Addressee`.
-        @unstored {
-            cluster: Option<String> [5..] = None,
-            node: i32 [5..] = -1,
-        }
+        /// The broker that the client believes it has reached (KIP-1242).
+        cluster: Option<String> [5..],
+        node: i32 [5..] = -1,
     }
 
-    /// The supported API versions.
+
+    /// The supported API versions and feature levels (KIP-584).
     struct ApiVersionsResponse {
-        error: i16 [0..],
-        apis: Vec<ApiVersionRange> [0..],
-        throttle_ms: i32 [1..],
-    }
-
-    /// [`ApiVersionsResponse`], which is released and cannot gain members, with feature levels (KIP-584).
-    struct FeaturesResponse {
         error: i16 [0..],
         apis: Vec<ApiVersionRange> [0..],
         throttle_ms: i32 [1..],

@@ -2,11 +2,8 @@
 
 use ringfence_engine::io::buf::BufSlice;
 
-use super::metadata::{
-    ApiVersionRange, ApiVersionsResponse, FeaturesResponse, FinalizedFeature, SupportedFeature,
-};
-use super::wire::{DecodeError, Field, Reader};
-use super::{Api, LENGTH, RequestHeader};
+use super::metadata::{ApiVersionRange, ApiVersionsResponse, FinalizedFeature, SupportedFeature};
+use super::{Api, RequestHeader};
 
 const UNSUPPORTED_VERSION: i16 = 35;
 
@@ -27,17 +24,8 @@ fn version_range(api: Api) -> ApiVersionRange {
     }
 }
 
-/// The supported API versions.
-#[must_use]
-pub fn api_versions() -> ApiVersionsResponse {
-    ApiVersionsResponse {
-        apis: Api::ALL.iter().copied().map(version_range).collect(),
-        ..ApiVersionsResponse::default()
-    }
-}
-
 /// The supported API versions and feature levels.
-pub fn features() -> FeaturesResponse {
+pub fn features() -> ApiVersionsResponse {
     let supported = FEATURES.map(|(name, level)| SupportedFeature {
         name: name.to_owned(),
         min: level,
@@ -48,12 +36,12 @@ pub fn features() -> FeaturesResponse {
         max: level,
         min: level,
     });
-    FeaturesResponse {
-        apis: api_versions().apis,
+    ApiVersionsResponse {
+        apis: Api::ALL.iter().copied().map(version_range).collect(),
         supported: Some(supported.into()),
         finalized_epoch: Some(0),
         finalized: Some(finalized.into()),
-        ..FeaturesResponse::default()
+        ..ApiVersionsResponse::default()
     }
 }
 
@@ -67,33 +55,6 @@ pub(super) fn refuse_version(correlation: i32) -> Vec<BufSlice> {
     header.encode_response(&ApiVersionsResponse {
         error: UNSUPPORTED_VERSION,
         apis: vec![version_range(Api::ApiVersions)],
-        throttle_ms: 0,
+        ..ApiVersionsResponse::default()
     })
-}
-
-/// The broker that a client believes it has reached (KIP-1242).
-#[derive(Debug, Default)]
-pub struct Addressee {
-    pub cluster: Option<String>,
-    pub node: Option<i32>,
-}
-
-impl Addressee {
-    /// Reads it from the frame of an ApiVersions request.
-    pub fn read(frame: &BufSlice, version: i16) -> Result<Addressee, DecodeError> {
-        const FIRST_VERSION: i16 = 5;
-        /// After the API key, version and correlation id.
-        const CLIENT_ID: usize = LENGTH + 8;
-        if version < FIRST_VERSION {
-            return Ok(Addressee::default());
-        }
-        let mut input = Reader::new(frame, CLIENT_ID, Api::ApiVersions.shape(version));
-        input.old_text()?;
-        input.skip_tagged()?;
-        let _software = (String::take(&mut input)?, String::take(&mut input)?);
-        Ok(Addressee {
-            cluster: Field::take(&mut input)?,
-            node: Some(i32::take(&mut input)?).filter(|node| *node != -1),
-        })
-    }
 }

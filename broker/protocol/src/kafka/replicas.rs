@@ -148,9 +148,7 @@ messages! {
         topics: Vec<TopicSizes> [0..],
         total_bytes: i64 [4..] = -1,
         usable_bytes: i64 [4..] = -1,
-        @unstored {
-            cordoned: bool [5..] = false,
-        }
+        cordoned: bool [5..],
     }
 
     /// The replica sizes of one topic.

@@ -2,31 +2,10 @@
 
 #![allow(unreachable_pub, reason = "the macro also defines public messages")]
 
-use ringfence_engine::types::TopicId;
-
-use super::topics::CreatedTopicConfig;
 use super::wire::{Blob, messages};
 
 messages! {
-    /// As `CreateTopicsResponse`, which is public and so cannot gain a field.
-    struct CreatedTopics {
-        throttle_ms: i32 [2..],
-        topics: Vec<CreatedTopic> [0..],
-    }
 
-    struct CreatedTopic {
-        name: String [0..],
-        id: TopicId [7..],
-        error: i16 [0..],
-        message: Option<String> [1..],
-        partitions: i32 [5..] = -1,
-        replication_factor: i16 [5..] = -1,
-        settings: Option<Vec<CreatedTopicConfig>> [5..],
-        @tagged {
-            /// Why `settings` is missing.
-            0 => settings_error: i16 [5..],
-        }
-    }
 
     struct SaslHandshakeRequest {
         mechanism: String [0..],

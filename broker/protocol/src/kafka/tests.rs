@@ -137,10 +137,7 @@ fn comparison(api: Api) -> fn(Api) {
         Api::SaslHandshake => {
             both::<SaslHandshakeRequest, SaslHandshakeResponse, theirs::SaslHandshakeRequest>
         }
-        Api::ApiVersions => |api| {
-            both::<ApiVersionsRequest, ApiVersionsResponse, theirs::ApiVersionsRequest>(api);
-            compare::<FeaturesResponse, theirs::ApiVersionsResponse>(api);
-        },
+        Api::ApiVersions => both::<ApiVersionsRequest, ApiVersionsResponse, theirs::ApiVersionsRequest>,
         Api::UnregisterBroker => {
             both::<UnregisterBrokerRequest, UnregisterBrokerResponse, theirs::UnregisterBrokerRequest>
         }
@@ -257,7 +254,7 @@ fn every_message_has_kafkas_layout() {
 
 #[test]
 fn apis_are_advertised_in_order_of_key() {
-    assert!(api_versions().apis.is_sorted_by_key(|range| range.api));
+    assert!(features().apis.is_sorted_by_key(|range| range.api));
 }
 
 /// Every api in every version.

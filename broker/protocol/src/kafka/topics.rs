@@ -51,6 +51,10 @@ messages! {
         partitions: i32 [5..] = -1,
         replication_factor: i16 [5..] = -1,
         settings: Option<Vec<CreatedTopicConfig>> [5..],
+        @tagged {
+            /// Why `settings` is missing.
+            0 => settings_error: i16 [5..],
+        }
     }
 
     /// A setting of a new topic.

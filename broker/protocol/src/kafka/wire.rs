@@ -725,15 +725,13 @@ impl Field for Records {
 }
 
 /// Defines structures by their fields in order, each with its version range. In other versions a field has its default,
-/// or the value after `=`. Tagged fields are written when present. `@unstored` fields were added after a public
-/// structure was released, which cannot gain members: they are written as constants and skipped when read.
+/// or the value after `=`. Tagged fields are written when present.
 #[macro_export]
 macro_rules! messages {
     ($(
         $(#[$doc:meta])*
         struct $name:ident {
             $($(#[$about:meta])* $field:ident: $type:ty [$($versions:tt)*] $(= $default:expr)?,)*
-            $(@unstored { $($unstored:ident: $unstored_type:ty [$($unstored_versions:tt)*] = $constant:expr,)* })?
             $(@tagged { $($(#[$tag_about:meta])* $tag:literal => $tag_field:ident: $tag_type:ty [$($tag_versions:tt)*],)* })?
         }
     )*) => {
@@ -772,9 +770,6 @@ macro_rules! messages {
                         false => self.$field = messages!(@default $($default)?),
                     })*
                     $($(self.$tag_field = None;)*)?
-                    $($(if ($($unstored_versions)*).contains(&input.shape.version) {
-                        <$unstored_type as $crate::kafka::wire::Field>::take(input)?;
-                    })*)?
                     if input.shape.flexible {
                         input.tagged(|_input, _tag| {
                             $($(if _tag == $tag {
@@ -791,9 +786,6 @@ macro_rules! messages {
                     $(if ($($versions)*).contains(&out.shape.version) {
                         messages!(@put $field, self.$field, out);
                     })*
-                    $($(if ($($unstored_versions)*).contains(&out.shape.version) {
-                        <$unstored_type as $crate::kafka::wire::Field>::put(&$constant, out);
-                    })*)?
                     if out.shape.flexible {
                         out.tagged(&[$($((
                             $tag,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::ApiVersions;
+use super::Api;
 use super::json::JsonRequest;
 
 /// Repeating a request changes nothing, so it may be retried.
@@ -34,11 +34,7 @@ pub enum BalanceRequest {
 }
 
 impl JsonRequest for BalanceRequest {
-    const API: ApiVersions = ApiVersions {
-        api: 67,
-        first: 1,
-        last: 1,
-    };
+    const API: Api = Api::Balance;
     type Response = BalanceStatus;
 }
 

@@ -2,15 +2,8 @@
 
 use ringfence_engine::io::buf::BufSlice;
 
+use super::Api;
 use super::envelope::wrap_as;
-use super::{ApiVersions, Header};
-
-/// Not in [`super::Api`], which is exhaustive.
-pub const API: ApiVersions = ApiVersions {
-    api: 73,
-    first: 1,
-    last: 1,
-};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CatchUpCredit {
@@ -21,13 +14,14 @@ pub struct CatchUpCredit {
 }
 
 impl CatchUpCredit {
-    pub fn is_in(header: &Header) -> bool {
-        (header.api, header.version) == (API.api, API.last)
-    }
-
     pub fn encode(self, correlation: u64) -> Vec<BufSlice> {
         let tail = [self.window, self.returned].map(|bytes| (bytes as u64).to_le_bytes());
-        wrap_as(&API, 0, correlation, vec![BufSlice::copy_of(tail.as_flattened())])
+        wrap_as(
+            Api::CatchUpCredit,
+            0,
+            correlation,
+            vec![BufSlice::copy_of(tail.as_flattened())],
+        )
     }
 
     pub fn decode(tail: &[u8]) -> Option<CatchUpCredit> {

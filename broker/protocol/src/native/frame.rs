@@ -136,9 +136,15 @@ impl Header {
         self.length as usize + 4
     }
 
-    /// The api, when its number and the layout's version are known.
+    pub fn is(&self, api: Api) -> bool {
+        (self.api, self.version) == (api.number(), api.version())
+    }
+
+    /// The api, when it has a layout whose version is known.
     pub fn api(&self) -> Result<Api, FrameError> {
-        let api = Api::from_number(self.api).ok_or(FrameError::Api(self.api))?;
+        let api = Api::from_number(self.api)
+            .filter(|it| it.has_layout())
+            .ok_or(FrameError::Api(self.api))?;
         if api.versions().contains(&self.version) {
             Ok(api)
         } else {

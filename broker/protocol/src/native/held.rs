@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::ApiVersions;
+use super::Api;
 use super::json::JsonRequest;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,10 +15,6 @@ pub enum HeldDefaults {
 }
 
 impl JsonRequest for HeldDefaults {
-    const API: ApiVersions = ApiVersions {
-        api: 74,
-        first: 1,
-        last: 1,
-    };
+    const API: Api = Api::HeldDefaults;
     type Response = ();
 }

@@ -1,5 +1,6 @@
 //! Hello: the first request on a connection.
 
+use super::Api;
 use ringfence_engine::types::ShardId;
 
 use super::wire::{ClusterId, NodeId, choice, layout};
@@ -65,11 +66,11 @@ layout! {
 }
 
 impl ApiVersions {
-    /// The versions that this build supports.
-    #[must_use]
-    pub fn ours() -> Vec<ApiVersions> {
-        super::Api::ALL
+    /// The versions that this build supports of the apis that a port serves.
+    pub fn of(is_served: impl Fn(Api) -> bool) -> Vec<ApiVersions> {
+        Api::ALL
             .iter()
+            .filter(|api| is_served(**api))
             .map(|api| ApiVersions {
                 api: api.number(),
                 first: *api.versions().start(),

@@ -1,24 +1,20 @@
-//! APIs whose request and response are JSON in the frame's tail. They are not in [`super::Api`], which is exhaustive.
+//! APIs whose request and response are JSON in the frame's tail.
 
 use ringfence_engine::io::buf::BufSlice;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::envelope::wrap_as;
-use super::{Api, ApiVersions, FLAG_RESPONSE, Header, Refusal, Response};
+use super::{Api, FLAG_RESPONSE, Refusal, Response};
 use crate::error::WireError;
 
 pub trait JsonRequest: Serialize + DeserializeOwned {
-    const API: ApiVersions;
+    const API: Api;
     const MAX_BYTES: usize = 4096;
     type Response: Serialize + DeserializeOwned;
 
-    fn is_in(header: &Header) -> bool {
-        (header.api, header.version) == (Self::API.api, Self::API.last)
-    }
-
     fn encode(&self) -> Vec<BufSlice> {
-        frame(&Self::API, 0, 0, self)
+        frame(Self::API, 0, 0, self)
     }
 
     fn decode(tail: &[u8]) -> Result<Self, Refusal> {
@@ -35,7 +31,7 @@ pub trait JsonRequest: Serialize + DeserializeOwned {
     /// A refusal has Hello's number, like that of an unknown API.
     fn encode_result(correlation: u64, result: Result<Self::Response, Refusal>) -> Vec<BufSlice> {
         match result {
-            Ok(response) => frame(&Self::API, FLAG_RESPONSE, correlation, &response),
+            Ok(response) => frame(Self::API, FLAG_RESPONSE, correlation, &response),
             Err(refusal) => Response::<BufSlice>::Refused(refusal)
                 .encode(Api::Hello, correlation)
                 .into_pieces(),
@@ -43,7 +39,7 @@ pub trait JsonRequest: Serialize + DeserializeOwned {
     }
 }
 
-fn frame(api: &ApiVersions, flags: u16, correlation: u64, message: &impl Serialize) -> Vec<BufSlice> {
+fn frame(api: Api, flags: u16, correlation: u64, message: &impl Serialize) -> Vec<BufSlice> {
     let json = serde_json::to_vec(message).expect("a message has only numbers, strings and lists");
     wrap_as(api, flags, correlation, vec![BufSlice::copy_of(&json)])
 }

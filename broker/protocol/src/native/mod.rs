@@ -74,6 +74,18 @@ pub use wire::{ClusterId, DecodeError, DiskId, MAX_STRING, NodeId};
 use std::ops::RangeInclusive;
 
 macro_rules! apis {
+    (layouts { $($(#[$layout_doc:meta])* $layout:ident = $layout_number:literal, $layout_first:literal..=$layout_last:literal;)* } tails { $($tails:tt)* }) => {
+        apis! { $($(#[$layout_doc])* $layout = $layout_number, $layout_first..=$layout_last;)* $($tails)* }
+
+        impl Api {
+            /// Those that [`Request`] and [`Response`] encode.
+            pub const LAYOUTS: &[Api] = &[$(Api::$layout),*];
+
+            pub fn has_layout(self) -> bool {
+                matches!(self, $(Api::$layout)|*)
+            }
+        }
+    };
     ($($(#[$doc:meta])* $name:ident = $number:literal, $first:literal..=$last:literal;)*) => {
         /// The kinds of requests: name, number on the wire, versions of the layout. Defined here and nowhere else.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -115,62 +127,89 @@ macro_rules! apis {
 }
 
 apis! {
-    /// The first request of a connection: identifies the peer and selects a shard.
-    Hello = 1, 1..=1;
-    /// Topics, partitions, leaders, brokers' addresses.
-    Metadata = 2, 1..=1;
-    /// Appends record batches.
-    Produce = 3, 1..=1;
-    /// Reads records: consumers and followers.
-    Fetch = 4, 1..=1;
-    /// A follower's durable ends between fetches.
-    FetchAck = 5, 1..=1;
-    /// The end offset of a leader epoch.
-    EpochEnd = 6, 1..=1;
-    /// Earliest, latest, or first offset at a time.
-    ListOffsets = 7, 1..=1;
-    /// A fresh producer id.
-    InitProducer = 8, 1..=1;
-    /// Deletes the first records of partitions.
-    DeleteRecords = 9, 1..=1;
-    /// Idempotent producers that partitions know.
-    DescribeProducers = 10, 1..=1;
-    /// Creates a topic.
-    CreateTopic = 16, 1..=1;
-    /// Deletes a topic.
-    DeleteTopic = 17, 1..=1;
-    /// Changes settings of a topic.
-    AlterTopic = 18, 1..=1;
-    /// Names and sizes of all topics.
-    ListTopics = 19, 1..=1;
-    /// Settings and partitions of one topic.
-    DescribeTopic = 20, 1..=1;
-    /// Raises the number of partitions of a topic.
-    AddPartitions = 21, 1..=1;
-    /// Elects leaders.
-    Elect = 22, 1..=1;
-    /// Moves partitions to other brokers.
-    Reassign = 23, 1..=1;
-    /// Topics that are being deleted.
-    ListDeletions = 24, 1..=1;
-    /// Unregisters a broker permanently.
-    ForgetBroker = 25, 1..=1;
-    /// Throttles replication to the new replicas of moves.
-    Throttle = 26, 1..=1;
-    /// The state of brokers, shards and partitions.
-    ClusterInfo = 32, 1..=1;
-    /// Adds rules to the fault plan.
-    FaultAdd = 33, 1..=1;
-    /// The fault plan and its counters.
-    FaultList = 34, 1..=1;
-    /// Removes rules from the fault plan.
-    FaultClear = 35, 1..=1;
-    /// Reports damage in partitions, and scrubs them.
-    Inspect = 36, 1..=1;
-    /// Accepts the loss of damaged records.
-    Repair = 37, 1..=1;
-    /// A broker's heartbeat to the controller.
-    Session = 48, 1..=1;
+    layouts {
+        /// The first request of a connection: identifies the peer and selects a shard.
+        Hello = 1, 1..=1;
+        /// Topics, partitions, leaders, brokers' addresses.
+        Metadata = 2, 1..=1;
+        /// Appends record batches.
+        Produce = 3, 1..=1;
+        /// Reads records: consumers and followers.
+        Fetch = 4, 1..=1;
+        /// A follower's durable ends between fetches.
+        FetchAck = 5, 1..=1;
+        /// The end offset of a leader epoch.
+        EpochEnd = 6, 1..=1;
+        /// Earliest, latest, or first offset at a time.
+        ListOffsets = 7, 1..=1;
+        /// A fresh producer id.
+        InitProducer = 8, 1..=1;
+        /// Deletes the first records of partitions.
+        DeleteRecords = 9, 1..=1;
+        /// Idempotent producers that partitions know.
+        DescribeProducers = 10, 1..=1;
+        /// Creates a topic.
+        CreateTopic = 16, 1..=1;
+        /// Deletes a topic.
+        DeleteTopic = 17, 1..=1;
+        /// Changes settings of a topic.
+        AlterTopic = 18, 1..=1;
+        /// Names and sizes of all topics.
+        ListTopics = 19, 1..=1;
+        /// Settings and partitions of one topic.
+        DescribeTopic = 20, 1..=1;
+        /// Raises the number of partitions of a topic.
+        AddPartitions = 21, 1..=1;
+        /// Elects leaders.
+        Elect = 22, 1..=1;
+        /// Moves partitions to other brokers.
+        Reassign = 23, 1..=1;
+        /// Topics that are being deleted.
+        ListDeletions = 24, 1..=1;
+        /// Unregisters a broker permanently.
+        ForgetBroker = 25, 1..=1;
+        /// Throttles replication to the new replicas of moves.
+        Throttle = 26, 1..=1;
+        /// The state of brokers, shards and partitions.
+        ClusterInfo = 32, 1..=1;
+        /// Adds rules to the fault plan.
+        FaultAdd = 33, 1..=1;
+        /// The fault plan and its counters.
+        FaultList = 34, 1..=1;
+        /// Removes rules from the fault plan.
+        FaultClear = 35, 1..=1;
+        /// Reports damage in partitions, and scrubs them.
+        Inspect = 36, 1..=1;
+        /// Accepts the loss of damaged records.
+        Repair = 37, 1..=1;
+        /// A broker's heartbeat to the controller.
+        Session = 48, 1..=1;
+    }
+    // Their messages are in the frame's tail, in Kafka's encoding or as JSON.
+    tails {
+        /// A Kafka request.
+        Envelope = 64, 1..=1;
+        /// A broker's epochs and recent events of one partition.
+        PartitionReport = 65, 1..=1;
+        /// What transaction coordinators and partition leaders ask of each other.
+        Transaction = 66, 1..=1;
+        /// Rebalances, drains and decommissions.
+        Balance = 67, 1..=1;
+        /// The bytes that partitions take and serve.
+        Traffic = 68, 1..=1;
+        /// Starts, lists and ends fault scenarios.
+        Scenario = 69, 1..=1;
+        /// A change of settings, users or ACLs. Only the control port serves it.
+        Proposal = 70, 1..=1;
+        /// What partition leaders and the coordinators of share groups ask of each other.
+        ShareState = 71, 1..=1;
+        /// No request: it tells a broker of 0.6.0 that one fetch may have several repair reads.
+        BatchedReads = 72, 1..=1;
+        /// A follower lets its leader push a backlog.
+        CatchUpCredit = 73, 1..=1;
+        /// Adopts or discards a default that would delete records.
+        HeldDefaults = 74, 1..=1;
+    }
 }
 
 impl Api {

@@ -4,23 +4,12 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::envelope::wrap_as;
-use super::{ApiVersions, FLAG_RESPONSE, Header};
+use super::{Api, FLAG_RESPONSE};
 use crate::timeline::Report;
-
-/// Not in [`super::Api`], which is exhaustive.
-pub const API: ApiVersions = ApiVersions {
-    api: 65,
-    first: 1,
-    last: 1,
-};
-
-pub fn is_report(header: &Header) -> bool {
-    (header.api, header.version) == (API.api, API.last)
-}
 
 pub fn request(partition: PartitionId) -> Vec<BufSlice> {
     let tail = [&partition.topic.0[..], &partition.index.to_le_bytes()].concat();
-    wrap_as(&API, 0, 0, vec![BufSlice::copy_of(&tail)])
+    wrap_as(Api::PartitionReport, 0, 0, vec![BufSlice::copy_of(&tail)])
 }
 
 pub fn requested_partition(tail: &[u8]) -> Option<PartitionId> {
@@ -33,5 +22,10 @@ pub fn requested_partition(tail: &[u8]) -> Option<PartitionId> {
 
 pub fn response(correlation: u64, report: &Report) -> Vec<BufSlice> {
     let json = serde_json::to_vec(report).expect("a report has only numbers, strings and lists");
-    wrap_as(&API, FLAG_RESPONSE, correlation, vec![BufSlice::copy_of(&json)])
+    wrap_as(
+        Api::PartitionReport,
+        FLAG_RESPONSE,
+        correlation,
+        vec![BufSlice::copy_of(&json)],
+    )
 }

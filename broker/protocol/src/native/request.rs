@@ -193,6 +193,7 @@ impl<B: Records> Request<B> {
             Api::Inspect => Request::Inspect(Wire::take(&mut input)?),
             Api::Repair => Request::Repair(Wire::take(&mut input)?),
             Api::Session => Request::Session(Box::new(Wire::take(&mut input)?)),
+            other => return Err(DecodeError::NoLayout(other.number())),
         };
         input.finish()?;
         Ok(request)

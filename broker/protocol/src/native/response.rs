@@ -217,6 +217,7 @@ impl<B: Records> Response<B> {
             Api::Inspect => Response::Inspect(Wire::take(input)?),
             Api::Repair => Response::Repair(Wire::take(input)?),
             Api::Session => Response::Session(Wire::take(input)?),
+            other => return Err(DecodeError::NoLayout(other.number())),
         })
     }
 }

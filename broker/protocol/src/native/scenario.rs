@@ -7,7 +7,7 @@ use ringfence_engine::types::TopicId;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::ApiVersions;
+use super::Api;
 use super::json::JsonRequest;
 
 /// The commands and a broker's own clients give these names in their Hello, so that they use up no scenario.
@@ -276,11 +276,7 @@ impl ScenarioRequest {
 }
 
 impl JsonRequest for ScenarioRequest {
-    const API: ApiVersions = ApiVersions {
-        api: 69,
-        first: 1,
-        last: 1,
-    };
+    const API: Api = Api::Scenario;
     type Response = ScenarioReport;
 }
 

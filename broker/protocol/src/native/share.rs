@@ -5,15 +5,8 @@
 use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::transaction::Stamp;
-use super::{ApiVersions, Header};
 use crate::kafka::share::DeliveryCounts;
 use crate::kafka::wire::{Nullable, messages};
-
-pub const API: ApiVersions = ApiVersions {
-    api: 71,
-    first: 1,
-    last: 1,
-};
 
 /// The sequence number of a store that only proposes a start offset. A coordinator without proposals refuses it as too low.
 pub const PROPOSAL: i64 = -1;
@@ -107,8 +100,4 @@ impl StateResponse {
             ..StateResponse::default()
         }
     }
-}
-
-pub fn is_share_state(header: &Header) -> bool {
-    (header.api, header.version) == (API.api, API.last)
 }

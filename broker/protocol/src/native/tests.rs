@@ -154,6 +154,7 @@ fn sample_request(api: Api, from: &mut Entropy<'_>) -> Request<&'static [u8]> {
         Api::Inspect => Request::Inspect(Sample::sample(from)),
         Api::Repair => Request::Repair(Sample::sample(from)),
         Api::Session => Request::Session(Box::new(Sample::sample(from))),
+        other => unreachable!("{other:?} has no layout"),
     }
 }
 
@@ -190,6 +191,7 @@ fn sample_response(api: Api, from: &mut Entropy<'_>) -> Response<&'static [u8]> 
         Api::Inspect => Response::Inspect(Sample::sample(from)),
         Api::Repair => Response::Repair(Sample::sample(from)),
         Api::Session => Response::Session(Sample::sample(from)),
+        other => unreachable!("{other:?} has no layout"),
     }
 }
 
@@ -219,14 +221,14 @@ fn reseal(bytes: &mut [u8], head_len: usize) {
 }
 
 fn api() -> impl Strategy<Value = Api> {
-    prop::sample::select(Api::ALL)
+    prop::sample::select(Api::LAYOUTS)
 }
 
 fn assert_transaction_call_round_trips<T: crate::kafka::wire::Field + std::fmt::Debug>(bytes: &[u8]) {
     let Some(message) = super::transaction::decode::<T>(bytes) else {
         return;
     };
-    let pieces = super::transaction::encode(&super::transaction::API, 0, 1, &message);
+    let pieces = super::transaction::encode(Api::Transaction, 0, 1, &message);
     let again = super::transaction::decode::<T>(pieces.last().unwrap());
     assert_eq!(format!("{again:?}"), format!("{:?}", Some(message)));
 }

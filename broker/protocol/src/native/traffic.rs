@@ -6,7 +6,7 @@ use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
-use super::ApiVersions;
+use super::Api;
 use super::json::JsonRequest;
 use crate::ordered::SharedSort;
 
@@ -24,11 +24,7 @@ pub struct TrafficRequest {
 }
 
 impl JsonRequest for TrafficRequest {
-    const API: ApiVersions = ApiVersions {
-        api: 68,
-        first: 1,
-        last: 1,
-    };
+    const API: Api = Api::Traffic;
     type Response = Traffic;
 }
 

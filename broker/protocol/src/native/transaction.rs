@@ -4,16 +4,9 @@
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::TopicId;
 
+use super::Api;
 use super::envelope::wrap_as;
-use super::{ApiVersions, Header};
 use crate::kafka::wire::{Field, Nullable, Reader, Shape, Writer, messages};
-
-/// Not in [`super::Api`], which is exhaustive.
-pub const API: ApiVersions = ApiVersions {
-    api: 66,
-    first: 1,
-    last: 1,
-};
 
 messages! {
     /// Has one of the three kinds.
@@ -82,11 +75,7 @@ messages! {
     }
 }
 
-pub fn is_transaction(header: &Header) -> bool {
-    (header.api, header.version) == (API.api, API.last)
-}
-
-pub fn encode(api: &ApiVersions, flags: u16, correlation: u64, message: &impl Field) -> Vec<BufSlice> {
+pub fn encode(api: Api, flags: u16, correlation: u64, message: &impl Field) -> Vec<BufSlice> {
     let mut out = Writer::new(Shape::PLAIN);
     message.put(&mut out);
     wrap_as(

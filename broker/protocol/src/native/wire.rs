@@ -21,6 +21,8 @@ pub enum DecodeError {
     Count { count: u32, left: usize },
     #[error("a string of {0} bytes is longer than {MAX_STRING}")]
     LongString(u16),
+    #[error("api {0} has its message in the tail")]
+    NoLayout(u8),
     #[error("a string is not UTF-8")]
     Utf8,
     #[error("{value} is not a valid {what}")]

@@ -3,6 +3,7 @@
 //! Connections are few and their requests small, so they are served on the control thread. Requests of one connection are
 //! answered in order; a broker may have several open.
 
+use ringfence_protocol::native::Api;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -187,7 +188,7 @@ impl Port {
             shards: self.node.shards,
             max_frame: MAX_FRAME as u32,
             max_in_flight: MAX_IN_FLIGHT as u16,
-            apis: [ApiVersions::ours(), vec![BalanceRequest::API, Proposal::API]].concat(),
+            apis: ApiVersions::of(|api| api.has_layout() || matches!(api, Api::Balance | Api::Proposal)),
             software: concat!("ringfence/", env!("CARGO_PKG_VERSION")).to_owned(),
         })
     }
@@ -200,12 +201,12 @@ impl Port {
         responses: &mpsc::Sender<Pending>,
     ) -> Result<(), String> {
         while let Some(frame) = incoming.frame().await? {
-            let pending = if BalanceRequest::is_in(&frame.header) {
+            let pending = if frame.header.is(Api::Balance) {
                 self.on_json_request::<BalanceRequest>(&frame, |request, reply| PortEvent::Balance {
                     request,
                     reply,
                 })
-            } else if Proposal::is_in(&frame.header) {
+            } else if frame.header.is(Api::Proposal) {
                 self.on_json_request::<Proposal>(&frame, |proposal, reply| PortEvent::Proposal {
                     proposal,
                     reply,
@@ -326,7 +327,7 @@ fn decode(frame: &Frame<BufSlice>) -> Result<Request<BufSlice>, String> {
 }
 
 fn encode(response: Response<BufSlice>, header: &Header) -> Vec<u8> {
-    let api = header.api().unwrap_or(ringfence_protocol::native::Api::Hello);
+    let api = header.api().unwrap_or(Api::Hello);
     response.encode(api, header.correlation).into_vec()
 }
 

@@ -126,7 +126,7 @@ impl Collector for ShardMetrics {
         self.followers(&mut encoder)?;
         self.slow_broker(&mut encoder)?;
         self.busiest_partitions(&mut encoder)?;
-        let apis = Api::ALL.iter().map(|api| api.name());
+        let apis = Api::LAYOUTS.iter().map(|api| api.name());
         self.by_label(
             &mut encoder,
             "requests",

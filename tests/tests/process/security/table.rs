@@ -128,7 +128,7 @@ fn native_and_control_ports() {
     let (rows, reserved) = (native_rows::all(first), broker_requests(2, first));
     let requests = Vec::from_iter(rows.iter().map(|row| &row.request).chain(&reserved));
     // Every connection begins with Hello.
-    for api in Api::ALL.iter().filter(|api| **api != Api::Hello) {
+    for api in Api::LAYOUTS.iter().filter(|api| **api != Api::Hello) {
         assert!(
             requests.iter().any(|request| request.api() == *api),
             "{api:?} needs a row"
@@ -137,7 +137,7 @@ fn native_and_control_ports() {
     let advertised = native(broker, broker.setup.identity()).hello.apis;
     assert_eq!(
         advertised.len(),
-        Api::ALL.len() + json_rows::APIS.len() + 6,
+        Api::LAYOUTS.len() + json_rows::APIS.len() + 6,
         "only the envelope, PartitionReport, Transaction, ShareState and CatchUpCredit, which other tests authorize, and the flag for batched reads have no row"
     );
     let send = |identity: &Identity, request: &NativeRequest| {

@@ -50,7 +50,7 @@ impl Handler<'_> {
         let group = |right| GroupHandler::new(self, right, header, groups);
         match request {
             // No right.
-            Request::ApiVersions(_) => self.api_versions(frame),
+            Request::ApiVersions(body) => self.api_versions(body),
             Request::DescribeCluster(body) => self.describe_cluster(&body),
             Request::SaslHandshake(_) => refuse_sasl_handshake(),
             Request::SaslAuthenticate(_) => refuse_sasl_authenticate(),

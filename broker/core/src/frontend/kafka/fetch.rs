@@ -156,7 +156,7 @@ impl FetchDraft {
                 let error = match outcomes.next(part.error) {
                     Ok((_, result)) => {
                         if self.committed_only {
-                            part.aborted = Some(result.extra.aborted.iter().map(aborted).collect());
+                            part.aborted = Some(result.stability.aborted.iter().map(aborted).collect());
                         }
                         report(handler, result, part, &mut leaders)
                     }
@@ -198,23 +198,30 @@ fn report(
     part: &mut PartitionFetched,
     leaders: &mut Leaders,
 ) -> Option<WireError> {
-    let (at, mut records) = (result.partition, std::mem::take(&mut result.native.records));
-    let mut error = result.error.map(|error| handler.client_error(at, error));
+    let (at, mut records) = (
+        result.fetched.partition,
+        std::mem::take(&mut result.fetched.records),
+    );
+    let mut error = result.fetched.error.map(|error| handler.client_error(at, error));
     records_or_error(&mut records, &mut error);
-    if !result.extra.aborted.is_empty() {
-        let aborted = result.extra.aborted.iter().map(|it| (it.producer_id, it.marker));
+    if !result.stability.aborted.is_empty() {
+        let aborted = result
+            .stability
+            .aborted
+            .iter()
+            .map(|it| (it.producer_id, it.marker));
         end_before_hidden(&mut records, aborted);
     }
     part.records = Records(without_empty_batches(records));
-    part.high_watermark = offset_or_minus_1(result.high_watermark);
+    part.high_watermark = offset_or_minus_1(result.fetched.high_watermark);
     part.last_stable = offset_or_minus_1(result.stable_offset());
-    part.log_start = offset_or_minus_1(result.log_start);
-    if let Some(node) = result.extra.preferred_replica {
+    part.log_start = offset_or_minus_1(result.fetched.log_start);
+    if let Some(node) = result.stability.preferred_replica {
         part.preferred_replica = handler.view().replica(node, at);
     }
-    part.diverging = result.diverging_epoch.map(|epoch| DivergingEpoch {
+    part.diverging = result.fetched.diverging_epoch.map(|epoch| DivergingEpoch {
         epoch: epoch_or_minus_1(Some(epoch)),
-        end: offset_or_minus_1(result.diverging_end),
+        end: offset_or_minus_1(result.fetched.diverging_end),
     });
     part.leader = error.and_then(|error| leaders.note(handler, at, error));
     error

@@ -62,6 +62,7 @@ pub(super) fn describe(
             topics,
             total_bytes: signed(total),
             usable_bytes: signed(free),
+            cordoned: false,
         }
     };
     all(node).map(describe).collect()

@@ -7,12 +7,12 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::acl::{AclOperation, ResourceType};
 use ringfence_protocol::error::WireError;
+use ringfence_protocol::kafka;
 use ringfence_protocol::kafka::metadata::{
     ApiVersionsRequest, ApiVersionsResponse, BrokerDescribed, DescribeClusterRequest,
     DescribeClusterResponse, MetadataBroker, MetadataPartition, MetadataRequest, MetadataResponse,
     MetadataTopic, OPERATIONS_UNKNOWN, TopicNamed,
 };
-use ringfence_protocol::kafka::{self, Addressee};
 use ringfence_protocol::native::{CreateTopic, Request};
 use ringfence_protocol::topic_name::{KRAFT_TOPIC, check_topic_name};
 
@@ -59,12 +59,11 @@ pub(super) fn is_librdkafka(request: &ApiVersionsRequest) -> bool {
 }
 
 impl Handler<'_> {
-    pub(super) fn api_versions(&self, frame: &BufSlice) -> Plan {
-        let addressee = Addressee::read(frame, self.version).unwrap_or_default();
+    pub(super) fn api_versions(&self, request: ApiVersionsRequest) -> Plan {
         let is_this = |cluster: &str, node: i32| {
             cluster == self.metadata.node().cluster.to_string() && self.view().is_this_node(node)
         };
-        let error = match (addressee.cluster, addressee.node) {
+        let error = match (request.cluster, Some(request.node).filter(|node| *node != -1)) {
             (None, None) => return Plan::respond(kafka::features()),
             (Some(cluster), Some(node)) if is_this(&cluster, node) => {
                 return Plan::respond(kafka::features());

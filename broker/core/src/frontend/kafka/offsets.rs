@@ -86,7 +86,7 @@ fn refused_lookups(
 
 fn active_producers(result: ProducersResult) -> Vec<ActiveProducer> {
     let mut producers: BTreeMap<i64, ActiveProducer> = BTreeMap::new();
-    for known in result.native.producers {
+    for known in result.producers.producers {
         let producer = ActiveProducer {
             id: known.producer_id,
             epoch: known.producer_epoch.into(),
@@ -96,7 +96,7 @@ fn active_producers(result: ProducersResult) -> Vec<ActiveProducer> {
         };
         producers.insert(producer.id, producer);
     }
-    for (id, participant) in result.extra {
+    for (id, participant) in result.participants {
         let producer = producers.entry(id).or_default();
         if i32::from(participant.epoch) > producer.epoch {
             (producer.epoch, producer.last_sequence) = (participant.epoch.into(), -1);
@@ -315,7 +315,7 @@ impl Handler<'_> {
             };
             let topic = |name, _, partitions| TopicProducers { name, partitions };
             Box::new(DescribeProducersResponse {
-                topics: handler.fill(resolved, results, |result| result.error, part, topic),
+                topics: handler.fill(resolved, results, |result| result.producers.error, part, topic),
                 throttle_ms: 0,
             }) as _
         });

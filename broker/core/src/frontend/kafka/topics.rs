@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfence_engine::types::TopicId;
 use ringfence_protocol::acl::{AclOperation, ResourceType};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::kafka::security::{CreatedTopic, CreatedTopics};
 use ringfence_protocol::kafka::topics::{
     CreatableTopic, CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest,
     CreatedTopicConfig, DeleteTopicsRequest, DeleteTopicsResponse, TopicDeleted, TopicGrown, TopicToGrow,
 };
+use ringfence_protocol::kafka::topics::{CreateTopicsResponse, CreatedTopic};
 use ringfence_protocol::native::{
     AddPartitions, CreateTopic, DeleteTopic, NodeId, Refusal, Request, Setting,
 };
@@ -104,7 +104,7 @@ impl Handler<'_> {
                 .zip(outcomes)
                 .map(|it| (it, RESOURCE_BYTES));
             Body::Sliced(sliced::response(topics.collect(), describe, |_, topics| {
-                CreatedTopics {
+                CreateTopicsResponse {
                     throttle_ms: 0,
                     topics,
                 }

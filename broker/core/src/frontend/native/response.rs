@@ -30,7 +30,7 @@ pub(in crate::frontend) fn from_result(cache: &MetadataCache, result: OperationR
         OperationResult::Fetch(partitions) => {
             let leaders = partitions
                 .iter()
-                .filter_map(|part| leader(part.partition, part.error));
+                .filter_map(|part| leader(part.fetched.partition, part.fetched.error));
             let leaders = leaders.collect();
             let partitions = partitions.into_items().map(super::transactions::hide).collect();
             Response::Fetch(FetchResponse { partitions, leaders })
@@ -41,7 +41,7 @@ pub(in crate::frontend) fn from_result(cache: &MetadataCache, result: OperationR
         OperationResult::Repair(parts) => Response::Repair(parts),
         OperationResult::DeleteRecords(parts) => Response::DeleteRecords(parts),
         OperationResult::Producers(parts) => {
-            Response::DescribeProducers(parts.into_iter().map(|part| part.native).collect())
+            Response::DescribeProducers(parts.into_iter().map(|part| part.producers).collect())
         }
         OperationResult::InitProducer(assigned) => Response::InitProducer(assigned),
         OperationResult::Admin(response) => *response,

@@ -9,8 +9,11 @@ use crate::pieces::headers;
 use crate::work::FetchResult;
 
 pub(super) fn hide(mut result: FetchResult) -> FetchedPartition<BufSlice> {
-    result.high_watermark = result.visible_end();
-    let FetchResult { mut native, extra } = result;
+    result.fetched.high_watermark = result.visible_end();
+    let FetchResult {
+        fetched: mut native,
+        stability: extra,
+    } = result;
     let is_hidden = extra.marker_or_aborted();
     if extra.is_for_repair || !headers(&native.records).any(|header| is_hidden(&header)) {
         return native;

@@ -1,7 +1,7 @@
 //! The registry's messages between brokers and the controller.
 
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::ApiVersions;
+use ringfence_protocol::native::Api;
 use ringfence_protocol::native::json::JsonRequest;
 use serde::{Deserialize, Serialize};
 
@@ -36,11 +36,7 @@ impl Proposal {
 }
 
 impl JsonRequest for Proposal {
-    const API: ApiVersions = ApiVersions {
-        api: 70,
-        first: 1,
-        last: 1,
-    };
+    const API: Api = Api::Proposal;
     const MAX_BYTES: usize = 16 << 20;
     type Response = Position;
 }

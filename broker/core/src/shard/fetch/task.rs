@@ -537,12 +537,25 @@ impl Part {
                 Replica::Leader | Replica::Follower => None,
             },
         };
-        (self.index, FetchResult { native, extra })
+        (
+            self.index,
+            FetchResult {
+                fetched: native,
+                stability: extra,
+            },
+        )
     }
 
     /// Reports the start of the whole log. A follower sends the consumer back to the leader for the records in the bucket.
     #[inline(never)]
-    fn adapt_to_tier(&self, source: &Source<'_>, FetchResult { native, extra }: &mut FetchResult) {
+    fn adapt_to_tier(
+        &self,
+        source: &Source<'_>,
+        FetchResult {
+            fetched: native,
+            stability: extra,
+        }: &mut FetchResult,
+    ) {
         let Some(state) = self.fetch.state(source.partitions).filter(|it| it.is_tiered()) else {
             return;
         };

@@ -151,7 +151,7 @@ impl Repairs {
             }
         };
         let mut response = FetchResult::from(response);
-        response.extra.is_for_repair = true;
+        response.stability.is_for_repair = true;
         self.outputs
             .push_back(Output::Finished(call, WorkResult::Fetch(vec![(index, response)])));
     }

@@ -576,6 +576,7 @@ fn librdkafka_sees_a_fenced_broker_for_a_while() {
         let hello = ApiVersionsRequest {
             software: software.into(),
             software_version: "1".into(),
+            ..Default::default()
         };
         let client = rig.dial_kafka();
         let sent = rig.send_kafka_on(client, Api::ApiVersions, 3, &hello);

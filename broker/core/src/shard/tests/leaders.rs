@@ -136,7 +136,9 @@ fn parked_requests_learn_of_a_new_leader() {
     assert!(nodes.response().is_none(), "there is nothing to read yet");
     nodes.lead(2, 2, &[1, 2], &[1]);
     match nodes.response() {
-        Some(WorkResult::Fetch(parts)) => assert_eq!(parts[0].1.error, Some(WireError::NotLeaderOrFollower)),
+        Some(WorkResult::Fetch(parts)) => {
+            assert_eq!(parts[0].1.fetched.error, Some(WireError::NotLeaderOrFollower))
+        }
         other => panic!("{other:?}"),
     }
 }

@@ -381,7 +381,7 @@ fn a_lost_tail_that_no_replica_has_blocks_followers_until_it_is_given_up() {
     };
     let result = nodes.work(1, fetch);
     assert!(
-        matches!(&result, WorkResult::Fetch(parts) if parts[0].1.error == Some(WireError::DamagedRange)),
+        matches!(&result, WorkResult::Fetch(parts) if parts[0].1.fetched.error == Some(WireError::DamagedRange)),
         "a consumer is not told that retrying is futile: {result:?}"
     );
     let command = RepairCommand {

@@ -1,6 +1,6 @@
 //! Golden fixtures: one request and one response of every api, compared byte by byte with `broker/protocol/fixtures/native`.
 //!
-//! `UPDATE_FIXTURES=1 cargo test -p ringfence-broker golden` rewrites them after a deliberate change. A change to an
+//! `UPDATE_FIXTURES=1 cargo test -p ringfence-protocol golden` rewrites them after a deliberate change. A change to an
 //! existing layout needs a new version of its api instead.
 
 use std::fmt::Write as _;
@@ -233,6 +233,7 @@ fn request(api: Api) -> Request<&'static [u8]> {
                 }],
             }],
         })),
+        other => unreachable!("{other:?} has no layout"),
     }
 }
 
@@ -500,6 +501,7 @@ fn response(api: Api) -> Response<&'static [u8]> {
             }],
             asked: vec![AT],
         }),
+        other => unreachable!("{other:?} has no layout"),
     }
 }
 
@@ -532,7 +534,7 @@ fn check(name: &str, bytes: &[u8]) -> Vec<u8> {
 
 #[test]
 fn golden_frames_are_written_and_read_byte_for_byte() {
-    for &api in Api::ALL {
+    for &api in Api::LAYOUTS {
         let bytes = check(
             &format!("{}.request", api.name()),
             &request(api).encode(0x0102_0304).into_vec(),
