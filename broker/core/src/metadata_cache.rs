@@ -21,7 +21,7 @@ use crate::settings::listeners::shard_listener_names;
 use crate::settings::live::LiveSettings;
 use crate::settings::security::needs_state;
 use crate::settings::share::ShareSettings;
-use crate::settings::{BrokerSettings, GroupConfig};
+use crate::settings::{Config, GroupConfig};
 use crate::space::DiskSpace;
 use crate::table::Map;
 use crate::tuning::Tuning;
@@ -51,8 +51,8 @@ pub struct NodeInfo {
     pub data_dir: String,
     /// Total and free space of the data directory.
     pub space: Arc<DiskSpace>,
-    /// The settings that were configured explicitly.
-    pub settings: Arc<BTreeMap<String, String>>,
+    /// Its settings at its start.
+    pub config: Arc<Config>,
 }
 
 impl NodeInfo {
@@ -133,9 +133,12 @@ impl MetadataCache {
             shard_count,
             tuning,
             scenarios: None,
-            live: Arc::new(LiveSettings::of_given(node.node.0, &node.settings)),
-            listener_names: shard_listener_names(&node.settings),
-            security: (!needs_state(&node.settings)).then(Arc::default),
+            live: Arc::new(LiveSettings::of(Config {
+                node_id: node.node.0,
+                ..Config::clone(&node.config)
+            })),
+            listener_names: shard_listener_names(&node.config.given),
+            security: (!needs_state(&node.config.given)).then(Arc::default),
             security_version: 0,
             node,
             by_id: Map::default(),
@@ -217,13 +220,13 @@ impl MetadataCache {
         &self.node
     }
 
-    pub(crate) fn settings(&self) -> &BrokerSettings {
-        self.live.values()
+    pub(crate) fn settings(&self) -> &Config {
+        self.live.config()
     }
 
     /// How long this broker's bucket keeps a deleted topic that has no settings of its own; 0 without a bucket.
     pub(crate) fn default_grace_ms(&self) -> u64 {
-        let of_bucket = |_| crate::settings::tier::grace_ms(|_| None, &self.node.settings);
+        let of_bucket = |_| crate::settings::tier::grace_ms(|_| None, &self.node.config.given);
         self.settings().tier.url.as_ref().map_or(0, of_bucket)
     }
 

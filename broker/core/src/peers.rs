@@ -9,7 +9,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::{ConnId, NetEvent, NetOp, Socket};
 use ringfence_engine::types::{Now, PartitionId, ShardId};
 use ringfence_protocol::Protocol;
-use ringfence_protocol::native::share::{self, StateRequest, StateResponse};
+use ringfence_protocol::native::share::{StateRequest, StateResponse};
 use ringfence_protocol::native::transaction::{self};
 use ringfence_protocol::native::{BrokerInfo, Frame, HelloRequest, Request, Role};
 

@@ -5,7 +5,6 @@
 //! shard's own partitions use the same structures without a mailbox.
 
 use std::collections::BTreeMap;
-use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use ringfence_engine::formats::batch::BatchHeader;

@@ -160,7 +160,7 @@ impl Serve {
                 "--recover-metadata needs the etcd to recover into; add --metadata etcd://HOST:PORT";
             return Err(CliError::Usage(message.to_owned()));
         }
-        host.set_log_levels(config.settings().log_levels.as_ref());
+        host.set_log_levels(config.log_levels.as_ref());
         let host: Option<Box<dyn Host>> = Some(Box::new(host));
         let result = runtime::serve_with(
             &config,

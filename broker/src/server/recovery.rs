@@ -54,7 +54,7 @@ pub(crate) fn prepare(
     catalog: &mut Catalog<Embedded>,
     boot: &Boot,
 ) -> Result<(), ServeError> {
-    let own = CopyTag::swap(config.settings().tier.copy, ClusterId(boot.cluster_id));
+    let own = CopyTag::swap(config.tier.copy, ClusterId(boot.cluster_id));
     let found = create_or_join_cluster(etcd, OnEmptyEtcd::Recover(own), now().wall_ms)
         .map_err(ServeError::NoCluster)?;
     if found != own {

@@ -3,7 +3,7 @@
 use std::os::fd::AsFd;
 use std::sync::Once;
 
-use ringfence_core::settings::BrokerSettings;
+use ringfence_core::settings::Config;
 use socket2::SockRef;
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -14,7 +14,7 @@ pub(crate) struct SocketBuffers {
 
 impl SocketBuffers {
     /// For the connections of clients and followers to this broker.
-    pub(crate) fn accepted(settings: &BrokerSettings) -> SocketBuffers {
+    pub(crate) fn accepted(settings: &Config) -> SocketBuffers {
         SocketBuffers {
             send: settings.socket_send_bytes,
             receive: settings.socket_receive_bytes,
@@ -22,7 +22,7 @@ impl SocketBuffers {
     }
 
     /// For this broker's connections to leaders.
-    pub(crate) fn dialed(settings: &BrokerSettings) -> SocketBuffers {
+    pub(crate) fn dialed(settings: &Config) -> SocketBuffers {
         SocketBuffers {
             send: None,
             receive: settings.replica_receive_bytes,

@@ -45,10 +45,10 @@ use crate::metadata::view::Records;
 use crate::metadata::{MetadataError, MetadataStore};
 use crate::metadata_cache::NodeInfo;
 use crate::replica::failed::FailedReplicas;
+use crate::settings::TopicSettings;
 use crate::settings::goal::Factors;
 use crate::settings::live::LiveSettings;
 use crate::settings::tier::TierSupport;
-use crate::settings::{BrokerSettings, TopicSettings};
 use crate::wire::Update;
 
 /// Identifies an admin request that waits for its response at a shard.
@@ -185,7 +185,7 @@ impl<S: MetadataStore> AdminService<S> {
             shard_count: node.shards,
             shard_load: None,
             own_throttle: 0,
-            factors: Factors::new(&BrokerSettings::of(&node.settings)),
+            factors: Factors::new(&node.config),
             // Already for the first heartbeat.
             fenced: (0..node.shards)
                 .map(ShardId)
@@ -255,9 +255,9 @@ impl<S: MetadataStore> AdminService<S> {
     /// Adopts the settings that can change at run time, except for the topic defaults.
     pub fn configure(&mut self, live: &LiveSettings) {
         self.default_partitions = live.config().num_partitions;
-        self.factors = Factors::new(live.values());
-        self.catalog.set_tier_support(TierSupport::of(live.values()));
-        self.node.settings = Arc::new(live.config().given.clone());
+        self.factors = Factors::new(live.config());
+        self.catalog.set_tier_support(TierSupport::of(live.config()));
+        self.node.config = Arc::new(live.config().clone());
         // An earlier release would apply the retention of its file instead.
         let has_policy = live
             .stored()

@@ -313,7 +313,7 @@ impl<S: MetadataStore> AdminService<S> {
     fn describe(&self, name: &str) -> Result<Response<BufSlice>, TopicError> {
         let topic = self.topic(name)?;
         let own: BTreeSet<&str> = topic.config.overrides().map(|(key, _)| key).collect_tree();
-        let settings = Describer::new(&self.node.settings).values(&topic.config, &topic.settings);
+        let settings = Describer::new(&self.node.config.given).values(&topic.config, &topic.settings);
         Ok(Response::DescribeTopic(TopicDescription {
             name: topic.name.clone(),
             id: topic.id,

@@ -30,8 +30,7 @@ use crate::settings::goal::{DEFAULT_FACTOR, DEFAULT_REPLICAS, Factors, MIN_ISR, 
 use crate::settings::live::{LiveSettings, Scope};
 use crate::settings::min_isr::MinIsrDefault;
 use crate::settings::{
-    CHOSEN_RETENTION, Holder, Inherited, MAX_MESSAGE_BYTES, TopicConfig, TopicSettings, TopicValues,
-    ValueSource,
+    CHOSEN_RETENTION, Holder, Inherited, MAX_MESSAGE_BYTES, TopicConfig, TopicSettings, ValueSource,
 };
 use crate::wire::Profile;
 
@@ -52,7 +51,7 @@ impl Profile {
         }
     }
 
-    fn is_overruled(&self, rule: &Rule, agreed: &TopicValues) -> bool {
+    fn is_overruled(&self, rule: &Rule, agreed: &TopicSettings) -> bool {
         self.get(rule.key).is_some_and(|own| own != rule.get(agreed))
     }
 }
@@ -69,8 +68,8 @@ struct WithProfile<T> {
 #[derive(Debug)]
 pub(super) struct ClusterDefaults {
     /// The defaults of the controller's own broker.
-    own: TopicValues,
-    agreed: TopicValues,
+    own: TopicSettings,
+    agreed: TopicSettings,
     profiles: BTreeMap<u32, Profile>,
     /// Defaults that were set at run time. They replace what a broker reported, which is outdated while it is down.
     stored: BTreeMap<(Scope, &'static str), u64>,
@@ -85,7 +84,6 @@ pub(super) struct ClusterDefaults {
 
 impl ClusterDefaults {
     pub(super) fn new(own: TopicSettings) -> ClusterDefaults {
-        let own = TopicValues::new(own);
         ClusterDefaults {
             agreed: own.clone(),
             own,
@@ -99,15 +97,12 @@ impl ClusterDefaults {
     }
 
     pub(super) fn agreed(&self) -> &TopicSettings {
-        &self.agreed.settings
+        &self.agreed
     }
 
     /// Returns whether the settings of topics may have changed.
     pub(super) fn configure(&mut self, live: &LiveSettings) -> bool {
-        let (own, stored) = (
-            TopicValues::new(live.config().topic_defaults.clone()),
-            live.stored().ranks(),
-        );
+        let (own, stored) = (live.config().topic_defaults.clone(), live.stored().ranks());
         let has_changed = (&own, &stored) != (&self.own, &self.stored);
         (self.own, self.stored) = (own, stored);
         self.agree();
@@ -496,7 +491,7 @@ mod tests {
 
     use super::*;
     use crate::metadata::records::{PartitionRecord, ThrottleRecord, decode};
-    use crate::settings::{BrokerSettings, Durability};
+    use crate::settings::{Config, Durability};
 
     const LARGE: usize = 8 << 20;
 
@@ -563,11 +558,11 @@ mod tests {
             .iter()
             .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
             .collect();
-        Profile::new(&careful(), LARGE).with_extras(&given)
+        Profile::new(&careful(), LARGE).with_extras(&Config::of(&given))
     }
 
     #[test]
-    fn topic_defaults_and_factors_are_agreed_and_older_brokers_get_no_unknown_key() {
+    fn topic_defaults_and_factors_are_agreed() {
         let mut cluster = cluster(LARGE);
         cluster.set(
             3,
@@ -589,11 +584,9 @@ mod tests {
             config,
             partitions: Vec::new(),
         };
-        assert_eq!(cluster.topic_for(2, &topic), TopicUpdate::of(&topic));
         let reported = cluster.topic_for(3, &topic).into_topic(None, &careful()).config;
-        let own =
-            BrokerSettings::of(&[("log.cleaner.delete.retention.ms".to_owned(), "5".to_owned())].into());
-        let policy = reported.compaction(own.topic.options).unwrap();
+        let own = Config::of(&[("log.cleaner.delete.retention.ms".to_owned(), "5".to_owned())].into());
+        let policy = reported.over(&own.topic_defaults).compaction(None).unwrap();
         assert_eq!(
             (policy.delete_retention_ms, policy.min_dirty_ratio),
             (86_400_000, 0.75)

@@ -128,7 +128,7 @@ impl Controller {
         let is_on = self
             .live
             .as_ref()
-            .is_none_or(|live| live.values().evicts_slow_brokers);
+            .is_none_or(|live| live.config().evicts_slow_brokers);
         let may_be_slow = |node| is_on && self.brokers.is_alive(node) && !self.brokers.is_arriving(node);
         let (before, slow) = (self.brokers.slow(), self.slow_brokers.review(now, may_be_slow));
         if slow == before {

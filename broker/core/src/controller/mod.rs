@@ -52,6 +52,7 @@ mod tests;
 mod topics;
 mod writes;
 
+use crate::settings::Config;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -134,7 +135,7 @@ impl Default for Settings {
 impl Settings {
     /// The live settings of a node that has only these.
     fn as_live(&self, given: &BTreeMap<String, String>) -> LiveSettings {
-        let mut config = LiveSettings::of_given(0, given).config().clone();
+        let mut config = Config::of(given);
         (config.topic_defaults, config.num_partitions) = (self.defaults.clone(), self.partitions);
         config.cluster.replication_factor = self.replication_factor;
         LiveSettings::new(config, Default::default(), usize::MAX)
@@ -384,9 +385,9 @@ impl Controller {
         if self
             .live
             .as_ref()
-            .is_none_or(|old| old.values().balance != live.values().balance)
+            .is_none_or(|old| old.config().balance != live.config().balance)
         {
-            self.configure_balancer(live.values().balance);
+            self.configure_balancer(live.config().balance);
         }
         let live = self.live.insert(live);
         self.settings.partitions = live.config().num_partitions;

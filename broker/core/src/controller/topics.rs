@@ -245,7 +245,7 @@ impl Controller {
     fn tier_support(&self) -> TierSupport {
         self.live
             .as_ref()
-            .map(|it| TierSupport::of(it.values()))
+            .map(|it| TierSupport::of(it.config()))
             .unwrap_or_default()
     }
 

@@ -10,9 +10,6 @@ use ringfence_engine::io::{ConnId, NetOp, Socket};
 use ringfence_engine::types::ShardId;
 use ringfence_protocol::connection::security::{Identity, Settings};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::balance::BalanceRequest;
-use ringfence_protocol::native::json::JsonRequest;
-use ringfence_protocol::native::traffic::TrafficRequest;
 use ringfence_protocol::native::{Api, ApiVersions, HelloRequest, HelloResponse, Refusal, Response, Role};
 
 use super::kafka::KafkaConnection;

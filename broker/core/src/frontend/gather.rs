@@ -42,14 +42,14 @@ impl<T> From<Gathered<T>> for Vec<T> {
     }
 }
 
-/// A row names a variant of both [`WorkResult`] and [`OperationResult`], and how to make a failed item of it.
+/// A row names a variant of both [`WorkResult`] and [`OperationResult`], the field of an item that has its partition and error, and how to make a failed item.
 macro_rules! results {
-    ($($kind:ident: $failed:expr;)*) => {
+    ($($kind:ident $(.$field:ident)?: $failed:expr;)*) => {
         impl WorkResult {
             /// Any one partition of the result; all of them have the same owner.
             pub(super) fn first_partition(&self) -> Option<PartitionId> {
                 match self {
-                    $(WorkResult::$kind(parts) => parts.first().map(|(_, part)| part.fetched.producers.partition),)*
+                    $(WorkResult::$kind(parts) => parts.first().map(|(_, part)| part$(.$field)?.partition),)*
                 }
             }
 
@@ -80,7 +80,7 @@ macro_rules! results {
             /// The errors of its items or of its refusal, for the counters.
             pub(super) fn errors(&self) -> Vec<WireError> {
                 match self {
-                    $(OperationResult::$kind(parts) => parts.iter().filter_map(|part| part.fetched.producers.error).collect(),)*
+                    $(OperationResult::$kind(parts) => parts.iter().filter_map(|part| part$(.$field)?.error).collect(),)*
                     OperationResult::Refused(refusal) => refusal.error.into_iter().collect(),
                     OperationResult::InitProducer(_) | OperationResult::Admin(_) | OperationResult::Group(_) | OperationResult::Transaction(_) | OperationResult::Share(_) => Vec::new(),
                 }
@@ -91,13 +91,13 @@ macro_rules! results {
 
 results! {
     Produce: ProduceResult::failed;
-    Fetch: FetchedPartition::failed;
+    Fetch.fetched: FetchedPartition::failed;
     EpochEnd: no_epoch_end;
     ListOffsets: no_offset;
     Inspect: Inspected::failed;
     Repair: Repaired::failed;
     DeleteRecords: RecordsDeleted::failed;
-    Producers: PartitionProducers::failed;
+    Producers.producers: PartitionProducers::failed;
 }
 
 pub(super) fn no_epoch_end(partition: PartitionId, error: WireError) -> EpochEnd {

@@ -161,8 +161,8 @@ impl Frontend {
             limits: limits.clone(),
             listener: Listener::with_limits(limits.clone(), node.shards, Arc::clone(stats))
                 .with_budgets(budgets),
-            connections: Connections::new(id, &node.settings, limits, Arc::clone(stats)),
-            authorizer: Authorizer::new(&node.settings, Arc::clone(stats)),
+            connections: Connections::new(id, &node.config.given, limits, Arc::clone(stats)),
+            authorizer: Authorizer::new(&node.config, Arc::clone(stats)),
             screens: BTreeMap::new(),
             failure_log: LogBudget::default(),
             router: Router::new(id, node.shards, limits.clone(), Arc::clone(stats)),

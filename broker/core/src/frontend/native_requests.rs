@@ -10,7 +10,7 @@ use ringfence_protocol::native::catch_up::CatchUpCredit;
 use ringfence_protocol::native::json::JsonRequest;
 use ringfence_protocol::native::push::Registration;
 use ringfence_protocol::native::traffic::{MAX_ROWS, Traffic, TrafficRequest};
-use ringfence_protocol::native::{Acks, Frame, Refusal, Request, Response, Role, report, share, transaction};
+use ringfence_protocol::native::{Acks, Frame, Refusal, Request, Response, Role, report, transaction};
 
 use super::native::Dispatch;
 use super::native_access::{DENIED, Screen};

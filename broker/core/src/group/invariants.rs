@@ -24,15 +24,12 @@ mod tests {
     use crate::budget::Budgets;
     use crate::coordinator::Term;
     use crate::invariants::assert_each_breaks;
-    use crate::settings::BrokerSettings;
+    use crate::settings::Config;
 
     #[test]
     fn the_check_can_fail() {
         let loading = || {
-            let mut coordinator = GroupCoordinator::new(
-                BrokerSettings::of(&Default::default()).groups,
-                Budgets::default().groups,
-            );
+            let mut coordinator = GroupCoordinator::new(Config::default().groups, Budgets::default().groups);
             coordinator.lead(&[Term::default()], 1 << 20);
             coordinator
         };

@@ -17,7 +17,7 @@ use super::*;
 use crate::budget::Budgets;
 use crate::coordinator::topic;
 use crate::metadata_cache::NodeInfo;
-use crate::settings::BrokerSettings;
+use crate::settings::Config;
 use crate::shard::tests::rig;
 
 const TOPIC: TopicId = TopicId([1; 16]);
@@ -48,7 +48,7 @@ impl Rig {
             .collect();
         let mut metadata = MetadataCache::new(NodeInfo::default());
         metadata.put_topic(rig::topic(1, 4, &[]));
-        let settings = BrokerSettings::of(&settings);
+        let settings = Config::of(&settings);
         let mut rig = Rig {
             coordinator: GroupCoordinator::new(settings.groups, Budgets::new(settings.memory).groups),
             metadata,

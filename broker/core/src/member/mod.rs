@@ -9,6 +9,7 @@ mod publisher;
 mod reports;
 mod session;
 
+use crate::settings::TopicSettings;
 use std::sync::Arc;
 
 use ringfence_engine::types::{Now, ShardId};
@@ -78,6 +79,8 @@ pub struct Member {
     rollback: Option<RollbackDetector>,
     contacts: Contacts,
     profile: Profile,
+    /// The topic defaults behind it, of which brokers do not agree on all.
+    defaults: TopicSettings,
     /// No update has said yet where the defaults in `profile` are overruled.
     awaits_topics: bool,
     is_copy_wanted: bool,
@@ -106,6 +109,7 @@ impl Member {
             reports: Reports::default(),
             tuning,
             profile: Profile::default(),
+            defaults: TopicSettings::default(),
             awaits_topics: true,
             is_copy_wanted: false,
             rejoins_until: None,
@@ -122,19 +126,23 @@ impl Member {
 
     /// Adopts changed topic defaults, and asks for all topics again: the controller adds to each where they are overruled.
     pub fn configure(&mut self, settings: &LiveSettings, admin: &mut AdminService<impl MetadataStore>) {
-        let profile = Profile::of(settings);
-        if profile == self.profile {
+        if !self.has_other_defaults(settings) {
             return;
         }
+        self.defaults = settings.config().topic_defaults.clone();
         let mut commands = Commands::new();
-        admin.set_defaults(settings.config().topic_defaults.clone(), &mut commands);
+        admin.set_defaults(self.defaults.clone(), &mut commands);
         debug_assert!(
             commands.is_empty(),
             "only the controller changes a member's topics"
         );
-        (self.profile, self.awaits_topics) = (profile, true);
+        (self.profile, self.awaits_topics) = (Profile::of(settings), true);
         self.session.request_full_update();
         self.reports.hurry();
+    }
+
+    fn has_other_defaults(&self, settings: &LiveSettings) -> bool {
+        Profile::of(settings) != self.profile || settings.config().topic_defaults != self.defaults
     }
 
     /// Begins on a new connection, which carries no response to an earlier heartbeat.
@@ -324,7 +332,7 @@ impl Member {
         let changed = published
             .settings
             .as_ref()
-            .filter(|it| Profile::of(it) != self.profile);
+            .filter(|it| self.has_other_defaults(it));
         update.metadata.is_last &= changed.is_none();
         self.awaits_topics &= !update.metadata.is_last;
         if update.metadata.is_last {

@@ -1,4 +1,4 @@
-//! The stored form of a [`TopicRecord`]. It has fields that the public struct cannot get, and that older releases ignore.
+//! The stored form of a [`TopicRecord`]. It keeps the overrides apart from what the cluster has added to them.
 
 use serde::{Deserialize, Serialize};
 

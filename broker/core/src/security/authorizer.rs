@@ -10,7 +10,7 @@ use rpds::{HashTrieMapSync, RedBlackTreeMapSync, RedBlackTreeSetSync};
 use super::acl::Acl;
 use super::state::{set, set_member};
 use super::{LogBudget, SecurityState};
-use crate::settings::BrokerSettings;
+use crate::settings::Config;
 use crate::settings::security::has_authorizer;
 use crate::stats::ShardStats;
 
@@ -164,12 +164,11 @@ pub struct Authorizer {
 
 impl Authorizer {
     /// `None` if no authorizer is configured. Until it has a state, only superusers and brokers are allowed.
-    pub fn new(settings: &BTreeMap<String, String>, stats: Arc<ShardStats>) -> Option<Arc<Authorizer>> {
-        has_authorizer(settings).then(|| {
-            let settings = BrokerSettings::of(settings);
+    pub fn new(settings: &Config, stats: Arc<ShardStats>) -> Option<Arc<Authorizer>> {
+        has_authorizer(&settings.given).then(|| {
             Arc::new(Authorizer {
                 injected: None,
-                super_users: settings.super_users,
+                super_users: settings.super_users.clone(),
                 allows_unlisted: settings.allows_unlisted,
                 state: None,
                 log: Arc::default(),

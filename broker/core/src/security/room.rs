@@ -54,11 +54,11 @@ mod tests {
     use crate::budget::Budgets;
     use crate::security::broker_settings::SettingsChange;
     use crate::security::group_settings::GroupChange;
-    use crate::settings::BrokerSettings;
+    use crate::settings::Config;
 
     #[test]
     fn a_full_budget_refuses_new_records_until_one_is_removed() {
-        let settings = BrokerSettings::of(&[("security.memory.bytes".into(), "65536".into())].into());
+        let settings = Config::of(&[("security.memory.bytes".into(), "65536".into())].into());
         let budgets = Budgets::new(settings.memory);
         let plan = |state: &SecurityState, number: usize| {
             let change = SettingsChange::Group(GroupChange {

@@ -164,7 +164,7 @@ proptest! {
     #[test]
     fn the_index_decides_like_a_scan(acls in prop::collection::vec(any_acl(), 0..20), topic in "[aä]{1,3}", open: bool) {
         let settings = [("authorizer.class.name", "StandardAuthorizer".into()), ("allow.everyone.if.no.acl.found", open.to_string())];
-        let mut authorizer = Authorizer::new(&settings.map(|(key, value)| (key.to_owned(), value)).into(), Arc::default()).unwrap();
+        let mut authorizer = Authorizer::new(&crate::settings::Config::of(&settings.map(|(key, value)| (key.to_owned(), value)).into()), Arc::default()).unwrap();
         let caller = Arc::new(Caller { principal: "User:u".into(), alias: None, address: [10, 0, 0, 1].into(), listener: 0, is_broker: false });
         prop_assert!(!Access::new(Some(&authorizer), &caller, 0).sees(&topic), "nothing is allowed before the ACLs are known");
         authorizer.update(&Arc::new(state_of(acls.iter().map(|acl| write_acl(acl, true)))));

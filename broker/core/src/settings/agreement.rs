@@ -9,16 +9,21 @@ use ringfence_protocol::ordered::SharedSort;
 
 use super::compaction::POLICY;
 use super::topic::{Ranking, TOPIC_KEYS, TopicKey};
-use super::{BrokerSettings, KEYS, TopicConfig, TopicValues};
+use super::{Config, KEYS, TopicConfig, TopicSettings};
 use crate::canary::Mutant;
 
-/// In the order of their positions.
-pub(crate) static RULES: LazyLock<Vec<Rule>> =
-    LazyLock::new(|| topic_rules().filter(|rule| !rule.row.field.is_option).collect());
+const FIRST_EXTRA: u32 = 100;
+
+/// The defaults that the controller's own broker has a say in, in the order of their positions.
+pub(crate) static RULES: LazyLock<Vec<Rule>> = LazyLock::new(|| {
+    topic_rules()
+        .filter(|rule| rule.position() < FIRST_EXTRA)
+        .collect()
+});
 
 /// In the order of their positions.
 pub(crate) static EXTRAS: LazyLock<Vec<Extra>> = LazyLock::new(|| {
-    let options = topic_rules().filter(|rule| rule.row.field.is_option);
+    let options = topic_rules().filter(|rule| rule.position() >= FIRST_EXTRA);
     let options = options.map(|rule| Extra {
         key: rule.key,
         position: rule.position(),
@@ -67,7 +72,7 @@ fn topic_rules() -> impl Iterator<Item = Rule> {
     })
 }
 
-/// The default of a topic setting. [`RULES`] has those in [`super::TopicSettings`].
+/// The default of a topic setting.
 pub struct Rule {
     pub(crate) key: &'static str,
     row: &'static TopicKey,
@@ -79,15 +84,15 @@ impl Rule {
         self.ranking.position
     }
 
-    pub(crate) fn get(&self, defaults: &TopicValues) -> u64 {
+    pub(crate) fn get(&self, defaults: &TopicSettings) -> u64 {
         (self.ranking.get)(defaults)
     }
 
-    pub(crate) fn set(&self, defaults: &mut TopicValues, rank: u64) {
+    pub(crate) fn set(&self, defaults: &mut TopicSettings, rank: u64) {
         (self.ranking.set)(defaults, rank);
     }
 
-    pub(crate) fn show(&self, defaults: &TopicValues) -> String {
+    pub(crate) fn show(&self, defaults: &TopicSettings) -> String {
         self.row.show(defaults)
     }
 
@@ -98,19 +103,19 @@ impl Rule {
 
     /// `None` for an invalid value.
     pub(crate) fn rank_of(&self, text: &str) -> Option<u64> {
-        let mut values = TopicValues::default();
+        let mut values = TopicSettings::default();
         self.row.set(&mut values, text).ok()?;
         Some(self.get(&values))
     }
 
     pub(crate) fn show_rank(&self, rank: u64) -> String {
-        let mut values = TopicValues::default();
+        let mut values = TopicSettings::default();
         self.set(&mut values, rank);
         self.show(&values)
     }
 }
 
-/// A setting outside [`super::TopicSettings`]. The controller knows it only from the brokers' profiles.
+/// A setting that the controller knows only from the brokers' profiles.
 pub(crate) struct Extra {
     pub(crate) key: &'static str,
     pub(crate) position: u32,
@@ -119,13 +124,13 @@ pub(crate) struct Extra {
 
 enum Kind {
     Topic(Rule),
-    Broker(fn(&BrokerSettings) -> u64),
+    Broker(fn(&Config) -> u64),
 }
 
 impl Extra {
-    pub(crate) fn get(&self, settings: &BrokerSettings) -> u64 {
+    pub(crate) fn get(&self, settings: &Config) -> u64 {
         match &self.kind {
-            Kind::Topic(rule) => rule.get(&settings.topic),
+            Kind::Topic(rule) => rule.get(&settings.topic_defaults),
             Kind::Broker(value) => value(settings),
         }
     }
@@ -138,8 +143,8 @@ impl Extra {
     }
 
     /// Whether it is a topic setting that has an effect on this topic.
-    pub(crate) fn applies_to(&self, topic: &TopicConfig, defaults: &TopicValues) -> bool {
-        matches!(&self.kind, Kind::Topic(rule) if !rule.row.is_of_compaction || self.key == POLICY || topic.cleanup(&defaults.options).compacts)
+    pub(crate) fn applies_to(&self, topic: &TopicConfig, defaults: &TopicSettings) -> bool {
+        matches!(&self.kind, Kind::Topic(rule) if !rule.row.is_of_compaction || self.key == POLICY || topic.over(defaults).cleanup().compacts)
     }
 }
 

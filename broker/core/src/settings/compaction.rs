@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ringfence_engine::partition::compaction::CompactionPolicy;
 use ringfence_engine::store::LogSettings;
 
-use super::{TopicConfig, TopicConfigError, TopicOptions, TopicSettings};
+use super::{Durability, TopicConfig, TopicConfigError, TopicSettings};
 
 pub const POLICY: &str = "cleanup.policy";
 const MIN_LAG: &str = "min.compaction.lag.ms";
@@ -13,7 +13,7 @@ const MAX_LAG: &str = "max.compaction.lag.ms";
 
 /// `cleanup.policy`. With neither, records stay for ever.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Cleanup {
+pub struct Cleanup {
     pub(crate) compacts: bool,
     pub(crate) deletes: bool,
 }
@@ -48,60 +48,70 @@ impl Cleanup {
     }
 }
 
-impl TopicConfig {
-    /// Without regard to `log.cleanup.policy`.
-    pub(crate) fn own_cleanup(&self) -> Cleanup {
-        self.cleanup(TopicOptions::built_in())
-    }
+/// Why a topic's retention and compaction wait, whatever its settings say.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeletionHold {
+    /// The metadata was restored, and a missing broker may know newer settings.
+    Unreconciled,
+    /// The bucket may have newer settings.
+    BucketIsAhead,
+    /// The replica has lost its assignment without a move.
+    Unassigned,
+}
 
-    pub(crate) fn cleanup(&self, defaults: &TopicOptions) -> Cleanup {
-        let cleanup = self.options().cleanup.over(defaults.cleanup);
+impl TopicSettings {
+    pub(crate) fn cleanup(&self) -> Cleanup {
         // A default can change after tiering was enabled.
         Cleanup {
-            compacts: cleanup.compacts && !self.tier().is_enabled,
-            ..cleanup
+            compacts: self.cleanup_policy.compacts && !self.tier.is_enabled,
+            ..self.cleanup_policy
         }
-    }
-
-    pub(super) fn compacts_by_choice(&self) -> bool {
-        self.is_chosen(POLICY) && self.options().cleanup.over(Cleanup::DELETE.into()).compacts
     }
 
     /// `None` unless the topic is compacted.
-    pub(crate) fn compaction(&self, defaults: TopicOptions) -> Option<CompactionPolicy> {
-        let mut policy = self.cleanup(&defaults).compacts.then(|| self.tuned(&defaults))?;
-        if self.is_suspended {
-            (policy.min_lag_ms, policy.max_lag_ms, policy.delete_retention_ms) =
-                (u64::MAX, u64::MAX, u64::MAX);
-        }
-        Some(policy)
+    pub(crate) fn compaction(&self, hold: Option<DeletionHold>) -> Option<CompactionPolicy> {
+        let unless_held = |ms| hold.map_or(ms, |_| u64::MAX);
+        self.cleanup().compacts.then(|| {
+            let mut policy = CompactionPolicy::default();
+            policy.min_dirty_ratio = self.min_dirty_ratio.0;
+            [policy.min_lag_ms, policy.max_lag_ms, policy.delete_retention_ms] =
+                [self.min_lag_ms, self.max_lag_ms, self.delete_retention_ms].map(unless_held);
+            policy
+        })
     }
 
-    fn tuned(&self, defaults: &TopicOptions) -> CompactionPolicy {
-        let (own, mut policy) = (self.options(), CompactionPolicy::default());
-        policy.min_dirty_ratio = own.min_dirty_ratio.over(defaults.min_dirty_ratio).0;
-        policy.min_lag_ms = own.min_lag_ms.over(defaults.min_lag_ms);
-        policy.max_lag_ms = own.max_lag_ms.over(defaults.max_lag_ms);
-        policy.delete_retention_ms = own.delete_retention_ms.over(defaults.delete_retention_ms);
-        policy
+    /// The engine's part. Retention applies only with the policy `delete`.
+    pub fn log(&self, hold: Option<DeletionHold>) -> LogSettings {
+        let deletes = self.cleanup().deletes && hold.is_none();
+        LogSettings {
+            segment_bytes: self.segment_bytes,
+            segment_ms: self.segment_ms,
+            retention_bytes: self.retention_bytes.filter(|_| deletes),
+            retention_ms: self.retention_ms.filter(|_| deletes),
+            ages_from_append: !self.has_chosen_retention,
+            max_message_bytes: self.max_message_bytes,
+            timestamp_type: self.timestamp_type,
+            memory: self.durability == Durability::Memory,
+        }
+    }
+}
+
+impl TopicConfig {
+    /// Without regard to `log.cleanup.policy`.
+    pub(crate) fn own_cleanup(&self) -> Cleanup {
+        self.over(&TopicSettings::default()).cleanup()
     }
 
-    /// The engine's part of `settings`: retention applies only with the policy `delete`.
-    pub fn log(&self, settings: &TopicSettings, defaults: &TopicOptions) -> LogSettings {
-        let mut log = settings.log();
-        log.ages_from_append = self.ages_from_append(defaults);
-        if !self.cleanup(defaults).deletes || self.is_suspended {
-            (log.retention_ms, log.retention_bytes) = (None, None);
-        }
-        log
+    pub(super) fn compacts_by_choice(&self) -> bool {
+        self.is_chosen(POLICY) && self.over(&TopicSettings::default()).cleanup_policy.compacts
     }
 
     pub(crate) fn check_lags(&self) -> Result<(), TopicConfigError> {
-        let CompactionPolicy {
+        let TopicSettings {
             min_lag_ms,
             max_lag_ms,
             ..
-        } = self.tuned(TopicOptions::built_in());
+        } = self.over(&TopicSettings::default());
         match min_lag_ms <= max_lag_ms {
             true => Ok(()),
             false => Err(TopicConfigError::BadValue {
@@ -116,7 +126,7 @@ impl TopicConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::BrokerSettings;
+    use crate::settings::Config;
 
     #[test]
     fn retention_applies_only_with_delete() {
@@ -127,12 +137,9 @@ mod tests {
             ("", false, false),
         ] {
             let config = TopicConfig::new([(POLICY, policy), ("retention.bytes", "1")]).unwrap();
-            let log = config.log(&config.over(&TopicSettings::default()), TopicOptions::built_in());
-            assert_eq!(
-                config.compaction(*TopicOptions::built_in()).is_some(),
-                compacts,
-                "{policy}"
-            );
+            let settings = config.over(&TopicSettings::default());
+            let log = settings.log(None);
+            assert_eq!(settings.compaction(None).is_some(), compacts, "{policy}");
             assert_eq!(
                 (log.retention_ms.is_some(), log.retention_bytes.is_some()),
                 (deletes, deletes)
@@ -152,7 +159,8 @@ mod tests {
         .map(|(key, value)| (key.to_owned(), value.to_owned()));
         let config = TopicConfig::new([(POLICY, "compact"), ("delete.retention.ms", "9")]).unwrap();
         let policy = config
-            .compaction(BrokerSettings::of(&given.into()).topic.options)
+            .over(&Config::of(&given.into()).topic_defaults)
+            .compaction(None)
             .unwrap();
         assert_eq!(
             (

@@ -1,14 +1,14 @@
-//! The public form of a broker's settings. Programs construct these structs, so they cannot get more fields: see
-//! [`BrokerSettings`].
+//! A broker's settings, parsed once.
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use ringfence_protocol::connection::HostPort;
 
-use super::etcd::EtcdConfig;
-use super::{BrokerSettings, TopicSettings};
+use super::etcd::{CompactionMode, EtcdConfig};
+use super::{BalanceConfig, Draft, GroupConfig, KEYS, Key, TopicSettings, TransactionConfig};
 
 /// Which cores carry shards.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,7 +94,7 @@ pub struct Limits {
 }
 
 /// All settings of a node, validated.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct Config {
     /// `node.id`.
     pub node_id: u32,
@@ -151,12 +151,94 @@ pub struct Config {
     pub scrub_bytes_per_second: u64,
     /// `log.scrub.interval.ms`.
     pub scrub_interval_ms: u64,
+    pub groups: GroupConfig,
+    pub transactions: TransactionConfig,
+    pub balance: BalanceConfig,
+    pub tier: super::tier::TierConfig,
+    pub selects_by_rack: bool,
+    pub evicts_slow_brokers: bool,
+    pub log_levels: Option<super::log_levels::LogLevels>,
+    /// 0 is off.
+    pub group_lag_interval_ms: u64,
+    pub data_dirs: Vec<PathBuf>,
+    pub is_disposable: bool,
+    pub metadata_dir: Option<PathBuf>,
+    pub journal_dir: Option<PathBuf>,
+    pub io_queue_bytes: Option<u64>,
+    pub socket_send_bytes: Option<usize>,
+    pub socket_receive_bytes: Option<usize>,
+    pub replica_receive_bytes: Option<usize>,
+    pub journal_writes_per_second: u64,
+    pub owners_per_drive: Option<u16>,
+    pub pretended_cores: Option<u16>,
+    pub poll_us: u64,
+    pub io_driver: ringfence_engine::io::uring::Driver,
+    pub retention_check_ms: u64,
+    /// Over all shards; `None` lets the engine choose.
+    pub cleaner_bytes: Option<u64>,
+    pub validates_compressed: bool,
+    pub producer_expiry_ms: u64,
+    pub memory: super::memory::MemoryLimits,
+    pub max_producers: usize,
+    pub max_fetch_session_partitions: usize,
+    pub etcd_compaction: CompactionMode,
+    pub allows_plaintext_etcd: bool,
+    pub cluster_name: Option<String>,
+    pub admin_hosts: Vec<String>,
+    pub super_users: BTreeSet<String>,
+    /// Whether a resource without any ACL is open to all.
+    pub allows_unlisted: bool,
+    pub max_connections_per_ip: Option<usize>,
+    pub max_connections_overrides: BTreeMap<IpAddr, usize>,
+    pub max_handshakes_per_ip: usize,
+}
+
+impl Default for Config {
+    fn default() -> Config {
+        Config::built_in().clone()
+    }
 }
 
 impl Config {
-    /// Parses the settings that have no field here.
-    pub fn settings(&self) -> BrokerSettings {
-        BrokerSettings::of(&self.given)
+    /// The settings of a broker that was given none. It lacks a data directory.
+    pub fn built_in() -> &'static Config {
+        static BUILT_IN: LazyLock<Config> = LazyLock::new(|| Draft::default().config);
+        &BUILT_IN
+    }
+
+    /// [`Config::with`] over the built-in settings.
+    pub fn of(stored: &BTreeMap<String, String>) -> Config {
+        Config {
+            given: stored.clone(),
+            ..Config::built_in().clone().with(stored, |_| true)
+        }
+    }
+
+    /// Adds the `chosen` ones of settings that were validated when they were stored.
+    pub fn with(mut self, stored: &BTreeMap<String, String>, chosen: impl Fn(&Key) -> bool) -> Config {
+        // In reverse, so that milliseconds override hours.
+        for key in KEYS.iter().rev().filter(|key| chosen(key)) {
+            // A later release may have stored a value that this one refuses.
+            if let Some(value) = stored
+                .get(key.name)
+                .filter(|it| key.set_field(&mut self, it).is_ok())
+            {
+                key.finer_units().for_each(|finer| _ = self.given.remove(finer));
+                self.given.insert(key.name.to_owned(), value.clone());
+            }
+        }
+        self.note_chosen_retention();
+        self
+    }
+
+    pub(super) fn note_chosen_retention(&mut self) {
+        self.topic_defaults.has_chosen_retention =
+            Key::defaults_of("retention.ms").any(|key| self.given.contains_key(key.name));
+    }
+
+    /// One shard's part of the cleaner's memory, if that is set.
+    pub(crate) fn cleaner_memory(&self, shards: u16) -> Option<usize> {
+        usize::try_from(self.cleaner_bytes? / u64::from(shards.max(1))).ok()
     }
 
     /// The state before the rows' defaults are applied. Only the listen addresses have no default in a row.
@@ -218,6 +300,43 @@ impl Config {
             epoch_entries: 0,
             scrub_bytes_per_second: 0,
             scrub_interval_ms: 0,
+            groups: Default::default(),
+            transactions: Default::default(),
+            balance: Default::default(),
+            tier: Default::default(),
+            selects_by_rack: Default::default(),
+            evicts_slow_brokers: Default::default(),
+            log_levels: Default::default(),
+            group_lag_interval_ms: Default::default(),
+            data_dirs: Default::default(),
+            is_disposable: Default::default(),
+            metadata_dir: Default::default(),
+            journal_dir: Default::default(),
+            io_queue_bytes: Default::default(),
+            socket_send_bytes: Default::default(),
+            socket_receive_bytes: Default::default(),
+            replica_receive_bytes: Default::default(),
+            journal_writes_per_second: Default::default(),
+            owners_per_drive: Default::default(),
+            pretended_cores: Default::default(),
+            poll_us: Default::default(),
+            io_driver: Default::default(),
+            retention_check_ms: Default::default(),
+            cleaner_bytes: Default::default(),
+            validates_compressed: Default::default(),
+            producer_expiry_ms: Default::default(),
+            memory: Default::default(),
+            max_producers: Default::default(),
+            max_fetch_session_partitions: Default::default(),
+            etcd_compaction: Default::default(),
+            allows_plaintext_etcd: Default::default(),
+            cluster_name: Default::default(),
+            admin_hosts: Default::default(),
+            super_users: Default::default(),
+            allows_unlisted: Default::default(),
+            max_connections_per_ip: Default::default(),
+            max_connections_overrides: Default::default(),
+            max_handshakes_per_ip: Default::default(),
         }
     }
 }

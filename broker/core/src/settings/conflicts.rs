@@ -1,11 +1,11 @@
 //! Settings that are valid alone, but defeat each other.
 
 use super::Config;
-use super::broker::Bounds;
+use super::services::Bounds;
 
-/// A change at run time that adds one is refused. At startup they are warnings, because earlier releases ran with them.
+/// A change at run time that adds one is refused. At startup they are warnings, so that the records stay accessible.
 pub(super) fn of(config: &Config) -> Vec<String> {
-    let (values, mut found) = (config.settings(), among_groups(config));
+    let mut found = among_groups(config);
     let (count, most) = (config.num_partitions, config.max_partitions_per_topic);
     if count > most {
         found.push(format!(
@@ -13,14 +13,13 @@ pub(super) fn of(config: &Config) -> Vec<String> {
              with it; lower it, or restart with a higher limit"
         ));
     }
-    let options = values.topic.options;
-    let [min, max] = [options.min_lag_ms, options.max_lag_ms].map(|lag| lag.over(lag));
+    let (min, max) = (config.topic_defaults.min_lag_ms, config.topic_defaults.max_lag_ms);
     if min > max {
         found.push(format!(
             "log.cleaner.min.compaction.lag.ms ({min}) is above log.cleaner.max.compaction.lag.ms ({max}); change one of them"
         ));
     }
-    if values.max_connections_per_ip == Some(0) && values.max_connections_overrides.is_empty() {
+    if config.max_connections_per_ip == Some(0) && config.max_connections_overrides.is_empty() {
         found.push(
             "max.connections.per.ip=0 admits no client; name the allowed ones in max.connections.per.ip.overrides".to_owned(),
         );
@@ -37,7 +36,7 @@ pub(super) fn of(config: &Config) -> Vec<String> {
 
 /// Group settings that no member could meet.
 fn among_groups(config: &Config) -> Vec<String> {
-    let (groups, mut found) = (config.settings().groups, Vec::new());
+    let (groups, mut found) = (&config.groups, Vec::new());
     let classic = ["min", "max"].map(|end| format!("group.{end}.session.timeout.ms"));
     let ranges = super::group::GROUP_KEYS
         .iter()

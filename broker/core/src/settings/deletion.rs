@@ -2,7 +2,7 @@
 
 use super::live::Overrides;
 use super::topic::{TOPIC_KEYS, TopicKey};
-use super::{TopicConfig, TopicConfigError, TopicOptions, TopicSettings, agreement};
+use super::{TopicConfig, TopicConfigError, TopicSettings, agreement};
 
 /// How a change of a setting can delete records that are stored already. Every topic setting declares it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,10 +82,8 @@ struct Rules {
 impl Rules {
     fn of(values: &Overrides) -> Result<Rules, TopicConfigError> {
         let config = TopicConfig::new(deleting_keys().filter_map(|key| Some((key, &**values.get(key)?))))?;
-        let (settings, cleanup) = (
-            config.over(&TopicSettings::default()),
-            config.cleanup(TopicOptions::built_in()),
-        );
+        let settings = config.over(&TopicSettings::default());
+        let cleanup = settings.cleanup();
         Ok(Rules {
             retention_ms: settings.retention_ms.filter(|_| cleanup.deletes),
             retention_bytes: settings.retention_bytes.filter(|_| cleanup.deletes),

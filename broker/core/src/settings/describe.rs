@@ -264,21 +264,21 @@ impl<'a> Describer<'a> {
         }
     }
 
-    /// [`TopicConfig::describe`] with this broker's defaults for the options, which `settings` cannot hold.
+    /// [`TopicConfig::describe`] with this broker's settings for tiering.
     pub(crate) fn values<'c>(
         self,
         config: &'c TopicConfig,
         settings: &TopicSettings,
     ) -> BTreeMap<&'c str, String> {
         let mut values = config.describe(settings);
-        for key in TopicKey::visible().filter(|key| key.field.is_option) {
-            if config.applied().all(|(name, _)| name != key.name) {
-                let given = self
-                    .layers
-                    .iter()
-                    .find_map(|layer| defaults_of(key.name).find_map(|it| layer.get(it.name)));
-                values.extend(given.map(|value| (key.name, value.clone())));
-            }
+        // Those of tiering follow broker settings that are no defaults of topics.
+        for key in TopicKey::visible().filter(|key| config.applied().all(|(name, _)| name != key.name)) {
+            let of_tiering = || defaults_of(key.name).filter(|it| it.topic_key().is_none());
+            let given = self
+                .layers
+                .iter()
+                .find_map(|layer| of_tiering().find_map(|it| layer.get(it.name)));
+            values.extend(given.map(|value| (key.name, value.clone())));
         }
         values
     }

@@ -11,8 +11,8 @@ use super::etcd::EtcdUser;
 use super::key::ValueType;
 use super::memory::MIN_REQUEST_MEMORY;
 use super::{
-    BrokerSettings, Config, ConfigError, KEYS, Key, Layer, MetadataChoice, Source, conflicts, durability,
-    foreign, gaps, layering, listeners, security, units,
+    Config, ConfigError, KEYS, Key, Layer, MetadataChoice, Source, conflicts, durability, foreign, gaps,
+    layering, listeners, security, units,
 };
 
 impl Config {
@@ -70,7 +70,6 @@ impl Config {
 #[derive(Debug, Clone)]
 pub struct Draft {
     pub(super) config: Config,
-    pub(super) settings: BrokerSettings,
     pub(super) named: listeners::Named,
     pub(super) history: layering::History,
     /// For the address in `metadata.store`.
@@ -83,7 +82,6 @@ impl Default for Draft {
     fn default() -> Draft {
         let mut draft = Draft {
             config: Config::blank(),
-            settings: BrokerSettings::default(),
             named: listeners::Named::default(),
             history: layering::History::default(),
             etcd_user: EtcdUser {
@@ -177,18 +175,16 @@ impl Draft {
     fn finish(mut self) -> Result<Config, ConfigError> {
         listeners::apply_defaults(&mut self).map_err(ConfigError::Contradiction)?;
         let mut config = self.config;
-        config.data_dir = self.settings.data_dirs.first().cloned().ok_or(ConfigError::Missing {
+        config.data_dir = config.data_dirs.first().cloned().ok_or(ConfigError::Missing {
             key: "log.dirs",
             hint: "name the data directory with --data-dir DIR, log.dirs in the file or RINGFENCE_LOG_DIRS",
         })?;
-        if self.settings.data_dirs.len() > 1 && self.settings.journal_dir.is_some() {
+        if config.data_dirs.len() > 1 && config.journal_dir.is_some() {
             let reason =
                 "with several log.dirs, each drive holds its own journals; leave out log.journal.dir";
             return Err(ConfigError::Contradiction(reason.to_owned()));
         }
-        config.topic_defaults = self.settings.topic.settings;
-        config.num_partitions = self.settings.num_partitions;
-        config.cluster.replication_factor = self.settings.replication_factor;
+        config.note_chosen_retention();
         let tls = tls(self.etcd_tls)?;
         if let MetadataChoice::Etcd(etcd) = &mut config.metadata {
             etcd.user = Some(self.etcd_user).filter(|user| !user.name.is_empty());
@@ -240,7 +236,7 @@ fn bad_value((key, name): (&Key, &str), value: &str, from: Source, reason: Strin
 
 /// Kafka has no such limit, so a file of Kafka's raises only the size of a request.
 fn default_connection_bytes(config: &Config) -> usize {
-    let usual = Draft::default().config.limits.max_connection_bytes;
+    let usual = Config::built_in().limits.max_connection_bytes;
     usual.max(config.limits.max_request_bytes)
 }
 

@@ -81,7 +81,7 @@ fn runs_alone(config: &Config, key: &str) -> Option<String> {
 }
 
 fn of_internal_topics(config: &Config) -> Option<String> {
-    let factor = Factors::new(&config.settings()).goal(OFFSETS_TOPIC).replicas;
+    let factor = Factors::new(config).goal(OFFSETS_TOPIC).replicas;
     let default = MinIsrDefault {
         replicas: config.topic_defaults.min_insync_replicas,
         is_stored: false,

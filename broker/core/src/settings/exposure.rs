@@ -81,7 +81,7 @@ impl Config {
                 "super.users would have no effect, and every client all rights; set authorizer.class.name=StandardAuthorizer, or remove it".to_owned()
             } else if has("etcd.password") && !has("etcd.username") {
                 "etcd.password would have no effect; set etcd.username too".to_owned()
-            } else if self.settings().cluster_name.is_some()
+            } else if self.cluster_name.is_some()
                 && self.is_clustered()
                 && !Policy::of(given, NATIVE).protocol.tls
             {

@@ -12,7 +12,7 @@ use super::goal::{DEFAULT_FACTOR, MIN_ISR};
 use super::inert::InertKey;
 use super::live::{self, Overrides};
 use super::topic::TopicKey;
-use super::{BrokerSettings, Key, MAX_MESSAGE_BYTES, TopicConfig, units};
+use super::{Config, Key, MAX_MESSAGE_BYTES, TopicConfig, units};
 
 const RETENTION: &str = "retention.ms";
 
@@ -65,7 +65,7 @@ impl BrokerLayers {
     }
 
     fn rank(&self, rule: &Rule) -> u64 {
-        rule.get(&BrokerSettings::of(self.deciding(rule.key)).topic)
+        rule.get(&Config::of(self.deciding(rule.key)).topic_defaults)
     }
 
     fn value(&self, name: &str) -> Option<String> {

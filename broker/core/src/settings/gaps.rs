@@ -105,7 +105,7 @@ fn plaintext_etcd(config: &Config, policies: &[(Policy, SocketAddr)]) -> Option<
     let has_secrets = etcd.user.is_some()
         || has_authorizer(&config.given)
         || find(policies, authenticates_clients).is_some();
-    (has_secrets && etcd.tls.is_none() && !config.settings().allows_plaintext_etcd).then(|| {
+    (has_secrets && etcd.tls.is_none() && !config.allows_plaintext_etcd).then(|| {
         format!(
             "the network could read and change credentials and ACLs on their way to etcd at {remote}; set etcd.ssl.ca, or on a trusted network etcd.plaintext.allowed=true"
         )

@@ -4,7 +4,7 @@ use ringfence_protocol::native::CreateTopic;
 use ringfence_protocol::topic_name::is_internal_topic;
 use serde::{Deserialize, Serialize};
 
-use super::BrokerSettings;
+use super::Config;
 
 /// The meaning of factor 0, given enough brokers.
 pub(crate) const DEFAULT_REPLICAS: u16 = 3;
@@ -46,9 +46,9 @@ pub(crate) struct Factors {
 }
 
 impl Factors {
-    pub(crate) fn new(settings: &BrokerSettings) -> Factors {
+    pub(crate) fn new(settings: &Config) -> Factors {
         Factors {
-            default: settings.replication_factor,
+            default: settings.cluster.replication_factor,
             offsets: settings.groups.replication_factor,
         }
     }

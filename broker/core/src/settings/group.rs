@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::broker::Bounds;
 use super::key::ValueType;
 use super::parse::{put, truth};
+use super::services::Bounds;
 use super::share::{OffsetReset, ShareSettings, reads_committed};
 use super::{GroupConfig, inert};
 

@@ -14,7 +14,7 @@ use super::deletion::Deletes;
 use super::live::Overrides;
 use super::tier::{DELETE_ON_DISABLE, ENABLE, STATE};
 use super::topic::TOPIC_KEYS;
-use super::{TopicConfig, TopicConfigError, TopicSettings, TopicValues};
+use super::{TopicConfig, TopicConfigError, TopicSettings};
 use crate::canary::Mutant;
 
 /// The keys with which an AlterTopic request carries a [`HoldRequest`]. Each value begins with the topic's id.
@@ -86,7 +86,7 @@ fn rules() -> impl Iterator<Item = (Rule, Deletes)> {
 impl Limits {
     /// Built-in defaults fill in what `rank` lacks.
     pub(crate) fn new(rank: impl Fn(&'static str) -> Option<u64>) -> Limits {
-        let built_in = TopicValues::default();
+        let built_in = TopicSettings::default();
         let mut limits = Limits::default();
         for (rule, _) in rules() {
             limits
@@ -231,8 +231,7 @@ impl TopicConfig {
         defaults: &TopicSettings,
     ) -> Result<Vec<String>, TopicConfigError> {
         if let HoldRequest::Keep(newer) = request {
-            let defaults = TopicValues::new(defaults.clone());
-            let defaults = Limits::new(|key| Some(agreement::rule(key)?.get(&defaults)));
+            let defaults = Limits::new(|key| Some(agreement::rule(key)?.get(defaults)));
             let mut kept = defaults.under(self);
             kept.read(newer.iter().map(|(key, value)| (&**key, &**value)));
             self.keep_limits(Cause::OutdatedBackup, &defaults, &kept);

@@ -11,8 +11,8 @@ use super::agreement::{self, combine};
 use super::deletion::limit_keys;
 use super::forecast::meaning;
 use super::held::{Cause, HeldChange};
-use super::live::{Overrides, StoredSettings, overlay};
-use super::{BrokerSettings, Config, KEYS, Key};
+use super::live::{Overrides, StoredSettings};
+use super::{Config, KEYS, Key};
 use crate::canary::Mutant;
 
 /// A setting's name and value.
@@ -30,10 +30,10 @@ fn deciding(settings: &Overrides, name: &str) -> Option<Entry> {
 }
 
 /// Whether `before` keeps anything by this setting that `after` does not.
-fn keeps_more(name: &str, before: &BrokerSettings, after: &BrokerSettings) -> bool {
+fn keeps_more(name: &str, before: &Config, after: &Config) -> bool {
     if let Some(rule) = agreement::rule(meaning(name)) {
-        let rank = rule.get(&after.topic);
-        return combine(rule.key, [rule.get(&before.topic), rank]) != Some(rank);
+        let rank = rule.get(&after.topic_defaults);
+        return combine(rule.key, [rule.get(&before.topic_defaults), rank]) != Some(rank);
     }
     let keeps = Key::find(name).and_then(|key| key.keeps);
     keeps.is_some_and(|keeps| keeps(before) > keeps(after))
@@ -64,16 +64,12 @@ impl GivenLimits {
 
     /// `read` with the kept limits.
     pub fn over(&self, read: &Config) -> Config {
-        let kept = self.kept();
-        let mut config = overlay(read, &kept);
-        // That has only taken the live settings.
-        config.given.extend(kept);
-        config
+        read.clone().with(&self.kept(), |_| true)
     }
 
     /// Takes a new reading.
     pub fn read(&mut self, read: &Config) {
-        let (before, now) = (BrokerSettings::of(&self.limits), read.settings());
+        let (before, now) = (Config::of(&self.limits), read);
         let is_chosen =
             |name: &str| deciding(&read.given, name).is_some_and(|it| !self.entries.contains(&it));
         let mut limits: Overrides = self
@@ -82,7 +78,7 @@ impl GivenLimits {
             .filter_map(|name| deciding(&self.limits, name))
             .collect_tree();
         limits.retain(|name, _| {
-            keeps_more(name, &before, &now) && !is_chosen(name) && !Mutant::AbsenceShortensRetention.is_on()
+            keeps_more(name, &before, now) && !is_chosen(name) && !Mutant::AbsenceShortensRetention.is_on()
         });
         self.kept = limits.keys().cloned().collect_tree();
         self.accepted.retain(|name| self.kept.contains(name));
@@ -127,7 +123,7 @@ impl GivenLimits {
         let change = |name: &String| {
             let key = Key::find(name)?;
             let value = deciding(&read.given, name).map(|(_, value)| match agreement::rule(key.meaning()) {
-                Some(rule) => rule.show(&read.settings().topic),
+                Some(rule) => rule.show(&read.topic_defaults),
                 None => value,
             });
             Some((key.finer_units().last().unwrap_or(key.name).to_owned(), value))
@@ -232,10 +228,7 @@ mod tests {
                     config(if kept.is_empty() { given } else { last }),
                 );
                 assert_eq!(applied.topic_defaults, wanted.topic_defaults, "{last}");
-                assert_eq!(
-                    applied.settings().groups.retention_ms,
-                    wanted.settings().groups.retention_ms
-                );
+                assert_eq!(applied.groups.retention_ms, wanted.groups.retention_ms);
             }
             assert!(kept.is_empty() || restart(&limits, last).held(&config(last)).is_none());
         }

@@ -2,7 +2,7 @@
 
 use super::parse::times;
 use super::topic::TopicKey;
-use super::{BrokerSettings, Draft, KEYS};
+use super::{Config, Draft, KEYS};
 
 /// The type of a value, with Kafka's numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,10 +19,10 @@ pub(crate) enum ValueType {
 /// How a value is parsed, and where it goes. An error states the allowed values.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Parser {
-    /// Into a field of [`BrokerSettings`]. New settings use this.
-    Field(fn(&mut BrokerSettings, &str) -> Result<(), String>),
-    /// Into a field of the public [`Config`](super::Config).
-    Public(fn(&mut Draft, &str) -> Result<(), String>),
+    /// Into a field of [`Config`].
+    Field(fn(&mut Config, &str) -> Result<(), String>),
+    /// Into a part that is combined with other settings once all layers are read.
+    Part(fn(&mut Draft, &str) -> Result<(), String>),
     /// Into the default of a topic setting, after multiplying by the unit, if there is one.
     TopicDefault(&'static TopicKey, Option<i64>),
     /// Nowhere: `security.rs` and `listeners.rs` combine the text with that of other settings.
@@ -30,7 +30,7 @@ pub(super) enum Parser {
 }
 
 /// The position of a setting in a broker's profile, and its value there. See [`super::agreement`].
-pub(super) type Agreement = (u32, fn(&BrokerSettings) -> u64);
+pub(super) type Agreement = (u32, fn(&Config) -> u64);
 
 /// One setting of a node.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ pub struct Key {
     pub(super) default: Option<&'static str>,
     pub(super) agreement: Option<Agreement>,
     /// For a limit that is no topic default: how long it keeps things. See [`super::kept`].
-    pub(super) keeps: Option<fn(&BrokerSettings) -> u64>,
+    pub(super) keeps: Option<fn(&Config) -> u64>,
     is_live: bool,
     /// Kafka takes numbers beyond these, and the nearer one applies instead.
     limits: (i64, i64),
@@ -108,13 +108,13 @@ impl Key {
     }
 
     /// Makes all brokers use the largest value that any has.
-    pub(super) const fn agreed(mut self, position: u32, value: fn(&BrokerSettings) -> u64) -> Key {
+    pub(super) const fn agreed(mut self, position: u32, value: fn(&Config) -> u64) -> Key {
         self.agreement = Some((position, value));
         self
     }
 
     /// Keeps its absence from lowering this value.
-    pub(super) const fn keeping(mut self, value: fn(&BrokerSettings) -> u64) -> Key {
+    pub(super) const fn keeping(mut self, value: fn(&Config) -> u64) -> Key {
         self.keeps = Some(value);
         self
     }
@@ -185,19 +185,19 @@ impl Key {
 
     pub(super) fn set(&self, draft: &mut Draft, text: &str) -> Result<(), String> {
         match self.parser {
-            Parser::Public(set) => set(draft, text),
+            Parser::Part(set) => set(draft, text),
             Parser::Check(check) => check(text),
-            Parser::Field(_) | Parser::TopicDefault(..) => self.set_field(&mut draft.settings, text),
+            Parser::Field(_) | Parser::TopicDefault(..) => self.set_field(&mut draft.config, text),
         }
     }
 
     /// Does nothing for a setting that has no field in `settings`.
-    pub(super) fn set_field(&self, settings: &mut BrokerSettings, text: &str) -> Result<(), String> {
+    pub(super) fn set_field(&self, settings: &mut Config, text: &str) -> Result<(), String> {
         match self.parser {
             Parser::Field(set) => set(settings, text),
-            Parser::TopicDefault(of, None) => of.set(&mut settings.topic, text),
-            Parser::TopicDefault(of, Some(unit)) => of.set(&mut settings.topic, &times(text, unit)?),
-            Parser::Public(_) | Parser::Check(_) => Ok(()),
+            Parser::TopicDefault(of, None) => of.set(&mut settings.topic_defaults, text),
+            Parser::TopicDefault(of, Some(unit)) => of.set(&mut settings.topic_defaults, &times(text, unit)?),
+            Parser::Part(_) | Parser::Check(_) => Ok(()),
         }
     }
 }

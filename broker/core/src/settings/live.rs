@@ -11,7 +11,7 @@ use super::draft::check_message_size;
 use super::goal::MIN_ISR;
 use super::min_isr::MinIsrDefault;
 use super::topic::CHOSEN_RETENTION;
-use super::{BrokerSettings, Config, Draft, KEYS, Key, conflicts, foreign, inert, units};
+use super::{Config, Draft, KEYS, Key, conflicts, foreign, inert, units};
 
 const MAX_VALUE_BYTES: usize = 16 << 10;
 
@@ -56,11 +56,13 @@ impl StoredSettings {
     pub(crate) fn ranks(&self) -> BTreeMap<(Scope, &'static str), u64> {
         let mut ranks = BTreeMap::new();
         for (scope, overrides) in &self.0 {
-            let values = BrokerSettings::of(overrides);
-            let rules = RULES.iter().map(|rule| (rule.key, rule.get(&values.topic)));
+            let values = Config::of(overrides);
+            let rules = RULES
+                .iter()
+                .map(|rule| (rule.key, rule.get(&values.topic_defaults)));
             let all = rules.chain(EXTRAS.iter().map(|extra| (extra.key, extra.get(&values))));
             let set = all.filter(|(name, _)| match *name {
-                CHOSEN_RETENTION => values.has_chosen_retention(),
+                CHOSEN_RETENTION => values.topic_defaults.has_chosen_retention,
                 _ => rows(overrides).any(|(key, _)| key.meaning() == *name),
             });
             ranks.extend(set.map(|(name, rank)| ((*scope, name), rank)));
@@ -142,7 +144,7 @@ pub(crate) fn changed<'a>(
         .into_iter()
         .map(|(name, value)| Ok((name.to_owned(), validate(name, value)?)));
     let set = valid.collect::<Result<Overrides, String>>()?;
-    let alone = |name: &str| BrokerSettings::of(&[(name.to_owned(), set[name].clone())].into()).topic;
+    let alone = |name: &str| Config::of(&[(name.to_owned(), set[name].clone())].into()).topic_defaults;
     let mut settings = stored.clone();
     settings.retain(|name, _| unset.is_some_and(|unset| !unset.contains(name)));
     for (key, _) in rows(&set) {
@@ -174,27 +176,7 @@ fn why_unknown(name: &str) -> String {
 
 /// `base` with the live settings among `overrides`.
 pub(crate) fn overlay(base: &Config, overrides: &Overrides) -> Config {
-    let mut draft = Draft {
-        config: base.clone(),
-        ..Draft::default()
-    };
-    (draft.settings.topic.settings, draft.settings.num_partitions) =
-        (base.topic_defaults.clone(), base.num_partitions);
-    draft.settings.replication_factor = base.cluster.replication_factor;
-    for (key, value) in rows(overrides) {
-        // A later release may have stored a value that this one refuses.
-        if key.set(&mut draft, value).is_ok() {
-            key.finer_units()
-                .for_each(|finer| _ = draft.config.given.remove(finer));
-            draft.config.given.insert(key.name.to_owned(), value.clone());
-        }
-    }
-    draft.config.cluster.replication_factor = draft.settings.replication_factor;
-    Config {
-        topic_defaults: draft.settings.topic.settings,
-        num_partitions: draft.settings.num_partitions,
-        ..draft.config
-    }
+    base.clone().with(overrides, Key::is_live)
 }
 
 /// One broker's settings at one time.
@@ -204,7 +186,6 @@ pub struct LiveSettings {
     base: Config,
     stored: StoredSettings,
     config: Config,
-    values: BrokerSettings,
     max_batch_bytes: usize,
     /// The defaults that depend on the host, as they were chosen at startup.
     host_defaults: Overrides,
@@ -228,7 +209,6 @@ impl LiveSettings {
             stored.of(Scope::Broker(base.node_id)),
         );
         LiveSettings {
-            values: config.settings(),
             base,
             stored,
             config,
@@ -237,21 +217,9 @@ impl LiveSettings {
         }
     }
 
-    /// For a shard that has only the explicit settings.
-    pub fn of_given(node_id: u32, given: &Overrides) -> LiveSettings {
-        let config = Config {
-            node_id,
-            given: given.clone(),
-            ..Draft::default().config
-        };
-        LiveSettings {
-            values: config.settings(),
-            base: config.clone(),
-            stored: StoredSettings::default(),
-            config,
-            max_batch_bytes: usize::MAX,
-            host_defaults: Overrides::new(),
-        }
+    /// For a component that learns of the stored settings later.
+    pub fn of(base: Config) -> LiveSettings {
+        LiveSettings::new(base, StoredSettings::default(), usize::MAX)
     }
 
     pub(crate) fn with_stored(&self, stored: StoredSettings) -> LiveSettings {
@@ -273,17 +241,13 @@ impl LiveSettings {
         &self.config
     }
 
-    pub fn values(&self) -> &BrokerSettings {
-        &self.values
-    }
-
     pub fn stored(&self) -> &StoredSettings {
         &self.stored
     }
 
     pub(crate) fn min_isr(&self) -> MinIsrDefault {
         MinIsrDefault {
-            replicas: self.values.topic.settings.min_insync_replicas,
+            replicas: self.config.topic_defaults.min_insync_replicas,
             is_stored: self.stored.of(Scope::Cluster).contains_key(MIN_ISR),
         }
     }
@@ -415,7 +379,6 @@ mod tests {
             (live("", "log.retention.ms=7", "log.retention.minutes=1"), 60_000),
         ] {
             assert_eq!(settings.config().topic_defaults.retention_ms, Some(expected));
-            assert_eq!(settings.values().topic.settings, settings.config().topic_defaults);
         }
     }
 
@@ -438,8 +401,11 @@ mod tests {
             [["log.retention.hours"], ["broker.rack"]]
         );
         assert_eq!(
-            found.settings.base,
-            file("num.partitions=4 broker.rack=a log.retention.hours=1")
+            format!("{:?}", found.settings.base),
+            format!(
+                "{:?}",
+                file("num.partitions=4 broker.rack=a log.retention.hours=1")
+            )
         );
         assert!(
             before

@@ -2,11 +2,9 @@
 //!
 //! Each setting is one row with its name, type, default, parser and description: in `keys.rs` for a broker, in
 //! `topic/keys.rs` for a topic. Files, the environment, flags, DescribeConfigs, the reference and the agreement between
-//! brokers all read that row. The parser stores the value in a typed field; new fields belong in [`BrokerSettings`] or
-//! [`TopicOptions`].
+//! brokers all read that row. The parser stores the value in a typed field; the field is in [`Config`] or [`TopicSettings`].
 
 pub mod agreement;
-mod broker;
 pub mod compaction;
 mod config;
 mod conflicts;
@@ -44,6 +42,7 @@ pub mod protection;
 pub mod security;
 #[cfg(test)]
 mod security_tests;
+mod services;
 pub mod shard_aware;
 pub(crate) mod share;
 #[cfg(test)]
@@ -52,7 +51,6 @@ pub mod tier;
 mod topic;
 pub mod units;
 
-pub use broker::{BalanceConfig, BrokerSettings, GroupConfig, TransactionConfig};
 pub use config::{ClusterConfig, Config, Cores, Limits, MetadataChoice};
 pub use draft::Draft;
 pub use environment::ENV_PREFIX;
@@ -63,8 +61,7 @@ pub(crate) use inert::LOG_DIRS_THROTTLE;
 pub use key::Key;
 pub use keys::KEYS;
 pub use layer::{Layer, Source};
-pub use topic::TopicOptions;
-pub(crate) use topic::TopicValues;
+pub use services::{BalanceConfig, GroupConfig, TransactionConfig};
 pub(crate) use topic::{CHOSEN_RETENTION, Holder, Inheritance, Inherited, RECORD_LIMIT, ValueSource};
 pub use topic::{COMMIT_RULE, MAX_MESSAGE_BYTES};
 pub use topic::{Durability, TopicConfig, TopicConfigError, TopicSettings};

@@ -102,9 +102,11 @@ fn the_finest_unit_wins_within_each_source_and_a_later_source_over_an_earlier() 
         ),
     ] {
         let config = config.unwrap();
-        let described = config.settings().topic.settings;
         assert_eq!(
-            [config.topic_defaults.retention_ms, described.retention_ms],
+            [
+                config.topic_defaults.retention_ms,
+                Config::of(&config.given).topic_defaults.retention_ms
+            ],
             [expected; 2]
         );
     }

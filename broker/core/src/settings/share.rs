@@ -1,7 +1,7 @@
 //! The values of a share group's settings.
 
-use super::broker::Bounds;
 use super::group::ConsumerTiming;
+use super::services::Bounds;
 
 /// A hidden setting of the offsets topic. It precedes the first record of a share group, and keeps older releases out.
 pub(crate) const SHARE_VERSION: &str = "share.version";

@@ -156,7 +156,7 @@ fn what_kafka_accepts_is_accepted_unless_it_could_not_be_honored() {
         "max.connection.creation.rate",
         "metric.reporters",
     ];
-    let groups = build(&[]).unwrap().settings().groups;
+    let groups = build(&[]).unwrap().groups;
     let mut wrong = Vec::new();
     for line in include_str!("kafka_values.txt")
         .lines()
@@ -234,13 +234,17 @@ fn stated_defaults_agree_with_those_of_the_topic_settings() {
         if let Some(default) = key.default {
             key.set(&mut draft, default).expect(key.name);
         }
-        assert_eq!(draft.config, Draft::default().config, "{}", key.name);
-        assert_eq!(draft.settings.topic, TopicValues::default(), "{}", key.name);
+        assert_eq!(
+            format!("{:?}", draft.config),
+            format!("{:?}", Config::built_in()),
+            "{}",
+            key.name
+        );
     }
 }
 
 #[test]
-fn settings_outside_config_are_typed_too() {
+fn settings_of_services_are_typed_too() {
     let config = build(&[
         ("group.max.size", "7"),
         ("offsets.retention.minutes", "1h"),
@@ -250,7 +254,7 @@ fn settings_outside_config_are_typed_too() {
         ("num.partitions", "3"),
     ])
     .unwrap();
-    let settings = config.settings();
+    let settings = &config;
     assert_eq!(
         (settings.groups.max_members, settings.groups.max_leaving()),
         (7, 10_000)
@@ -258,7 +262,7 @@ fn settings_outside_config_are_typed_too() {
     assert_eq!(settings.groups.retention_ms, 3_600_000);
     assert_eq!(settings.etcd_compaction, etcd::CompactionMode::Never);
     assert_eq!(Vec::from_iter(&settings.super_users), ["User:a", "User:b"]);
-    assert_eq!((settings.num_partitions, config.num_partitions), (3, 3));
+    assert_eq!(config.num_partitions, 3);
     assert!(settings.validates_compressed && settings.journal_dir.is_none());
 }
 
@@ -269,6 +273,6 @@ fn settings_that_a_program_adds_unchecked_apply_if_they_parse() {
         ("group.max.size", "many"),
         ("no.such.key", "1"),
     ];
-    let groups = BrokerSettings::of(&given.map(|(key, value)| (key.into(), value.into())).into()).groups;
+    let groups = Config::of(&given.map(|(key, value)| (key.into(), value.into())).into()).groups;
     assert_eq!((groups.session_timeout_ms.min, groups.max_members), (0, 10_000));
 }

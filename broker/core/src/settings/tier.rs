@@ -357,7 +357,7 @@ fn refused(key: &str, value: impl ToString, reason: &str) -> Result<(), TopicCon
 
 impl TopicConfig {
     pub fn tier(&self) -> &TierOptions {
-        &self.options().tier
+        &self.tier
     }
 
     pub fn tier_state(&self) -> TierState {
@@ -516,13 +516,13 @@ pub(crate) struct TierSupport {
 }
 
 impl TierSupport {
-    pub(crate) fn of(settings: &super::BrokerSettings) -> TierSupport {
+    pub(crate) fn of(settings: &super::Config) -> TierSupport {
         TierSupport {
             has_url: settings.tier.url.is_some(),
-            compacts_by_default: TopicConfig::default().cleanup(&settings.topic.options).compacts,
+            compacts_by_default: settings.topic_defaults.cleanup().compacts,
             retention: Retention {
-                ms: settings.topic.settings.retention_ms,
-                bytes: settings.topic.settings.retention_bytes,
+                ms: settings.topic_defaults.retention_ms,
+                bytes: settings.topic_defaults.retention_bytes,
             },
         }
     }

@@ -173,7 +173,7 @@ impl Shard {
         if leader.awaits_confirmation() {
             self.follower_sessions.wake(slot);
         }
-        let mut has_advanced = leader.want_quorum(topic.config.wants_quorum(&self.topic_defaults));
+        let mut has_advanced = leader.want_quorum(topic.settings.wants_quorum());
         let min_isr = record.min_isr(&topic.settings);
         leader.kept_out = kept_out(&self.metadata, id, record, min_isr);
         leader.record_idle_sessions(|follower_id| self.follower_sessions.heard_at(follower_id));

@@ -70,7 +70,7 @@ use crate::message::Peer;
 use crate::metadata_cache::MetadataCache;
 use crate::peers::{PeerResult, Peers};
 use crate::replica::moves::MoveProgress;
-use crate::settings::{BrokerSettings, Limits, TopicOptions};
+use crate::settings::Limits;
 use crate::share::{ShareIoResult, Shares};
 use crate::stats::stages::RecentStages;
 use crate::stats::{RecentLatency, ShardStats};
@@ -117,7 +117,6 @@ pub struct Shard {
     deadlines: BTreeSet<(u64, u64)>,
     budgets: Budgets,
     produces: Produces,
-    topic_defaults: TopicOptions,
     frontend: Frontend,
     groups: GroupCoordinator,
     transactions: ShardTransactions,
@@ -198,7 +197,7 @@ impl Shard {
         }
         let is_owner = kind != ShardKind::Connections;
         debug_assert_eq!(is_owner, node.is_owner(id), "the owners have the lowest numbers");
-        let settings = BrokerSettings::of(&node.settings);
+        let settings = Arc::clone(&node.config);
         if let Some(bytes) = settings.cleaner_memory(node.shards) {
             store.set_cleaner_memory(bytes);
         }
@@ -217,7 +216,8 @@ impl Shard {
         Shard {
             id,
             kind,
-            groups: GroupCoordinator::new(settings.groups, budgets.groups.clone()).with_clock(clock.clone()),
+            groups: GroupCoordinator::new(settings.groups.clone(), budgets.groups.clone())
+                .with_clock(clock.clone()),
             transactions: ShardTransactions::new(
                 TransactionCoordinator::new(settings.transactions, budgets.transactions.clone())
                     .with_clock(clock),
@@ -234,7 +234,6 @@ impl Shard {
                 ProducerMemory::new(&budgets, &store),
             ),
             budgets,
-            topic_defaults: settings.topic.options,
             session_expires_at: None,
             in_controlled_shutdown: false,
             metadata,

@@ -8,8 +8,6 @@ use crate::budget::Budgets;
 use crate::clock::NodeClock;
 use crate::listener::ConnectionQuota;
 use crate::metadata_cache::NodeInfo;
-#[cfg(test)]
-use crate::settings::BrokerSettings;
 use crate::settings::Limits;
 use crate::tier::claim::Claimant;
 use crate::tuning::Tuning;
@@ -46,10 +44,7 @@ impl NodeResources {
     /// For a shard that is made apart from the others: it has its own budgets, and an equal share of the connections.
     #[cfg(test)]
     pub(crate) fn unshared(node: NodeInfo, limits: Limits) -> NodeResources {
-        let (shards, budgets) = (
-            node.shards,
-            Budgets::new(BrokerSettings::of(&node.settings).memory),
-        );
+        let (shards, budgets) = (node.shards, Budgets::new(node.config.memory));
         NodeResources {
             connections: ConnectionQuota::new(limits.max_connections.div_ceil(shards.max(1).into())),
             ..NodeResources::new(node, limits, shards, budgets)

@@ -1,6 +1,6 @@
 //! Applies topic metadata: makes each local replica a leader or a follower.
 
-use std::borrow::Cow;
+use crate::settings::compaction::DeletionHold;
 use std::sync::Arc;
 
 use ringfence_engine::error::{CommandError, FenceReason};
@@ -62,14 +62,8 @@ impl Shard {
         let TopicUpdate { token, epoch, .. } = update;
         // After a part of the first update, clients would be told that the other topics do not exist.
         let is_first = self.metadata.topics().next().is_none();
-        // New defaults and the values that overrule them must take effect together.
-        let has_new_defaults = self.topic_defaults != self.metadata.settings().topic.options;
         let slice = self.metadata.tuning().limit(Threshold::UpdatePartitions);
-        let mut budget = if is_first || has_new_defaults {
-            usize::MAX
-        } else {
-            slice
-        };
+        let mut budget = if is_first { usize::MAX } else { slice };
         self.roles_changed = true;
         let before = (self.stats.isr_shrinks.get(), self.stats.isr_expands.get());
         while budget > 0
@@ -105,7 +99,6 @@ impl Shard {
             );
         }
         if !self.topic_updates.is_applying() {
-            self.adopt_topic_defaults();
             self.with_repairs(now, out, |it, cx| it.review_resyncs(cx));
             self.commands.on_applied(token, out);
         }
@@ -169,35 +162,6 @@ impl Shard {
             self.set_aside(now, id, topic, out);
         }
         self.apply_leader_and_isr(now, token, epoch, id, topic, out);
-    }
-
-    /// Changed defaults take effect with an update of the topics, which says where the cluster overrules them.
-    fn adopt_topic_defaults(&mut self) {
-        let defaults = self.metadata.settings().topic.options;
-        let previous = std::mem::replace(&mut self.topic_defaults, defaults);
-        if previous == defaults {
-            return;
-        }
-        let me = self.metadata.node().node.0;
-        for id in self.partitions.keys() {
-            let is_assigned = self
-                .metadata
-                .partition(*id)
-                .is_some_and(|it| it.replicas.contains(&me));
-            // The end of a hold applies the defaults.
-            let is_due = is_assigned && !self.tier.holds_retention(id.topic);
-            if let Some(topic) = self.metadata.topic(id.topic).filter(|_| is_due) {
-                self.store.set_compaction(*id, topic.config.compaction(defaults));
-                let is_served = self
-                    .partitions
-                    .get(id)
-                    .is_some_and(|it| it.role() != Role::Deleting);
-                let settings = topic.config.log(&topic.settings, &defaults);
-                if is_served && settings != topic.config.log(&topic.settings, &previous) {
-                    self.store.create(*id, &topic.name, settings);
-                }
-            }
-        }
     }
 
     /// Whether a partition already has the role and epoch of its record, so that an update can skip it. Most updates
@@ -454,10 +418,11 @@ impl Shard {
             partition = %id,
             "a replica is no longer assigned to this broker, although it was not moved; keeping its files, which `ringfence dump` reads"
         );
-        let mut config = topic.config.clone();
-        config.is_suspended = true;
-        self.store
-            .create(id, &topic.name, config.log(&topic.settings, &self.topic_defaults));
+        self.store.create(
+            id,
+            &topic.name,
+            topic.settings.log(Some(DeletionHold::Unassigned)),
+        );
         self.store.set_compaction(id, None);
         self.step_down(now, id, out);
     }
@@ -467,7 +432,7 @@ impl Shard {
         self.store.create(
             id,
             &topic.name,
-            topic.config.log(&topic.settings, &self.topic_defaults),
+            topic.settings.log(self.tier.deletion_hold(topic)),
         );
         if let Some(state) = self.partitions.get_mut(&id) {
             state.set_log(self.store.handle_of(id));
@@ -488,16 +453,11 @@ impl Shard {
         }
     }
 
-    /// Gives the store a replica's retention and compaction, which wait while the bucket may have newer settings.
+    /// Gives the store a replica's retention and compaction.
     fn apply_retention(&mut self, id: PartitionId, topic: &Topic) {
-        let mut config = Cow::Borrowed(&topic.config);
-        if self.tier.holds_retention(topic.id) {
-            config.to_mut().is_suspended = true;
-        }
-        self.store
-            .create(id, &topic.name, config.log(&topic.settings, &self.topic_defaults));
-        self.store
-            .set_compaction(id, config.compaction(self.topic_defaults));
+        let hold = self.tier.deletion_hold(topic);
+        self.store.create(id, &topic.name, topic.settings.log(hold));
+        self.store.set_compaction(id, topic.settings.compaction(hold));
     }
 
     /// The same for all of a topic's replicas on this shard.

@@ -76,7 +76,6 @@ impl Shard {
                     now,
                     time: self.store.wall_time(now),
                     metadata: &self.metadata,
-                    topic_defaults: &self.topic_defaults,
                     store: &self.store,
                     stats: &self.stats,
                     replicas,

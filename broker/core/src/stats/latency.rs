@@ -1,6 +1,6 @@
 //! Request latency by API. A request's histogram is found by its number on the wire, without allocation or hashing.
 
-use ringfence_protocol::native::{self, Header, envelope};
+use ringfence_protocol::native::{self, Header};
 use ringfence_protocol::{Protocol, kafka};
 
 use crate::stats::Histogram;
@@ -126,6 +126,7 @@ fn served() -> impl Iterator<Item = (&'static str, usize, &'static dyn std::fmt:
 #[cfg(test)]
 mod tests {
     use ringfence_engine::io::buf::BufSlice;
+    use ringfence_protocol::native::envelope;
 
     use super::*;
 

@@ -18,7 +18,6 @@ use super::rollback::Rollback;
 use crate::metadata::closing::TailReport;
 use crate::metadata::topic::Topic;
 use crate::metadata_cache::MetadataCache;
-use crate::settings::TopicOptions;
 use crate::settings::tier::{CopyTag, STATE, TierState};
 use crate::stats::ShardStats;
 use crate::tuning::TierTuning;
@@ -56,8 +55,6 @@ pub(crate) struct Env<'a> {
     pub(crate) now: Now,
     pub(crate) time: WallTime,
     pub(crate) metadata: &'a MetadataCache,
-    /// Those that the shard has adopted. A broker's live ones may yet be overruled.
-    pub(crate) topic_defaults: &'a TopicOptions,
     pub(crate) store: &'a Store,
     pub(crate) stats: &'a ShardStats,
     pub(crate) replicas: &'a dyn Replicas,

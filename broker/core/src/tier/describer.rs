@@ -135,7 +135,7 @@ impl Describer {
             Progress::Loaded(None) => Ok(Some(self.register.write(Descriptor {
                 cluster: cluster.to_string(),
                 revision: FIRST_REVISION,
-                ..describe(&cx.env, topic)
+                ..describe(topic)
             }))),
             Progress::Loaded(Some(found)) | Progress::Confirmed(found, _) => {
                 found.check_owner(cluster)?;
@@ -173,7 +173,7 @@ impl Describer {
             self.request(cx, rollback::requests_to_keep(&env, topic, found));
             return Ok(None);
         }
-        let own = describe(&env, topic);
+        let own = describe(topic);
         let revision = self.revision_for(&own.settings, state, found);
         let is_recorded = state.revision >= Some(revision);
         // This also migrates the topics and buckets of earlier releases.
@@ -229,9 +229,9 @@ fn may_look(cx: &mut Context<'_>, topic: &Topic) -> Result<bool, TierError> {
     }
 }
 
-pub(super) fn describe(env: &Env<'_>, topic: &Topic) -> Descriptor {
+pub(super) fn describe(topic: &Topic) -> Descriptor {
     // The defaults of the cluster that restores it must not delete its records.
-    let deletes = topic.config.cleanup(env.topic_defaults).deletes;
+    let deletes = topic.settings.cleanup().deletes;
     let limit = |limit: Option<u64>| limit.filter(|_| deletes).map_or(-1, u64::cast_signed).to_string();
     let retention = [
         ("retention.ms", limit(topic.settings.retention_ms)),

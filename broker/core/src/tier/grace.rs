@@ -15,12 +15,12 @@ const PARTS: u64 = 24;
 const MAX_RELEASES: usize = 32;
 
 pub(crate) fn of_topic(metadata: &MetadataCache, topic: &Topic) -> u64 {
-    grace_ms(|key| topic.config.chosen(key), &metadata.node().settings)
+    grace_ms(|key| topic.config.chosen(key), &metadata.node().config.given)
 }
 
 pub(super) fn of_descriptor(metadata: &MetadataCache, descriptor: &Descriptor) -> u64 {
     let own = |key: &str| descriptor.settings.get(key).map(String::as_str);
-    grace_ms(own, &metadata.node().settings)
+    grace_ms(own, &metadata.node().config.given)
 }
 
 /// The time since a release that any broker has stamped. It is 0 while the stamp lies in the future.

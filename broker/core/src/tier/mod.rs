@@ -37,6 +37,7 @@ mod upload;
 mod usage;
 mod wait;
 
+use crate::settings::compaction::DeletionHold;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -199,9 +200,8 @@ impl Tier {
         ![0, self.directory()].contains(&span.directory)
     }
 
-    /// Whether the topic's retention and compaction must wait, because the bucket may have newer settings.
-    pub(crate) fn holds_retention(&self, topic: TopicId) -> bool {
-        self.rollback.holds(topic)
+    pub(crate) fn deletion_hold(&self, topic: &Topic) -> Option<DeletionHold> {
+        self.rollback.deletion_hold(topic)
     }
 
     /// Follows the settings of a partition that this shard leads. Returns whether its epoch must wait for [`Output::Verified`].

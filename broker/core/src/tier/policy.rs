@@ -51,7 +51,7 @@ impl Policy {
             env.metadata.settings(),
         );
         let (config, settings) = (&topic.config, &topic.settings);
-        let total = match config.cleanup(env.topic_defaults).deletes {
+        let total = match settings.cleanup().deletes {
             true => Retention {
                 ms: settings.retention_ms,
                 bytes: settings.retention_bytes,
@@ -63,7 +63,7 @@ impl Policy {
             !config.tier().is_copy_disabled,
         );
         let may_delete =
-            env.store.has_current_settings(env.now) && !config.is_suspended && !cx.rollback.holds(id.topic);
+            env.store.has_current_settings(env.now) && cx.rollback.deletion_hold(topic).is_none();
         let stable = match Mutant::UploadPassesStableOffset.is_on() {
             true => Some(view.high_watermark),
             false => env.store.stable_offset(id, view.high_watermark),
@@ -88,7 +88,7 @@ impl Policy {
                 .clamp(MIN_WAIT_MS, MAX_WAIT_MS),
             uploads,
             is_durable: settings.durability == Durability::Sync,
-            ages_from_upload: config.ages_from_append(env.topic_defaults),
+            ages_from_upload: !settings.has_chosen_retention,
             may_delete,
             grace_ms: grace::of_topic(env.metadata, topic),
             total: if may_delete { total } else { Retention::default() },

@@ -308,7 +308,7 @@ impl Purge {
             let described = descriptor.settings.get(key).map(String::as_str);
             topic.and_then(|it| it.config.chosen(key)).or(described)
         };
-        tier::grace_ms(own, &env.metadata.node().settings)
+        tier::grace_ms(own, &env.metadata.node().config.given)
     }
 
     /// The directories to empty now. Plans the next pass for the rest.

@@ -3,6 +3,7 @@
 //! After a start, a shard compares each of its topics with the bucket once. A topic that is not tiered may have been tiered since
 //! the backup, so its leaders wait for that too. The metadata then gets the bucket's tiering, and those of its settings that keep more.
 
+use crate::settings::compaction::DeletionHold;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, TopicId};
@@ -54,7 +55,7 @@ pub(super) fn requests_to_keep(
     topic: &Topic,
     found: &Descriptor,
 ) -> impl Iterator<Item = Output> + use<> {
-    let own = describe(env, topic).settings;
+    let own = describe(topic).settings;
     // -1 is unlimited.
     let limit =
         |settings: &Settings, key: &str| Some(settings.get(key)?.parse::<i64>().ok()?.cast_unsigned());
@@ -148,6 +149,14 @@ impl Rollback {
     /// Whether nothing may be deleted by the topic's settings.
     pub(super) fn holds(&self, topic: TopicId) -> bool {
         self.open.get(&topic).is_some_and(|it| it.is_held)
+    }
+
+    /// Why a topic may not delete now. Held changes and kept defaults need no entry, because the values that keep more stay in force.
+    pub(super) fn deletion_hold(&self, topic: &Topic) -> Option<DeletionHold> {
+        match topic.config.is_suspended {
+            true => Some(DeletionHold::Unreconciled),
+            false => self.holds(topic.id).then_some(DeletionHold::BucketIsAhead),
+        }
     }
 
     /// The shard has a replica of this topic, perhaps from a copied directory. Returns whether the comparison is open.

@@ -24,15 +24,13 @@ mod tests {
     use crate::budget::Budgets;
     use crate::coordinator::Term;
     use crate::invariants::assert_each_breaks;
-    use crate::settings::BrokerSettings;
+    use crate::settings::Config;
 
     #[test]
     fn the_check_can_fail() {
         let loading = || {
-            let mut coordinator = TransactionCoordinator::new(
-                BrokerSettings::of(&Default::default()).transactions,
-                Budgets::default().transactions,
-            );
+            let mut coordinator =
+                TransactionCoordinator::new(Config::default().transactions, Budgets::default().transactions);
             coordinator.lead(&[Term::default()]);
             coordinator
         };

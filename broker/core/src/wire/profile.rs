@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::settings::agreement::{EXTRAS, RULES};
 use crate::settings::live::LiveSettings;
-use crate::settings::{BrokerSettings, TopicSettings, TopicValues};
+use crate::settings::{Config, TopicSettings};
 
 /// It is stored in the broker's record, and is empty if that has none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,8 +23,7 @@ impl Profile {
     pub(crate) const KNOWS_SOURCES: &str = "knows.sources";
 
     pub(crate) fn new(defaults: &TopicSettings, max_batch_bytes: usize) -> Profile {
-        let defaults = TopicValues::new(defaults.clone());
-        let rules = RULES.iter().map(|rule| (rule.key, rule.get(&defaults)));
+        let rules = RULES.iter().map(|rule| (rule.key, rule.get(defaults)));
         rules
             .chain([
                 (Profile::MAX_BATCH_BYTES, max_batch_bytes as u64),
@@ -33,19 +32,18 @@ impl Profile {
             .collect()
     }
 
-    /// Adds the defaults that [`TopicSettings`] lacks, from the settings that the broker was given.
-    pub(crate) fn with_extras(mut self, given: &BTreeMap<String, String>) -> Profile {
-        let settings = BrokerSettings::of(given);
+    /// Adds the [`EXTRAS`].
+    pub(crate) fn with_extras(mut self, config: &Config) -> Profile {
         self.ranks.extend(
             EXTRAS
                 .iter()
-                .map(|extra| (extra.key.to_owned(), extra.get(&settings))),
+                .map(|extra| (extra.key.to_owned(), extra.get(config))),
         );
         self
     }
 
     pub(crate) fn of(live: &LiveSettings) -> Profile {
-        Profile::new(&live.config().topic_defaults, live.max_batch_bytes()).with_extras(&live.config().given)
+        Profile::new(&live.config().topic_defaults, live.max_batch_bytes()).with_extras(live.config())
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<u64> {

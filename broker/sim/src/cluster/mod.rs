@@ -504,7 +504,7 @@ impl Cluster {
                 host: format!("node-{node}"),
                 port: KAFKA_PORT,
             }),
-            settings: Arc::new(applied.given.clone()),
+            config: Arc::new(applied.clone()),
             space: Arc::new(space),
             ..NodeInfo::default()
         };

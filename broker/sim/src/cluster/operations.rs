@@ -4,9 +4,7 @@
 
 mod producer;
 
-use std::collections::BTreeMap;
-
-use ringfence_core::settings::BrokerSettings;
+use ringfence_core::settings::Config;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::TopicId;
 use ringfence_protocol::native::balance::BalanceRequest;
@@ -430,7 +428,7 @@ fn drain(run: &mut Run<'_>) -> Result<(), Violation> {
 }
 
 fn rebalance(run: &mut Run<'_>) -> Result<(), Violation> {
-    let stock = BrokerSettings::of(&BTreeMap::new());
+    let stock = Config::default();
     run.cluster.control.configure_balancer(stock.balance);
     balance(run, BalanceRequest::Rebalance { throttle: None });
     run.run_for(200 * MS)?;

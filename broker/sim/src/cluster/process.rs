@@ -12,7 +12,7 @@ use ringfence_core::metadata::directory::Directory;
 use ringfence_core::metadata::drives::DriveIds;
 use ringfence_core::metadata::shutdown::StoppedLogs;
 use ringfence_core::metadata_cache::NodeInfo;
-use ringfence_core::settings::{BrokerSettings, Config};
+use ringfence_core::settings::Config;
 use ringfence_core::shard::{NodeResources, Shard};
 use ringfence_core::stats::ShardStats;
 use ringfence_core::tier::claim::{Claimant, Site};
@@ -140,7 +140,7 @@ impl Process {
         let (boot, mut admin) = persisted.boot(info, config, &stores);
         let directory =
             Directory::note_start(admin.store_mut(), persisted.directory).expect("memory does not fail");
-        let budgets = Budgets::new(BrokerSettings::of(&info.settings).memory);
+        let budgets = Budgets::new(info.config.memory);
         let clock = NodeClock::new(now, persisted.last_time_ms, true);
         let resources = NodeResources::new(info.clone(), config.limits.clone(), stores.len() as u16, budgets)
             .with_claimant(Claimant::new(info.node.0, boot.lives.clone(), directory, site))

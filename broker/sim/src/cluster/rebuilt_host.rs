@@ -84,9 +84,10 @@ pub(super) fn run_with_cleanup_policy(cluster: &mut Cluster, holder: u32) -> Res
             .expect("it is a member")
             .settings
             .config;
-        config
-            .given
-            .insert("log.cleanup.policy".to_owned(), policy.to_owned());
+        *config = config.clone().with(
+            &[("log.cleanup.policy".to_owned(), policy.to_owned())].into(),
+            |_| true,
+        );
         let file = config.topic_defaults.clone();
         restart(cluster, holder, file)
     };

@@ -126,7 +126,7 @@ impl Recorded {
         );
         let claim = bucket.claim(self.cluster).await?;
         Ok(
-            match claim.filter(|it| !it.may_be_home(etcd.as_ref(), &path, config.settings().tier.copy)) {
+            match claim.filter(|it| !it.may_be_home(etcd.as_ref(), &path, config.tier.copy)) {
                 Some(claim) => report(
                     Verdict::Warn,
                     format!(
@@ -171,7 +171,7 @@ fn report(verdict: Verdict, found: impl Into<String>, fix: &str) -> Finding {
 }
 
 pub(super) fn examine(config: &Config) -> Option<Finding> {
-    let Some(url) = config.settings().tier.url else {
+    let Some(url) = config.tier.url.clone() else {
         // Only a warning, because the broker may get its URL from a flag.
         return Recorded::read(config).ok()?.map(|_| {
             let fix = "set remote.storage.url, and name the broker's file with --config";
@@ -194,7 +194,7 @@ pub(super) fn examine(config: &Config) -> Option<Finding> {
 
 async fn try_bucket(config: &Config) -> Result<Finding, TierError> {
     const UNKNOWN: &str = "doctor cannot know whether it is the cluster's bucket";
-    let (bucket, began) = (Bucket::open(&config.settings().tier)?, Instant::now());
+    let (bucket, began) = (Bucket::open(&config.tier)?, Instant::now());
     probe::all_operations(&bucket).await?;
     let millis = began.elapsed().as_millis();
     let mut finding = match Recorded::read(config) {

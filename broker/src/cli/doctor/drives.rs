@@ -13,20 +13,13 @@ use crate::server::datadir::mount_memory::MountMemory;
 use crate::server::datadir::{layout, volatile};
 
 pub(super) fn examine_single(config: &Config, dir: &Path) -> Option<Finding> {
-    let error = MountGuard::check(
-        NodeId(config.node_id),
-        dir,
-        config.settings().metadata_dir.as_deref(),
-        &[],
-    )
-    .err()?;
+    let error = MountGuard::check(NodeId(config.node_id), dir, config.metadata_dir.as_deref(), &[]).err()?;
     Some(finding("drives", Verdict::Fail, error.to_string()))
 }
 
 /// What a start refuses unless the data is disposable. Only this user's state directory is known here.
 pub(super) fn examine_durability(config: &Config, dirs: &[PathBuf]) -> Vec<Finding> {
-    let settings = config.settings();
-    if settings.is_disposable {
+    if config.is_disposable {
         return Vec::new();
     }
     let linked = dirs
@@ -37,7 +30,7 @@ pub(super) fn examine_durability(config: &Config, dirs: &[PathBuf]) -> Vec<Findi
     let memory = MountMemory::new(config, &[]);
     let unmounted = match dirs {
         [dir] => memory.check(dir),
-        _ => Survey::of(dirs, settings.metadata_dir.as_deref(), &[]).map_or(Ok(()), |survey| {
+        _ => Survey::of(dirs, config.metadata_dir.as_deref(), &[]).map_or(Ok(()), |survey| {
             survey.unvouched().try_for_each(|dir| memory.check(dir))
         }),
     };

@@ -131,7 +131,7 @@ impl Doctor {
         config: Option<&Config>,
         named: Vec<PathBuf>,
     ) -> Vec<Finding> {
-        let (settings, mut findings) = (config.map(Config::settings).unwrap_or_default(), Vec::new());
+        let (settings, mut findings) = (config.cloned().unwrap_or_default(), Vec::new());
         let dirs = if named.is_empty() {
             settings.data_dirs
         } else {

@@ -131,7 +131,6 @@ impl Archive {
         let config =
             crate::cli::serve::read_settings(source.broker_config.as_deref(), Layer::flags(flags.collect()))
                 .map_err(|error| CliError::Usage(error.to_string()))?
-                .settings()
                 .tier;
         match config.url.clone() {
             Some(url) => Ok(Archive {

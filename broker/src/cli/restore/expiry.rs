@@ -1,7 +1,7 @@
 //! What retention deletes as soon as a topic is restored.
 
 use ringfence_core::settings::tier::Retention;
-use ringfence_core::settings::{TopicConfig, TopicOptions, TopicSettings};
+use ringfence_core::settings::{TopicConfig, TopicSettings};
 use ringfence_core::tier::{Entry, Index, Manifest, Prefix, TierError, exceeds};
 
 use super::archive::now_ms;
@@ -12,7 +12,7 @@ use crate::cli::output::CliError;
 pub(super) fn retention(settings: &[(String, String)]) -> Result<Retention, CliError> {
     let config = TopicConfig::new(settings.iter().map(|(key, value)| (&**key, &**value)))
         .map_err(|error| CliError::failed(error.to_string()))?;
-    let log = config.log(&config.over(&TopicSettings::default()), TopicOptions::built_in());
+    let log = config.over(&TopicSettings::default()).log(None);
     Ok(Retention {
         ms: log.retention_ms,
         bytes: log.retention_bytes,

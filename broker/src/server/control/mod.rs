@@ -47,7 +47,7 @@ use ringfence_core::metadata::shutdown::StoppedLogs;
 use ringfence_core::metadata_cache::{NodeInfo, broker_info};
 use ringfence_core::security::registry::Mirror;
 use ringfence_core::security::state::ListenersRecord;
-use ringfence_core::settings::BrokerSettings;
+use ringfence_core::settings::Config;
 use ringfence_core::settings::etcd::EtcdConfig;
 use ringfence_core::stats::ShardStats;
 use ringfence_engine::io::mailbox::Endpoint;
@@ -261,7 +261,7 @@ impl Control {
             )
             .with_collector(Arc::clone(certificates)),
         );
-        let guard = Rc::new(http::Guard::new(&setup.node.settings, Arc::clone(&setup.gateway)));
+        let guard = Rc::new(http::Guard::new(&setup.node.config, Arc::clone(&setup.gateway)));
         let (to_loop, mut tasks) = unbounded_channel();
         let (security_calls, calls) = mpsc::channel(security::MAX_WAITING_CALLS);
         let admin = setup
@@ -285,7 +285,7 @@ impl Control {
         };
         spawn_local(http::serve(listener, site));
         spawn_local(disk_watch::watch_space(setup.node.clone()));
-        let interval = Duration::from_millis(BrokerSettings::of(&setup.node.settings).group_lag_interval_ms);
+        let interval = Duration::from_millis(setup.node.config.group_lag_interval_ms);
         if !interval.is_zero() {
             let client =
                 move || GroupClient::new(vec![own.address.clone()], Transport::new((own.credentials)()));
@@ -553,7 +553,7 @@ impl Control {
                 Rc::clone(self.publisher.mirror()),
                 Rc::clone(&self.controller_link),
             );
-            let (settings, budget) = (Arc::clone(&self.node.settings), self.budgets.security.clone());
+            let (settings, budget) = (Arc::clone(&self.node.config), self.budgets.security.clone());
             let member = etcd.map(|etcd| ClusterStore {
                 etcd,
                 broker: broker_info(&self.node),

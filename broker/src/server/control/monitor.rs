@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use ringfence_core::metadata::{MetadataError, Version};
 use ringfence_core::metadata_cache::NodeInfo;
-use ringfence_core::settings::BrokerSettings;
+use ringfence_core::settings::Config;
 use ringfence_core::settings::etcd::CompactionMode;
 use ringfence_protocol::native::ClusterId;
 use ringfence_protocol::ordered::CollectTree;
@@ -46,7 +46,7 @@ impl Monitor {
             health: Rc::clone(health),
             last_response_at: Rc::clone(last_response_at),
             session,
-            mode: BrokerSettings::of(&node.settings).etcd_compaction,
+            mode: node.config.etcd_compaction,
             compactor: None,
         }
     }

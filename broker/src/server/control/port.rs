@@ -110,7 +110,7 @@ impl Port {
     async fn serve_connection(&self, stream: TcpStream, peer: std::net::SocketAddr) -> Result<(), String> {
         let text = |error: std::io::Error| error.to_string();
         stream.set_nodelay(true).map_err(text)?;
-        let policy = Policy::of(&self.node.settings, CONTROLLER);
+        let policy = Policy::of(&self.node.config.given, CONTROLLER);
         let accepted = tokio::time::timeout(
             HELLO_TIMEOUT,
             self.gateway

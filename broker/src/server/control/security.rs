@@ -22,7 +22,7 @@ use ringfence_core::security::broker_settings::SettingsChange;
 use ringfence_core::security::registry::wire::{Position, Proposal};
 use ringfence_core::security::registry::{Budget, Edit, Source};
 use ringfence_core::security::state::write_user;
-use ringfence_core::settings::BrokerSettings;
+use ringfence_core::settings::Config;
 use ringfence_core::settings::security::bootstrap_user;
 use ringfence_engine::types::ShardId;
 use ringfence_protocol::connection::security::Settings;
@@ -71,7 +71,7 @@ pub(super) struct SecurityService {
     /// Set when the broker opens its session.
     link: Rc<OnceCell<ControllerLink>>,
     tasks: mpsc::UnboundedSender<Task>,
-    settings: Arc<Settings>,
+    config: Arc<Config>,
     memory: budget::Budget,
     /// The store has been maintained once. A bootstrap user that is deleted after that stays deleted.
     has_started: bool,
@@ -141,7 +141,7 @@ impl SecurityService {
     pub(super) fn new(
         direct: DirectAccess,
         tasks: mpsc::UnboundedSender<Task>,
-        settings: Arc<Settings>,
+        config: Arc<Config>,
         mirror: SharedMirror,
         link: Rc<OnceCell<ControllerLink>>,
         memory: budget::Budget,
@@ -152,7 +152,7 @@ impl SecurityService {
             link,
             tasks,
             memory,
-            settings,
+            config,
             has_started: false,
         }
     }
@@ -180,9 +180,9 @@ impl SecurityService {
             self.direct.refresh().await.map_err(failed)?;
         }
         while !self.has_started {
-            let settings = Arc::clone(&self.settings);
+            let config = Arc::clone(&self.config);
             let done = self
-                .attempt(move |state, edits| bootstrap(&settings, state, edits))
+                .attempt(move |state, edits| bootstrap(&config.given, state, edits))
                 .await?;
             self.has_started = done.is_some();
             if !self.has_started {
@@ -212,7 +212,7 @@ impl SecurityService {
     }
 
     async fn alter_settings(&mut self, change: Arc<SettingsChange>, arrived: Instant) -> Result<(), Refusal> {
-        let (config, memory) = (BrokerSettings::of(&self.settings).groups, self.memory.clone());
+        let (config, memory) = (self.config.groups.clone(), self.memory.clone());
         let result = self
             .change(arrived, move |state, edits| {
                 let edit = change.plan(state, &config)?;

@@ -162,7 +162,7 @@ impl SettingsService {
 
     pub(super) fn publish(&self, settings: Arc<LiveSettings>) {
         if let Some(host) = &self.host {
-            host.set_log_levels(settings.values().log_levels.as_ref());
+            host.set_log_levels(settings.config().log_levels.as_ref());
         }
         self.current.send_replace(settings);
     }

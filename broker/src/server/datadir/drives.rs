@@ -114,8 +114,7 @@ pub(crate) fn has_run(config: &Config) -> bool {
 
 /// The directory that has the broker's identity and metadata, or else one that cannot be read and so may have them.
 pub(crate) fn find_home(config: &Config) -> Option<PathBuf> {
-    let settings = config.settings();
-    let dirs = settings.metadata_dir.into_iter().chain(settings.data_dirs);
+    let dirs = config.metadata_dir.iter().chain(&config.data_dirs).cloned();
     let search = |dir: PathBuf| {
         move || {
             let homes = [dir.join(HOME), dir]

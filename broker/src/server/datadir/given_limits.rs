@@ -25,7 +25,7 @@ impl GivenLimitsFile {
         let path = home.join(FILE);
         let stored = match read_if_present(&path)?.map(|bytes| decode(FILE, &bytes)) {
             None => Some(GivenLimits::default()),
-            Some(Err(_)) if !read.settings().has_chosen_retention() => {
+            Some(Err(_)) if !read.topic_defaults.has_chosen_retention => {
                 return Err(io_error("cannot use", &path)(io::Error::other(DAMAGED)));
             }
             Some(decoded) => decoded.ok(),

@@ -134,7 +134,7 @@ pub(crate) struct MountMemory {
 impl MountMemory {
     pub(crate) fn new(config: &Config, replacements: &[PathBuf]) -> MountMemory {
         MountMemory {
-            folders: folders(&config.settings().data_dirs),
+            folders: folders(&config.data_dirs),
             replacements: replacements.iter().map(|it| absolute(it)).collect(),
             is_member: config.is_clustered(),
         }

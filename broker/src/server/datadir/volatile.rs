@@ -28,7 +28,7 @@ pub(crate) struct Volatile {
 
 /// Checks the directories that the settings name, before any is created.
 pub(crate) fn check_settings(config: &Config) -> Result<(), Volatile> {
-    let settings = config.settings();
+    let settings = config.clone();
     let bucket = settings.tier.url.filter(|url| url.scheme == "file");
     let dirs = (settings.data_dirs.into_iter())
         .chain(settings.journal_dir)

@@ -1,5 +1,6 @@
 //! Authentication and authorization on the admin port.
 
+use ringfence_core::settings::Config;
 use std::cell::RefCell;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -35,11 +36,13 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    pub(crate) fn new(settings: &Settings, gateway: Arc<Gateway>) -> Guard {
+    pub(crate) fn new(settings: &Config, gateway: Arc<Gateway>) -> Guard {
         Guard {
-            policy: Policy::of(settings, ADMIN),
+            policy: Policy::of(&settings.given, ADMIN),
             hosts: KnownHosts::new(settings),
-            records_need_login: Policy::of_shards(settings).iter().any(Policy::authenticates),
+            records_need_login: Policy::of_shards(&settings.given)
+                .iter()
+                .any(Policy::authenticates),
             gateway,
             state: RefCell::default(),
             authorizer: Authorizer::new(settings, Arc::default()).into(),

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use hyper::HeaderMap;
 use hyper::header::HOST;
 use hyper::http::uri::Authority;
-use ringfence_core::settings::{BrokerSettings, listeners};
+use ringfence_core::settings::{Config, listeners};
 use ringfence_protocol::connection::security::Settings;
 
 pub(super) const ALLOWED_HOSTS: &str = "admin.allowed.hosts";
@@ -27,10 +27,14 @@ fn normal(host: &str) -> String {
 pub(super) struct KnownHosts(Vec<String>);
 
 impl KnownHosts {
-    pub(super) fn new(settings: &Settings) -> KnownHosts {
-        let allowed = BrokerSettings::of(settings).admin_hosts;
-        let allowed = allowed.iter().map(String::as_str);
-        KnownHosts(allowed.chain(listeners::hosts(settings)).map(normal).collect())
+    pub(super) fn new(config: &Config) -> KnownHosts {
+        let allowed = config.admin_hosts.iter().map(String::as_str);
+        KnownHosts(
+            allowed
+                .chain(listeners::hosts(&config.given))
+                .map(normal)
+                .collect(),
+        )
     }
 
     /// Whether the settings name this host. A wildcard address stands for every host that is [allowed](Self::allow).
@@ -66,7 +70,9 @@ mod tests {
             ("0.0.0.0", "stranger.example", false),
             ("127.0.0.1", "kafka", false),
         ] {
-            let known = KnownHosts::new(&[("listeners".into(), format!("KAFKA://{bound}:1"))].into());
+            let known = KnownHosts::new(&Config::of(
+                &[("listeners".into(), format!("KAFKA://{bound}:1"))].into(),
+            ));
             let headers = HeaderMap::from_iter([(HOST, host.parse().unwrap())]);
             assert_eq!(known.is_configured(&headers), expected, "{bound} {host}");
         }
@@ -78,7 +84,9 @@ mod tests {
             (ALLOWED_HOSTS, "Console.example"),
             ("advertised.listeners", "KAFKA://broker.example:9092"),
         ];
-        let known = KnownHosts::new(&settings.map(|(key, value)| (key.into(), value.into())).into());
+        let known = KnownHosts::new(&Config::of(
+            &settings.map(|(key, value)| (key.into(), value.into())).into(),
+        ));
         for (host, expected) in [
             ("console.example:9644", true),
             ("BROKER.example.", true),

@@ -136,7 +136,7 @@ mod tests {
             scenarios: None,
             is_on_loopback: false,
             health: health.into(),
-            guard: Guard::new(&[].into(), Arc::default()).into(),
+            guard: Guard::new(&Default::default(), Arc::default()).into(),
             console: Console::new(OwnBroker {
                 node: 1,
                 address: String::new(),

@@ -40,7 +40,7 @@ pub(crate) struct Standby {
 }
 
 impl Standby {
-    pub(crate) fn new(settings: &Settings, gateway: Arc<Gateway>, reason: &str) -> Standby {
+    pub(crate) fn new(settings: &Config, gateway: Arc<Gateway>, reason: &str) -> Standby {
         Standby {
             guard: Guard::new(settings, gateway),
             reason: format!("{reason}\n"),
@@ -123,7 +123,7 @@ impl EarlyProbes {
         let warn =
             |error: &io::Error| tracing::warn!(%error, "cannot respond to probes until etcd is reached");
         let (stop, mut stopped) = oneshot::channel();
-        let (listener, settings, gateway) = (listener.try_clone(), config.given.clone(), Arc::clone(gateway));
+        let (listener, settings, gateway) = (listener.try_clone(), config.clone(), Arc::clone(gateway));
         let thread = thread::Builder::new().name("probes".to_owned()).spawn(move || {
             let served = executor::run(async {
                 if timeout(QUIET_START, &mut stopped).await.is_ok() {

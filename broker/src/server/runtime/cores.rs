@@ -60,7 +60,7 @@ impl CorePlan {
     }
 
     fn among(mut cpus: Vec<Cpu>, config: &Config, machine: Machine, drives: u16) -> Result<CorePlan, String> {
-        let pretended = config.settings().pretended_cores;
+        let pretended = config.pretended_cores;
         let usable = pretended.unwrap_or(cpus.len() as u16);
         // Under a CPU quota, all containers of a host would pin their shards to the same cores.
         let may_pin = pretended.is_none() && machine.cpus >= cpus.len();
@@ -114,7 +114,7 @@ impl CorePlan {
     /// How many of the shards own partitions. Only a number that was configured can exceed what `disk` has space for.
     pub(super) fn owners_on(&self, config: &Config, machine: Machine, disk: &JournalDisk) -> u16 {
         let wanted = self.owners(config, disk.stripe_width(), disk.existing_owners());
-        if config.cores != Cores::All || config.settings().owners_per_drive.is_some() {
+        if config.cores != Cores::All || config.owners_per_drive.is_some() {
             return wanted;
         }
         let owners = fitting_owners(config, machine, wanted, self.drives, disk);
@@ -128,7 +128,7 @@ impl CorePlan {
 
     /// The owners if space is ample. A data directory keeps its `existing` ones while the host has the cores.
     fn owners(&self, config: &Config, stripe_width: u64, existing: Option<u16>) -> u16 {
-        let per_drive = match (&config.cores, config.settings().owners_per_drive) {
+        let per_drive = match (&config.cores, config.owners_per_drive) {
             (Cores::All, Some(count)) => count,
             (Cores::All, None) => u16::try_from(OWNERS_PER_DRIVE * stripe_width)
                 .unwrap_or(u16::MAX)

@@ -13,7 +13,7 @@ use ringfence_core::event::{Event, Outbox};
 use ringfence_core::fault::Plan;
 use ringfence_core::message::{Message, Peer};
 use ringfence_core::metadata::shutdown::LastShutdown;
-use ringfence_core::settings::BrokerSettings;
+use ringfence_core::settings::Config;
 use ringfence_core::shard::{NodeResources, Shard};
 use ringfence_core::space::DiskSpace;
 use ringfence_core::stats::ShardStats;
@@ -120,7 +120,7 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
         reactor.share_block_queue(Arc::clone(queue));
     }
     let node = &setup.resources.node;
-    let settings = BrokerSettings::of(&node.settings);
+    let settings = Arc::clone(&node.config);
     let drive = id.0 % node.space.drive_count();
     let logs_changed = setup.last_shutdown.has_changed(&store, id, node.shards);
     if let Some(store) = store.recovered() {
@@ -137,7 +137,7 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
         activity: Activity::default(),
         cpu_wait: CpuWait::default(),
         transfers: Transfers::new(
-            settings.tier,
+            settings.tier.clone(),
             node.shards,
             all_cores,
             setup.endpoint.waker(),
@@ -147,7 +147,7 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
         space: Arc::clone(&node.space),
         tls: TlsLayer::new(
             setup.gateway,
-            &node.settings,
+            &node.config.given,
             setup.endpoint.waker(),
             Arc::clone(&setup.stats),
         ),
@@ -414,7 +414,7 @@ impl Driver {
     fn deliver(&mut self, from: Peer, message: Message) {
         if let Message::Settings(live) = &message {
             self.drive.configure(live);
-            self.activity.set_poll_us(live.values().poll_us);
+            self.activity.set_poll_us(live.config().poll_us);
         }
 
         self.shard

@@ -210,7 +210,7 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     let faults = faults.map(|plan| restart.plan(plan));
     restart.let_cluster_fail_over(config);
     let gateway = open_gateway(config)?;
-    Bucket::check_settings(&config.settings().tier).map_err(|error| ServeError::Io {
+    Bucket::check_settings(&config.tier).map_err(|error| ServeError::Io {
         what: "tiered storage",
         source: io::Error::other(error),
     })?;
@@ -223,12 +223,12 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     if is_disposable {
         machine.cpus = 1;
     }
-    let drives = config.settings().data_dirs.len().max(1) as u16;
+    let drives = config.data_dirs.len().max(1) as u16;
     let plan = CorePlan::of(config, machine, drives)?;
     let shards = plan.shards();
     // Disposable data may lie on any file system, and needs no tuned host.
     // So may that of a broker within another program.
-    let is_guarded = host.is_some() && !is_disposable && !config.settings().is_disposable;
+    let is_guarded = host.is_some() && !is_disposable && !config.is_disposable;
     let storage = Storage::open(config, &replacements, is_guarded, |home| match is_disposable {
         true => Ok(()),
         false => check_host(home, config, shards),
@@ -359,7 +359,7 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
             pulse: watchdog.watch(Arc::clone(&stats)),
             id,
             cores,
-            io_driver: config.settings().io_driver,
+            io_driver: config.io_driver,
             store: StoreConfig {
                 scrub_bytes_per_second: config.scrub_bytes_per_second.div_ceil((owners / drives).into()),
                 open_files: open_files(descriptors, owners),
@@ -478,12 +478,7 @@ fn check_host(data: &DataDir, config: &Config, shards: u16) -> Result<(), ServeE
     let needs = Needs {
         descriptors: needed_descriptors(config),
     };
-    check_findings(examine_host(
-        data.path(),
-        needs,
-        shards,
-        config.settings().io_driver,
-    ))
+    check_findings(examine_host(data.path(), needs, shards, config.io_driver))
 }
 
 fn check_findings(findings: Vec<Finding>) -> Result<(), ServeError> {
@@ -508,7 +503,7 @@ pub(crate) fn check_sizes(config: &Config, machine: Machine, dirs: &[PathBuf]) -
         .iter()
         .map(|dir| JournalDisk::of(dir, &Journals::find(dir).unwrap_or_default()));
     if let Some(mut disk) = JournalDisk::deciding(disks, dirs.len() as u16) {
-        if let Some(dir) = config.settings().journal_dir {
+        if let Some(dir) = config.journal_dir.clone() {
             disk = disk.moved_to(dir, &dirs[0]);
         }
         let owners = plan.owners_on(config, machine, &disk);
@@ -584,7 +579,7 @@ fn open_metadata(
         (MetadataChoice::Etcd(etcd), None) => {
             let found =
                 create_or_join_cluster(etcd, founding, now().wall_ms).map_err(ServeError::NoCluster)?;
-            CopyTag::swap(config.settings().tier.copy, found).0
+            CopyTag::swap(config.tier.copy, found).0
         }
         _ => random("generating a cluster id")?,
     };
@@ -673,14 +668,14 @@ fn membership(
 }
 
 fn site(config: &Config, node: &NodeInfo) -> Site {
-    let (host_name, tier) = (ports::host_name(), config.settings().tier);
+    let (host_name, tier) = (ports::host_name(), &config.tier);
     let host = Some(&*node.host).filter(|it| *it != host_name);
     Site {
         address: format!("{}:{}", host.unwrap_or_default(), node.port),
         host_name,
         path: node.data_dir.clone(),
         etcd: Etcd::of(&config.metadata),
-        url: tier.url.map(|it| it.to_string()),
+        url: tier.url.as_ref().map(|it| it.to_string()),
         copy: tier.copy,
     }
 }
@@ -700,7 +695,7 @@ fn node_info(
         tracing::warn!(%kafka, "the advertised Kafka address is loopback, which other hosts cannot reach; set --kafka or --advertised-kafka");
     }
     NodeInfo {
-        cluster: CopyTag::swap(config.settings().tier.copy, ClusterId(boot.cluster_id)),
+        cluster: CopyTag::swap(config.tier.copy, ClusterId(boot.cluster_id)),
         node: NodeId(config.node_id),
         generation: match config.metadata {
             MetadataChoice::Etcd(_) => boot.generation(),
@@ -716,7 +711,7 @@ fn node_info(
             .display()
             .to_string(),
         space: Arc::default(),
-        settings: Arc::new(config.given.clone()),
+        config: Arc::new(config.clone()),
     }
 }
 
@@ -739,10 +734,9 @@ fn store_config(config: &Config, shard: ShardId) -> StoreConfig {
     store.linger_ns = config.linger_us.saturating_mul(1000);
     store.stall_ns = config.stall_limit_ms.saturating_mul(1_000_000);
     store.delete_delay_ms = config.delete_delay_ms;
-    let settings = config.settings();
-    store.producers = settings.max_producers;
-    store.producer_expiry_ms = settings.producer_expiry_ms;
-    store.retention_check_ms = settings.retention_check_ms;
+    store.producers = config.max_producers;
+    store.producer_expiry_ms = config.producer_expiry_ms;
+    store.retention_check_ms = config.retention_check_ms;
     store.epoch_entries = config.epoch_entries;
     store.scrub_interval_ms = config.scrub_interval_ms;
     let bytes = config

@@ -73,7 +73,7 @@ impl DriveSetup {
             self.stripe_width
         };
         self.queue
-            .set_small_writes_per_second(live.values().journal_writes_per_second * members);
+            .set_small_writes_per_second(live.config().journal_writes_per_second * members);
     }
 }
 
@@ -117,15 +117,10 @@ impl Storage {
         memory: Option<MountMemory>,
         check_host: impl FnOnce(&DataDir) -> Result<(), ServeError>,
     ) -> Result<Storage, ServeError> {
-        let settings = config.settings();
         let check_mount = |dir: &Path| memory.iter().try_for_each(|it| it.check(dir)).map_err(refusal);
-        if settings.data_dirs.len() > 1 {
-            let survey = Survey::of(
-                &settings.data_dirs,
-                settings.metadata_dir.as_deref(),
-                replacements,
-            )
-            .map_err(refusal)?;
+        if config.data_dirs.len() > 1 {
+            let survey = Survey::of(&config.data_dirs, config.metadata_dir.as_deref(), replacements)
+                .map_err(refusal)?;
             // A refused start must leave nothing on an empty mount point.
             survey.record(config.node_id, 0).map_err(refusal)?;
             survey.unvouched().try_for_each(check_mount)?;
@@ -134,7 +129,7 @@ impl Storage {
             layout::check_home(&home).map_err(bad_layout)?;
             return Storage::of_several(config, &survey, home, memory);
         }
-        let (dir, metadata) = (&config.data_dir, settings.metadata_dir.as_deref());
+        let (dir, metadata) = (&config.data_dir, config.metadata_dir.as_deref());
         drives::check_alone(dir, metadata).map_err(refusal)?;
         let guard =
             MountGuard::check(NodeId(config.node_id), dir, metadata, replacements).map_err(refusal)?;
@@ -365,7 +360,7 @@ impl OpenDrive {
         shard: ShardId,
         counts: (u16, u16),
     ) -> Result<JournalSet, ServeError> {
-        let mut disk = Reactor::with_driver(&RingConfig::new(self.data.path()), config.settings().io_driver)
+        let mut disk = Reactor::with_driver(&RingConfig::new(self.data.path()), config.io_driver)
             .map_err(|source| ServeError::Ring { shard, source })?;
         let grain = self.journals.grain.unwrap_or(disk.grain());
         let set = open_drive_set(&mut disk, template, counts, grain, now())
@@ -411,7 +406,6 @@ pub(super) fn set_offline(space: &DiskSpace, shard: ShardId, outage: &Outage) {
 
 fn device_queue(config: &Config) -> DeviceQueue {
     config
-        .settings()
         .io_queue_bytes
         .map_or_else(DeviceQueue::default, DeviceQueue::new)
 }
@@ -454,7 +448,7 @@ fn open_layout(data: &DataDir, config: &Config) -> Result<Ownership, ServeError>
         // Refuse another node's directory before anything is moved.
         data.identity(config.node_id)?;
     }
-    let ownership = layout::open(data, config.settings().journal_dir.as_deref()).map_err(bad_layout)?;
+    let ownership = layout::open(data, config.journal_dir.as_deref()).map_err(bad_layout)?;
     for dir in layout::other_file_systems(data.path(), ownership.external()) {
         // Never fatal: the probe fails on a full disk, where a node must still start.
         for finding in layout::examine(&dir).filter(|finding| finding.verdict != Verdict::Ok) {

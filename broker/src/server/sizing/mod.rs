@@ -222,7 +222,6 @@ pub(crate) fn state_limits(config: &Config, machine: Machine, shards: u16, buffe
     let left = machine.memory.saturating_sub(BASE_MEMORY + buffers + requests);
     // Explicit settings may leave nothing, but their memory is seldom all in use.
     config
-        .settings()
         .memory
         .on_host(machine.memory, left.max(machine.memory / 4))
 }

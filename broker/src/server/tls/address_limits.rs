@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ringfence_core::listener::address::is_localhost;
-use ringfence_core::settings::BrokerSettings;
+use ringfence_core::settings::Config;
 use ringfence_core::settings::live::LiveSettings;
 
 /// What a change at run time leaves to this host, so that an operator can undo it.
@@ -24,7 +24,7 @@ struct Limits {
 }
 
 impl Limits {
-    fn new(settings: &BrokerSettings, max_connections: usize) -> Limits {
+    fn new(settings: &Config, max_connections: usize) -> Limits {
         Limits {
             overrides: settings.max_connections_overrides.clone(),
             chosen: settings.max_connections_per_ip,
@@ -47,7 +47,7 @@ impl Limits {
 }
 
 impl AddressLimits {
-    pub(super) fn new(settings: &BrokerSettings, max_connections: usize) -> AddressLimits {
+    pub(super) fn new(settings: &Config, max_connections: usize) -> AddressLimits {
         let current = Limits::new(settings, max_connections);
         AddressLimits {
             at_start: current.clone(),
@@ -57,7 +57,7 @@ impl AddressLimits {
 
     pub(super) fn update(&mut self, live: &LiveSettings) {
         self.current = Limits::new(
-            live.values(),
+            live.config(),
             self.at_start
                 .max_connections
                 .max(live.config().limits.max_connections),

@@ -83,7 +83,7 @@ pub(crate) struct Gateway {
 
 fn broker_names(config: &Config) -> BrokerNames {
     match config.is_clustered() {
-        true => BrokerNames::of_cluster(config.settings().cluster_name.as_deref()),
+        true => BrokerNames::of_cluster(config.cluster_name.as_deref()),
         false => BrokerNames::default(),
     }
 }
@@ -93,8 +93,7 @@ impl Gateway {
         for Exposure { found, fix } in config.exposures() {
             tracing::warn!("{found}; {fix}");
         }
-        let settings = config.settings();
-        let waiting = settings.max_handshakes_per_ip;
+        let waiting = config.max_handshakes_per_ip;
         let rules = config
             .policies()
             .into_iter()
@@ -103,7 +102,7 @@ impl Gateway {
             node: config.node_id,
             brokers: broker_names(config),
             certificates: Arc::new(Certificates::load(config)?),
-            limits: AddressLimits::new(&settings, config.limits.max_connections).into(),
+            limits: AddressLimits::new(config, config.limits.max_connections).into(),
             handshakes: Worker::new("handshakes", waiting),
             turnstile: Worker::new("turnstile", waiting),
             passwords: Worker::new("passwords", waiting),
@@ -113,7 +112,7 @@ impl Gateway {
                 .into_iter()
                 .map(|it| it.name)
                 .collect(),
-            link_buffers: SocketBuffers::dialed(&settings),
+            link_buffers: SocketBuffers::dialed(config),
             ..Gateway::default()
         })
     }

@@ -9,7 +9,7 @@ use crate::features::incarnation_id;
 use crate::metadata::memory::Memory;
 use crate::metadata::records::topic_key;
 use crate::security::broker_settings::write_settings;
-use crate::settings::BrokerSettings;
+use crate::settings::Config;
 use crate::settings::describe::{Describer, remark};
 use crate::settings::goal::MIN_ISR;
 use crate::settings::live::Overrides;
@@ -37,8 +37,8 @@ fn given(text: &str) -> Overrides {
 
 /// Changes a broker's file, as with SIGHUP.
 fn reload(rig: &mut Rig, node: u32, file: &str) {
-    let profile =
-        Profile::new(&BrokerSettings::of(&given(file)).topic.settings, 8 << 20).with_extras(&given(file));
+    let profile = Profile::new(&Config::of(&given(file)).topic_defaults, 8 << 20)
+        .with_extras(&Config::of(&given(file)));
     rig.profiles.insert(node, profile);
     rig.run(5);
 }
@@ -52,7 +52,7 @@ fn start(rig: &mut Rig, node: u32, disk: u8, file: &str) {
 
 fn brokers(file: &str) -> Rig {
     let mut rig = cluster(3);
-    rig.settings.defaults = BrokerSettings::of(&given(file)).topic.settings;
+    rig.settings.defaults = Config::of(&given(file)).topic_defaults;
     rig.take_over();
     (1..=3).for_each(|node| start(&mut rig, node, node as u8, file));
     rig

@@ -3,12 +3,12 @@
 use super::*;
 use crate::budget::Budgets;
 use crate::metadata::topic_memory::TopicBudget;
-use crate::settings::BrokerSettings;
+use crate::settings::Config;
 
 #[test]
 fn concurrent_creations_share_the_budget() {
     let mut rig = Rig::new(3);
-    let settings = BrokerSettings::of(&[("topic.memory.bytes".into(), "1048576".into())].into());
+    let settings = Config::of(&[("topic.memory.bytes".into(), "1048576".into())].into());
     let budgets = Budgets::new(settings.memory);
     rig.controller.set_topic_budget(TopicBudget::new(&budgets));
     let calls = [("a", 100), ("b", 100), ("c", 1)].map(|(name, count)| rig.call(create(name, count, &[])));

@@ -193,7 +193,7 @@ impl Handler<'_> {
         let stored = self.metadata.live_settings().stored().of(scope);
         unset.retain(|key| key != LOG_DIRS_THROTTLE || stored.contains_key(key));
         for key in unset.extract_if(.., |key| !is_live(key)) {
-            if !is_throttle(&key) && self.metadata.node().settings.contains_key(&key) {
+            if !is_throttle(&key) && self.metadata.node().config.given.contains_key(&key) {
                 live::validate(&key, "").map_err(invalid)?;
             }
         }
@@ -228,7 +228,7 @@ impl Handler<'_> {
     /// Topics with `durability=memory` refuse transactions, so that default would stop running applications.
     fn check_durability(&self, set: &[Setting]) -> Result<(), Refusal> {
         let is_memory = |it: &Setting| it.key == "log.durability" && it.value.trim() == "memory";
-        let is_sync = self.metadata.settings().topic.settings.durability == Durability::Sync;
+        let is_sync = self.metadata.settings().topic_defaults.durability == Durability::Sync;
         if is_sync && set.iter().any(is_memory) && self.metadata.named(TRANSACTIONS_TOPIC).is_some() {
             return Err(invalid(
                 "transactions are in use, and log.durability=memory would make topics refuse them; set durability=memory per topic",

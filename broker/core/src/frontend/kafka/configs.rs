@@ -271,7 +271,7 @@ impl Handler<'_> {
         config.change_tier(
             (topic.id, &topic.name),
             &topic.config,
-            &config.over(&broker.topic.settings),
+            &config.over(&broker.topic_defaults),
             TierSupport::of(broker),
         )?;
         Ok(())

@@ -2,7 +2,6 @@
 //!
 //! The handler applies the right, because each API reports a denial in its own way, mostly item by item.
 
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_protocol::acl::AclOperation::{
     self, Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write,
 };
@@ -37,7 +36,6 @@ impl Handler<'_> {
     #[rustfmt::skip]
     pub(super) fn dispatch(
         &self,
-        frame: &BufSlice,
         header: &RequestHeader,
         request: Request,
         groups: &GroupConfig,

@@ -23,7 +23,7 @@ use crate::frontend::connections::Listener;
 use crate::frontend::operation::{OperationResult, ReplyTo};
 use crate::message::{Message, Watcher};
 use crate::metadata_cache::NodeInfo;
-use crate::settings::{BrokerSettings, Limits};
+use crate::settings::Limits;
 use partitions::{Partitions, is_error};
 
 /// Session epochs of a full fetch: without a session, and for a new one.
@@ -99,7 +99,7 @@ impl FetchSessions {
             shard,
             shards: node.shards,
             max_wait_ms: limits.max_fetch_wait_ms,
-            room: BrokerSettings::of(&node.settings).max_fetch_session_partitions,
+            room: node.config.max_fetch_session_partitions,
             budget,
             last_id: 0,
             parked: BTreeSet::new(),

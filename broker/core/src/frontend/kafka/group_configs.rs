@@ -20,7 +20,7 @@ impl Handler<'_> {
     pub(super) fn group_settings(&self, group: &str) -> Result<Vec<Described>, Refusal> {
         check_group(group)?;
         let own = self.metadata.group_settings(group);
-        Ok(Describer::new(&self.metadata.node().settings).group(own))
+        Ok(Describer::new(&self.metadata.node().config.given).group(own))
     }
 
     /// Validates a change against the settings that this broker knows. The control thread checks it again.

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::acl::{AclOperation, ResourceType};
 use ringfence_protocol::error::WireError;

@@ -58,7 +58,7 @@ use crate::metadata_cache::MetadataCache;
 use crate::quota::Resource;
 use crate::scenario::Armed;
 use crate::security::Access;
-use crate::settings::{BrokerSettings, Limits};
+use crate::settings::Limits;
 use crate::table::Table;
 use crate::traffic::Account;
 use crate::tuning::Threshold;
@@ -233,7 +233,7 @@ impl KafkaApis {
                     .max_shard_bytes
                     .saturating_mul(metadata.shard_count().into()),
             ),
-            groups: BrokerSettings::of(&node.settings).groups,
+            groups: node.config.groups.clone(),
             sessions: FetchSessions::new(id, node, limits, budgets.fetch_sessions.clone()),
             watchdog: OffsetsWatchdog::default(),
             pending: Table::default(),
@@ -297,7 +297,7 @@ impl KafkaApis {
         }
         let plan = origin
             .handler(cx)
-            .dispatch(frame, &origin.header, body, &self.groups, &mut self.spares);
+            .dispatch(&origin.header, body, &self.groups, &mut self.spares);
         let response_bytes = if let Plan::Sliced(response) = &plan {
             response.bytes()
         } else {

@@ -243,8 +243,7 @@ impl Handler<'_> {
                 // The router refuses internal topics, with Kafka's code for them.
                 let topic = self.metadata.topic(partition.topic);
                 let topic = topic.filter(|topic| !is_internal_topic(&topic.name));
-                let cleanup =
-                    topic.map(|topic| topic.config.cleanup(&self.metadata.settings().topic.options));
+                let cleanup = topic.map(|topic| topic.settings.cleanup());
                 if cleanup.is_some_and(|cleanup| cleanup.compacts && !cleanup.deletes) {
                     return Err(ONLY_COMPACTED);
                 }

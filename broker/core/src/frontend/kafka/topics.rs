@@ -138,7 +138,7 @@ impl Handler<'_> {
                     .unwrap_or_default();
                 let min_isr = self.metadata.live_settings().min_isr();
                 min_isr.apply(&requested.name, shape.replication_factor, &mut config);
-                describer.topic(&config, &config.over(&self.metadata.settings().topic.settings))
+                describer.topic(&config, &config.over(&self.metadata.settings().topic_defaults))
             }
         });
         CreatedTopic {

@@ -1,13 +1,13 @@
 //! A topic's overrides.
 
+use crate::settings::tier::TierOptions;
 use std::collections::BTreeMap;
-use std::fmt;
 
 use ringfence_protocol::connection::spelling::suggestion;
 use serde::{Deserialize, Deserializer, Serialize};
 use thiserror::Error;
 
-use super::{Inheritance, Inherited, TopicKey, TopicOptions, TopicSettings, TopicValues, ValueSource};
+use super::{Inheritance, Inherited, TopicKey, TopicSettings, ValueSource};
 use crate::settings::goal::{MIN_ISR, ReplicaGoal};
 use crate::settings::held::HeldChange;
 use crate::settings::inert::InertKey;
@@ -34,7 +34,7 @@ fn scope_of(key: &str) -> &'static str {
 }
 
 /// A topic's overrides, as validated text.
-#[derive(Clone, PartialEq, Eq, Default, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[serde(transparent)]
 pub struct TopicConfig {
     overrides: BTreeMap<String, String>,
@@ -43,14 +43,14 @@ pub struct TopicConfig {
     inherited: Inheritance,
     /// Parsed from both whenever they change.
     #[serde(skip)]
-    options: TopicOptions,
+    pub(in crate::settings) tier: TierOptions,
     /// The defaults of other brokers that would replace overrides which decide what is deleted. They are only described.
     #[serde(skip)]
     pub(crate) fallbacks: Inheritance,
-    /// Stored and sent apart from the settings: older brokers discard all of them when one is unknown.
+    /// A change of `min.insync.replicas` changes it too. Stored and sent apart from the overrides.
     #[serde(skip)]
     pub(crate) goal: Option<ReplicaGoal>,
-    /// What a recovery would have changed. Stored and sent apart from the settings, like the goal.
+    /// What a recovery would have changed, until a setting is chosen. Stored and sent like the goal.
     #[serde(skip)]
     pub held: Option<Box<HeldChange>>,
     /// Retention and compaction wait: the metadata was restored, and a missing broker may know newer settings.
@@ -67,23 +67,8 @@ impl<'de> Deserialize<'de> for TopicConfig {
             overrides: BTreeMap::deserialize(deserializer)?,
             ..TopicConfig::default()
         };
-        config.parse_options();
+        config.parse_tier();
         Ok(config)
-    }
-}
-
-/// Leaves out `options`, which repeat the overrides.
-impl fmt::Debug for TopicConfig {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TopicConfig")
-            .field("overrides", &self.overrides)
-            .field("inherited", &self.inherited)
-            .field("fallbacks", &self.fallbacks)
-            .field("goal", &self.goal)
-            .field("held", &self.held)
-            .field("is_suspended", &self.is_suspended)
-            .field("closing", &self.closing)
-            .finish()
     }
 }
 
@@ -111,10 +96,7 @@ impl TopicConfig {
     /// When it is unknown or its value out of range; nothing is changed then.
     pub(crate) fn set(&mut self, key: &str, value: &str) -> Result<(), TopicConfigError> {
         let value = value.trim();
-        let mut values = TopicValues {
-            settings: TopicSettings::default(),
-            options: self.options,
-        };
+        let mut values = TopicSettings::default();
         let stored = match InertKey::find(key) {
             Some(inert) => inert.allowed.canonical(value),
             None => {
@@ -129,7 +111,7 @@ impl TopicConfig {
         })?;
         self.overrides.insert(key.to_owned(), stored);
         self.inherited.remove(key);
-        self.options = values.options;
+        self.parse_tier();
         self.note_min_isr(key, false);
         Ok(())
     }
@@ -144,7 +126,7 @@ impl TopicConfig {
         }
         self.note_min_isr(key, true);
         let was_set = self.overrides.remove(key).is_some();
-        self.parse_options();
+        self.parse_tier();
         Ok(was_set)
     }
 
@@ -191,7 +173,7 @@ impl TopicConfig {
     pub(crate) fn inherit(&mut self, key: &str, value: impl ToString, source: ValueSource) {
         let value = value.to_string();
         self.inherited.insert(key.to_owned(), Inherited { value, source });
-        self.parse_options();
+        self.parse_tier();
     }
 
     pub(crate) fn inherited(&self) -> &Inheritance {
@@ -201,11 +183,11 @@ impl TopicConfig {
     /// Replaces the inherited values, and returns the previous ones.
     pub(crate) fn replace_inherited(&mut self, inherited: Inheritance) -> Inheritance {
         if inherited.contains_key(MIN_ISR) {
-            // Records repeat it among the overrides, where earlier releases look for it.
+            // Records repeat it among the overrides, as the stored format has it.
             self.overrides.remove(MIN_ISR);
         }
         let previous = std::mem::replace(&mut self.inherited, inherited);
-        self.parse_options();
+        self.parse_tier();
         previous
     }
 
@@ -235,54 +217,28 @@ impl TopicConfig {
         self.overrides.iter().map(|(k, v)| (k.as_str(), v.as_str()))
     }
 
-    /// The overrides that [`TopicSettings`] has no field for.
-    pub(crate) fn options(&self) -> &TopicOptions {
-        &self.options
-    }
-
-    /// Whether `commit.rule` is `quorum` on a broker with these defaults.
-    pub(crate) fn wants_quorum(&self, defaults: &TopicOptions) -> bool {
-        self.options.commit_rule.over(defaults.commit_rule) == super::value::CommitRule::Quorum
-    }
-
-    /// Whether the topic has the built-in retention, or follows brokers of which one has it. Its age then counts from the append.
-    pub(crate) fn ages_from_append(&self, defaults: &TopicOptions) -> bool {
-        !self.is_chosen("retention.ms")
-            && !self
-                .options
-                .has_chosen_retention
-                .over(defaults.has_chosen_retention)
-    }
-
-    /// The codec of `compression.type`; `None` keeps the producer's.
-    pub(crate) fn codec(&self, defaults: &TopicOptions) -> Option<u16> {
-        self.options.compression.over(defaults.compression).0
-    }
-
-    /// `max.decompressed.message.bytes`, if it is a limit.
-    pub(crate) fn record_limit(&self, defaults: &TopicOptions) -> Option<usize> {
-        let most = self.options.max_record_bytes.over(defaults.max_record_bytes);
-        (most < super::value::NO_RECORD_LIMIT).then_some(most)
-    }
-
     pub(crate) fn has_record_limit(&self) -> bool {
-        self.record_limit(TopicOptions::built_in()).is_some()
+        self.over(&TopicSettings::default()).record_limit().is_some()
     }
 
     /// The complete settings over the node's `defaults`.
     #[must_use]
     pub fn over(&self, defaults: &TopicSettings) -> TopicSettings {
-        self.apply(TopicValues::new(defaults.clone())).settings
+        let mut settings = defaults.clone();
+        for (key, value) in self.applied() {
+            // A record written by another version may hold a key or value unknown here: the default stays.
+            if let Some(known) = TopicKey::find(key) {
+                let _ = known.set(&mut settings, value);
+            }
+        }
+        settings.has_chosen_retention |= self.is_chosen("retention.ms");
+        settings
     }
 
     /// Every effective setting as text, plus overrides that have no effect. `settings` is the result of [`Self::over`].
     #[must_use]
     pub(crate) fn describe(&self, settings: &TopicSettings) -> BTreeMap<&str, String> {
-        let values = TopicValues {
-            settings: settings.clone(),
-            options: self.apply(TopicValues::default()).options,
-        };
-        let mut all: BTreeMap<&str, String> = values.describe();
+        let mut all: BTreeMap<&str, String> = settings.describe();
         for (key, value) in self.overrides() {
             if TopicKey::find(key).is_none_or(|known| known.is_of_compaction) {
                 all.insert(key, value.to_owned());
@@ -292,22 +248,12 @@ impl TopicConfig {
         all
     }
 
-    fn parse_options(&mut self) {
-        let unset = TopicValues {
-            settings: TopicSettings::default(),
-            options: TopicOptions::default(),
+    fn parse_tier(&mut self) {
+        let unset = TopicSettings {
+            tier: TierOptions::default(),
+            ..TopicSettings::default()
         };
-        self.options = self.apply(unset).options;
-    }
-
-    fn apply(&self, mut values: TopicValues) -> TopicValues {
-        for (key, value) in self.applied() {
-            // A record written by another version may hold a key or value unknown here: the default stays.
-            if let Some(known) = TopicKey::find(key) {
-                let _ = known.set(&mut values, value);
-            }
-        }
-        values
+        self.tier = self.over(&unset).tier;
     }
 }
 
@@ -339,7 +285,7 @@ mod tests {
         let mut config = TopicConfig::new(pairs).unwrap();
         assert_eq!(
             (
-                config.codec(TopicOptions::built_in()),
+                config.over(&TopicSettings::default()).codec(),
                 config.own_cleanup().compacts
             ),
             (Some(4), true)
@@ -365,7 +311,7 @@ mod tests {
         let shown = config.describe(&TopicSettings::default());
         assert_eq!(
             (
-                config.codec(TopicOptions::built_in()),
+                config.over(&TopicSettings::default()).codec(),
                 &*shown["compression.type"],
                 &*shown["later"]
             ),
@@ -384,7 +330,7 @@ mod tests {
         let settings = config.over(&defaults);
         assert_eq!(settings.retention_ms, None);
         assert_eq!(settings.segment_bytes, 1 << 20);
-        assert!(settings.log().memory);
+        assert!(settings.log(None).memory);
         assert_eq!(config.describe(&config.over(&defaults))["retention.ms"], "-1");
         assert_eq!(
             config.describe(&config.over(&defaults))["segment.bytes"],
@@ -392,7 +338,7 @@ mod tests {
         );
         assert_eq!(config.unset("durability"), Ok(true));
         assert_eq!(config.unset("durability"), Ok(false));
-        assert!(!config.over(&defaults).log().memory);
+        assert!(!config.over(&defaults).log(None).memory);
         let text = serde_json::to_string(&config).unwrap();
         assert_eq!(text, r#"{"retention.ms":"-1"}"#);
         assert_eq!(serde_json::from_str::<TopicConfig>(&text).unwrap(), config);

@@ -104,7 +104,7 @@ mod tests {
     use ringfence_protocol::topic_name::OFFSETS_TOPIC;
 
     use super::*;
-    use crate::settings::BrokerSettings;
+    use crate::settings::Config;
 
     #[test]
     fn no_default_for_users_reaches_an_internal_topic() {
@@ -126,16 +126,16 @@ mod tests {
         ];
         let applied = |given: &[(&str, &str)]| {
             let given = given.iter().map(|(key, value)| ((*key).into(), (*value).into()));
-            let defaults = BrokerSettings::of(&given.collect()).topic;
+            let defaults = Config::of(&given.collect()).topic_defaults;
             let mut config = TopicConfig::new(crate::coordinator::topic::SETTINGS).unwrap();
-            (
-                config.resolve(OFFSETS_TOPIC, &defaults.settings),
-                config.compaction(defaults.options),
-            )
+            let mut settings = config.resolve(OFFSETS_TOPIC, &defaults);
+            // Its retention is unlimited either way.
+            settings.has_chosen_retention = true;
+            (settings.compaction(None), settings)
         };
         assert_eq!(applied(&extreme), applied(&[]));
         assert_eq!(
-            applied(&[("message.max.bytes", "2000000")]).0.max_message_bytes,
+            applied(&[("message.max.bytes", "2000000")]).1.max_message_bytes,
             2_000_000
         );
     }

@@ -1,6 +1,6 @@
 //! The row of a topic setting.
 
-use super::{TOPIC_KEYS, TopicValues};
+use super::{TOPIC_KEYS, TopicSettings};
 use crate::settings::deletion::Deletes;
 use crate::settings::key::ValueType;
 
@@ -21,47 +21,44 @@ pub(in crate::settings) struct TopicKey {
     pub(super) canonical: fn(&str) -> String,
 }
 
-/// Access to one field of [`TopicValues`]; made by `field!`.
+/// Access to one field of [`TopicSettings`]; made by `field!`.
 #[derive(Debug)]
 pub(in crate::settings) struct Field {
-    /// Whether it is in [`super::TopicOptions`].
-    pub(in crate::settings) is_option: bool,
     /// Set if brokers agree on the default.
     pub(in crate::settings) ranking: Option<Ranking>,
-    pub(super) set: fn(&mut TopicValues, &str) -> Result<(), String>,
-    pub(super) show: fn(&TopicValues) -> String,
+    pub(super) set: fn(&mut TopicSettings, &str) -> Result<(), String>,
+    pub(super) show: fn(&TopicSettings) -> String,
 }
 
 /// A field as a number in a broker's profile. See [`crate::settings::agreement`].
 #[derive(Debug, Clone, Copy)]
 pub(in crate::settings) struct Ranking {
     pub(in crate::settings) position: u32,
-    pub(in crate::settings) get: fn(&TopicValues) -> u64,
-    pub(in crate::settings) set: fn(&mut TopicValues, u64),
+    pub(in crate::settings) get: fn(&TopicSettings) -> u64,
+    pub(in crate::settings) set: fn(&mut TopicSettings, u64),
 }
 
 /// `field!(PATH, PARSER)`, or `field!(PATH, PARSER, agreed = POSITION)` if brokers agree on the default.
 macro_rules! field {
-    ($part:ident $(.$name:tt)+, $parse:expr) => {
+    ($part:ident $(.$name:tt)*, $parse:expr) => {
         Field {
-            is_option: is_same(stringify!($part), "options"),
             ranking: None,
             set: |values, text| {
                 let parse: fn(&str) -> Result<_, String> = $parse;
-                values.$part$(.$name)+ = parse(text)?.into();
+                values.$part$(.$name)* = parse(text)?;
                 Ok(())
             },
-            show: |values| Show::show(&values.$part$(.$name)+),
+            show: |values| Show::show(&values.$part$(.$name)*),
         }
     };
-    ($part:ident $(.$name:tt)+, $parse:expr, agreed = $position:literal) => {
+    ($part:ident $(.$name:tt)*, $parse:expr, agreed = $position:literal) => {
         Field {
             ranking: Some(Ranking {
                 position: $position,
-                get: |values| Rank::rank(&values.$part$(.$name)+),
-                set: |values, rank| values.$part$(.$name)+ = Rank::of_rank(rank),
+                get: |values| Rank::rank(&values.$part$(.$name)*),
+                set: |values, rank| values.$part$(.$name)* = Rank::of_rank(rank),
             }),
-            ..field!($part$(.$name)+, $parse)
+            ..field!($part$(.$name)*, $parse)
         }
     };
 }
@@ -124,16 +121,16 @@ impl TopicKey {
     }
 
     /// Changes nothing if the text is refused.
-    pub(in crate::settings) fn set(&self, values: &mut TopicValues, text: &str) -> Result<(), String> {
+    pub(in crate::settings) fn set(&self, values: &mut TopicSettings, text: &str) -> Result<(), String> {
         (self.field.set)(values, text)
     }
 
-    pub(in crate::settings) fn show(&self, values: &TopicValues) -> String {
+    pub(in crate::settings) fn show(&self, values: &TopicSettings) -> String {
         (self.field.show)(values)
     }
 }
 
 /// Compares names at compile time, where `==` is not available.
-pub(super) const fn is_same(left: &str, right: &str) -> bool {
+const fn is_same(left: &str, right: &str) -> bool {
     left.as_bytes().eq_ignore_ascii_case(right.as_bytes())
 }

@@ -17,6 +17,4 @@ pub(super) use key::{Ranking, TopicKey};
 pub use keys::COMMIT_RULE;
 pub(super) use keys::TOPIC_KEYS;
 pub(crate) use keys::{CHOSEN_RETENTION, RECORD_LIMIT};
-pub use values::TopicOptions;
-pub(crate) use values::TopicValues;
 pub use values::{Durability, TopicSettings};

@@ -27,41 +27,6 @@ pub(super) trait Rank {
     fn of_rank(rank: u64) -> Self;
 }
 
-/// A value that a topic may leave to the layer below.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Layered<T> {
-    value: T,
-    is_set: bool,
-}
-
-impl<T> Layered<T> {
-    pub(crate) fn over(self, default: Layered<T>) -> T {
-        if self.is_set { self.value } else { default.value }
-    }
-}
-
-impl<T> From<T> for Layered<T> {
-    fn from(value: T) -> Layered<T> {
-        Layered { value, is_set: true }
-    }
-}
-
-impl<T: Show> Show for Layered<T> {
-    fn show(&self) -> String {
-        self.value.show()
-    }
-}
-
-impl<T: Rank> Rank for Layered<T> {
-    fn rank(&self) -> u64 {
-        self.value.rank()
-    }
-
-    fn of_rank(rank: u64) -> Self {
-        T::of_rank(rank).into()
-    }
-}
-
 impl Show for LocalLimit {
     fn show(&self) -> String {
         match self {
@@ -200,7 +165,7 @@ pub(super) fn durability(text: &str) -> Result<Durability, String> {
 
 /// `commit.rule`: which replicas must have synced a record before it is committed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum CommitRule {
+pub enum CommitRule {
     #[default]
     Isr,
     Quorum,
@@ -287,7 +252,7 @@ impl Rank for Cleanup {
 
 /// The number of a codec; `None` keeps the producer's.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Compression(pub(crate) Option<u16>);
+pub struct Compression(pub(crate) Option<u16>);
 
 impl Compression {
     pub(super) fn parse(text: &str) -> Result<Compression, String> {
@@ -319,7 +284,7 @@ impl Rank for Compression {
 
 /// A number from 0 to 1.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub(crate) struct Ratio(pub(crate) f64);
+pub struct Ratio(pub(crate) f64);
 
 /// The parser refuses NaN.
 impl Eq for Ratio {}

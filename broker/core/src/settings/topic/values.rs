@@ -4,77 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use ringfence_engine::formats::batch::TimestampType;
-use ringfence_engine::store::LogSettings;
 use ringfence_protocol::ordered::CollectTree;
 
-use super::value::{CommitRule, Compression, Layered, Ratio};
+use super::value::{CommitRule, Compression, NO_RECORD_LIMIT, Ratio};
 use super::{TOPIC_KEYS, TopicKey};
 use crate::settings::compaction::Cleanup;
 use crate::settings::tier::TierOptions;
 
-static DEFAULTS: LazyLock<TopicValues> = LazyLock::new(|| {
-    let mut values = TopicValues {
-        settings: TopicSettings::BLANK,
-        options: TopicOptions::default(),
-    };
+static DEFAULTS: LazyLock<TopicSettings> = LazyLock::new(|| {
+    let mut settings = TopicSettings::blank();
     for key in TOPIC_KEYS {
-        key.set(&mut values, key.default)
+        key.set(&mut settings, key.default)
             .expect("a row's default is valid");
     }
-    values
+    settings
 });
-
-/// The settings that the public [`TopicSettings`] has no field for; new ones go here. A topic's own are read over the
-/// broker's: `own.min_lag_ms.over(defaults.min_lag_ms)`. In `default()`, none is set.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct TopicOptions {
-    pub(crate) cleanup: Layered<Cleanup>,
-    pub(crate) compression: Layered<Compression>,
-    pub(crate) min_dirty_ratio: Layered<Ratio>,
-    pub(crate) min_lag_ms: Layered<u64>,
-    pub(crate) max_lag_ms: Layered<u64>,
-    pub(crate) delete_retention_ms: Layered<u64>,
-    pub(crate) commit_rule: Layered<CommitRule>,
-    pub(super) max_record_bytes: Layered<usize>,
-    pub(crate) has_chosen_retention: Layered<bool>,
-    pub(crate) tier: TierOptions,
-}
-
-impl TopicOptions {
-    /// The rows' defaults, for settings that brokers cannot change.
-    pub fn built_in() -> &'static TopicOptions {
-        &DEFAULTS.options
-    }
-}
-
-/// A value for every row.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct TopicValues {
-    pub(crate) settings: TopicSettings,
-    pub(crate) options: TopicOptions,
-}
-
-impl Default for TopicValues {
-    fn default() -> TopicValues {
-        DEFAULTS.clone()
-    }
-}
-
-impl TopicValues {
-    /// With the rows' defaults for the options.
-    pub(crate) fn new(settings: TopicSettings) -> TopicValues {
-        TopicValues {
-            settings,
-            options: DEFAULTS.options,
-        }
-    }
-
-    pub(super) fn describe(&self) -> BTreeMap<&'static str, String> {
-        TopicKey::visible()
-            .map(|key| (key.name, key.show(self)))
-            .collect_tree()
-    }
-}
 
 /// `durability`: when an acknowledgement may be given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -111,43 +55,66 @@ pub struct TopicSettings {
     pub protected: bool,
     /// `unclean.leader.election.enable`: whether a replica that lacks committed records may become leader.
     pub unclean: bool,
+    /// Read it with [`TopicSettings::cleanup`].
+    pub cleanup_policy: Cleanup,
+    pub compression: Compression,
+    pub min_dirty_ratio: Ratio,
+    pub min_lag_ms: u64,
+    pub max_lag_ms: u64,
+    pub delete_retention_ms: u64,
+    pub commit_rule: CommitRule,
+    pub max_record_bytes: usize,
+    /// Otherwise `retention_ms` is the built-in one, and a record's age counts from its append.
+    pub has_chosen_retention: bool,
+    pub tier: TierOptions,
 }
 
 impl Default for TopicSettings {
     fn default() -> TopicSettings {
-        DEFAULTS.settings.clone()
+        DEFAULTS.clone()
     }
 }
 
 impl TopicSettings {
     /// The state before the rows' defaults are applied.
-    const BLANK: TopicSettings = TopicSettings {
-        retention_ms: None,
-        retention_bytes: None,
-        segment_bytes: 0,
-        segment_ms: 0,
-        max_message_bytes: 0,
-        min_insync_replicas: 0,
-        timestamp_type: TimestampType::CreateTime,
-        timestamp_bounds: (0, 0),
-        durability: Durability::Sync,
-        protected: false,
-        unclean: false,
-    };
-
-    /// The part the engine needs.
-    #[must_use]
-    pub(crate) fn log(&self) -> LogSettings {
-        LogSettings {
-            segment_bytes: self.segment_bytes,
-            segment_ms: self.segment_ms,
-            retention_bytes: self.retention_bytes,
-            retention_ms: self.retention_ms,
-            ages_from_append: false,
-            max_message_bytes: self.max_message_bytes,
-            timestamp_type: self.timestamp_type,
-            memory: self.durability == Durability::Memory,
+    fn blank() -> TopicSettings {
+        TopicSettings {
+            retention_ms: None,
+            retention_bytes: None,
+            segment_bytes: 0,
+            segment_ms: 0,
+            max_message_bytes: 0,
+            min_insync_replicas: 0,
+            timestamp_type: TimestampType::CreateTime,
+            timestamp_bounds: (0, 0),
+            durability: Durability::Sync,
+            protected: false,
+            unclean: false,
+            cleanup_policy: Cleanup::DELETE,
+            compression: Compression::default(),
+            min_dirty_ratio: Ratio::default(),
+            min_lag_ms: 0,
+            max_lag_ms: 0,
+            delete_retention_ms: 0,
+            commit_rule: CommitRule::default(),
+            max_record_bytes: 0,
+            has_chosen_retention: false,
+            tier: TierOptions::default(),
         }
+    }
+
+    pub(crate) fn wants_quorum(&self) -> bool {
+        self.commit_rule == CommitRule::Quorum
+    }
+
+    /// The codec of `compression.type`; `None` keeps the producer's.
+    pub(crate) fn codec(&self) -> Option<u16> {
+        self.compression.0
+    }
+
+    /// `max.decompressed.message.bytes`, if it is a limit.
+    pub(crate) fn record_limit(&self) -> Option<usize> {
+        Some(self.max_record_bytes).filter(|most| *most < NO_RECORD_LIMIT)
     }
 
     /// The name and description of every setting that has an effect.
@@ -158,6 +125,8 @@ impl TopicSettings {
     /// Every setting, as text.
     #[must_use]
     pub fn describe(&self) -> BTreeMap<&'static str, String> {
-        TopicValues::new(self.clone()).describe()
+        TopicKey::visible()
+            .map(|key| (key.name, key.show(self)))
+            .collect_tree()
     }
 }

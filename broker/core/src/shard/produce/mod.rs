@@ -374,11 +374,10 @@ impl Produces {
         rules.allows_transaction = matches!(writer, Writer::Transaction(_));
         if let Some(topic) = cx.metadata.topic(topic) {
             let (before, after) = topic.settings.timestamp_bounds;
-            let defaults = &cx.metadata.settings().topic.options;
-            rules.codec = topic.config.codec(defaults);
-            rules.is_compacted = topic.config.cleanup(defaults).compacts;
+            rules.codec = topic.settings.codec();
+            rules.is_compacted = topic.settings.cleanup().compacts;
             rules.max_recompressed_bytes = topic.settings.max_message_bytes;
-            rules.max_decompressed_record_bytes = topic.config.record_limit(defaults);
+            rules.max_decompressed_record_bytes = topic.settings.record_limit();
             rules.timestamp_type = topic.settings.timestamp_type;
             rules.timestamps = time.earliest().saturating_sub(before)..=time.stamp().saturating_add(after);
         }

@@ -587,12 +587,12 @@ fn slot(id: ShardId, shards: u16, limits: &Limits, settings: &[(&str, &str)], tu
         generation: 1,
         host: "broker".into(),
         port: 9192,
-        settings: Arc::new(
-            settings
+        config: Arc::new(crate::settings::Config::of(
+            &settings
                 .iter()
                 .map(|(key, value)| (key.to_string(), value.to_string()))
                 .collect(),
-        ),
+        )),
         shards,
         ..NodeInfo::default()
     };

@@ -77,7 +77,7 @@ mod tests {
     use crate::coordinator::{Position, Producer, Term, Ticket};
     use crate::invariants::assert_each_breaks;
     use crate::metadata_cache::{MetadataCache, NodeInfo};
-    use crate::settings::BrokerSettings;
+    use crate::settings::Config;
     use crate::transaction::Context;
 
     /// The transaction of `a` is aborted, and nothing is committed.
@@ -86,7 +86,7 @@ mod tests {
             now: Now::default(),
             earliest_ms: 0,
             metadata: &MetadataCache::new(NodeInfo::default()),
-            config: BrokerSettings::of(&Default::default()).transactions,
+            config: Config::default().transactions,
             out: &mut Vec::new(),
         };
         let mut partition = StatePartition::new(Term::default(), &Budgets::default().transactions);

@@ -6,7 +6,7 @@ use ringfence_engine::types::ShardId;
 
 use super::*;
 use crate::metadata_cache::NodeInfo;
-use crate::settings::BrokerSettings;
+use crate::settings::Config;
 use crate::settings::memory::StateKind;
 
 pub(super) struct Rig {
@@ -25,7 +25,7 @@ impl Rig {
     }
 
     pub(super) fn load(limit: usize, log: BTreeMap<Offset, BufSlice>, end: Offset) -> Rig {
-        let config = BrokerSettings::of(&BTreeMap::new()).transactions;
+        let config = Config::default().transactions;
         let mut coordinator =
             TransactionCoordinator::new(config, Budget::new(StateKind::Transactions, limit));
         coordinator.lead(&[Term {

@@ -10,7 +10,7 @@ use ringfence_core::security::broker_settings::{BrokerChange, SettingsChange};
 use ringfence_core::security::group_settings::GroupChange;
 use ringfence_core::security::registry::Edit;
 use ringfence_core::settings::goal::MIN_ISR;
-use ringfence_core::settings::live::{LiveSettings, Overrides, Scope};
+use ringfence_core::settings::live::{LiveSettings, Scope};
 use ringfence_protocol::acl::{ALLOW, ANY, AclOperation, LITERAL, ResourceType, WILDCARD};
 use ringfence_protocol::kafka::security::*;
 use ringfence_protocol::kafka::wire::Blob;
@@ -114,7 +114,7 @@ impl Subject {
 
 fn plan_setting(key: &str, value: Value, state: &SecurityState) -> Vec<Edit> {
     static STOCK: LazyLock<Arc<LiveSettings>> =
-        LazyLock::new(|| Arc::new(LiveSettings::of_given(0, &Overrides::new())));
+        LazyLock::new(|| Arc::new(LiveSettings::of(Default::default())));
     let (set, unset) = set_or_unset(key, value);
     let unset = Some(unset);
     let change = match key {
@@ -132,7 +132,7 @@ fn plan_setting(key: &str, value: Value, state: &SecurityState) -> Vec<Edit> {
     };
     vec![
         change
-            .plan(state, &STOCK.values().groups)
+            .plan(state, &STOCK.config().groups)
             .expect("a valid setting"),
     ]
 }

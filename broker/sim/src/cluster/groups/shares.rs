@@ -9,7 +9,7 @@ mod growth;
 use ringfence_core::security::broker_settings::SettingsChange;
 use ringfence_core::security::group_settings::GroupChange;
 use ringfence_core::security::registry::wire::Proposal;
-use ringfence_core::settings::BrokerSettings;
+use ringfence_core::settings::Config;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_protocol::kafka::wire::Field;
 use ringfence_protocol::kafka::{Api, LENGTH};
@@ -77,10 +77,7 @@ fn configure(cluster: &mut Cluster, reset: &str) -> Result<(), Violation> {
                 .is_ok_and(|state| state.group_settings(GROUP).is_none())
         });
         let proposal = lacking.and_then(|mirror| {
-            let edit = settings(reset).plan(
-                mirror.state().ok()?,
-                &BrokerSettings::of(&Default::default()).groups,
-            );
+            let edit = settings(reset).plan(mirror.state().ok()?, &Config::default().groups);
             Some(Proposal {
                 base: None,
                 edits: vec![edit.expect("the settings are valid")],

@@ -2,7 +2,7 @@
 
 use std::os::unix::net::UnixStream;
 
-use ringfence_core::settings::BrokerSettings;
+use ringfence_core::settings::Config;
 use ringfence_engine::io::mailbox::mesh;
 
 use super::*;
@@ -21,7 +21,7 @@ fn peer() -> SocketAddr {
 fn gateway() -> Arc<Gateway> {
     let settings = Settings::from([("max.connections.per.ip".to_owned(), "1".to_owned())]);
     Arc::new(Gateway {
-        limits: AddressLimits::new(&BrokerSettings::of(&settings), usize::MAX).into(),
+        limits: AddressLimits::new(&Config::of(&settings), usize::MAX).into(),
         ..Gateway::default()
     })
 }
