@@ -4,11 +4,14 @@
 //! learns of it, and its response waits until every shard has made its part durable.
 
 mod notable_topics;
+mod notices;
 mod relay;
 mod report;
 mod requests;
 mod single_node;
 
+use self::notices::Notices;
+use ringfence_protocol::native::TopicGone;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -434,19 +437,10 @@ impl<S: MetadataStore> AdminService<S> {
             self.followed = FollowedRecord { epoch, seen };
             self.catalog.follow(self.followed)?;
         }
-        let (was_slow, had_failed) = (records.slow_broker(), records.failed_drives().clone());
-        let (were_unreached, had_handovers) = (records.unreached().clone(), !records.handovers().is_empty());
+        let before = Notices::of(records);
         let Some(update) = records.apply(page, self.catalog.defaults()) else {
             return Ok(());
         };
-        let failed_drives = records.failed_drives().clone();
-        let is_listed = records.brokers().iter().any(|it| it.node == self.node.node);
-        if self.node.space.drive_count() > 1 && is_listed && !failed_drives.0.contains_key(&self.node.node.0)
-        {
-            let reason =
-                "the controller's release does not support several log.dirs; upgrade all brokers first";
-            return Err(MetadataError::Storage(reason.to_owned()));
-        }
         let shards = self.shard_count;
         if let Some(term) = records
             .stamp()
@@ -455,36 +449,13 @@ impl<S: MetadataStore> AdminService<S> {
         {
             commands.extend(to_all(shards, || ControlCommand::Term(term)));
         }
-        if *records.unreached() != were_unreached {
-            commands.extend(to_all(shards, || {
-                ControlCommand::Unreached(records.unreached().clone())
-            }));
-        }
-        let has_handovers = had_handovers || !records.handovers().is_empty();
-        if has_handovers {
-            let listed: Arc<[_]> = records.handovers().into();
-            commands.extend(to_all(shards, || ControlCommand::Handovers(Arc::clone(&listed))));
-        }
-        if failed_drives != had_failed {
-            commands.extend(to_all(shards, || {
-                ControlCommand::FailedDrives(failed_drives.clone())
-            }));
-        }
+        let has_handovers = before.announce_changes(records, shards, commands);
         // A broker whose disk is full must still hand over its partitions.
         if let Err(error) = self.copy.save(self.catalog.store_mut(), records, &update) {
             tracing::warn!(%error, "cannot update the local copy of the cluster's metadata; retrying with the next change");
         }
-        if update.topics.iter().any(|topic| topic.name == TRANSACTIONS_TOPIC)
-            && let Err(error) = self.catalog.bar_downgrade(UPGRADED_FORMAT)
-        {
-            tracing::warn!(%error, "cannot mark the data directory as holding transactions; do not downgrade this broker");
-        }
-        if update.topics.iter().any(|topic| topic.config.has_share_groups())
-            && let Err(error) = self.catalog.bar_downgrade(SHARE_GROUPS_FORMAT)
-        {
-            tracing::warn!(%error, "cannot mark the data directory as holding share groups; do not downgrade this broker");
-        }
         Self::note_settings(&mut self.catalog, &update.topics);
+        Self::note_features(&mut self.catalog, &update.topics);
         self.held.on_changed(&update.topics);
         self.held.retain(|id| records.topic(id).is_some());
         self.thin.on_changed(&update.topics);
@@ -494,23 +465,43 @@ impl<S: MetadataStore> AdminService<S> {
             self.is_verified = true;
         }
         let (brokers, slow) = (records.registered_brokers(), records.slow_broker());
-        let topics = update.topics.len();
-        tracing::debug!(
-            topics,
-            gone = update.gone.len(),
-            "metadata update from the controller"
-        );
+        let (topics, gone) = (update.topics.len(), update.gone.len());
+        tracing::debug!(topics, gone, "metadata update from the controller");
         commands.extend(to_all(shards, || ControlCommand::Brokers {
             brokers: brokers.clone(),
             controller,
         }));
         self.controller = Some(controller);
-        if slow != was_slow {
+        if slow != before.slow {
             commands.extend(to_all(shards, || ControlCommand::SlowBroker(slow)));
         }
         if let Some(granted) = update.throttle {
             commands.extend(to_all(shards, || ControlCommand::Throttle(granted)));
         }
+        self.drop_replicas(&update, commands);
+        self.send_metadata(update.topics, commands);
+        if has_handovers {
+            commands.extend(to_all(shards, || ControlCommand::EndHandovers));
+        }
+        self.drop_topics(update.forgotten, update.gone, commands);
+        Ok(())
+    }
+
+    fn note_features(catalog: &mut Catalog<S>, topics: &[Arc<Topic>]) {
+        if topics.iter().any(|topic| topic.name == TRANSACTIONS_TOPIC)
+            && let Err(error) = catalog.bar_downgrade(UPGRADED_FORMAT)
+        {
+            tracing::warn!(%error, "cannot mark the data directory as holding transactions; do not downgrade this broker");
+        }
+        if topics.iter().any(|topic| topic.config.has_share_groups())
+            && let Err(error) = catalog.bar_downgrade(SHARE_GROUPS_FORMAT)
+        {
+            tracing::warn!(%error, "cannot mark the data directory as holding share groups; do not downgrade this broker");
+        }
+    }
+
+    /// Deletes the replicas that have moved away, and those that are resynced.
+    fn drop_replicas(&mut self, update: &crate::metadata::view::Update, commands: &mut Commands) {
         let me = self.node.node.0;
         let resyncs = self.suspects.begin_resyncs(me, &update.topics);
         for PartitionsDropped { topic, partitions } in &resyncs {
@@ -527,31 +518,30 @@ impl<S: MetadataStore> AdminService<S> {
             let (topic, partitions) = (dropped.topic, dropped.partitions.clone());
             self.send_drop(Job::Clear(dropped, initiator), topic, partitions, commands);
         }
-        self.send_metadata(update.topics, commands);
-        if has_handovers {
-            commands.extend(to_all(shards, || ControlCommand::EndHandovers));
-        }
-        for topic in update.forgotten {
+    }
+
+    fn drop_topics(&mut self, forgotten: Vec<TopicId>, gone: Vec<TopicGone>, commands: &mut Commands) {
+        let whole = |topic| PartitionsDropped {
+            topic,
+            partitions: Vec::new(),
+        };
+        for topic in forgotten {
             tracing::warn!(%topic, "topic is no longer in the cluster metadata; keeping its files");
-            let partitions = Vec::new();
             self.send_drop(
-                Job::Clear(PartitionsDropped { topic, partitions }, Initiator::Broker),
+                Job::Clear(whole(topic), Initiator::Broker),
                 topic,
                 Vec::new(),
                 commands,
             );
         }
-        for gone in update.gone {
-            let (topic, partitions) = (gone.id, Vec::new());
-            let all = (0..gone.partitions).collect();
+        for TopicGone { id, partitions } in gone {
             self.send_drop(
-                Job::Clear(PartitionsDropped { topic, partitions }, Initiator::Controller),
-                topic,
-                all,
+                Job::Clear(whole(id), Initiator::Controller),
+                id,
+                (0..partitions).collect(),
                 commands,
             );
         }
-        Ok(())
     }
 
     /// Keeps a failed drive from holding up the deletions on the others. Those on an offline one wait for the next start.

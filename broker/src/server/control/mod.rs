@@ -47,7 +47,6 @@ use ringfence_core::metadata::shutdown::StoppedLogs;
 use ringfence_core::metadata_cache::{NodeInfo, broker_info};
 use ringfence_core::security::registry::Mirror;
 use ringfence_core::security::state::ListenersRecord;
-use ringfence_core::settings::Config;
 use ringfence_core::settings::etcd::EtcdConfig;
 use ringfence_core::stats::ShardStats;
 use ringfence_engine::io::mailbox::Endpoint;
@@ -61,7 +60,7 @@ use ringfence_protocol::native::{DiskId, Refusal};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -200,6 +199,76 @@ fn own_broker(node: &NodeInfo, gateway: Arc<Gateway>, dialer: LocalDialer) -> Ow
     }
 }
 
+fn io(what: &'static str) -> impl Fn(std::io::Error) -> ServeError {
+    move |source| ServeError::Io { what, source }
+}
+
+/// What already runs while the shards recover: the admin port, and the watches on space and lag.
+struct Services {
+    health: Rc<Health>,
+    guard: Rc<http::Guard>,
+    scenarios: Scenarios,
+    own_broker: OwnBroker,
+    admin: SocketAddr,
+}
+
+impl Services {
+    fn start(setup: &mut Setup, to_loop: &UnboundedSender<Task>) -> Result<Services, ServeError> {
+        let certificates = &setup.gateway.certificates;
+        spawn_local(Arc::clone(certificates).keep_fresh());
+        let health = Rc::new(
+            Health::new(
+                setup.stats.clone(),
+                Arc::clone(&setup.node.space),
+                Arc::clone(&setup.gateway),
+            )
+            .with_collector(Arc::clone(certificates)),
+        );
+        let guard = Rc::new(http::Guard::new(&setup.node.config, Arc::clone(&setup.gateway)));
+        let admin = setup
+            .admin
+            .local_addr()
+            .map_err(io("asking for the admin address"))?;
+        let listener = listen(
+            setup
+                .admin
+                .try_clone()
+                .map_err(io("listening on the admin port"))?,
+        )?;
+        let own = own_broker(
+            &setup.node,
+            Arc::clone(&setup.gateway),
+            local_dialer(to_loop.clone()),
+        );
+        let own_broker = own.clone();
+        let scenarios = Scenarios::new(setup.scenarios.take(), &own, &setup.stats, to_loop);
+        let site = http::Site {
+            scenarios: scenarios.service().cloned(),
+            health: Rc::clone(&health),
+            guard: Rc::clone(&guard),
+            console: Console::new(own.clone()),
+            is_on_loopback: admin.ip().to_canonical().is_loopback(),
+        };
+        spawn_local(http::serve(listener, site));
+        spawn_local(disk_watch::watch_space(setup.node.clone()));
+        let interval = Duration::from_millis(setup.node.config.group_lag_interval_ms);
+        if !interval.is_zero() {
+            let client =
+                move || GroupClient::new(vec![own.address.clone()], Transport::new((own.credentials)()));
+            health
+                .measure_group_lag(client, interval)
+                .map_err(io("starting a thread"))?;
+        }
+        Ok(Services {
+            health,
+            guard,
+            scenarios,
+            own_broker,
+            admin,
+        })
+    }
+}
+
 struct Control {
     clock: NodeClock,
     last_time: LastTimeFile,
@@ -247,55 +316,14 @@ struct Control {
 
 impl Control {
     async fn run(mut setup: Setup) -> Result<(), ServeError> {
-        let io = |what: &'static str| move |source| ServeError::Io { what, source };
-        let mut terminate = signal(SignalKind::terminate()).map_err(io("waiting for SIGTERM"))?;
-        let mut interrupt = signal(SignalKind::interrupt()).map_err(io("waiting for SIGINT"))?;
-        let mut hangup = signal(SignalKind::hangup()).map_err(io("waiting for SIGHUP"))?;
-        let certificates = &setup.gateway.certificates;
-        spawn_local(Arc::clone(certificates).keep_fresh());
-        let health = Rc::new(
-            Health::new(
-                setup.stats.clone(),
-                Arc::clone(&setup.node.space),
-                Arc::clone(&setup.gateway),
-            )
-            .with_collector(Arc::clone(certificates)),
-        );
-        let guard = Rc::new(http::Guard::new(&setup.node.config, Arc::clone(&setup.gateway)));
-        let (to_loop, mut tasks) = unbounded_channel();
-        let (security_calls, calls) = mpsc::channel(security::MAX_WAITING_CALLS);
-        let admin = setup
-            .admin
-            .local_addr()
-            .map_err(io("asking for the admin address"))?;
-        let listener = listen(setup.admin)?;
-        let own = own_broker(
-            &setup.node,
-            Arc::clone(&setup.gateway),
-            local_dialer(to_loop.clone()),
-        );
-        let own_broker = own.clone();
-        let scenarios = Scenarios::new(setup.scenarios, &own, &setup.stats, &to_loop);
-        let site = http::Site {
-            scenarios: scenarios.service().cloned(),
-            health: Rc::clone(&health),
-            guard: Rc::clone(&guard),
-            console: Console::new(own.clone()),
-            is_on_loopback: admin.ip().to_canonical().is_loopback(),
-        };
-        spawn_local(http::serve(listener, site));
-        spawn_local(disk_watch::watch_space(setup.node.clone()));
-        let interval = Duration::from_millis(setup.node.config.group_lag_interval_ms);
-        if !interval.is_zero() {
-            let client =
-                move || GroupClient::new(vec![own.address.clone()], Transport::new((own.credentials)()));
-            health
-                .measure_group_lag(client, interval)
-                .map_err(io("starting a thread"))?;
-        }
+        let terminate = signal(SignalKind::terminate()).map_err(io("waiting for SIGTERM"))?;
+        let interrupt = signal(SignalKind::interrupt()).map_err(io("waiting for SIGINT"))?;
+        let hangup = signal(SignalKind::hangup()).map_err(io("waiting for SIGHUP"))?;
+        let (to_loop, tasks) = unbounded_channel();
+        let services = Services::start(&mut setup, &to_loop)?;
         let rung = watch_bell(&setup.endpoint).map_err(io("watching the mailbox"))?;
         // A closed channel means that the process is shutting down.
-        let Ok(logs_changed) = setup.recovered.await else {
+        let Ok(logs_changed) = (&mut setup.recovered).await else {
             return Ok(());
         };
         setup.catalog.store_mut().keep_reserve();
@@ -303,12 +331,43 @@ impl Control {
             setup.catalog.mark_unverified()?;
             membership.rebooted = true;
         }
+        let mut control = Control::new(setup, services, to_loop)?;
+        if control.scenarios.is_down() {
+            // Only the native port stays, for requests about scenarios.
+            control
+                .listeners
+                .iter_mut()
+                .for_each(|addresses| addresses.truncate(1));
+        }
+        match control.is_in_cluster() {
+            true => control.open_own_topics()?,
+            false => control.start_security(None),
+        }
+        control
+            .serve(&rung, tasks, [terminate, interrupt, hangup])
+            .await?;
+        control.finish().await
+    }
+
+    fn new(
+        mut setup: Setup,
+        services: Services,
+        to_loop: UnboundedSender<Task>,
+    ) -> Result<Control, ServeError> {
+        let Services {
+            health,
+            guard,
+            scenarios,
+            own_broker,
+            admin,
+        } = services;
+        let (security_calls, calls) = mpsc::channel(security::MAX_WAITING_CALLS);
         let shards = setup.stats.len() as u16;
         let mirror = match setup.membership {
             Some(_) => Mirror::load(setup.catalog.store_mut(), &setup.advertised)?,
             None => Mirror::of_single_node(&setup.advertised),
         };
-        let mut control = Control {
+        Ok(Control {
             clock: setup.clock,
             last_time: setup.last_time,
             gateway: setup.gateway,
@@ -349,62 +408,62 @@ impl Control {
             expelled: None,
             is_rolled_back: false,
             has_unacked_decisions: Rc::default(),
-        };
-        if control.scenarios.is_down() {
-            // Only the native port stays, for requests about scenarios.
-            control
-                .listeners
-                .iter_mut()
-                .for_each(|addresses| addresses.truncate(1));
-        }
-        match control.is_in_cluster() {
-            true => control.open_own_topics()?,
-            false => control.start_security(None),
-        }
+        })
+    }
+
+    /// Handles events until every shard has ended.
+    async fn serve(
+        &mut self,
+        rung: &Notify,
+        mut tasks: UnboundedReceiver<Task>,
+        [mut terminate, mut interrupt, mut hangup]: [Signal; 3],
+    ) -> Result<(), ServeError> {
         let mut recovery = tokio::time::interval(RECOVER_EVERY);
         recovery.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut clock_check = tokio::time::interval(CHECK_CLOCK_EVERY);
         clock_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        while control.alive > 0 {
-            let store_failed = control.publish_store_health();
-            if control.endpoint.begin_wait() {
-                let (retry, is_writing) = (control.outgoing.is_waiting(), control.local_writes.is_writing());
-                let is_reloading = control.settings.is_reloading();
+        while self.alive > 0 {
+            let store_failed = self.publish_store_health();
+            if self.endpoint.begin_wait() {
+                let (retry, is_writing) = (self.outgoing.is_waiting(), self.local_writes.is_writing());
+                let is_reloading = self.settings.is_reloading();
                 tokio::select! {
                     () = rung.notified() => {}
-                    Some(event) = control.session_events.1.recv() => control.on_session_event(event)?,
-                    Some(task) = tasks.recv() => control.on_task(task)?,
-                    write = control.local_writes.next(), if is_writing => control.on_local_write(write)?,
-                    _ = terminate.recv() => control.stop("SIGTERM"),
-                    _ = interrupt.recv() => control.stop("SIGINT"),
-                    _ = hangup.recv(), if !is_reloading => control.settings.begin_reload(),
-                    is_taken = control.settings.end_reload(), if is_reloading => control.on_reloaded(is_taken),
-                    _ = recovery.tick(), if store_failed => control.admin_service.store_mut().recover(),
-                    _ = clock_check.tick() => control.record_time(),
+                    Some(event) = self.session_events.1.recv() => self.on_session_event(event)?,
+                    Some(task) = tasks.recv() => self.on_task(task)?,
+                    write = self.local_writes.next(), if is_writing => self.on_local_write(write)?,
+                    _ = terminate.recv() => self.stop("SIGTERM"),
+                    _ = interrupt.recv() => self.stop("SIGINT"),
+                    _ = hangup.recv(), if !is_reloading => self.settings.begin_reload(),
+                    is_taken = self.settings.end_reload(), if is_reloading => self.on_reloaded(is_taken),
+                    _ = recovery.tick(), if store_failed => self.admin_service.store_mut().recover(),
+                    _ = clock_check.tick() => self.record_time(),
                     () = tokio::time::sleep(RETRY), if retry => {}
-                    () = tokio::time::sleep(SHUTDOWN_POLL), if control.phase == Phase::Leaving => {}
+                    () = tokio::time::sleep(SHUTDOWN_POLL), if self.phase == Phase::Leaving => {}
                 }
             }
-            control.endpoint.end_wait();
+            self.endpoint.end_wait();
             while let Ok(task) = tasks.try_recv() {
-                control.on_task(task)?;
+                self.on_task(task)?;
             }
-            control.turn()?;
-            control.publish_topic_problems();
+            self.turn()?;
+            self.publish_topic_problems();
         }
+        Ok(())
+    }
+
+    /// Records a clean shutdown.
+    async fn finish(mut self) -> Result<(), ServeError> {
         // The next start would trust the logs after a clean shutdown.
-        if control.is_rolled_back {
+        if self.is_rolled_back {
             return Err(ServeError::Cluster(RolledBack.to_string()));
         }
-        control.admin_service.shut_down(control.stopped_logs);
-        if let Err(error) = Directory::note_stop(control.admin_service.store_mut()) {
+        self.admin_service.shut_down(self.stopped_logs);
+        if let Err(error) = Directory::note_stop(self.admin_service.store_mut()) {
             tracing::warn!(%error, "cannot record the clean shutdown");
         }
-        control
-            .local_writes
-            .finish(control.admin_service.store_mut())
-            .await?;
-        match control.expelled {
+        self.local_writes.finish(self.admin_service.store_mut()).await?;
+        match self.expelled {
             Some(why) => Err(ServeError::Expelled(why)),
             None => Ok(()),
         }

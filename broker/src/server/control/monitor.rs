@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use ringfence_core::metadata::{MetadataError, Version};
 use ringfence_core::metadata_cache::NodeInfo;
-use ringfence_core::settings::Config;
 use ringfence_core::settings::etcd::CompactionMode;
 use ringfence_protocol::native::ClusterId;
 use ringfence_protocol::ordered::CollectTree;

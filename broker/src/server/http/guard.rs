@@ -15,7 +15,7 @@ use ringfence_core::security::{Access, Authorizer, Caller, SecurityState};
 use ringfence_core::settings::listeners::ADMIN;
 use ringfence_core::settings::security::Policy;
 use ringfence_engine::io::uring::now;
-use ringfence_protocol::connection::security::{Identity, Settings};
+use ringfence_protocol::connection::security::Identity;
 use tokio::net::TcpStream;
 use zeroize::Zeroizing;
 

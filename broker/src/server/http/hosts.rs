@@ -8,7 +8,6 @@ use hyper::HeaderMap;
 use hyper::header::HOST;
 use hyper::http::uri::Authority;
 use ringfence_core::settings::{Config, listeners};
-use ringfence_protocol::connection::security::Settings;
 
 pub(super) const ALLOWED_HOSTS: &str = "admin.allowed.hosts";
 

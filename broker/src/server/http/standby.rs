@@ -15,7 +15,6 @@ use hyper_util::rt::TokioIo;
 use ringfence_client::executor;
 use ringfence_core::listener::address::PerAddress;
 use ringfence_core::settings::{Config, MetadataChoice};
-use ringfence_protocol::connection::security::Settings;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;

@@ -13,7 +13,6 @@ use ringfence_core::event::{Event, Outbox};
 use ringfence_core::fault::Plan;
 use ringfence_core::message::{Message, Peer};
 use ringfence_core::metadata::shutdown::LastShutdown;
-use ringfence_core::settings::Config;
 use ringfence_core::shard::{NodeResources, Shard};
 use ringfence_core::space::DiskSpace;
 use ringfence_core::stats::ShardStats;
