@@ -55,7 +55,8 @@ impl Credentials {
     /// # Errors
     /// As for [`Credentials::from_properties`].
     pub fn from_file(path: &Path) -> Result<Credentials, CredentialsError> {
-        let text = std::fs::read(path).and_then(|bytes| text::decode_properties(&bytes));
+        let text =
+            std::fs::read(path).and_then(|bytes| Ok(text::decode_for(&bytes, |text| properties(text).ok())?));
         let text = text.map_err(|error| CredentialsError(error.to_string()));
         text.and_then(|text| Credentials::from_properties(&text))
             .map_err(|error| CredentialsError(format!("client settings in {}: {error}", path.display())))
@@ -66,8 +67,7 @@ impl Credentials {
     /// # Errors
     /// When a setting is missing or unsupported, or a file that it names cannot be used.
     pub fn from_properties(text: &str) -> Result<Credentials, CredentialsError> {
-        let mut settings = properties(text.trim_start_matches('\u{feff}'))
-            .map_err(|error| CredentialsError(error.to_string()))?;
+        let mut settings = properties(text).map_err(|error| CredentialsError(error.to_string()))?;
         settings
             .values_mut()
             .for_each(|value| *value = value.trim().to_owned());

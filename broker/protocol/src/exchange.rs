@@ -103,7 +103,7 @@ pub fn escape(user: &str) -> String {
 }
 
 pub fn nonce() -> String {
-    scram::random().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(scram::random())
 }
 
 #[derive(Debug, Clone)]

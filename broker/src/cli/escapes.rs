@@ -2,8 +2,6 @@
 
 use std::str::Chars;
 
-use super::hex;
-
 /// Reads what follows a backslash.
 pub(super) fn escape(rest: &mut Chars<'_>) -> Option<u8> {
     Some(match rest.next()? {
@@ -11,7 +9,7 @@ pub(super) fn escape(rest: &mut Chars<'_>) -> Option<u8> {
         'r' => b'\r',
         't' => b'\t',
         '\\' => b'\\',
-        'x' => hex::decode(&String::from_iter(rest.take(2)))?.pop()?,
+        'x' => hex::decode(String::from_iter(rest.take(2))).ok()?.pop()?,
         _ => return None,
     })
 }

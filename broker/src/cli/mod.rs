@@ -20,7 +20,6 @@ mod escapes;
 mod fault;
 mod followers;
 mod groups;
-mod hex;
 mod log_writer;
 mod man;
 mod names;
@@ -45,6 +44,7 @@ mod trim;
 mod users;
 mod warnings;
 
+use ringfence_protocol::connection::text;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -240,7 +240,8 @@ fn on_runtime(command: impl Future<Output = Result<(), CliError>>) -> Result<(),
 /// Reads a file with a fault plan.
 fn read_plan(path: &Path) -> Result<Plan, CliError> {
     let name = path.display();
-    let text = ringfence_protocol::connection::text::read(path)
+    let text = std::fs::read(path)
+        .and_then(|bytes| Ok(text::decode_for(&bytes, |text| text.parse::<toml::Table>().ok())?))
         .map_err(|error| CliError::failed(format!("cannot read the fault plan {name}: {error}")))?;
     Plan::from_toml(&text)
         .map_err(|error| CliError::failed(format!("{name}: {error}; see `ringfence fault add --help`")))

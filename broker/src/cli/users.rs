@@ -136,12 +136,12 @@ fn read_password() -> Result<Zeroizing<String>, CliError> {
 fn first_line(input: &mut impl std::io::BufRead) -> std::io::Result<String> {
     let mut bytes = Zeroizing::new(Vec::new());
     input.read_until(b'\n', &mut bytes)?;
-    // In UTF-16 that byte can be part of any character.
-    if text::encoding_of(&bytes).0 != encoding_rs::UTF_8 {
+    // It may be UTF-16, where that byte can be part of any character.
+    if str::from_utf8(&bytes).is_err() {
         input.read_to_end(&mut bytes)?;
     }
-    let text = Zeroizing::new(text::decode(&bytes)?);
-    Ok(text.lines().next().unwrap_or_default().to_owned())
+    let first = |text: &str| text.lines().next().unwrap_or_default().to_owned();
+    Ok(first(&Zeroizing::new(text::decode_for(&bytes, first)?)))
 }
 
 fn credential(name: &str, hash: Hash, password: &str) -> CredentialUpsertion {
@@ -196,6 +196,9 @@ mod tests {
     fn a_password_file_is_read_in_any_encoding() {
         for bytes in text::variants("p\u{10a}w\r\nrest") {
             assert_eq!(first_line(&mut &bytes[..]).unwrap(), "p\u{10a}w");
+        }
+        for bytes in [&b"p\xe4w\n"[..], b"p\0w\0\n\0"] {
+            assert!(first_line(&mut &bytes[..]).is_err());
         }
     }
 }

@@ -1,6 +1,5 @@
 //! Decrypts the private key of a PEM file.
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use cbc::cipher::block_padding::Pkcs7;
 use cbc::cipher::{BlockCipherDecrypt, BlockModeDecrypt, KeyInit, KeyIvInit};
 use md5::{Digest, Md5};
@@ -26,46 +25,23 @@ pub(super) enum DecryptError {
     Scheme,
 }
 
-/// A PEM section with an encrypted key.
-pub(super) struct EncryptedKey<'a> {
-    /// With its first and last line.
-    pub(super) section: &'a str,
-    label: &'a str,
-    body: &'a str,
+/// The header of OpenSSL's own format.
+const CIPHER: &str = "DEK-Info";
+
+pub(super) fn is_encrypted(section: &str) -> bool {
+    section.starts_with("-----BEGIN ENCRYPTED PRIVATE KEY-----") || section.contains(CIPHER)
 }
 
-impl<'a> EncryptedKey<'a> {
-    pub(super) fn all(text: &'a str) -> impl DoubleEndedIterator<Item = EncryptedKey<'a>> {
-        let starts = Vec::from_iter(text.match_indices("-----BEGIN "));
-        starts.into_iter().filter_map(|(at, begin)| {
-            let (label, rest) = text[at + begin.len()..].split_once("-----")?;
-            let (body, rest) = rest.split_once("-----END ")?;
-            let (_, rest) = rest.split_once("-----")?;
-            (label == "ENCRYPTED PRIVATE KEY" || body.contains("DEK-Info:")).then(|| EncryptedKey {
-                section: &text[at..text.len() - rest.len()],
-                label,
-                body,
-            })
-        })
+pub(super) fn decrypt(section: &str, password: &str) -> Result<PrivateKeyDer<'static>, DecryptError> {
+    let section = pem::parse(section).map_err(|_| DecryptError::Malformed)?;
+    let Some(header) = section.headers().get(CIPHER) else {
+        return Ok(PrivateKeyDer::Pkcs8(pkcs8(section.contents(), password)?.into()));
+    };
+    let key = traditional(header.trim(), section.contents(), password)?;
+    match section.tag() {
+        "RSA PRIVATE KEY" => Ok(PrivateKeyDer::Pkcs1(key.into())),
+        _ => Ok(PrivateKeyDer::Sec1(key.into())),
     }
-
-    pub(super) fn decrypt(&self, password: &str) -> Result<PrivateKeyDer<'static>, DecryptError> {
-        let Some((_, rest)) = self.body.split_once("DEK-Info:") else {
-            return Ok(PrivateKeyDer::Pkcs8(pkcs8(&decode(self.body)?, password)?.into()));
-        };
-        let (header, body) = rest.split_once('\n').ok_or(DecryptError::Malformed)?;
-        let key = traditional(header.trim(), &decode(body)?, password)?;
-        match self.label {
-            "RSA PRIVATE KEY" => Ok(PrivateKeyDer::Pkcs1(key.into())),
-            _ => Ok(PrivateKeyDer::Sec1(key.into())),
-        }
-    }
-}
-
-fn decode(body: &str) -> Result<Vec<u8>, DecryptError> {
-    BASE64_STANDARD
-        .decode(String::from_iter(body.split_whitespace()))
-        .map_err(|_| DecryptError::Malformed)
 }
 
 fn pkcs8(der: &[u8], password: &str) -> Result<Vec<u8>, DecryptError> {
@@ -99,10 +75,11 @@ fn as_store(encrypted_key: &[u8]) -> Option<Vec<u8>> {
 
 /// OpenSSL's own format, whose header is `CIPHER,IV`. `openssl ec -aes256` writes it, and librdkafka reads it.
 fn traditional(header: &str, data: &[u8], password: &str) -> Result<Vec<u8>, DecryptError> {
-    let (cipher, hex) = header.split_once(',').ok_or(DecryptError::Malformed)?;
-    let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
-    let iv: Option<Vec<u8>> = (0..hex.len()).step_by(2).map(byte).collect();
-    let iv = iv.filter(|it| it.len() >= 8).ok_or(DecryptError::Malformed)?;
+    let (cipher, iv) = header.split_once(',').ok_or(DecryptError::Malformed)?;
+    let iv = hex::decode(iv)
+        .ok()
+        .filter(|it| it.len() >= 8)
+        .ok_or(DecryptError::Malformed)?;
     let digest = |last: &[u8]| Md5::digest(&*Zeroizing::new([last, password.as_bytes(), &iv[..8]].concat()));
     let first = digest(&[]);
     let secret = Zeroizing::new([&first[..], &digest(&first)[..]].concat());

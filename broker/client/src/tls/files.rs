@@ -2,17 +2,14 @@
 
 use std::path::Path;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use p12_keystore::Pkcs12Archive;
 use ringfence_protocol::connection::security::Settings;
-use ringfence_protocol::connection::text;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use zeroize::Zeroizing;
 
 use super::TlsError;
-use super::encrypted::EncryptedKey;
+use super::encrypted::{decrypt, is_encrypted};
 use super::java_store::JavaStore;
 
 /// A file, and the password for it.
@@ -62,11 +59,7 @@ impl<'a> Source<'a> {
             )),
             // An ASN.1 sequence with a long length. No text begins like that.
             [0x30, 0x80..=0x84, ..] => self.open_store(&bytes, password_key),
-            _ => {
-                let text = Zeroizing::new(text::decode_properties(&bytes).map_err(|error| self.error(error))?);
-                // In a concatenation, a mark or the end of the last file can precede a section on its line.
-                Ok(Content::Pem(text.replace("-----BEGIN", "\n-----BEGIN").into()))
-            }
+            _ => Ok(Content::Pem(encoding_rs::UTF_8.decode(&bytes).0.into_owned().into())),
         }
     }
 
@@ -84,12 +77,10 @@ impl<'a> Source<'a> {
     }
 
     fn sections<T: PemObject>(self, text: &str) -> Result<Vec<T>, TlsError> {
-        // The parser fails on the headers of an encrypted key.
-        let plain = EncryptedKey::all(text).fold(Zeroizing::new(text.to_owned()), |text, key| {
-            text.replace(key.section, "").into()
-        });
-        let all = T::pem_slice_iter(plain.as_bytes()).collect::<Result<_, _>>();
-        all.map_err(|_| self.error("it is not valid PEM"))
+        let plain = split_sections(text).filter(|section| !is_encrypted(section));
+        let all = plain.filter_map(|section| T::pem_slice_iter(section.as_bytes()).next());
+        all.collect::<Result<_, _>>()
+            .map_err(|_| self.error("it is not valid PEM"))
     }
 
     fn at_least_one<T>(self, items: Vec<T>, what: &'static str) -> Result<Vec<T>, TlsError> {
@@ -154,13 +145,18 @@ impl<'a> Source<'a> {
     }
 
     fn encrypted_key(self, text: &str) -> Result<Option<PrivateKeyDer<'static>>, TlsError> {
-        let Some(key) = EncryptedKey::all(text).next_back() else {
+        let Some(key) = split_sections(text)
+            .filter(|section| is_encrypted(section))
+            .last()
+        else {
             return Ok(None);
         };
         let password = self.key_password().ok_or_else(|| {
             self.error("its key is encrypted; set ssl.key.password, or decrypt it with `openssl pkey`")
         })?;
-        key.decrypt(password).map(Some).map_err(|error| self.error(error))
+        decrypt(&key, password)
+            .map(Some)
+            .map_err(|error| self.error(error))
     }
 }
 
@@ -168,9 +164,10 @@ fn pkcs8_key(der: &[u8]) -> PrivateKeyDer<'static> {
     PrivatePkcs8KeyDer::from(der.to_vec()).into()
 }
 
-pub(super) fn to_pem(label: &str, der: &[u8]) -> String {
-    format!(
-        "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
-        STANDARD.encode(der)
-    )
+/// A section need not begin a line, because files get concatenated.
+fn split_sections(text: &str) -> impl Iterator<Item = Zeroizing<String>> {
+    const BEGIN: &str = "-----BEGIN";
+    text.split(BEGIN)
+        .skip(1)
+        .map(|rest| [BEGIN, rest].concat().into())
 }

@@ -39,7 +39,7 @@ use x509_cert::der::Decode;
 use x509_cert::time::Time;
 
 use certificate::Certificate;
-use files::{Source, to_pem};
+use files::Source;
 pub use identity::BrokerNames;
 pub(crate) use outside::with_host_authorities;
 use revocation::Revocations;
@@ -246,6 +246,7 @@ impl Material {
             PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
             _ => "PRIVATE KEY",
         };
+        let to_pem = |label: &str, der: &[u8]| pem::encode(&pem::Pem::new(label, der));
         let chain = self.chain.iter().map(|der| to_pem("CERTIFICATE", der));
         Some((chain.collect(), to_pem(label, key.secret_der())))
     }

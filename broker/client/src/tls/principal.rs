@@ -51,10 +51,7 @@ pub(super) fn text(value: &Any) -> Option<String> {
 }
 
 fn hex(value: &Any) -> String {
-    let bytes = value.to_der().unwrap_or_default();
-    bytes
-        .iter()
-        .fold("#".to_owned(), |text, byte| text + &format!("{byte:02x}"))
+    format!("#{}", hex::encode(value.to_der().unwrap_or_default()))
 }
 
 fn escaped(text: &str) -> String {

@@ -31,16 +31,16 @@ impl Layer {
 
     /// Reads TOML if the content is that, and otherwise properties unless it was evidently meant as TOML.
     pub fn from_file(path: &Path, bytes: Vec<u8>) -> Result<Layer, ConfigError> {
-        let unreadable = |reason: String| ConfigError::Unreadable {
-            path: path.display().to_string(),
-            reason,
-        };
-        let text = &text::decode_properties(&bytes).map_err(|error| unreadable(error.to_string()))?;
+        let text = text::decode_for(&bytes, |text| Some(Layer::from_text(path, text).ok()?.entries));
+        Layer::from_text(path, &text.map_err(|error| unreadable(path, &error))?)
+    }
+
+    fn from_text(path: &Path, text: &str) -> Result<Layer, ConfigError> {
         let not_toml = match Layer::from_toml(text) {
             Err(error) if path.extension() != Some("toml".as_ref()) => error,
             result => return result,
         };
-        let entries = text::properties(text).map_err(|error| unreadable(error.to_string()))?;
+        let entries = text::properties(text).map_err(|error| unreadable(path, &error))?;
         let has_toml_syntax = entries
             .iter()
             .any(|(key, value)| key.starts_with('[') || value.starts_with(['"', '\'']));
@@ -51,6 +51,13 @@ impl Layer {
                 entries: entries.into_iter().collect(),
             }),
         }
+    }
+}
+
+fn unreadable(path: &Path, reason: &dyn std::error::Error) -> ConfigError {
+    ConfigError::Unreadable {
+        path: path.display().to_string(),
+        reason: reason.to_string(),
     }
 }
 
@@ -112,6 +119,21 @@ mod tests {
                 assert_eq!(config.data_dir, clean.data_dir);
                 assert_eq!(format!("{:?}", config.limits), format!("{:?}", clean.limits));
             }
+        }
+    }
+
+    #[test]
+    fn an_invalid_byte_is_refused_only_in_a_key_or_value() {
+        let layer = |name: &str, bytes: &[u8]| Layer::from_file(name.as_ref(), bytes.into());
+        assert!(layer("a.properties", b"# B\xfccher\nlog.dirs=/a").is_ok());
+        assert!(layer("a.toml", b"# B\xfccher\nlog.dirs = '/a' # \xfc").is_ok());
+        for (name, bytes) in [
+            ("a.properties", &b"# \xfc\nlog.dirs=/\xfc"[..]),
+            ("a.toml", b"# \xfc\nlog.dirs = '/\xfc'"),
+            ("a.toml", b"# \xfc\nlog.d\xfcrs = '/a'"),
+        ] {
+            let error = layer(name, bytes).err().unwrap().to_string();
+            assert!(error.contains("line 2 is not valid text"), "{error}");
         }
     }
 

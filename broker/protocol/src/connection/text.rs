@@ -1,85 +1,105 @@
-//! Text files as editors save them: UTF-8 or UTF-16, with or without a byte order mark.
+//! Text files: UTF-8, or UTF-16 after a byte order mark.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
 
-use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs::UTF_8;
 use java_properties::PropertiesIter;
 
-/// The encoding of a file that begins with these bytes, and the length of its mark. All our formats begin in ASCII.
-pub fn encoding_of(start: &[u8]) -> (&'static Encoding, usize) {
-    Encoding::for_bom(start).unwrap_or(match start {
-        [1..=0x7f, 0, ..] => (UTF_16LE, 0),
-        [0, 1..=0x7f, ..] => (UTF_16BE, 0),
-        _ => (UTF_8, 0),
-    })
+/// What invalid bytes become, and what UTF-16 without its mark is full of.
+const INVALID: [char; 2] = [char::REPLACEMENT_CHARACTER, '\0'];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("line {line} is not valid text; save it as UTF-8")]
+pub struct InvalidText {
+    line: usize,
 }
 
-pub fn decode(bytes: &[u8]) -> io::Result<String> {
-    let (encoding, mark) = encoding_of(bytes);
-    let text = encoding.decode_without_bom_handling_and_without_replacement(&bytes[mark..]);
-    let invalid = || format!("it is not valid {}; save it as UTF-8", encoding.name());
-    text.map(Into::into)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, invalid()))
-}
-
-/// Like [`decode`], but also takes Latin-1, in which Java writes properties.
-pub fn decode_properties(bytes: &[u8]) -> io::Result<String> {
-    match (decode(bytes), encoding_of(bytes)) {
-        (Err(_), (encoding, 0)) if encoding == UTF_8 => Ok(bytes.iter().copied().map(char::from).collect()),
-        (result, _) => result,
+impl From<InvalidText> for io::Error {
+    fn from(error: InvalidText) -> io::Error {
+        io::Error::new(io::ErrorKind::InvalidData, error)
     }
 }
 
-pub fn read(path: &Path) -> io::Result<String> {
-    decode(&std::fs::read(path)?)
+/// For a format without comments.
+pub fn decode(bytes: &[u8]) -> Result<String, InvalidText> {
+    decode_for(bytes, str::to_owned)
+}
+
+/// Refuses an invalid byte only if it affects what `parse` makes of the text, so one in a comment does no harm.
+pub fn decode_for<T: PartialEq>(bytes: &[u8], parse: impl Fn(&str) -> T) -> Result<String, InvalidText> {
+    let (text, _, has_errors) = UTF_8.decode(bytes);
+    if has_errors || text.contains('\0') {
+        let meaning = parse(&text);
+        let ends = Vec::from_iter(text.match_indices(INVALID).map(|(at, found)| at + found.len()));
+        let harmless = ends
+            .partition_point(|end| parse(&(text[..*end].replace(INVALID, "_") + &text[*end..])) == meaning);
+        if let Some(end) = ends.get(harmless) {
+            let line = text[..*end].lines().count();
+            return Err(InvalidText { line });
+        }
+    }
+    Ok(text.into_owned())
 }
 
 /// Parses Java properties. As in Java, the last value of a duplicate key wins.
 pub fn properties(text: &str) -> Result<BTreeMap<String, String>, java_properties::PropertiesError> {
     let mut entries = BTreeMap::new();
-    PropertiesIter::new_with_encoding(text.as_bytes(), encoding_rs::UTF_8)
+    PropertiesIter::new_with_encoding(text.as_bytes(), UTF_8)
         .read_into(|key, value| drop(entries.insert(key, value)))?;
     Ok(entries)
 }
 
 /// A text in each encoding that [`decode`] takes.
-pub fn variants(text: &str) -> Vec<Vec<u8>> {
-    let encode = |text: String| {
-        let wide = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
-        [
-            wide(u16::to_le_bytes),
-            wide(u16::to_be_bytes),
-            text.clone().into_bytes(),
-        ]
-    };
-    [text.to_owned(), format!("\u{feff}{text}")]
-        .into_iter()
-        .flat_map(encode)
-        .collect()
+#[cfg(any(test, feature = "samples"))]
+pub fn variants(text: &str) -> [Vec<u8>; 4] {
+    let marked = format!("\u{feff}{text}");
+    let wide = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
+    [
+        wide(u16::to_le_bytes),
+        wide(u16::to_be_bytes),
+        marked.into(),
+        text.into(),
+    ]
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn every_encoding_gives_the_same_text() {
-        for bytes in variants("a=Bücher\n") {
-            assert_eq!(decode(&bytes).unwrap(), "a=Bücher\n");
-        }
-        assert_eq!(decode_properties(b"a=B\xfccher").unwrap(), "a=Bücher");
+    fn invalid_line(bytes: &[u8]) -> Option<usize> {
+        let decoded = decode_for(bytes, |text| properties(text).ok());
+        decoded.err().map(|error| error.line)
     }
 
     #[test]
-    fn damaged_text_is_refused() {
-        assert!(decode(b"a=\xfc").unwrap_err().to_string().contains("UTF-8"));
-        assert!(
-            decode_properties(b"\xff\xfea\0b")
-                .unwrap_err()
-                .to_string()
-                .contains("UTF-16LE")
+    fn every_encoding_gives_the_same_text() {
+        for bytes in variants("a=Bücher\u{fffd}\n") {
+            assert_eq!(decode(&bytes).unwrap(), "a=Bücher\u{fffd}\n");
+        }
+        assert_eq!(properties("\u{feff}a=b").unwrap()["a"], "b");
+    }
+
+    #[test]
+    fn an_invalid_byte_in_a_comment_does_no_harm() {
+        assert_eq!(invalid_line(b"# B\xfccher\na=b\n! \xff\xff"), None);
+    }
+
+    #[test]
+    fn damaged_text_is_refused_with_its_line() {
+        assert_eq!(invalid_line(b"# \xfc\na=b\nc=\xfc\nd=\xfc\n"), Some(3));
+        assert_eq!(invalid_line(b"a=b\r\n\xfc=c\r\n"), Some(2));
+        assert_eq!(invalid_line(b"a=b\\\n  # \xfc"), Some(2));
+        assert_eq!(invalid_line(b"\xff\xfea\0b"), Some(1));
+        assert_eq!(
+            decode(b"a\n# \xfc").unwrap_err().to_string(),
+            "line 2 is not valid text; save it as UTF-8"
         );
+    }
+
+    #[test]
+    fn utf16_without_a_mark_is_refused() {
+        assert_eq!(invalid_line(b"a\0=\0b\0"), Some(1));
+        assert_eq!(invalid_line(b"\0a\0=\0b"), Some(1));
     }
 }

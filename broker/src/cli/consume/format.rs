@@ -8,7 +8,6 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use ringfence_engine::formats::batch::Record;
 
 use crate::cli::escapes::escape;
-use crate::cli::hex;
 
 /// RFC 3339 ends before it.
 const YEAR_10000_MS: u64 = 253_402_300_800_000;

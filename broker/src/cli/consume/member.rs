@@ -13,9 +13,9 @@ use tokio::time::{Instant, sleep_until};
 
 use super::reader::Reader;
 use super::{Isolation, Printer, Scope};
+use crate::cli::groups;
 use crate::cli::output::CliError;
 use crate::cli::position::Position;
-use crate::cli::{groups, hex};
 use crate::server::control::random_id;
 
 const REBALANCE_TIMEOUT_MS: i32 = 300_000;
@@ -43,7 +43,7 @@ impl<'a> Member<'a> {
         let request = ConsumerHeartbeatRequest {
             group: group.to_owned(),
             // With an id of the coordinator's choice, a repeated join would leave its partitions to a member that is not there.
-            member: format!("ringfence-{}", hex::encode(&random_id()?)),
+            member: format!("ringfence-{}", hex::encode(random_id()?)),
             rebalance_timeout_ms: REBALANCE_TIMEOUT_MS,
             topics: Some(vec![topic.name.clone()]),
             owned: Some(Vec::new()),

@@ -411,10 +411,7 @@ fn bytes_value(bytes: Option<&[u8]>) -> Value {
         None => Value::Null,
         Some(bytes) => match std::str::from_utf8(bytes) {
             Ok(text) => json!(text),
-            Err(_) => {
-                let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-                json!(format!("0x{hex}"))
-            }
+            Err(_) => json!(format!("0x{}", hex::encode(bytes))),
         },
     }
 }

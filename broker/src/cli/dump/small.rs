@@ -14,7 +14,6 @@ use ringfence_engine::types::{Offset, ShardId};
 use serde_json::json;
 
 use super::{DumpError, Report, missing, partition_of};
-use crate::cli::hex;
 use crate::server::datadir::is_inaccessible;
 
 /// For files that store two copies of their content.
@@ -27,9 +26,9 @@ pub(super) fn node_meta(report: &mut Report, path: &Path) -> Result<(), DumpErro
         Ok(meta) => report.item(
             "node",
             vec![
-                ("cluster", json!(hex::encode(&meta.cluster_id))),
+                ("cluster", json!(hex::encode(meta.cluster_id))),
                 ("node", json!(meta.node_id)),
-                ("disk", json!(hex::encode(&meta.disk_id))),
+                ("disk", json!(hex::encode(meta.disk_id))),
             ],
         )?,
         Err(error) => report.problem(error)?,

@@ -162,7 +162,7 @@ impl<'a> Fields<'a> {
             (Some(raw), None) => content(raw),
             (None, Some(hex)) => serde_json::from_slice(hex.text())
                 .ok()
-                .and_then(|digits: String| crate::cli::hex::decode(&digits))
+                .and_then(|digits: String| hex::decode(digits).ok())
                 .map(Some)
                 .ok_or_else(|| format!("`{name}_hex` must be pairs of hexadecimal digits")),
             (Some(_), Some(_)) => Err(format!("it has both `{name}` and `{name}_hex`")),

@@ -632,19 +632,15 @@ impl Marks {
     fn inspect<'a>(&mut self, line: &'a [u8], is_first: bool) -> (&'a [u8], Option<&'static str>) {
         let unmarked = line.strip_prefix(Marks::BOM).filter(|_| is_first);
         let bare = unmarked.unwrap_or(line);
-        let notice = match (unmarked.is_some(), line.ends_with(b"\r")) {
-            _ if is_first && matches!(line, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) => Some(
+        let bare = bare.strip_suffix(b"\r").unwrap_or(bare);
+        let notice = match line {
+            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] if is_first => Some(
                 "the input starts with a UTF-16 byte order mark and is written as it is; convert it with `iconv -f utf-16 -t utf-8`",
             ),
-            _ if self.strips => return (bare.strip_suffix(b"\r").unwrap_or(bare), None),
-            (true, true) => Some(
-                "the input starts with a byte order mark and its lines end in CRLF; the records keep both unless you add --strip",
-            ),
-            (true, false) => Some(
-                "the input starts with a byte order mark; the first record keeps it unless you add --strip",
-            ),
-            (false, true) => Some("lines end in CRLF; the records keep the CR unless you add --strip"),
-            (false, false) => None,
+            _ if self.strips || bare.len() == line.len() => return (bare, None),
+            _ => {
+                Some("the input has a byte order mark or CRLF, which the records keep unless you add --strip")
+            }
         };
         (
             line,

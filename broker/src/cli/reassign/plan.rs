@@ -42,12 +42,12 @@ impl Plan {
         let name = path.display();
         let mut bytes = Vec::new();
         let read = match path.to_str() {
-            Some("-") => std::io::stdin()
-                .read_to_end(&mut bytes)
-                .and_then(|_| text::decode(&bytes)),
-            _ => text::read(path),
+            Some("-") => std::io::stdin().read_to_end(&mut bytes).map(|_| bytes),
+            _ => std::fs::read(path),
         };
-        let text = read.map_err(|error| CliError::failed(format!("cannot read the plan {name}: {error}")))?;
+        let text = read
+            .and_then(|bytes| Ok(text::decode(&bytes)?))
+            .map_err(|error| CliError::failed(format!("cannot read the plan {name}: {error}")))?;
         Plan::parse(&text).map_err(|why| {
             CliError::failed(format!(
                 "{name}: {why}; `ringfence reassign --generate` writes a valid plan"

@@ -1,5 +1,6 @@
 //! An identity provider's public keys, and the validation of a JWT against them.
 
+use ringfence_protocol::connection::text;
 use std::io;
 use std::time::UNIX_EPOCH;
 
@@ -35,9 +36,9 @@ pub(super) struct KeySet {
 impl KeySet {
     pub(super) fn parse(bytes: &[u8]) -> io::Result<KeySet> {
         let invalid = |cause| io::Error::other(format!("{cause}; check sasl.oauthbearer.jwks.endpoint.url"));
-        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+        let text = text::decode(bytes)?;
         let json: Value =
-            serde_json::from_slice(bytes).map_err(|error| invalid(format!("it is not JSON: {error}")))?;
+            serde_json::from_str(&text).map_err(|error| invalid(format!("it is not JSON: {error}")))?;
         let mut set = KeySet::default();
         for (number, key) in (1..).zip(json["keys"].as_array().into_iter().flatten()) {
             match Key::parse(key) {
