@@ -1,0 +1,163 @@
+//! Bugs in how settings and changes of them apply.
+
+use ringfence_core::canary::Mutant;
+use ringfence_engine::canary::Mutant as Engine;
+use ringfence_tests::cluster::{Canary, Compaction, Scenario};
+
+use crate::{COMPACTION, GROUPS, RECORDS, assert_caught, assert_mode_catches, scripted};
+
+#[test]
+fn retention_without_a_session_is_caught() {
+    let mode = RECORDS.with_scenario(Some(Scenario::MissedRetention));
+    assert_mode_catches(
+        Canary::Mutant(Mutant::RetentionOutlivesSession),
+        mode,
+        "nobody deleted beyond",
+    );
+}
+
+#[test]
+fn outdated_settings_and_rights_are_caught() {
+    let (broker, engine) = (Canary::Mutant, Canary::Engine);
+    let [retention, grants] =
+        [Scenario::AwaitedRetention, Scenario::LateGrants].map(|it| RECORDS.with_scenario(Some(it)));
+    let cleaner = RECORDS.with_compaction(Some(Compaction::OutdatedSettings));
+    for (canary, mode, symptom) in [
+        (
+            broker(Mutant::RetentionAckedAtCommit),
+            retention,
+            "the old TopicRetention",
+        ),
+        (broker(Mutant::LateAclOutlivesRevocation), grants, "for Acl"),
+        (
+            broker(Mutant::LateUserOutlivesRevocation),
+            grants,
+            "for Credential",
+        ),
+        (engine(Engine::PassOutlivesLease), cleaner, "without a session"),
+        (
+            engine(Engine::PassKeepsOldPolicy),
+            cleaner,
+            "within the raised lag",
+        ),
+    ] {
+        assert_mode_catches(canary, mode, symptom);
+    }
+}
+
+#[test]
+fn defaults_that_stop_applying_are_caught() {
+    let rebuilt = RECORDS.with_scenario(Some(Scenario::RebuiltHost));
+    for (mutant, symptom) in [
+        (Mutant::DefaultsLeaveWithBroker, "nobody deleted beyond"),
+        (Mutant::DefaultsLeaveWithStore, "nobody deleted beyond"),
+        (Mutant::MinIsrIgnoresDefault, "min.insync.replicas"),
+    ] {
+        assert_mode_catches(Canary::Mutant(mutant), rebuilt, symptom);
+    }
+}
+
+#[test]
+fn a_deletion_that_nobody_chose_is_caught() {
+    for (canary, variant) in [
+        (Canary::Mutant(Mutant::OwnClockOutvotesMajority), &["one clock"]),
+        (Canary::Engine(Engine::TrustsClockAtStart), &["all clocks"]),
+        (
+            Canary::Mutant(Mutant::AbsenceShortensRetention),
+            &["absent setting"],
+        ),
+        (
+            Canary::Engine(Engine::DefaultRetentionTrustsTimestamps),
+            &["backfill"],
+        ),
+    ] {
+        assert_mode_catches(
+            canary,
+            scripted(Scenario::Unchosen, variant),
+            "nobody deleted beyond",
+        );
+    }
+}
+
+#[test]
+fn a_wrong_minimum_for_a_partition_with_few_replicas_is_caught() {
+    for (mutant, symptom) in [
+        (Mutant::MinIsrExceedsReplicas, "with all its replicas commits"),
+        (Mutant::ThinPartitionCommitsAlone, "with one of its two replicas"),
+    ] {
+        assert_mode_catches(
+            Canary::Mutant(mutant),
+            scripted(Scenario::ThinTopic, &[]),
+            symptom,
+        );
+    }
+}
+
+#[test]
+fn random_seeds_find_brokers_that_apply_their_own_defaults() {
+    assert_caught(Mutant::BrokersKeepOwnDefaults);
+}
+
+#[test]
+fn limits_that_apply_to_stored_data_are_caught_in_every_mode() {
+    for mode in [RECORDS, COMPACTION] {
+        assert_mode_catches(
+            Canary::Engine(Engine::JournalLimitsCopies),
+            mode.with_variants(&["lowered limits"]),
+            "has copied the stored batches",
+        );
+    }
+    assert_mode_catches(
+        Canary::Mutant(Mutant::LimitAppliesToStoredGroups),
+        GROUPS.with_variants(&["lowered limits"]),
+        "above the lowered limit",
+    );
+}
+
+#[test]
+fn a_trusted_wall_clock_is_caught_in_every_mode() {
+    for (mode, symptom) in [
+        (RECORDS, "nobody deleted beyond"),
+        (GROUPS, "was acknowledged"),
+        (COMPACTION, "tombstone"),
+    ] {
+        assert_mode_catches(
+            Canary::Engine(Engine::TrustsWallClock),
+            mode.with_clock_drill(),
+            symptom,
+        );
+    }
+}
+
+#[test]
+fn changes_that_are_overtaken_or_discarded_are_caught() {
+    let [overtaken, late] =
+        [Scenario::DefaultOvertaken, Scenario::LateSettings].map(|it| RECORDS.with_scenario(Some(it)));
+    for (mutant, mode, symptom) in [
+        (
+            Mutant::TopicChangeOvertakesDefault,
+            overtaken,
+            "nobody deleted beyond",
+        ),
+        (
+            Mutant::ResponsePrecedesEffect,
+            RECORDS.with_variants(&["changing settings"]),
+            "precedes its effect",
+        ),
+        (Mutant::HigherSerialReplacesCopy, late, "nobody deleted beyond"),
+        (Mutant::AlteredTopicIgnoresCopy, late, "nobody deleted beyond"),
+    ] {
+        assert_mode_catches(Canary::Mutant(mutant), mode, symptom);
+    }
+}
+
+#[test]
+fn durability_that_is_acknowledged_before_it_applies_is_caught() {
+    let mode = RECORDS.with_scenario(Some(Scenario::AwaitedDurability));
+    for (mutant, symptom) in [
+        (Mutant::DurabilityAckedAtCommit, "the old Durability"),
+        (Mutant::MinIsrAckedAtCommit, "the old MinIsr"),
+    ] {
+        assert_mode_catches(Canary::Mutant(mutant), mode, symptom);
+    }
+}
