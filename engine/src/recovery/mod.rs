@@ -262,6 +262,29 @@ pub(crate) struct Snapshots {
     created: Vec<String>,
 }
 
+impl Snapshots {
+    fn empty() -> Snapshots {
+        Snapshots {
+            files: [FileId(0); SNAPSHOT_FILES.len()],
+            lens: [0; SNAPSHOT_FILES.len()],
+            newest: 0,
+            number: 0,
+            term: Term(0),
+            lsn: Lsn(0),
+            keep: Lsn(0),
+            entries: Vec::new(),
+            append_times: HashMap::new(),
+            first_batches: HashMap::new(),
+            compaction: HashMap::new(),
+            stopped: Vec::new(),
+            spans: HashMap::new(),
+            erased_before_ms: Some(0),
+            older_used: false,
+            created: Vec::new(),
+        }
+    }
+}
+
 fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots, RecoverError> {
     let dir = journal_dir(cfg.generation, cfg.shard.0);
     let how = OpenHow {
@@ -269,24 +292,7 @@ fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots,
         create: true,
         write: true,
     };
-    let mut snapshots = Snapshots {
-        files: [FileId(0); SNAPSHOT_FILES.len()],
-        lens: [0; SNAPSHOT_FILES.len()],
-        newest: 0,
-        number: 0,
-        term: Term(0),
-        lsn: Lsn(0),
-        keep: Lsn(0),
-        entries: Vec::new(),
-        append_times: HashMap::new(),
-        first_batches: HashMap::new(),
-        compaction: HashMap::new(),
-        stopped: Vec::new(),
-        spans: HashMap::new(),
-        erased_before_ms: Some(0),
-        older_used: false,
-        created: Vec::new(),
-    };
+    let mut snapshots = Snapshots::empty();
     let mut headers = Vec::new();
     for (slot, name) in SNAPSHOT_FILES.into_iter().enumerate() {
         let path = format!("{dir}/{name}");

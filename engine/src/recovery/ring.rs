@@ -279,19 +279,7 @@ fn open_file(
         }
     };
     if let Some(header) = &header {
-        if header.files as usize != cfg.journal_files {
-            return Err(damaged(format!(
-                "{} of {} journal files are there; put the missing ones back",
-                cfg.journal_files, header.files
-            )));
-        }
-        check_owner(cfg, &path, header.node, header.shard, header.generation)?;
-        if header.grain as usize != grain && !(header.grain as usize).is_multiple_of(grain) {
-            return Err(damaged(format!(
-                "{path} has grain {}, the disk needs {grain}",
-                header.grain
-            )));
-        }
+        check_header(cfg, grain, &path, header)?;
     }
     Ok(Found {
         path,
@@ -299,6 +287,33 @@ fn open_file(
         header,
         rebuilt,
     })
+}
+
+/// Refuses a file of another journal, or one that was written for a finer grain than the disk's.
+fn check_header(
+    cfg: &StoreConfig,
+    grain: usize,
+    path: &str,
+    header: &FileHeader,
+) -> Result<(), RecoverError> {
+    let damaged = |what: String| RecoverError::Damaged {
+        shard: cfg.shard.0,
+        what,
+    };
+    if header.files as usize != cfg.journal_files {
+        return Err(damaged(format!(
+            "{} of {} journal files are there; put the missing ones back",
+            cfg.journal_files, header.files
+        )));
+    }
+    check_owner(cfg, path, header.node, header.shard, header.generation)?;
+    if header.grain as usize != grain && !(header.grain as usize).is_multiple_of(grain) {
+        return Err(damaged(format!(
+            "{path} has grain {}, the disk needs {grain}",
+            header.grain
+        )));
+    }
+    Ok(())
 }
 
 /// Reconstructs a damaged header from the frames of the file's latest incarnation.

@@ -554,15 +554,24 @@ impl Store {
             Task::EndSwap(segment) => self.end_swap(now, no, segment.map(|segment| *segment), out),
             Task::Fence(reason) => self.fence_partition(no, reason, out),
             Task::FenceShard(reason) => self.fence_shard(reason, out),
-            Task::Done(token, result) => {
-                let done = self.log(no).map(|log| StoreEvent::Done {
-                    token,
-                    partition: log.id,
-                    result,
-                });
-                out.events.extend(done);
-                self.advance_truncation(now, no, out);
-            }
+            Task::Done(token, result) => self.end_command(now, no, token, result, out),
         }
+    }
+
+    fn end_command(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        token: u64,
+        result: Result<(), CommandError>,
+        out: &mut Outbox,
+    ) {
+        let done = self.log(no).map(|log| StoreEvent::Done {
+            token,
+            partition: log.id,
+            result,
+        });
+        out.events.extend(done);
+        self.advance_truncation(now, no, out);
     }
 }

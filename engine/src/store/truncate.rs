@@ -452,16 +452,7 @@ impl Store {
             reach,
             recorded: true,
         };
-        let floor = pos.floor(BLOCK as u64);
-        let from_memory = log.segment(segment).filter(|s| s.tail.start() <= floor).map(|s| {
-            s.tail
-                .slices(floor, pos)
-                .iter()
-                .flat_map(|b| b.iter().copied())
-                .collect::<Vec<u8>>()
-        });
-        let prefix = from_memory.unwrap_or_else(|| prefix.to_vec());
-        debug_assert_eq!(prefix.len() as u64, pos.0 - floor.0);
+        let prefix = block_prefix(log, segment, pos, prefix);
         let partition = log.id;
         let before = Usage::of(log);
         let producers = (!forgets).then(|| log.producers.clone());
@@ -582,4 +573,19 @@ pub(crate) fn find_batch(bytes: &[u8], at: Pos, offset: Offset) -> Option<(Pos, 
         rest = rest.get(header.size..)?;
     }
     None
+}
+
+/// The bytes of a block that lie below `pos`: from memory if they are there, and otherwise those that were `read`.
+fn block_prefix(log: &Log, segment: Offset, pos: Pos, read: &[u8]) -> Vec<u8> {
+    let floor = pos.floor(BLOCK as u64);
+    let from_memory = log.segment(segment).filter(|s| s.tail.start() <= floor).map(|s| {
+        s.tail
+            .slices(floor, pos)
+            .iter()
+            .flat_map(|b| b.iter().copied())
+            .collect::<Vec<u8>>()
+    });
+    let prefix = from_memory.unwrap_or_else(|| read.to_vec());
+    debug_assert_eq!(prefix.len() as u64, pos.0 - floor.0);
+    prefix
 }

@@ -179,21 +179,7 @@ impl Doctor {
                 .filter(|dir| dir.is_dir())
                 .flat_map(|dir| examine_layout(dir)),
         );
-        if dirs.len() > 1 {
-            let is_member = config.is_some_and(|it| matches!(it.metadata, MetadataChoice::Etcd(_)));
-            findings.extend(drives::examine(
-                &dirs,
-                settings.metadata_dir.as_deref(),
-                is_member,
-            ));
-        } else if let Some(config) = config {
-            findings.extend(drives::examine_single(config, &dirs[0]));
-        }
-        findings.extend(
-            config
-                .into_iter()
-                .flat_map(|config| drives::examine_durability(config, &dirs)),
-        );
+        findings.extend(examine_drives(config, &dirs, settings.metadata_dir.as_deref()));
         let tuned = probed.iter().flat_map(|dir| file_systems(dir)).chain(journal);
         findings.extend(tuning::examine(
             host,
@@ -237,6 +223,22 @@ impl Doctor {
         let refusal = refusal.map(|it| finding("security", Verdict::Fail, it.to_string()));
         refusal.or(summary).into_iter().chain(exposures).collect()
     }
+}
+
+fn examine_drives(config: Option<&Config>, dirs: &[PathBuf], metadata_dir: Option<&Path>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if dirs.len() > 1 {
+        let is_member = config.is_some_and(|it| matches!(it.metadata, MetadataChoice::Etcd(_)));
+        findings.extend(drives::examine(dirs, metadata_dir, is_member));
+    } else if let Some(config) = config {
+        findings.extend(drives::examine_single(config, &dirs[0]));
+    }
+    findings.extend(
+        config
+            .into_iter()
+            .flat_map(|config| drives::examine_durability(config, dirs)),
+    );
+    findings
 }
 
 /// The data directory and its parts on other file systems. A broken layout has its own finding.

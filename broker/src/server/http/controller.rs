@@ -84,71 +84,58 @@ impl ControllerCollector {
     ) -> [(&'static str, &'static str, Kind, u64); 11] {
         let active = u64::from(metrics.is_some());
         let counts = metrics.unwrap_or_default();
+        let gauge = |name, help, value| (name, help, Kind::Gauge, value);
+        let counter = |name, help, value| (name, help, Kind::Counter, value);
         [
-            (
-                "controller_active",
-                "Whether this node is the controller",
-                Kind::Gauge,
-                active,
-            ),
-            (
+            gauge("controller_active", "Whether this node is the controller", active),
+            gauge(
                 "controller_queue_length",
                 "Events in the controller's queue",
-                Kind::Gauge,
                 self.0.queue.get(),
             ),
-            (
+            gauge(
                 "controller_take_over_ms",
                 "Time from the controller election to the first decision",
-                Kind::Gauge,
                 self.0.take_over_ms.get(),
             ),
-            (
+            counter(
                 "controller_illegal_transitions",
                 "Illegal state transitions that were refused; indicates a controller bug",
-                Kind::Counter,
                 counts.illegal_transitions,
             ),
-            (
+            counter(
                 "controller_lost_brokers",
                 "Brokers that this controller declared dead",
-                Kind::Counter,
                 counts.lost_brokers,
             ),
-            (
+            counter(
                 "controller_returned_brokers",
                 "Brokers that this controller declared dead but that were still running",
-                Kind::Counter,
                 counts.returned_brokers,
             ),
-            (
+            gauge(
                 "offline_partitions",
                 "Partitions without a leader, reported by the controller",
-                Kind::Gauge,
                 counts.offline_partitions,
             ),
-            (
+            gauge(
                 UNRECONCILED,
                 "Brokers not heard since etcd was restored; retention and compaction wait for them",
-                Kind::Gauge,
                 self.0.unreconciled.get(),
             ),
-            (
+            gauge(
                 "cluster_overloaded",
                 "1 while slow brokers are not evicted, because the slowness comes from load",
-                Kind::Gauge,
                 self.0.overloaded.get(),
             ),
-            (
+            gauge(
                 "deletions_pending",
                 "Deleted topics whose files a broker still has",
-                Kind::Gauge,
                 counts.deletions_pending,
             ),
-            (
+            gauge(
                 "controller_commits_in_flight",
                 "Metadata transactions in flight",
-                Kind::Gauge,
                 counts.commits_in_flight,
             ),
         ]

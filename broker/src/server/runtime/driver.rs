@@ -76,6 +76,21 @@ fn injector(shard: ShardId, plan: &Plan) -> Injector {
     injector
 }
 
+fn open_reactor(setup: &ShardSetup) -> Result<Reactor, ServeError> {
+    let mut reactor =
+        Reactor::with_driver(&setup.drive.ring, setup.io_driver).map_err(|source| ServeError::Ring {
+            shard: setup.id,
+            source,
+        })?;
+    reactor.attach(&setup.endpoint);
+    reactor.report_eof();
+    reactor.hand_out_connections();
+    if let Some(plan) = &setup.faults {
+        reactor.inject(injector(setup.id, plan));
+    }
+    Ok(reactor)
+}
+
 /// On one of several drives, a failure leaves the shard without its partitions.
 fn recover(setup: &ShardSetup, reactor: &mut Reactor) -> Result<(ShardStore, RecoveryReport), ServeError> {
     let (shard, space) = (setup.id, &setup.resources.node.space);
@@ -107,14 +122,7 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
     let id = setup.id;
     let all_cores = affinity::get_thread_affinity().unwrap_or_default();
     affinity::set_thread_affinity(&setup.cores).map_err(|error| ServeError::Cores(error.to_string()))?;
-    let mut reactor = Reactor::with_driver(&setup.drive.ring, setup.io_driver)
-        .map_err(|source| ServeError::Ring { shard: id, source })?;
-    reactor.attach(&setup.endpoint);
-    reactor.report_eof();
-    reactor.hand_out_connections();
-    if let Some(plan) = &setup.faults {
-        reactor.inject(injector(id, plan));
-    }
+    let mut reactor = open_reactor(&setup)?;
     let (mut store, report) = recover(&setup, &mut reactor)?;
     if let Some(queue) = &setup.drive.block_queue {
         reactor.share_block_queue(Arc::clone(queue));

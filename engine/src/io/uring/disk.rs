@@ -668,6 +668,11 @@ impl DiskDriver {
                 _ => Next::End(result.map(|_| Done::Ok).map_err(disk_error)),
             },
         };
+        self.proceed(ring, key, next)
+    }
+
+    #[inline]
+    fn proceed(&mut self, ring: &mut Ring, key: Key, next: Next) -> Option<Completion> {
         match next {
             Next::Again => {
                 ring.stats.resubmitted += 1;
