@@ -1,16 +1,17 @@
-//! Typed errors of the store's operations, one enum per operation.
-//!
-//! Wire errors live in the broker; environment failures that end the process are [`Fatal`].
+//! The causes inside an [`EngineError`](crate::EngineError), one enum per operation.
 
 use std::ops::Range;
 
 use thiserror::Error;
 
 use crate::formats::batch::BatchError;
+#[doc(inline)]
+pub use crate::recovery::RecoverError;
 use crate::types::{LeaderEpoch, Offset, PartitionId};
 
 /// An environment failure that ends the process. Each has its own exit status.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[doc(hidden)]
 pub enum Fatal {
     /// The ring is dead or was set up wrongly (exit status 70).
     #[error("the ring of a shard died: {0}")]

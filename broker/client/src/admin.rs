@@ -101,6 +101,7 @@ impl Client {
     }
 
     /// Fails if the name belongs to another topic by now. The default id stands for any.
+    #[doc(hidden)]
     pub async fn delete_topic_with_id(&self, name: &str, id: TopicId) -> Result<(), ClientError> {
         check_strings([name].into_iter())?;
         let request = Request::DeleteTopic(DeleteTopic {
@@ -190,11 +191,13 @@ impl Client {
     }
 
     /// Topics that are being deleted, by id. The controller alone knows them.
+    #[doc(hidden)]
     pub async fn deletions(&self) -> Result<Vec<TopicDeletion>, ClientError> {
         call!(self, Request::ListDeletions, Response::ListDeletions(deletions) => deletions)
     }
 
     /// The same by name, and the oldest of a name first.
+    #[doc(hidden)]
     pub async fn deletions_by_name(&self) -> Result<Vec<TopicDeletion>, ClientError> {
         let mut deletions = self.deletions().await?;
         deletions.order_by(|a, b| (&a.name, a.deleted_ms).cmp(&(&b.name, b.deleted_ms)));
@@ -203,6 +206,7 @@ impl Client {
 
     /// Unregisters a broker that is permanently gone. Refused while it is alive or has replicas. A retry after a lost
     /// response fails, because the broker is then unknown.
+    #[doc(hidden)]
     pub async fn forget_broker(&self, node: NodeId) -> Result<(), ClientError> {
         let request = Request::ForgetBroker(ForgetBroker { node });
         call!(self, request, Response::ForgetBroker => ())
@@ -215,12 +219,14 @@ impl Client {
     }
 
     /// One broker's view of brokers, shards and partitions. [`Client::look`] queries all brokers.
+    #[doc(hidden)]
     pub async fn cluster_info(&self) -> Result<ClusterInfo, ClientError> {
         call!(self, Request::ClusterInfo, Response::ClusterInfo(info) => info)
     }
 
     /// Adds rules to the fault plan and returns their ids. `seed` reseeds the shards' random streams. A retry after a
     /// lost response adds the rules twice.
+    #[doc(hidden)]
     pub async fn add_faults(
         &self,
         seed: Option<u64>,
@@ -239,16 +245,19 @@ impl Client {
     }
 
     /// The fault plan and its hit counts.
+    #[doc(hidden)]
     pub async fn faults(&self) -> Result<FaultPlanInfo, ClientError> {
         call!(self, Request::FaultList, Response::FaultList(info) => info)
     }
 
     /// Removes rules from the fault plan (all if `ids` is empty) and returns how many.
+    #[doc(hidden)]
     pub async fn clear_faults(&self, ids: Vec<u32>) -> Result<u32, ClientError> {
         call!(self, Request::FaultClear(FaultClear { ids }), Response::FaultClear(cleared) => cleared.rules)
     }
 
     /// Reports damage in partitions, with one result per partition in request order; see [`InspectRequest`].
+    #[doc(hidden)]
     pub async fn inspect(
         &self,
         inspection: Inspection,
@@ -264,6 +273,7 @@ impl Client {
     }
 
     /// Skips lost offsets, or reports what that would skip. A retry after a lost response is refused as not damaged.
+    #[doc(hidden)]
     pub async fn repair(&self, order: RepairCommand) -> Result<Repaired, ClientError> {
         let mut responses =
             call!(self, Request::Repair(vec![order]), Response::Repair(responses) => responses)?;
@@ -274,11 +284,12 @@ impl Client {
     }
 
     /// A fresh producer id.
+    #[doc(hidden)]
     pub async fn init_producer(&self) -> Result<ProducerAssigned, ClientError> {
         call!(self, Request::InitProducer, Response::InitProducer(assigned) => assigned)
     }
 
-    /// The offset for a timestamp (see [`OffsetLookup::timestamp`]); `None` when every record is older.
+    /// The offset for a timestamp in milliseconds since 1970; `None` when every record is older.
     pub async fn offset_for(
         &self,
         partition: PartitionId,

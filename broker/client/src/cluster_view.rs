@@ -155,6 +155,7 @@ fn take_offsets(standing: &mut PartitionStatus, leader: &PartitionStatus) {
     standing.fenced.clone_from(&leader.fenced);
 }
 
+#[doc(hidden)]
 impl Client {
     /// Queries all brokers, waiting up to `timeout` for each, and fails if none responds. Later requests go to the
     /// controller if it responded, and otherwise to another broker that did.

@@ -110,6 +110,7 @@ impl Credentials {
     }
 
     /// For connections to broker `node`, or to any broker.
+    #[doc(hidden)]
     pub fn of_broker(
         tls: Option<Arc<rustls::ClientConfig>>,
         names: BrokerNames,
@@ -122,6 +123,7 @@ impl Credentials {
         }
     }
 
+    #[doc(hidden)]
     pub fn with_local(self, address: String, dialer: LocalDialer) -> Credentials {
         Credentials {
             local: Some((address, dialer)),
@@ -129,7 +131,7 @@ impl Credentials {
         }
     }
 
-    /// Makes these the credentials of [`Client::connect`](super::Client::connect) and [`Connection::open`](super::Connection::open).
+    /// Makes these the credentials of [`Client::connect`](super::Client::connect).
     pub fn set_default(self) {
         *PROCESS_DEFAULT.write().unwrap_or_else(PoisonError::into_inner) = Some(self);
     }
@@ -148,6 +150,7 @@ impl Credentials {
     ///
     /// # Errors
     /// When `host` is neither a name nor an IP address.
+    #[doc(hidden)]
     pub fn tls_session(&self, host: &str) -> io::Result<Option<rustls::ClientConnection>> {
         self.tls
             .clone()
@@ -168,6 +171,7 @@ impl Credentials {
     ///
     /// # Errors
     /// When the connection fails or the broker refuses.
+    #[doc(hidden)]
     pub fn log_in(&self, stream: &mut (impl Read + Write)) -> io::Result<()> {
         self.log_in_until(stream).map(drop)
     }
@@ -177,6 +181,7 @@ impl Credentials {
     ///
     /// # Errors
     /// When the connection fails or the broker refuses.
+    #[doc(hidden)]
     pub fn log_in_until(&self, stream: &mut (impl Read + Write)) -> io::Result<Option<Instant>> {
         let login = match self.tokens {
             None => self.login.clone(),

@@ -117,6 +117,7 @@ impl ClientError {
     }
 
     /// The cause of a refusal, where its error code does not tell.
+    #[doc(hidden)]
     pub fn refusal_cause(&self) -> Option<RefusalCause> {
         match self {
             ClientError::Refused { error, message } => RefusalCause::decode(*error, message),
@@ -126,6 +127,7 @@ impl ClientError {
 
     /// The error for a code in a response. An empty `message` is replaced by the code's own.
     #[must_use]
+    #[doc(hidden)]
     pub fn refused(error: WireError, message: &str) -> ClientError {
         let message = if message.is_empty() {
             error.message()

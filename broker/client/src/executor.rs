@@ -1,4 +1,4 @@
-//! The async runtime for code outside the shards: the control thread, the client library and the command line.
+//! The async runtime that the client runs in.
 //!
 //! It is a single-threaded tokio runtime. Its I/O is readiness-based, so the kernel never holds a buffer when a task is
 //! dropped. tokio-uring 0.5 is not safe here: it frees the buffers of reads in flight before it cancels them, which
@@ -21,6 +21,7 @@ pub fn run<F: Future>(future: F) -> io::Result<F::Output> {
 }
 
 /// Like [`tokio::task::spawn_local`], whose code would be compiled again for each type of future.
+#[doc(hidden)]
 pub fn spawn_local<T: 'static>(future: impl Future<Output = T> + 'static) -> JoinHandle<T> {
     let future: Pin<Box<dyn Future<Output = T>>> = Box::pin(future);
     tokio::task::spawn_local(future)

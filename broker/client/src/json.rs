@@ -51,6 +51,7 @@ pub async fn call<R: JsonRequest>(
     })
 }
 
+#[doc(hidden)]
 impl Client {
     /// Sends a request to the controller's balancer through any broker, and retries while the controller changes.
     pub async fn balance(&self, request: BalanceRequest) -> Result<BalanceStatus, ClientError> {

@@ -1,19 +1,11 @@
-//! Client library for the native protocol, on a single-threaded tokio runtime.
-//!
-//! [`Client`] discovers the brokers, keeps one connection per shard in use, and sends admin requests. [`Producer`]
-//! appends and [`Consumer`] reads. Everything is single-threaded (`Rc`): it runs inside [`crate::executor::run`] and
-//! its futures are not `Send`.
-//!
-//! Invariants:
-//! - Retries never reorder the batches of a partition or store one twice (`producer/lane.rs`).
-//! - A consumer returns no batch with a wrong checksum or offset.
-//! - Every wait has a deadline; every error names its cause and the next step.
-
+#![doc = include_str!("../README.md")]
 #![forbid(unsafe_code)]
 
 mod admin;
+#[doc(hidden)]
 pub mod broker_state;
 mod bytes;
+#[doc(hidden)]
 pub mod channel;
 mod cluster_view;
 mod connection;
@@ -21,24 +13,31 @@ mod consumer;
 mod credentials;
 mod error;
 pub mod executor;
+#[doc(hidden)]
 pub mod groups;
+#[doc(hidden)]
 pub mod json;
 mod login;
 mod lookups;
 mod moves;
+#[doc(hidden)]
 pub mod names;
 mod partitioner;
 mod producer;
+#[doc(hidden)]
 pub mod provider;
+#[doc(hidden)]
 pub mod scenarios;
 mod stable;
 #[cfg(test)]
 mod tests;
 mod timeline;
+#[doc(hidden)]
 pub mod tls;
 mod tls_settings;
 mod tokens;
 mod topology;
+#[doc(hidden)]
 pub mod transport;
 mod watch;
 mod wrong_port;
@@ -48,34 +47,52 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use ringfence_engine::types::{PartitionId, ShardId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{
-    CurrentLeader, HelloRequest, MetadataRequest, NodeId, Request, Response, Scope,
-};
+use ringfence_protocol::native::{CurrentLeader, HelloRequest, MetadataRequest, Request, Response, Scope};
 use tokio::sync::mpsc;
 
 use crate::executor::spawn_local;
 
 pub use admin::NewTopic;
 pub use bytes::Bytes;
+#[doc(hidden)]
 pub use cluster_view::ClusterView;
+#[doc(hidden)]
 pub use connection::Connection;
 pub use consumer::{Consumer, ConsumerConfig, Fetched, StartAt};
+#[doc(hidden)]
 pub use credentials::LocalDialer;
 pub use credentials::{Credentials, CredentialsError};
 pub use error::ClientError;
+#[doc(hidden)]
 pub use lookups::Lookups;
 pub use partitioner::Partitioner;
 pub use producer::{Delivered, Delivery, OutgoingRecord, Producer, ProducerConfig, Totals};
+#[doc(hidden)]
 pub use producer::{max_record_bytes, payload_bytes};
+#[doc(hidden)]
 pub use stable::StableOffsets;
-pub use topology::{Leader, Topic, Topology};
+pub use topology::Topic;
+#[doc(hidden)]
+pub use topology::{Leader, Topology};
+
+// The types in the signatures above.
+#[doc(inline)]
+pub use ringfence_engine::batch::{BatchError, NewRecord, Record};
+#[doc(inline)]
+pub use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId};
+#[doc(inline)]
+pub use ringfence_protocol::error::WireError;
+#[doc(inline)]
+pub use ringfence_protocol::native::{
+    Acks, ElectionKind, ElectionResult, Move, NodeId, PartitionInfo, TopicDescription, TopicListed,
+    TopicSetting,
+};
 
 /// Delay before the next address is tried in parallel. A stopping broker accepts connections but does not respond.
 const HEAD_START: Duration = Duration::from_millis(40);
 
 /// [`Client::topic`] asks again after this long, because a topic can gain partitions.
+#[doc(hidden)]
 pub const TOPIC_MAX_AGE: Duration = Duration::from_secs(5);
 
 /// How a client connects and how long it keeps trying.
@@ -95,6 +112,7 @@ pub struct ClientConfig {
 
 impl ClientConfig {
     /// The defaults, for a part of Ringfence itself.
+    #[doc(hidden)]
     pub fn of(name: &str, bootstrap: &str) -> ClientConfig {
         ClientConfig {
             software: format!("{name}/{}", env!("CARGO_PKG_VERSION")),
@@ -240,6 +258,7 @@ impl Client {
     }
 
     /// For Kafka requests to the brokers' native ports.
+    #[doc(hidden)]
     pub fn transport(&self) -> transport::Transport {
         transport::Transport::new(self.inner.credentials.clone())
     }
@@ -251,6 +270,7 @@ impl Client {
     }
 
     /// The cached cluster metadata; may be stale.
+    #[doc(hidden)]
     pub fn topology(&self) -> std::cell::Ref<'_, Topology> {
         self.inner.topology.borrow()
     }
@@ -261,6 +281,7 @@ impl Client {
     }
 
     /// A connection to any broker: the open one, or a new one to a bootstrap address or a known broker.
+    #[doc(hidden)]
     pub async fn any_connection(&self) -> Result<Rc<Connection>, ClientError> {
         if let Some(connection) = self.live_any() {
             return Ok(connection);
@@ -284,6 +305,7 @@ impl Client {
     }
 
     /// The connection to a shard of a broker; opened when there is none.
+    #[doc(hidden)]
     pub async fn shard_connection(
         &self,
         node: NodeId,
@@ -312,6 +334,7 @@ impl Client {
     }
 
     /// The leader of a partition and the connection to its shard.
+    #[doc(hidden)]
     pub async fn leader_connection(
         &self,
         partition: PartitionId,
@@ -340,6 +363,7 @@ impl Client {
 
     /// Fetches the metadata of the cached topics and of `more`. Skipped if `more` is empty and the cache is newer than
     /// `seen`, a [`Topology::version`].
+    #[doc(hidden)]
     pub async fn refresh_topology(&self, seen: u64, more: &[String]) -> Result<(), ClientError> {
         let _one_at_a_time = self.inner.refreshing.lock().await;
         if more.is_empty() && self.inner.topology.borrow().version() > seen {

@@ -14,6 +14,7 @@ use super::groups::address;
 use super::{Client, ClientError};
 use crate::executor::spawn_local;
 
+#[doc(hidden)]
 impl Client {
     /// A broker that does not respond within `timeout` appears with that error.
     pub async fn timeline(&self, name: &str, index: u32, timeout: Duration) -> Result<Timeline, ClientError> {

@@ -137,6 +137,7 @@ variant_names! { OpKind, "operation":
 impl OpKind {
     /// The kind of `op`.
     #[must_use]
+    #[doc(hidden)]
     pub fn of(op: &DiskOp) -> OpKind {
         match op {
             DiskOp::Open { .. } => OpKind::Open,
@@ -495,6 +496,7 @@ impl FaultPlan {
 
     /// Decides whether a fault hits this operation. The first rule that fires wins, but every matching rule counts the
     /// operation.
+    #[doc(hidden)]
     pub fn draw(&mut self, kind: OpKind, class: Option<FileClass>, path: &str, rng: &mut Rng) -> Option<Hit> {
         let mut hit = None;
         for rule in &mut self.rules {

@@ -1,19 +1,27 @@
-//! The interface between the sans-IO core and a driver: disk and socket operations, and their completions.
-//!
-//! The core names files by a [`FileId`] of its own choice, so that it can queue a write behind an open without
-//! waiting. Operations of one file that depend on each other are never in flight together; the driver may complete
-//! operations in any order. A buffer handed over in an operation is immutable until its completion.
+//! I/O drivers and fault plans, for [`Options`](crate::Options).
+
+// The interface between the sans-IO core and a driver: disk and socket operations, and their completions.
+//
+// The core names files by a [`FileId`] of its own choice, so that it can queue a write behind an open without
+// waiting. Operations of one file that depend on each other are never in flight together; the driver may complete
+// operations in any order. A buffer handed over in an operation is immutable until its completion.
 
 #[doc(hidden)]
 pub mod blocks;
+#[doc(hidden)]
 pub mod buf;
 pub mod fault;
 mod file_ids;
 mod file_systems;
+#[doc(hidden)]
 pub mod mailbox;
+#[doc(hidden)]
 pub mod probe;
+#[doc(hidden)]
 pub mod rng;
+#[doc(hidden)]
 pub mod scheduler;
+#[doc(hidden)]
 pub mod sim;
 pub mod uring;
 
@@ -26,10 +34,12 @@ use thiserror::Error;
 
 /// Identifies an open file. The core picks the number, and the driver maps it to a descriptor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[doc(hidden)]
 pub struct FileId(pub u32);
 
 /// Identifies an operation in flight; its completion carries the same id. Never reused within a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[doc(hidden)]
 pub struct OpId(pub u64);
 
 /// What kind of bytes a file holds: for per-class fault plans, metrics and open flags.
@@ -51,6 +61,7 @@ pub enum FileClass {
 
 /// How to open a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct OpenHow {
     /// Class of the file; decides direct I/O and O_DSYNC (see [`FileClass`]).
     pub class: FileClass,
@@ -62,6 +73,7 @@ pub struct OpenHow {
 
 /// An operation on the disk. Paths are relative to the data directory and use `/`.
 #[derive(Debug, Clone)]
+#[doc(hidden)]
 pub enum DiskOp {
     /// Opens `path` as `file`. Completes with [`Done::Opened`] and the file's length.
     Open {
@@ -118,6 +130,7 @@ pub(crate) const FREE_FRONT: u64 = u64::MAX;
 
 /// A directory entry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[doc(hidden)]
 pub struct DirEntry {
     /// The name, without the directory.
     pub name: String,
@@ -129,6 +142,7 @@ pub struct DirEntry {
 
 /// A successful completion.
 #[derive(Debug, Clone)]
+#[doc(hidden)]
 pub enum Done {
     /// The operation succeeded and returns no data.
     Ok,
@@ -184,6 +198,7 @@ impl DiskError {
 
 /// The completion of a disk operation.
 #[derive(Debug, Clone)]
+#[doc(hidden)]
 pub struct Completion {
     /// The operation's id.
     pub op: OpId,
@@ -195,6 +210,7 @@ pub struct Completion {
 ///
 /// The real ring and the simulator both implement it. Operations of one call run concurrently and complete in any
 /// order; the results come back in the order of `ops`.
+#[doc(hidden)]
 pub trait Disk {
     /// Runs all of `ops`. Returns `Err` when the driver has stopped permanently (a dead ring, a simulated crash).
     fn run(&mut self, ops: Vec<DiskOp>) -> Result<Vec<Result<Done, DiskError>>, DiskGone>;
@@ -214,10 +230,12 @@ pub trait Disk {
 /// The disk driver has stopped and executes no more operations.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("the disk driver stopped: {0}")]
+#[doc(hidden)]
 pub struct DiskGone(pub String);
 
 /// Identifies a connection between driver and core. A slot is reused only with a new generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[doc(hidden)]
 pub struct ConnId {
     /// Slot.
     pub slot: u32,
@@ -232,10 +250,12 @@ impl fmt::Display for ConnId {
 }
 
 /// A connection's descriptor in transit between shards. Dropping it closes the connection.
+#[doc(hidden)]
 pub type Socket = std::os::fd::OwnedFd;
 
 /// An operation on the network.
 #[derive(Debug)]
+#[doc(hidden)]
 pub enum NetOp {
     /// Sends the slices one after the other, after everything sent before on this connection.
     Send { conn: ConnId, bufs: Vec<BufSlice> },
@@ -262,6 +282,7 @@ pub enum NetOp {
 
 /// A network event.
 #[derive(Debug)]
+#[doc(hidden)]
 pub enum NetEvent<'a> {
     /// A new connection on a listener.
     Accepted {

@@ -230,6 +230,7 @@ impl Producer {
     }
 
     /// Sends a batch as it is, behind the records sent before; waits while the buffer is full. `None` for an empty one.
+    #[doc(hidden)]
     pub async fn send_batch(&self, partition: PartitionId, batch: BatchBuilder) -> Option<Delivery> {
         if batch.count() == 0 {
             return None;

@@ -1,13 +1,15 @@
-//! The reactor: one io_uring per shard for files, sockets, timers and mailbox.
-//!
-//! A shard's loop submits the operations in the core's outbox and then calls [`Reactor::turn`], which enters the kernel
-//! once, waits for a completion or a deadline, and delivers what is ready. The reactor makes no policy decisions.
-//!
-//! Invariants:
-//! - The reactor owns all memory that the kernel may access, until the final completion.
-//! - A completion for an unknown request is counted and ignored.
-//! - Lost completions stop the reactor with an error, which ends the process.
-//! - A reactor is used and dropped only on the thread that created it.
+//! The choice of an I/O [`Driver`].
+
+// The reactor: one io_uring per shard for files, sockets, timers and mailbox.
+//
+// A shard's loop submits the operations in the core's outbox and then calls [`Reactor::turn`], which enters the kernel
+// once, waits for a completion or a deadline, and delivers what is ready. The reactor makes no policy decisions.
+//
+// Invariants:
+// - The reactor owns all memory that the kernel may access, until the final completion.
+// - A completion for an unknown request is counted and ignored.
+// - Lost completions stop the reactor with an error, which ends the process.
+// - A reactor is used and dropped only on the thread that created it.
 
 #![allow(unsafe_code)]
 
@@ -42,10 +44,14 @@ use thiserror::Error;
 #[doc(hidden)]
 pub use block_queue::BlockQueue;
 pub(crate) use clock::wall_ms;
+#[doc(hidden)]
 pub use clock::{now, thread_cpu_ns};
 pub(super) use helper::eventfd;
+#[doc(hidden)]
 pub use inject::{CLASS_ROWS, FiredCounts, Injector};
+#[doc(hidden)]
 pub use ring::{RingFeatures, RingStats};
+#[doc(hidden)]
 pub use syncs::SharedSyncs;
 
 use self::request::{ReadyCall, Request};
@@ -76,6 +82,7 @@ pub enum Driver {
 
 /// Settings of a reactor.
 #[derive(Debug, Clone)]
+#[doc(hidden)]
 pub struct RingConfig {
     /// The data directory; must exist. Paths of disk operations are relative to it.
     pub data_dir: PathBuf,
@@ -173,6 +180,7 @@ fn setup_hint(errno: i32) -> &'static str {
 
 /// What a turn delivers.
 #[derive(Debug)]
+#[doc(hidden)]
 pub enum IoEvent<'a> {
     /// A disk operation completed.
     Disk(Completion),
@@ -218,6 +226,7 @@ struct Mailbox {
 }
 
 /// One shard's ring and everything in flight on it.
+#[doc(hidden)]
 pub struct Reactor {
     ring: Ring,
     disk: DiskDriver,
