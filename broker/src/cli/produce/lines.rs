@@ -2,7 +2,6 @@
 
 use std::io::Read;
 
-use ringfence_engine::limits::MAX_BATCH_BYTES;
 use tokio::sync::mpsc;
 
 /// Bytes read from stdin at once.
@@ -150,6 +149,8 @@ pub(super) fn split(chunk: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 #[cfg(test)]
 mod tests {
+    use ringfence_engine::limits::MAX_BATCH_BYTES;
+
     use super::*;
 
     #[test]
