@@ -59,10 +59,7 @@ macro_rules! call {
     ($client:ident, $request:expr, $pattern:pat => $value:expr) => {{
         match $client.request_with_retries(&$request).await? {
             $pattern => Ok($value),
-            _ => Err(ClientError::Protocol {
-                address: $client.config().bootstrap.join(","),
-                cause: "the response type does not match the request".to_owned(),
-            }),
+            _ => Err(ClientError::wrong_response(&$client.config().bootstrap.join(","))),
         }
     }};
 }
@@ -171,7 +168,6 @@ impl Client {
     /// All topics, sorted by name.
     pub async fn list_topics(&self) -> Result<Vec<TopicListed>, ClientError> {
         let mut topics = call!(self, Request::ListTopics, Response::ListTopics(topics) => topics)?;
-        // The clusters of earlier releases order them by id.
         topics.order_by(|a, b| a.name.cmp(&b.name));
         Ok(topics)
     }
@@ -277,9 +273,11 @@ impl Client {
     pub async fn repair(&self, order: RepairCommand) -> Result<Repaired, ClientError> {
         let mut responses =
             call!(self, Request::Repair(vec![order]), Response::Repair(responses) => responses)?;
-        responses.pop().ok_or_else(|| ClientError::Protocol {
-            address: self.config().bootstrap.join(","),
-            cause: "no response to a repair request".to_owned(),
+        responses.pop().ok_or_else(|| {
+            ClientError::protocol(
+                &self.config().bootstrap.join(","),
+                "no response to a repair request",
+            )
         })
     }
 

@@ -86,7 +86,7 @@ impl ClusterView {
             .flat_map(|shard| listed(shard).map(|it| (shard.node, it)))
     }
 
-    /// Whether the broker's shards give this as their reason to refuse writes, which all releases report.
+    /// Whether the broker's shards give this as their reason to refuse writes.
     pub fn is_shown_by_shard(&self, node: NodeId, problem: &Problem) -> bool {
         problem.subject == Subject::Drive
             && self

@@ -40,17 +40,9 @@ fn failed(address: &str, error: &io::Error) -> ClientError {
         (Some(cause), _) => cause,
         (None, io::ErrorKind::PermissionDenied) => error.to_string(),
         (None, io::ErrorKind::UnexpectedEof) => {
-            return ClientError::Disconnected {
-                address: address.to_owned(),
-                cause: "the broker closed it".to_owned(),
-            };
+            return ClientError::disconnected(address, "the broker closed it");
         }
-        (None, _) => {
-            return ClientError::Disconnected {
-                address: address.to_owned(),
-                cause: error.to_string(),
-            };
-        }
+        (None, _) => return ClientError::disconnected(address, error),
     };
     ClientError::refused(
         WireError::TopicAuthorizationFailed,
@@ -140,7 +132,7 @@ impl Channel {
             .exchange(&Request::<Bytes>::Hello(hello).encode(1).into_vec())
             .await?;
         let hello = match Response::decode(Api::Hello, &frame)
-            .map_err(|error| ClientError::layout(address, &error))?
+            .map_err(|error| ClientError::protocol(address, error))?
         {
             Response::Hello(hello) if frame.header.correlation == 1 => hello,
             Response::Refused(refusal) => return Err(refusal.into()),
@@ -162,10 +154,7 @@ impl Channel {
     }
 
     fn unexpected(&self, cause: &str) -> ClientError {
-        ClientError::Protocol {
-            address: self.address.clone(),
-            cause: cause.to_owned(),
-        }
+        ClientError::protocol(&self.address, cause)
     }
 
     /// A Kafka request and its response.
@@ -173,7 +162,7 @@ impl Channel {
         let frame = self.exchange(&concat(&envelope::wrap(0, 0, request))).await?;
         match envelope::is_envelope(&frame.header) && frame.tail().len() >= kafka::LENGTH {
             true => Ok(BufSlice::copy_of(&frame.tail())),
-            false => Err(self.unexpected("the broker is too old for groups, users and ACLs")),
+            false => Err(self.unexpected("the response is not a Kafka response")),
         }
     }
 
@@ -216,7 +205,7 @@ impl Channel {
 
     async fn exchange(&mut self, request: &[u8]) -> Result<Frame<Bytes>, ClientError> {
         let failed = |error| failed(&self.address, &error);
-        let framing = |error| ClientError::framing(&self.address, &error);
+        let framing = |error| ClientError::protocol(&self.address, error);
         let sent = self
             .stream
             .write_all(request)

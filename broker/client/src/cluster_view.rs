@@ -210,12 +210,7 @@ async fn request_cluster_info(
         }
     };
     let response = tokio::time::timeout(timeout, response).await;
-    response.unwrap_or_else(|_| {
-        Err(ClientError::Disconnected {
-            address: address.clone(),
-            cause: format!("no response within {timeout:?}"),
-        })
-    })
+    response.unwrap_or_else(|_| Err(ClientError::silent(&address, timeout)))
 }
 
 #[cfg(test)]

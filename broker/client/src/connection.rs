@@ -217,10 +217,7 @@ impl Connection {
     pub fn unexpected(&self, response: &Response<Bytes>) -> ClientError {
         match response {
             Response::Refused(refusal) => refusal.clone().into(),
-            _ => ClientError::Protocol {
-                address: self.link.address.clone(),
-                cause: "the response type does not match the request".to_owned(),
-            },
+            _ => ClientError::wrong_response(&self.link.address),
         }
     }
 }
@@ -254,10 +251,7 @@ impl Link {
     }
 
     fn disconnected(&self, cause: String) -> ClientError {
-        ClientError::Disconnected {
-            address: self.address.clone(),
-            cause,
-        }
+        ClientError::disconnected(&self.address, cause)
     }
 
     fn end(&self, cause: String) {
@@ -284,12 +278,9 @@ impl Link {
 
     /// Completes the oldest pending request with a response frame.
     fn handle_frame(&self, bytes: Vec<u8>) -> Result<(), ClientError> {
-        let protocol = |cause: &str| ClientError::Protocol {
-            address: self.address.clone(),
-            cause: cause.to_owned(),
-        };
+        let protocol = |cause: &str| ClientError::protocol(&self.address, cause);
         let frame = Frame::open(Bytes::from(bytes), self.max_frame)
-            .map_err(|error| ClientError::framing(&self.address, &error))?;
+            .map_err(|error| ClientError::protocol(&self.address, error))?;
         if envelope::is_envelope(&frame.header)
             && let Some(step) = self.login_step.take()
         {
@@ -299,7 +290,7 @@ impl Link {
         let request = self.waiting.borrow_mut().pop_front();
         let request = request.ok_or_else(|| protocol("a response without a request"))?;
         let decoded = if request.correlation == frame.header.correlation {
-            Response::decode(request.api, &frame).map_err(|error| ClientError::layout(&self.address, &error))
+            Response::decode(request.api, &frame).map_err(|error| ClientError::protocol(&self.address, error))
         } else {
             Err(protocol("responses are out of order"))
         };
@@ -381,7 +372,7 @@ async fn read_frames(link: &Link, socket: &mut ReadHalf<Box<dyn Stream>>) -> Res
     while read_some(link, socket, &mut chunk, READ_CHUNK).await? > 0 {
         let mut at = 0;
         while let Some(header) = Header::peek(&chunk[at..], link.max_frame)
-            .map_err(|error| ClientError::framing(&link.address, &error))?
+            .map_err(|error| ClientError::protocol(&link.address, error))?
         {
             let len = header.frame_len();
             let have = len.min(chunk.len() - at);

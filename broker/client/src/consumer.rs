@@ -417,11 +417,7 @@ impl Consumer {
         let response = match event.response {
             Ok(Response::Fetch(response)) => response,
             Ok(Response::Refused(refusal)) => return self.schedule_retry(&partitions, &refusal.into()),
-            Ok(_) => {
-                let cause = "the response type does not match the request".to_owned();
-                let address = format!("broker {}", event.group.0);
-                return Err(ClientError::Protocol { address, cause });
-            }
+            Ok(_) => return Err(ClientError::wrong_response(&format!("broker {}", event.group.0))),
             Err(error) => return self.schedule_retry(&partitions, &error),
         };
         self.client.learn_leaders(response.leaders);

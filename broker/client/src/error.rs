@@ -6,7 +6,7 @@ use ringfence_engine::formats::batch::BatchError;
 use ringfence_engine::types::{Offset, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::cause::RefusalCause;
-use ringfence_protocol::native::{DecodeError, FrameError, NodeId, Refusal};
+use ringfence_protocol::native::{NodeId, Refusal};
 use thiserror::Error;
 
 /// An error of the client library.
@@ -169,18 +169,26 @@ impl ClientError {
         }
     }
 
-    pub(super) fn framing(address: &str, error: &FrameError) -> ClientError {
+    pub(super) fn protocol(address: &str, cause: impl ToString) -> ClientError {
         ClientError::Protocol {
             address: address.to_owned(),
-            cause: error.to_string(),
+            cause: cause.to_string(),
         }
     }
 
-    pub(super) fn layout(address: &str, error: &DecodeError) -> ClientError {
-        ClientError::Protocol {
+    pub(super) fn wrong_response(address: &str) -> ClientError {
+        ClientError::protocol(address, "the response type does not match the request")
+    }
+
+    pub(super) fn disconnected(address: &str, cause: impl ToString) -> ClientError {
+        ClientError::Disconnected {
             address: address.to_owned(),
-            cause: error.to_string(),
+            cause: cause.to_string(),
         }
+    }
+
+    pub(super) fn silent(address: &str, timeout: Duration) -> ClientError {
+        ClientError::disconnected(address, format!("no response within {timeout:?}"))
     }
 }
 

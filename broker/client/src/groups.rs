@@ -77,6 +77,10 @@ fn check(code: i16, message: Option<&str>) -> Result<()> {
     })
 }
 
+fn check_each<T>(items: &[T], code: fn(&T) -> i16) -> Result<()> {
+    items.iter().try_for_each(|it| check(code(it), None))
+}
+
 async fn retry<T>(attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     retry_for(RETRY_TIMEOUT, attempt).await
 }
@@ -342,12 +346,7 @@ impl GroupClient {
     }
 
     pub async fn committed(&mut self, group: &str) -> Result<Positions> {
-        let verdict = |response: &OffsetFetchResponse| {
-            response
-                .groups
-                .iter()
-                .try_for_each(|group| check(group.error, None))
-        };
+        let verdict = |response: &OffsetFetchResponse| check_each(&response.groups, |it| it.error);
         let response = self
             .call_coordinator(group, (Api::OffsetFetch, 8), &fetch_all([group]), verdict)
             .await?;
@@ -407,12 +406,7 @@ impl GroupClient {
         let request = DeleteGroupsRequest {
             groups: vec![group.to_owned()],
         };
-        let verdict = |response: &DeleteGroupsResponse| {
-            response
-                .groups
-                .iter()
-                .try_for_each(|group| check(group.error, None))
-        };
+        let verdict = |response: &DeleteGroupsResponse| check_each(&response.groups, |it| it.error);
         self.call_coordinator(group, (Api::DeleteGroups, 2), &request, verdict)
             .await
             .map(drop)
@@ -452,12 +446,7 @@ impl GroupClient {
             groups: vec![group.to_owned()],
             operations: false,
         };
-        let verdict = |response: &DescribeGroupsResponse| {
-            response
-                .groups
-                .iter()
-                .try_for_each(|group| check(group.error, None))
-        };
+        let verdict = |response: &DescribeGroupsResponse| check_each(&response.groups, |it| it.error);
         let described = match self
             .call_coordinator(group, (Api::DescribeGroups, 6), &request, verdict)
             .await
@@ -506,12 +495,7 @@ impl GroupClient {
             groups: vec![group.to_owned()],
             operations: false,
         };
-        let verdict = |response: &ConsumerDescribeResponse| {
-            response
-                .groups
-                .iter()
-                .try_for_each(|group| check(group.error, None))
-        };
+        let verdict = |response: &ConsumerDescribeResponse| check_each(&response.groups, |it| it.error);
         let mut response = self
             .call_coordinator(group, (Api::ConsumerGroupDescribe, 1), &request, verdict)
             .await?;

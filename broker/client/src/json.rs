@@ -9,9 +9,7 @@ use ringfence_protocol::native::held::HeldDefaults;
 use ringfence_protocol::native::json::JsonRequest;
 use ringfence_protocol::native::scenario::{ScenarioReport, ScenarioRequest};
 use ringfence_protocol::native::traffic::{Traffic, TrafficRequest};
-use ringfence_protocol::native::{
-    BrokerInfo, DEFAULT_MAX_FRAME, HelloRequest, MetadataRequest, Request, Response, Scope,
-};
+use ringfence_protocol::native::{BrokerInfo, DEFAULT_MAX_FRAME, HelloRequest, Response};
 
 use super::channel::Channel;
 use super::groups::address;
@@ -43,12 +41,9 @@ pub async fn call<R: JsonRequest>(
         }
         channel.call(request).await
     };
-    tokio::time::timeout(timeout, exchange).await.unwrap_or_else(|_| {
-        Err(ClientError::Disconnected {
-            address: address.to_owned(),
-            cause: format!("no response within {timeout:?}"),
-        })
-    })
+    tokio::time::timeout(timeout, exchange)
+        .await
+        .unwrap_or_else(|_| Err(ClientError::silent(address, timeout)))
 }
 
 #[doc(hidden)]
@@ -97,11 +92,7 @@ impl Client {
 
     /// The live brokers.
     pub async fn brokers(&self) -> Result<Vec<BrokerInfo>, ClientError> {
-        let request = Request::Metadata(MetadataRequest {
-            scope: Scope::Listed,
-            names: Vec::new(),
-            ids: Vec::new(),
-        });
+        let request = crate::metadata_request(Vec::new());
         let connection = self.any_connection().await?;
         match connection.request(&request).await? {
             Response::Metadata(metadata) => Ok(metadata.brokers),

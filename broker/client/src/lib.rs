@@ -173,6 +173,15 @@ async fn first_connection(addresses: Vec<String>, client: &Client) -> Result<Con
     }
 }
 
+/// Asks for the live brokers, and for these topics.
+fn metadata_request(names: Vec<String>) -> Request<Bytes> {
+    Request::Metadata(MetadataRequest {
+        scope: Scope::Listed,
+        names,
+        ids: Vec::new(),
+    })
+}
+
 /// Backoff before retry `tries` (from 0): 5 ms, doubling up to 1 s. A new leader is ready within a few retries.
 fn backoff(tries: u32) -> Duration {
     Duration::from_millis((5u64 << tries.min(8)).min(1000))
@@ -374,11 +383,7 @@ impl Client {
         names.sort_unstable();
         names.dedup();
         let suspects_stale = more.is_empty() && !names.is_empty();
-        let request = Request::Metadata(MetadataRequest {
-            scope: Scope::Listed,
-            names,
-            ids: Vec::new(),
-        });
+        let request = metadata_request(names);
         let (connection, response) = self.request_any(&request).await?;
         match response {
             Response::Metadata(response) => {

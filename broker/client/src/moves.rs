@@ -40,7 +40,7 @@ impl fmt::Display for Obstacle {
 }
 
 fn is_nonzero(shard: &ShardStatus, metric: &str) -> bool {
-    shard.figures.iter().any(|it| it.name == metric && it.value > 0)
+    crate::broker_state::metric(shard, metric) > Some(0)
 }
 
 /// The replicas that a move waits for.

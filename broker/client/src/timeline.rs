@@ -6,7 +6,7 @@ use std::time::Duration;
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::history::Timeline;
-use ringfence_protocol::native::{BrokerInfo, HelloRequest, MetadataRequest, Request, Response, Scope};
+use ringfence_protocol::native::{BrokerInfo, HelloRequest, Response};
 use ringfence_protocol::timeline::Report;
 
 use super::channel::Channel;
@@ -18,11 +18,7 @@ use crate::executor::spawn_local;
 impl Client {
     /// A broker that does not respond within `timeout` appears with that error.
     pub async fn timeline(&self, name: &str, index: u32, timeout: Duration) -> Result<Timeline, ClientError> {
-        let request = Request::Metadata(MetadataRequest {
-            scope: Scope::Listed,
-            names: vec![name.to_owned()],
-            ids: Vec::new(),
-        });
+        let request = crate::metadata_request(vec![name.to_owned()]);
         let (connection, response) = self.request_any(&request).await?;
         let Response::Metadata(metadata) = response else {
             return Err(connection.unexpected(&response));

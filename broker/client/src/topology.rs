@@ -10,6 +10,8 @@ use ringfence_protocol::native::{
     BrokerInfo, CurrentLeader, MetadataResponse, NodeId, PartitionInfo, TopicInfo,
 };
 
+use crate::ClientError;
+
 /// A topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topic {
@@ -28,6 +30,18 @@ impl Topic {
         PartitionId {
             topic: self.id,
             index,
+        }
+    }
+
+    /// Like [`Topic::partition`], but fails if the topic has no such partition.
+    pub fn checked_partition(&self, index: u32) -> Result<PartitionId, ClientError> {
+        match index < self.partitions {
+            true => Ok(self.partition(index)),
+            false => Err(ClientError::UnknownPartition {
+                topic: self.name.clone(),
+                partition: index,
+                count: self.partitions,
+            }),
         }
     }
 }
@@ -196,11 +210,7 @@ impl Topology {
 }
 
 fn address(broker: &BrokerInfo) -> String {
-    if broker.host.contains(':') {
-        format!("[{}]:{}", broker.host, broker.port)
-    } else {
-        format!("{}:{}", broker.host, broker.port)
-    }
+    crate::groups::address(&broker.host, broker.port.into())
 }
 
 #[cfg(test)]

@@ -44,12 +44,7 @@ impl Transport {
             ..header
         };
         let result = tokio::time::timeout(self.timeout, self.exchange(address, &header, body)).await;
-        result.unwrap_or_else(|_| {
-            Err(ClientError::Disconnected {
-                address: address.to_owned(),
-                cause: format!("no response within {:?}", self.timeout),
-            })
-        })
+        result.unwrap_or_else(|_| Err(ClientError::silent(address, self.timeout)))
     }
 
     /// A connection is kept only after a complete exchange, and until its login nears its end.
@@ -63,23 +58,16 @@ impl Transport {
         let mut channel = match self.idle.remove(address).filter(is_current) {
             Some(channel) => channel,
             None => {
-                Channel::open(
-                    address,
-                    HelloRequest::of_client(None, CLIENT_ID),
-                    MAX_RESPONSE_BYTES,
-                    &self.credentials,
-                )
-                .await?
-                .0
+                let hello = HelloRequest::of_client(None, CLIENT_ID);
+                Channel::open(address, hello, MAX_RESPONSE_BYTES, &self.credentials)
+                    .await?
+                    .0
             }
         };
         let frame = channel.kafka(header.encode_request(body)).await?;
         let (_, response) = header
             .decode_response(&frame)
-            .map_err(|error| ClientError::Protocol {
-                address: address.to_owned(),
-                cause: error.to_string(),
-            })?;
+            .map_err(|error| ClientError::protocol(address, error))?;
         self.idle.insert(address.to_owned(), channel);
         Ok(response)
     }

@@ -6,7 +6,7 @@
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use ringfence_protocol::native::{MetadataRequest, NodeId, Request, Response, Scope};
+use ringfence_protocol::native::{NodeId, Response};
 
 use super::{Client, Connection, Inner};
 
@@ -61,11 +61,7 @@ impl Client {
                 all.filter(|address| !silent.contains(address)).collect()
             }
         };
-        let request = Request::Metadata(MetadataRequest {
-            scope: Scope::Listed,
-            names: Vec::new(),
-            ids: Vec::new(),
-        });
+        let request = crate::metadata_request(Vec::new());
         for address in others {
             let exchange = async {
                 let connection = self.open(&address, None).await?;

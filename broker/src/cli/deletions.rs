@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::cluster::REQUEST_TIMEOUT;
 use super::output::Table;
+use crate::server::partition_state::ids;
 
 /// All pending deletions. Only the controller knows them; if it does not respond, this warns on stderr and returns
 /// none.
@@ -49,15 +50,14 @@ pub(super) fn table(deletions: &[TopicDeletion]) -> String {
 
 /// A deletion as JSON. It is listed with the live topics, whose `deleting` is `null`.
 pub(super) fn object(deletion: &TopicDeletion) -> Value {
-    let nodes = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
     json!({
         "name": deletion.name,
         "id": deletion.id.to_string(),
         "deleting": {
             "partitions": deletion.partitions,
             "since_ms": deletion.deleted_ms,
-            "on": nodes(&deletion.deleting),
-            "away": nodes(&deletion.away),
+            "on": ids(&deletion.deleting),
+            "away": ids(&deletion.away),
         },
     })
 }

@@ -1,7 +1,8 @@
 //! `ringfence elect`: preferred and unclean leader elections.
 
+use super::consume::choose_partitions;
 use clap::{Args, ValueEnum};
-use ringfence_client::{Client, ClientError, ClusterView, Topic};
+use ringfence_client::{Client, ClusterView, Topic};
 use ringfence_core::settings::COMMIT_RULE;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{ElectionKind, ElectionResult, NodeId, PartitionStatus};
@@ -64,14 +65,7 @@ impl Elect {
             return self.elect_all(&client).await;
         }
         let topic = client.topic(self.topic()).await?;
-        if let Some(wrong) = self.partition.iter().find(|index| **index >= topic.partitions) {
-            return Err(ClientError::UnknownPartition {
-                topic: topic.name.clone(),
-                partition: *wrong,
-                count: topic.partitions,
-            }
-            .into());
-        }
+        choose_partitions(&topic, &self.partition)?;
         let look = cluster::look(&client).await?;
         let before = self.chosen(&look, &topic);
         let asks =

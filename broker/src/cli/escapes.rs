@@ -45,7 +45,7 @@ impl From<String> for Separator {
 }
 
 impl Separator {
-    /// The spelling that comes first in a line. Earlier releases knew no escapes, and their input still has to work.
+    /// The spelling that comes first in a line. The input may have the typed characters themselves.
     pub(super) fn spelling_in(&self, line: &[u8]) -> Option<&[u8]> {
         let spellings = [self.bytes.as_slice(), self.typed.as_bytes()];
         (0..line.len()).find_map(|at| spellings.into_iter().find(|it| line[at..].starts_with(it)))

@@ -174,22 +174,14 @@ pub fn main() -> ExitCode {
     if !matches!(cli.command, Command::Man(_)) {
         crate::server::secrets::keep_new_files_private();
     }
-    match run(cli.command) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(CliError::Gone) => ExitCode::SUCCESS,
-        Err(CliError::Usage(message)) => {
-            eprintln!("error: {}", output::escaped(message.as_bytes()));
-            ExitCode::from(USAGE)
-        }
-        Err(CliError::Failed(message)) => {
-            eprintln!("error: {}", output::escaped(message.as_bytes()));
-            ExitCode::FAILURE
-        }
-        Err(CliError::Broke { status, message }) => {
-            eprintln!("error: {}", output::escaped(message.as_bytes()));
-            ExitCode::from(status)
-        }
-    }
+    let (status, message) = match run(cli.command) {
+        Ok(()) | Err(CliError::Gone) => return ExitCode::SUCCESS,
+        Err(CliError::Usage(message)) => (USAGE, message),
+        Err(CliError::Failed(message)) => (1, message),
+        Err(CliError::Broke { status, message }) => (status, message),
+    };
+    eprintln!("error: {}", output::escaped(message.as_bytes()));
+    ExitCode::from(status)
 }
 
 /// Prints help or the usage error.

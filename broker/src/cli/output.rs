@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 
+use indicatif::{ProgressBar, ProgressStyle};
 use ringfence_client::ClientError;
 use serde::Serialize;
 
@@ -31,6 +32,12 @@ impl CliError {
                 message.cloned().unwrap_or_else(|| format!("Kafka error {code}")),
             )),
         }
+    }
+
+    pub(super) fn no_topic(name: &str) -> CliError {
+        CliError::Failed(format!(
+            "topic '{name}' does not exist; `ringfence topics list` shows those that do"
+        ))
     }
 
     pub(super) fn failed(message: impl Into<String>) -> CliError {
@@ -109,6 +116,12 @@ pub(super) fn json(value: &impl Serialize) -> Result<(), CliError> {
     let text = serde_json::to_string(value)
         .map_err(|error| CliError::failed(format!("cannot write JSON: {error}")))?;
     line(&escaped(text.as_bytes()))
+}
+
+/// A bar on standard error; hidden unless that is a terminal.
+pub(super) fn progress_bar(length: u64, template: &str) -> ProgressBar {
+    let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
+    ProgressBar::new(length).with_style(style)
 }
 
 /// A result in both forms.

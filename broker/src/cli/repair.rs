@@ -73,17 +73,10 @@ impl Repair {
     pub(super) async fn run(self) -> Result<(), CliError> {
         let client = self.remote.connect().await?;
         let topic = client.topic(&self.topic).await?;
-        if self.partition >= topic.partitions {
-            return Err(ClientError::UnknownPartition {
-                topic: topic.name.clone(),
-                partition: self.partition,
-                count: topic.partitions,
-            }
-            .into());
-        }
+        let partition = topic.checked_partition(self.partition)?;
         let (first, next) = self.skip_range.unwrap_or_default();
         let command = |confirmed| RepairCommand {
-            partition: topic.partition(self.partition),
+            partition,
             kind: match (self.skip_damaged, self.accept_loss) {
                 (true, _) => RepairKind::Damaged,
                 (_, true) => RepairKind::LogEnd,

@@ -1,11 +1,11 @@
 //! `ringfence scrub`: verifies segments now and reports damage.
 
-use std::io::IsTerminal;
+use super::consume::choose_partitions;
 use std::time::Duration;
 
 use clap::Args;
-use indicatif::{ProgressBar, ProgressStyle};
-use ringfence_client::{Client, ClientError};
+use indicatif::ProgressBar;
+use ringfence_client::Client;
 use ringfence_protocol::native::{Inspected, Inspection};
 use serde_json::json;
 
@@ -67,7 +67,7 @@ impl Scrub {
             .map(|(_, response)| response.since_ms)
             .min()
             .unwrap_or(0);
-        let bar = progress();
+        let bar = output::progress_bar(0, "{bar:40} {bytes} of {total_bytes}, {elapsed}, {msg}");
         let mut pauses = PAUSES.into_iter();
         let mut pause = PAUSES[0];
         while found.iter().any(|(_, response)| !response.scrubbed) {
@@ -88,18 +88,11 @@ impl Scrub {
                 .flat_map(|topic| damage::partitions(&topic.name, topic.id, topic.partitions))
                 .collect());
         };
-        let topic = client.topic(name).await?;
-        if let Some(wrong) = self.partition.iter().find(|index| **index >= topic.partitions) {
-            return Err(ClientError::UnknownPartition {
-                topic: topic.name.clone(),
-                partition: *wrong,
-                count: topic.partitions,
-            }
-            .into());
-        }
-        let wanted = |named: &Named| self.partition.is_empty() || self.partition.contains(&named.id.index);
-        let all = damage::partitions(name, topic.partition(0).topic, topic.partitions);
-        Ok(all.filter(wanted).collect())
+        let chosen = choose_partitions(&client.topic(name).await?, &self.partition)?;
+        Ok(Vec::from_iter(chosen.into_iter().map(|id| Named {
+            topic: name.clone(),
+            id,
+        })))
     }
 
     fn report(&self, found: &[(Named, Inspected)]) -> Result<(), CliError> {
@@ -126,17 +119,6 @@ impl Scrub {
             many => Err(CliError::failed(format!("{many} ranges of offsets are damaged"))),
         }
     }
-}
-
-fn progress() -> ProgressBar {
-    if !std::io::stderr().is_terminal() {
-        return ProgressBar::hidden();
-    }
-    let bar = ProgressBar::new(0);
-    if let Ok(style) = ProgressStyle::with_template("{bar:40} {bytes} of {total_bytes}, {elapsed}, {msg}") {
-        bar.set_style(style);
-    }
-    bar
 }
 
 fn show(bar: &ProgressBar, found: &[(Named, Inspected)]) {

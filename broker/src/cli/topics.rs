@@ -25,6 +25,7 @@ use super::names::{TopicNames, for_each};
 use super::output::{CliError, Done, Table, line, or_dash};
 use super::preview::{Endpoint, Preview, Resource, confirm_deletion, source};
 use super::{Remote, deletions, key_value, output};
+use crate::server::partition_state::ids;
 
 /// Create, list, describe, change, trim, delete and restore topics
 #[derive(Debug, Args)]
@@ -264,7 +265,7 @@ impl Describe {
             false => describe_named(&client, &names, &mut deletions).await?,
         };
         let resources = Vec::from_iter(topics.iter().map(|topic| Resource::Topic(&topic.name)));
-        // Earlier releases do not serve this, and a topic may be deleted meanwhile.
+        // A topic may be deleted meanwhile.
         let sources = Endpoint::any(&client).await?.describe(&resources, None).await;
         let mut sources = sources.unwrap_or_default().into_iter();
         // A topic description lacks offline brokers and reassignments.
@@ -424,7 +425,6 @@ fn topic_object(described: &Described) -> Value {
 }
 
 fn partition_object(partition: &PartitionInfo, standing: Option<&PartitionStatus>) -> Value {
-    let nodes = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
     json!({
         "partition": partition.index,
         "error": partition.error.map(WireError::name),
@@ -432,11 +432,11 @@ fn partition_object(partition: &PartitionInfo, standing: Option<&PartitionStatus
         "leader_epoch": partition.leader_epoch.0,
         "partition_epoch": partition.partition_epoch,
         "shard": partition.shard.0,
-        "replicas": nodes(&partition.replicas),
-        "isr": nodes(&partition.isr),
+        "replicas": ids(&partition.replicas),
+        "isr": ids(&partition.isr),
         "unclean": standing.map(|standing| standing.unclean),
-        "adding": standing.map(|standing| nodes(&standing.adding)),
-        "removing": standing.map(|standing| nodes(&standing.removing)),
+        "adding": standing.map(|standing| ids(&standing.adding)),
+        "removing": standing.map(|standing| ids(&standing.removing)),
     })
 }
 
@@ -599,9 +599,7 @@ impl Delete {
                 text: format!("there is no topic {name}"),
                 object: json!({"name": name, "deleted": false}),
             }),
-            false => Err(CliError::failed(format!(
-                "topic '{name}' does not exist; `ringfence topics list` shows those that do"
-            ))),
+            false => Err(CliError::no_topic(name)),
         }
     }
 }

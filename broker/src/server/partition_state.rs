@@ -110,6 +110,10 @@ pub(crate) fn is_moving(standing: &PartitionStatus) -> bool {
     !standing.adding.is_empty() || !standing.removing.is_empty()
 }
 
+pub(crate) fn ids(nodes: &[NodeId]) -> Vec<u32> {
+    nodes.iter().map(|node| node.0).collect()
+}
+
 impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -44,7 +44,8 @@ pub enum EngineError {
     Read(ReadError),
     #[error("{}", explain_command(.0))]
     Command(CommandError),
-    /// No call returns this since 0.6.0, which truncates inside a batch.
+    /// No call returns this: it tells a truncation to rewrite the batch.
+    #[doc(hidden)]
     #[error("offset {offset} is inside the batch that starts at {base}; truncate between batches")]
     InsideBatch { offset: Offset, base: Offset },
     /// The operation may or may not have become durable.

@@ -16,7 +16,8 @@ use ringfence_protocol::ordered::CollectTree;
 use ringfence_protocol::origin::Origin;
 
 use super::{
-    Description, GroupClient, GroupLag, Member, Positions, Result, TopicPartition, check, flatten, retry,
+    Description, GroupClient, GroupLag, Member, Positions, Result, TopicPartition, check, check_each,
+    flatten, retry,
 };
 
 const GROUP_RESOURCE: i8 = 32;
@@ -50,7 +51,6 @@ impl QueueState {
 }
 
 impl GroupClient {
-    /// Asks in a way that releases without share groups understand too.
     pub async fn is_share_group(&mut self, group: &str) -> Result<bool> {
         let request = ListGroupsRequest {
             types: vec![SHARE.to_owned()],
@@ -84,9 +84,7 @@ impl GroupClient {
             groups: vec![group.to_owned()],
             operations: false,
         };
-        let verdict = |response: &ShareDescribeResponse| {
-            response.groups.iter().try_for_each(|it| check(it.error, None))
-        };
+        let verdict = |response: &ShareDescribeResponse| check_each(&response.groups, |it| it.error);
         let mut response = self
             .call_coordinator(group, (Api::ShareGroupDescribe, 1), &request, verdict)
             .await?;
@@ -117,9 +115,7 @@ impl GroupClient {
                 topics: None,
             }],
         };
-        let verdict = |response: &DescribeShareOffsetsResponse| {
-            response.groups.iter().try_for_each(|it| check(it.error, None))
-        };
+        let verdict = |response: &DescribeShareOffsetsResponse| check_each(&response.groups, |it| it.error);
         let response = self
             .call_coordinator(group, (Api::DescribeShareGroupOffsets, 1), &request, verdict)
             .await?;

@@ -1,6 +1,6 @@
 //! Lists, describes and aborts transactions.
 //!
-//! Only an abort sends FindCoordinator. That request creates the transactions topic, after which there is no downgrade.
+//! Only an abort sends FindCoordinator. That request creates the transactions topic.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use ringfence_protocol::kafka::transactions::{
 use ringfence_protocol::ordered::{SharedSort, Tree};
 use ringfence_protocol::topic_name::TRANSACTIONS_TOPIC;
 
-use super::{CHUNK, GroupClient, RETRY_PAUSE, Result, address, check, retry_for};
+use super::{CHUNK, GroupClient, RETRY_PAUSE, Result, address, check, check_each, retry_for};
 
 pub const ONGOING: &str = "Ongoing";
 /// The states of a transaction that has not ended in all its partitions.
@@ -163,10 +163,7 @@ impl GroupClient {
         let header = Api::DescribeTransactions.header(0);
         let request = DescribeTransactionsRequest { transactional_ids };
         let response: DescribeTransactionsResponse = self.transport.call(broker, header, &request).await?;
-        response
-            .transactions
-            .iter()
-            .try_for_each(|described| check(described.error, None))?;
+        check_each(&response.transactions, |it| it.error)?;
         Ok(response.transactions)
     }
 

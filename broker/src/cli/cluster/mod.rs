@@ -139,11 +139,9 @@ impl Cluster {
             return Ok(());
         };
         let topic = info.topics.iter().find(|topic| topic.name == *name);
-        let id = topic.map(|topic| topic.id).ok_or_else(|| {
-            CliError::failed(format!(
-                "topic '{name}' does not exist; `ringfence topics list` shows those that do"
-            ))
-        })?;
+        let id = topic
+            .map(|topic| topic.id)
+            .ok_or_else(|| CliError::no_topic(name))?;
         info.partitions.retain(|standing| standing.partition.topic == id);
         Ok(())
     }

@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use super::super::damage::{self, Named};
 use super::super::followers;
 use super::{metric_total, names};
-use crate::server::partition_state::{is_moving, is_under_replicated};
+use crate::server::partition_state::{ids, is_moving, is_under_replicated};
 
 pub(super) fn cluster(look: &ClusterView, found: &[(Named, Inspected)]) -> Value {
     let info = &look.info;
@@ -76,7 +76,6 @@ fn shard_object(shard: &ShardStatus) -> Value {
 }
 
 fn partition_object(standing: &PartitionStatus, topic: Option<&str>, look: &ClusterView) -> Value {
-    let nodes = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
     let ends = standing.replicas.iter().map(|node| {
         let replica = look.replica(standing.partition, *node);
         let end = replica.and_then(|replica| replica.durable_end);
@@ -90,12 +89,12 @@ fn partition_object(standing: &PartitionStatus, topic: Option<&str>, look: &Clus
         "leader_epoch": standing.leader_epoch.0,
         "partition_epoch": standing.partition_epoch,
         "shard": standing.shard.0,
-        "replicas": nodes(&standing.replicas),
-        "isr": nodes(&standing.isr),
-        "eligible": nodes(&standing.eligible),
+        "replicas": ids(&standing.replicas),
+        "isr": ids(&standing.isr),
+        "eligible": ids(&standing.eligible),
         "unclean": standing.unclean,
-        "adding": nodes(&standing.adding),
-        "removing": nodes(&standing.removing),
+        "adding": ids(&standing.adding),
+        "removing": ids(&standing.removing),
         "log_start": standing.log_start.map(|offset| offset.0),
         "high_watermark": standing.high_watermark.map(|offset| offset.0),
         "durable_end": standing.durable_end.map(|offset| offset.0),

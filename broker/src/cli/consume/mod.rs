@@ -7,7 +7,7 @@ mod reader;
 use std::io::{BufWriter, Write};
 
 use clap::Args;
-use ringfence_client::{Client, ClientError, Fetched, StartAt, TOPIC_MAX_AGE, Topic};
+use ringfence_client::{Client, Fetched, StartAt, TOPIC_MAX_AGE, Topic};
 use ringfence_engine::formats::batch::Record;
 use ringfence_engine::types::{Offset, PartitionId};
 use serde_json::{Map, Value, json};
@@ -204,15 +204,10 @@ pub(super) fn choose_partitions(topic: &Topic, numbers: &[u32]) -> Result<Vec<Pa
     }
     wanted.sort_unstable();
     wanted.dedup();
-    if let Some(wrong) = wanted.iter().find(|index| **index >= topic.partitions) {
-        return Err(ClientError::UnknownPartition {
-            topic: topic.name.clone(),
-            partition: *wrong,
-            count: topic.partitions,
-        }
-        .into());
-    }
-    Ok(wanted.into_iter().map(|index| topic.partition(index)).collect())
+    wanted
+        .into_iter()
+        .map(|index| Ok(topic.checked_partition(index)?))
+        .collect()
 }
 
 struct Printer<'a> {

@@ -5,7 +5,6 @@ use std::time::Duration;
 use clap::Args;
 use ringfence_client::scenarios::ScenarioClient;
 use ringfence_client::{Client, ClientConfig, ClientError};
-use ringfence_protocol::native::cause::RefusalCause;
 use ringfence_protocol::native::scenario::{LocalRequest, Scenario, ScenarioReport, ScenarioRequest};
 
 use crate::cli::Remote;
@@ -87,13 +86,6 @@ async fn request(remote: &Remote, request: &ScenarioRequest) -> Result<ScenarioR
         remote.command_config.clone().unwrap_or_default(),
     );
     match client.call(request, PATIENCE).await {
-        // Such a broker has rules only.
-        Err(error)
-            if !matches!(request, ScenarioRequest::Start(_) | ScenarioRequest::End(_))
-                && error.refusal_cause() == Some(RefusalCause::TooOld) =>
-        {
-            Ok(ScenarioReport::default())
-        }
         Ok(report) if !report.restarting.is_empty() => {
             let settled = client.call(&ScenarioRequest::List, 12 * PATIENCE).await?;
             Ok(ScenarioReport {

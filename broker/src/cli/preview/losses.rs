@@ -1,7 +1,7 @@
 //! Counts the records of each topic that a change would delete.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use ringfence_client::groups::Positions;
 use ringfence_client::{Client, ClientError, ClusterView, Lookups};
@@ -280,10 +280,7 @@ async fn search_all(
 }
 
 async fn search(client: Client, at: PartitionId, change: Tightening) -> Result<Found, ClientError> {
-    let now_ms = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_millis() as u64;
+    let now_ms = crate::cli::wall_clock_ms().max(0).cast_unsigned();
     let mut found = Found::default();
     if let Some(retention_ms) = change.retention_ms {
         let since = now_ms.saturating_sub(retention_ms).cast_signed();

@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use ringfence_client::{ClientError, Partitioner, Producer, Topic, payload_bytes};
 use ringfence_engine::formats::batch::{HEADER_BYTES, NewRecord};
 use ringfence_engine::limits::MAX_BATCH_BYTES;
@@ -13,6 +13,7 @@ use super::lines::{Marks, read_stdin, split};
 use super::options::{Compression, Input, Produce};
 use super::rules::TopicRules;
 use super::timestamps::TimestampWarnings;
+use crate::cli::output::progress_bar;
 use crate::cli::wall_clock_ms;
 
 /// The minimum overhead of a record besides its key and value.
@@ -82,10 +83,12 @@ impl<'a> Job<'a> {
             Input::Text => read_stdin(MAX_BATCH_BYTES, self.options.strip),
             Input::Json => read_stdin(MAX_JSON_LINE_BYTES, true),
         };
-        if std::io::stdin().is_terminal() {
+        let progress = if std::io::stdin().is_terminal() {
             self.options.note("type one record per line, and end with Ctrl-D");
-        }
-        let progress = progress();
+            ProgressBar::hidden()
+        } else {
+            progress_bar(0, "{spinner} {pos} records, {msg}, {elapsed}")
+        };
         while let Some(chunk) = chunks.recv().await {
             let chunk = chunk.map_err(|fault| format!("line {} {fault}", self.lines + 1))?;
             for line in split(&chunk) {
@@ -248,18 +251,6 @@ impl<'a> Job<'a> {
             took,
         }
     }
-}
-
-/// A spinner on a terminal; nothing in a pipe, or where the user types the lines.
-fn progress() -> ProgressBar {
-    if !std::io::stderr().is_terminal() || std::io::stdin().is_terminal() {
-        return ProgressBar::hidden();
-    }
-    let bar = ProgressBar::new_spinner();
-    if let Ok(style) = ProgressStyle::with_template("{spinner} {pos} records, {msg}, {elapsed}") {
-        bar.set_style(style);
-    }
-    bar
 }
 
 /// Key and value around the first separator.

@@ -12,7 +12,7 @@ use std::convert::Infallible;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use ringfence_client::{ClientError, Producer, ProducerConfig, Topic};
+use ringfence_client::{Producer, ProducerConfig};
 use serde_json::json;
 
 use super::output::CliError;
@@ -29,7 +29,9 @@ impl Produce {
         self.check_flags()?;
         let client = self.remote.connect().await?;
         let topic = client.topic(self.topic.as_str()).await?;
-        self.check_partition(&topic)?;
+        if let Some(index) = self.partition {
+            topic.checked_partition(index)?;
+        }
         let rules = TopicRules::read(&client, self.topic.as_str(), self.input == Input::Json).await?;
         if rules.replaces_timestamps && self.input == Input::Json {
             self.note("the topic replaces timestamps, because its message.timestamp.type is LogAppendTime");
@@ -109,18 +111,6 @@ impl Produce {
                 }
                 reported = obstacle;
             }
-        }
-    }
-
-    fn check_partition(&self, topic: &Topic) -> Result<(), CliError> {
-        match self.partition {
-            Some(partition) if partition >= topic.partitions => Err(ClientError::UnknownPartition {
-                topic: topic.name.clone(),
-                partition,
-                count: topic.partitions,
-            }
-            .into()),
-            _ => Ok(()),
         }
     }
 

@@ -5,12 +5,10 @@ mod progress;
 mod spread;
 
 use std::collections::BTreeSet;
-use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Args};
-use indicatif::{ProgressBar, ProgressStyle};
 use ringfence_client::{Client, ClusterView};
 use ringfence_core::planner::shards::{Planned, Shards, avoidable_imbalance, balance_leaders};
 use ringfence_core::planner::{Availability, Broker, Partition};
@@ -418,11 +416,9 @@ async fn end_throttle(client: &Client, look: &ClusterView) -> Result<(), CliErro
 /// The partitions of a topic, by number.
 fn of_topic<'a>(look: &'a ClusterView, name: &str) -> Result<Vec<&'a PartitionStatus>, CliError> {
     let topic = look.info.topics.iter().find(|topic| topic.name == name);
-    let id = topic.map(|topic| topic.id).ok_or_else(|| {
-        CliError::failed(format!(
-            "topic '{name}' does not exist; `ringfence topics list` shows those that do"
-        ))
-    })?;
+    let id = topic
+        .map(|topic| topic.id)
+        .ok_or_else(|| CliError::no_topic(name))?;
     let all = look.info.partitions.iter();
     let mut standings: Vec<_> = all.filter(|standing| standing.partition.topic == id).collect();
     standings.order_by_key(|standing| standing.partition.index);
@@ -548,13 +544,10 @@ fn before(look: &ClusterView, plan: &Plan) -> Result<Plan, CliError> {
 
 /// Waits until every reassignment is complete, with a progress bar on a terminal.
 async fn wait(client: &Client, plan: &Plan) -> Result<(), CliError> {
-    let bar = match std::io::stderr().is_terminal() {
-        true => ProgressBar::new(plan.partitions.len() as u64),
-        false => ProgressBar::hidden(),
-    };
-    if let Ok(style) = ProgressStyle::with_template("{bar:40} {pos} of {len} moves, {elapsed}, {msg}") {
-        bar.set_style(style);
-    }
+    let bar = output::progress_bar(
+        plan.partitions.len() as u64,
+        "{bar:40} {pos} of {len} moves, {elapsed}, {msg}",
+    );
     let (begun, mut obstacle) = (Instant::now(), None);
     loop {
         let look = cluster::look(client).await?;

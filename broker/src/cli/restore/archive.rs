@@ -1,7 +1,6 @@
 //! The topics in a bucket.
 
 use std::path::PathBuf;
-use std::time::UNIX_EPOCH;
 
 use clap::Args;
 use futures_util::future::join_all;
@@ -16,6 +15,7 @@ use ringfence_protocol::ordered::SharedSort;
 use super::report::Report;
 use super::requests::Requests;
 use crate::cli::output::CliError;
+use crate::cli::wall_clock_ms;
 use crate::server::bucket::Bucket;
 
 pub(super) const TOPICS_AT_ONCE: usize = 64;
@@ -92,10 +92,6 @@ impl ArchivedTopic {
         .iter()
         .any(|it| *it == name)
     }
-}
-
-pub(super) fn now_ms() -> i64 {
-    UNIX_EPOCH.elapsed().map_or(0, |it| it.as_millis() as i64)
 }
 
 /// The numbers of the directories in one, in order.
@@ -234,7 +230,7 @@ impl Archive {
     }
 
     pub(super) async fn mark_deleted(&self, topic: &ArchivedTopic) -> Result<(), TierError> {
-        let edit = |it: &mut Descriptor| it.deleted_ms = it.deleted_ms.or(Some(now_ms()));
+        let edit = |it: &mut Descriptor| it.deleted_ms = it.deleted_ms.or(Some(wall_clock_ms()));
         self.requests
             .change(topic.prefix.descriptors(), &edit)
             .await

@@ -2,12 +2,13 @@
 
 use ringfence_core::tier::Name;
 
-use super::archive::{Archive, ArchivedTopic, now_ms};
+use super::archive::{Archive, ArchivedTopic};
 use super::partitions::{Action, Partitions, Task};
 use super::report::PartitionReport;
 use super::target::Target;
 use super::{UNLIMITED_RETENTION, copy_of};
 use crate::cli::output::CliError;
+use crate::cli::wall_clock_ms;
 
 /// Returns the new topic, unless `found` discards nothing.
 pub(super) async fn save(
@@ -21,7 +22,7 @@ pub(super) async fn save(
     let mut saved = copy_of(topic, "", target)?;
     let (descriptor, id) = (&mut saved.descriptor, saved.prefix.topic.to_string());
     descriptor.name = format!("{:.230}.discarded-{id:.8}", topic.descriptor.name);
-    descriptor.deleted_ms = Some(now_ms());
+    descriptor.deleted_ms = Some(wall_clock_ms());
     descriptor
         .settings
         .extend(UNLIMITED_RETENTION.map(|(key, value)| (key.to_owned(), value.to_owned())));

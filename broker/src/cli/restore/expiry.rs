@@ -4,9 +4,9 @@ use ringfence_core::settings::tier::Retention;
 use ringfence_core::settings::{TopicConfig, TopicOptions, TopicSettings};
 use ringfence_core::tier::{Entry, Index, Manifest, Prefix, TierError, exceeds};
 
-use super::archive::now_ms;
 use super::requests::Requests;
 use crate::cli::output::CliError;
+use crate::cli::wall_clock_ms;
 
 /// The limits of a topic with these settings.
 pub(super) fn retention(settings: &[(String, String)]) -> Result<Retention, CliError> {
@@ -26,7 +26,7 @@ pub(super) async fn first_retained(
     manifest: &Manifest,
     retention: Retention,
 ) -> Result<u64, TierError> {
-    let now_ms = now_ms();
+    let now_ms = wall_clock_ms();
     let is_kept = |it: &Entry| !exceeds(it, retention, manifest.end_position(), now_ms);
     let mut entries = manifest.entries.clone();
     while let Some(entry) = entries.iter().copied().find(is_kept) {

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, try_join_all};
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use ringfence_core::settings::tier::Retention;
 use ringfence_core::tier::claim::Place;
 use ringfence_core::tier::rebuild::{Condition, Goal, Inventory, Plan, Remembered, Versions};
@@ -17,11 +17,12 @@ use ringfence_core::tier::{
 use ringfence_engine::types::TopicId;
 use tokio::sync::Semaphore;
 
-use super::archive::{ArchivedTopic, now_ms};
+use super::archive::ArchivedTopic;
 use super::expiry::first_retained;
 use super::report::PartitionReport;
 use super::requests::{ATTEMPTS, Requests};
 use crate::cli::output::CliError;
+use crate::cli::wall_clock_ms;
 
 const PARTITIONS_AT_ONCE: usize = 64;
 /// Each may hold a whole object in memory.
@@ -190,15 +191,12 @@ pub(super) struct Partitions<'a> {
 
 impl<'a> Partitions<'a> {
     pub(super) fn new(requests: &'a Requests, topics: &[ArchivedTopic]) -> Partitions<'a> {
-        let bar = ProgressBar::new(topics.iter().map(|it| u64::from(it.descriptor.partitions)).sum());
-        if let Ok(style) = ProgressStyle::with_template("{bar:40} {msg}, {elapsed}") {
-            bar.set_style(style);
-        }
+        let count = topics.iter().map(|it| u64::from(it.descriptor.partitions)).sum();
         Partitions {
             requests,
             turns: Semaphore::new(PARTITIONS_AT_ONCE),
             transfers: Semaphore::new(TRANSFERS_AT_ONCE),
-            bar,
+            bar: crate::cli::output::progress_bar(count, "{bar:40} {msg}, {elapsed}"),
             downloads: Cell::new(0),
             shown_at: Cell::new(Instant::now()),
         }
@@ -396,7 +394,7 @@ impl<'a> Partitions<'a> {
     }
 
     async fn plan(&self, prefix: Prefix, inventory: &mut Inventory, goal: &Goal) -> Result<Plan, TierError> {
-        let now_ms = now_ms();
+        let now_ms = wall_clock_ms();
         let inventory = RefCell::new(inventory);
         loop {
             let wanted = match inventory.borrow().plan(goal) {

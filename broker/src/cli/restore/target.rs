@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ringfence_client::broker_state::metric;
 use ringfence_client::{Client, ClusterView, NewTopic};
 use ringfence_core::settings::tier::{self, CopyTag};
 use ringfence_core::tier::claim::Place;
@@ -17,7 +18,7 @@ use ringfence_protocol::kafka::Api;
 use ringfence_protocol::kafka::offsets::{
     ListOffsetsRequest, ListOffsetsResponse, PartitionTime, TopicTimes,
 };
-use ringfence_protocol::native::{ClusterId, NodeId, ShardStatus, TIMESTAMP_EARLIEST, TopicDeletion};
+use ringfence_protocol::native::{ClusterId, NodeId, TIMESTAMP_EARLIEST, TopicDeletion};
 use ringfence_protocol::ordered::{CollectTree, Tree};
 
 use super::archive::{Archive, ArchivedTopic};
@@ -116,13 +117,9 @@ impl Target {
     /// By broker.
     fn figures(&self, name: &str) -> BTreeMap<u32, u64> {
         let shards = self.view.info.shards.iter();
-        let figure = |shard: &ShardStatus| {
-            Some((
-                shard.node.0,
-                shard.figures.iter().find(|it| it.name == name)?.value,
-            ))
-        };
-        shards.filter_map(figure).collect_tree()
+        shards
+            .filter_map(|it| Some((it.node.0, metric(it, name)?)))
+            .collect_tree()
     }
 
     /// Of the brokers that respond and have a bucket.
@@ -210,15 +207,12 @@ impl Target {
     }
 
     async fn unmarked(&self, archive: &Archive) -> Result<Vec<u32>, TierError> {
-        let leaves_mark = |node: &&NodeId| {
-            self.view
-                .version(**node)
-                .is_some_and(|it| !it.starts_with("0.4."))
-        };
-        let (mut nodes, began) = (
-            Vec::from_iter(self.view.live.iter().filter(leaves_mark).map(|it| it.0)),
-            Instant::now(),
-        );
+        let responding = self
+            .view
+            .live
+            .iter()
+            .filter(|it| self.view.version(**it).is_some());
+        let (mut nodes, began) = (Vec::from_iter(responding.map(|it| it.0)), Instant::now());
         loop {
             let marks = Marks::parse(&archive.requests.keys(self.prefix().directory()).await?);
             nodes.retain(|it| !marks.brokers.contains(it));

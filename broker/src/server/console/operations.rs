@@ -6,15 +6,13 @@ use ringfence_client::{Bytes, ClientError};
 use ringfence_core::fault::sentence;
 use ringfence_core::security::Access;
 use ringfence_engine::types::ShardId;
-use ringfence_protocol::native::cause::RefusalCause;
 use ringfence_protocol::native::scenario::{LocalRequest, ScenarioReport, ScenarioRequest, Started};
 use ringfence_protocol::native::{InspectRequest, Inspection, NodeId, Request, Response};
 use ringfence_protocol::ordered::{CollectTree, SharedSort};
 use serde_json::{Value, json};
 
 use super::cluster::{REQUEST_TIMEOUT, Snapshot};
-use super::topics::ids;
-use crate::server::partition_state::is_moving;
+use crate::server::partition_state::{ids, is_moving};
 
 const MAX_ITEMS: usize = 1000;
 const INSPECTED_AT_ONCE: usize = 5000;
@@ -149,14 +147,8 @@ async fn scenario_report(snapshot: &Snapshot, node: NodeId) -> Result<Option<Sce
         return Ok(None);
     };
     let request = ScenarioRequest::Local(LocalRequest::List);
-    match snapshot
-        .client
-        .scenarios_of(broker, &request, REQUEST_TIMEOUT)
-        .await
-    {
-        Err(error) if error.refusal_cause() == Some(RefusalCause::TooOld) => Ok(None),
-        report => report.map(Some),
-    }
+    let report = snapshot.client.scenarios_of(broker, &request, REQUEST_TIMEOUT);
+    report.await.map(Some)
 }
 
 /// The report of the whole cluster, while a scenario may have taken a broker down. Only the other brokers know its address.

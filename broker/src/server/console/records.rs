@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use ringfence_client::groups::StoredPartition;
-use ringfence_client::{Client, ClientError, Consumer, ConsumerConfig, StartAt, Topic};
+use ringfence_client::{Client, Consumer, ConsumerConfig, StartAt, Topic};
 use ringfence_engine::formats::batch::Record;
 use ringfence_engine::types::{Offset, PartitionId};
 use serde_json::{Value, json};
@@ -55,15 +55,7 @@ pub(super) async fn get(
 /// The topic, if it has this partition.
 pub(super) async fn find_topic(client: &Client, name: &str, index: u32) -> Result<Topic, ApiError> {
     let topic = client.topic(name).await?;
-    if index >= topic.partitions {
-        let (count, topic) = (topic.partitions, topic.name);
-        return Err(ClientError::UnknownPartition {
-            topic,
-            partition: index,
-            count,
-        }
-        .into());
-    }
+    topic.checked_partition(index)?;
     Ok(topic)
 }
 

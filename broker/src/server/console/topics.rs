@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::api::{ApiError, Query};
 use super::cluster::{Cluster, REQUEST_TIMEOUT, Snapshot};
 use super::health::Severity;
-use crate::server::partition_state::{State, observed_state};
+use crate::server::partition_state::{State, ids, observed_state};
 
 #[derive(Debug, Clone, Default, Serialize)]
 struct Summary<'a> {
@@ -59,10 +59,6 @@ impl BucketErrors {
             leader.is_some_and(|it| self.0.contains(&(node, it.shard, it.partition.topic)))
         })
     }
-}
-
-pub(super) fn ids(nodes: &[NodeId]) -> Vec<u32> {
-    nodes.iter().map(|node| node.0).collect()
 }
 
 /// The size of the leader's replica.

@@ -71,7 +71,7 @@ impl MountGuard {
         if self.stored().is_ok_and(|stored| stored == Some(self.record)) {
             return;
         }
-        // Not fatal: releases before 0.4.0 never touch this path, so it need not be writable.
+        // Not fatal: a broker that keeps nothing else there runs without it.
         if let Err(error) =
             make_dirs(&self.home).and_then(|()| replace(&self.home, &self.file, &encode(self.record)))
         {

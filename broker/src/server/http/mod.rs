@@ -159,7 +159,7 @@ impl Health {
         stalled.map(|(shard, _)| ShardId(shard))
     }
 
-    /// The problems, for this broker's cluster report. Earlier releases read only the blockers.
+    /// The problems, for this broker's cluster report.
     pub(crate) fn figures(&self) -> Vec<MetricValue> {
         let blockers = self
             .metadata
