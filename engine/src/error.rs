@@ -72,7 +72,7 @@ pub enum AppendError {
         expected: i32,
     },
     /// With `full`, the producer table admits no new producer. Otherwise the append may be retried once no earlier
-    /// batch of the producer can still arrive ([`crate::partition::requests::AppendRequest`]).
+    /// batch of the producer can still arrive.
     #[error("producer {producer_id} is not known and {}", why_unknown(*found, *full))]
     UnknownProducer {
         producer_id: i64,
@@ -91,7 +91,7 @@ pub enum AppendError {
     /// Retriable: the shard's journal or memory budget is used up for the moment.
     #[error("the shard is over its write budget; retry")]
     Busy,
-    /// Retriable: the disk hangs, see [`crate::store::stall`].
+    /// Retriable: the disk hangs.
     #[error("the disk is stalled; retry, writes resume when it recovers")]
     Stalled,
     /// Creating or allocating the partition's files failed for a reason other than lack of space.

@@ -10,7 +10,7 @@
 //! - Two epochs never start at one offset: an epoch that starts where an empty one starts replaces it, so that crash
 //!   loops do not grow the table.
 //! - At most `max_entries` entries. When the bound drops the oldest, the table records that ([`EpochTable::bounded`]),
-//!   and lookups of dropped epochs go to the segments ([`crate::partition::old_epochs`]). Records below the start of
+//!   and lookups of dropped epochs go to the segments (`crate::partition::old_epochs`). Records below the start of
 //!   the first entry may then belong to that entry's epoch too.
 //!
 //! Example: entries (1, 0) (3, 10) (4, 25), log_end 30. Epoch 1 ends at 10; 2 was never seen here, the largest below

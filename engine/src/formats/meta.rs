@@ -77,7 +77,7 @@ pub struct JournalSet {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionMeta {
     /// The topic's name when the directory was created; for display only, never used for lookups. 1 to
-    /// [`MAX_TOPIC_NAME`] bytes.
+    /// `MAX_TOPIC_NAME` bytes.
     pub topic_name: String,
     /// The partition.
     pub partition: PartitionId,
@@ -216,7 +216,7 @@ impl PartitionMeta {
     /// The file.
     ///
     /// # Panics
-    /// When the topic name is empty or longer than [`MAX_TOPIC_NAME`]: names are checked where topics are created.
+    /// When the topic name is empty or longer than `MAX_TOPIC_NAME`: names are checked where topics are created.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let name = self.topic_name.as_bytes();

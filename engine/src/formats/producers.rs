@@ -1,6 +1,6 @@
 //! The idempotent-producer state of a partition: each producer's next sequence, and the detection of retries.
 //!
-//! Per producer id: its epoch, its last [`CACHED_BATCHES`] batches (sequences and offsets), the wall time of the last
+//! Per producer id: its epoch, its last `CACHED_BATCHES` batches (sequences and offsets), the wall time of the last
 //! one. The rules are Kafka's: the next sequence follows the last one (wrapping from `i32::MAX` to 0), a new epoch
 //! starts at 0, a lower epoch is fenced, a batch equal to a cached one in epoch and sequences is a duplicate and is
 //! answered with the offsets of the original.
@@ -10,10 +10,10 @@
 //! caller may lift the rule for a batch ([`crate::partition::requests::AppendRequest`]).
 //!
 //! Invariants:
-//! - A producer has up to [`CACHED_BATCHES`] batches, contiguous in sequence, ascending in offset, and all of one
+//! - A producer has up to `CACHED_BATCHES` batches, contiguous in sequence, ascending in offset, and all of one
 //!   epoch.
 //! - A producer is *incomplete* if its earlier batches are only in the log, as after a truncation. The table is then
-//!   stale, and must be rebuilt ([`crate::store::producer_rebuild`]) before a producer's batch is checked.
+//!   stale, and must be rebuilt (`crate::store::producer_rebuild`) before a producer's batch is checked.
 //! - A complete producer without batches has lost them for good, and its epoch is refused. A retry is never stored
 //!   twice.
 //! - A batch that continues no known batch makes its producer incomplete, unless it has sequence 0 and the producer was
@@ -21,7 +21,7 @@
 //!   only, before they were appended.
 //! - State is removed only by expiry. `max_producers` limits which producers a leader admits. Replicated and replayed
 //!   batches are recorded beyond it, so replicas with different limits know the same producers.
-//! - [`ProducerTable::truncate`] never leaves a batch of the removed part behind.
+//! - `ProducerTable::truncate` never leaves a batch of the removed part behind.
 
 mod codec;
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The transactions of a partition: which are open, and which were aborted.
 //!
 //! The table is a function of the batches in the log. It is *stale* when it may differ from that function, after a deep
-//! truncation, a loss or a repair. There is then no last stable offset until [a rebuild](crate::store::producer_rebuild)
+//! truncation, a loss or a repair. There is then no last stable offset until a rebuild
 //! has read the whole log.
 
 mod codec;

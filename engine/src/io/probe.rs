@@ -89,7 +89,7 @@ pub(crate) fn examine(data_dir: &Path, needs: Needs) -> Vec<Finding> {
     examine_for_shards(data_dir, needs, 1)
 }
 
-/// Like [`examine`], with the limits that `shards` shards need.
+/// Examines the host and the data directory, with the limits that `shards` shards need.
 #[must_use]
 pub fn examine_for_shards(data_dir: &Path, needs: Needs, shards: u16) -> Vec<Finding> {
     let mut findings = kernel::findings(data_dir, needs, shards);

@@ -1,4 +1,4 @@
-//! Wires the [cleaner](crate::maintenance::cleaner) to the store, and lets the owner exchange horizons between replicas.
+//! Wires the cleaner to the store, and lets the owner exchange horizons between replicas.
 use crate::canary::Mutant;
 use crate::error::{CommandError, FenceReason};
 use crate::io::{DiskError, Done};

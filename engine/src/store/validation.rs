@@ -128,7 +128,7 @@ pub enum Rejection {
     RecordExpandsTooFar { max: usize },
 }
 
-/// An append that passed, for [`crate::store::Store::append_validated`].
+/// An append that passed validation.
 #[derive(Debug)]
 pub struct Validated {
     pub(crate) request: AppendRequest,

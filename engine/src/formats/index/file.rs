@@ -194,7 +194,7 @@ pub struct IndexRead {
     pub index: SegmentIndex,
     /// The seal, when the file is whole and agrees with it.
     pub seal: Option<Seal>,
-    /// The file is faulty, and should be rewritten from block [`SegmentIndex::full_blocks`] on.
+    /// The file is faulty, and should be rewritten from block `SegmentIndex::full_blocks` on.
     pub rewrite: bool,
 }
 

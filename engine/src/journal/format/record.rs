@@ -16,7 +16,7 @@ pub(super) const SPAN_OFFSET: Offset = Offset(u64::MAX);
 pub enum RedoRecord {
     /// One batch; the frame holds its bytes.
     Append { batch: PlacedBatch },
-    /// One batch whose whole blocks were written to the segment before this record ([`super::ExtentPlace`]). The frame holds
+    /// One batch whose whole blocks were written to the segment before this record (`super::ExtentPlace`). The frame holds
     /// its header and the bytes after its last whole block.
     Extent { batch: PlacedBatch },
     /// Leader epoch `epoch` begins at `start`. Also creates the partition if it is new.

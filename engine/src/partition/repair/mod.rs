@@ -1,6 +1,6 @@
-//! Repair of one log with batches from another replica: [in place](in_place), or into a [new file](new_file).
+//! Repair of one log with batches from another replica: [in place](in_place), or into a new file.
 //!
-//! It lives here, not with the other maintenance jobs, because its state is a public part of [`Log`].
+//! It lives here, not with the other maintenance jobs, because its state is a public part of `Log`.
 
 pub mod in_place;
 pub(crate) mod new_file;
