@@ -46,31 +46,25 @@ pub struct Finding {
 }
 
 impl Finding {
-    fn ok(name: &'static str, found: String) -> Finding {
+    pub fn new(name: &'static str, verdict: Verdict, found: impl ToString, fix: impl ToString) -> Finding {
         Finding {
             name,
-            verdict: Verdict::Ok,
-            found,
-            fix: String::new(),
+            verdict,
+            found: found.to_string(),
+            fix: fix.to_string(),
         }
     }
 
-    fn warn(name: &'static str, found: String, fix: String) -> Finding {
-        Finding {
-            name,
-            verdict: Verdict::Warn,
-            found,
-            fix,
-        }
+    pub fn ok(name: &'static str, found: impl ToString) -> Finding {
+        Finding::new(name, Verdict::Ok, found, "")
     }
 
-    fn fail(name: &'static str, found: String, fix: String) -> Finding {
-        Finding {
-            name,
-            verdict: Verdict::Fail,
-            found,
-            fix,
-        }
+    pub fn warn(name: &'static str, found: impl ToString, fix: impl ToString) -> Finding {
+        Finding::new(name, Verdict::Warn, found, fix)
+    }
+
+    pub fn fail(name: &'static str, found: impl ToString, fix: impl ToString) -> Finding {
+        Finding::new(name, Verdict::Fail, found, fix)
     }
 }
 

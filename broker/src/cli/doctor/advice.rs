@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::path::Path;
 
-use ringfence_engine::io::probe::{Finding, Verdict};
+use ringfence_engine::io::probe::Finding;
 
 /// The name of a tuning check.
 #[derive(Debug, Clone, Copy)]
@@ -11,17 +11,12 @@ pub(super) struct Check(pub(super) &'static str);
 
 impl Check {
     pub(super) fn ok(self, found: String) -> Finding {
-        super::finding(self.0, Verdict::Ok, found)
+        Finding::ok(self.0, found)
     }
 
     /// `command` holds no prose, so that it can be pasted into a POSIX shell.
     pub(super) fn warn(self, found: String, command: String) -> Finding {
-        Finding {
-            name: self.0,
-            verdict: Verdict::Warn,
-            found,
-            fix: command,
-        }
+        Finding::warn(self.0, found, command)
     }
 
     pub(super) fn unknown(self, reason: impl Display) -> Finding {

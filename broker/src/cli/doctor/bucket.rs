@@ -17,7 +17,6 @@ use ringfence_engine::formats::meta::NodeMeta;
 use ringfence_engine::io::probe::{Finding, Verdict};
 use ringfence_protocol::native::ClusterId;
 
-use super::finding;
 use crate::cli::output::CliError;
 use crate::cli::restore::{Requests, first_gap};
 use crate::server::bucket::{Bucket, probe};
@@ -164,10 +163,7 @@ fn local_topics(
 }
 
 fn report(verdict: Verdict, found: impl Into<String>, fix: &str) -> Finding {
-    Finding {
-        fix: fix.to_owned(),
-        ..finding("bucket", verdict, found.into())
-    }
+    Finding::new("bucket", verdict, found.into(), fix)
 }
 
 pub(super) fn examine(config: &Config) -> Option<Finding> {

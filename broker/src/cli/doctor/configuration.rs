@@ -4,9 +4,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use ringfence_core::settings::{Config, ConfigError, Layer};
-use ringfence_engine::io::probe::{Finding, Verdict};
+use ringfence_engine::io::probe::Finding;
 
-use super::{Doctor, finding};
+use super::Doctor;
 use crate::cli::serve::read_settings;
 use crate::cli::warnings;
 
@@ -18,11 +18,11 @@ pub(super) fn checked<T, E: ToString>(
     let (result, warnings) = warnings::collect(step);
     for warning in warnings {
         if findings.iter().all(|known| known.found != warning) {
-            findings.push(finding("configuration", Verdict::Warn, warning));
+            findings.push(Finding::warn("configuration", warning, ""));
         }
     }
     result
-        .map_err(|error| findings.push(finding("configuration", Verdict::Fail, error.to_string())))
+        .map_err(|error| findings.push(Finding::fail("configuration", error, "")))
         .ok()
 }
 

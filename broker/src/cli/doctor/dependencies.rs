@@ -12,7 +12,7 @@ use ringfence_engine::io::probe::{Finding, Verdict};
 use ringfence_engine::io::uring::now;
 use ringfence_protocol::health::{Impact, Problem, Subject};
 
-use super::{bucket, finding};
+use super::bucket;
 use crate::server::datadir::drives::{find_home, has_run};
 use crate::server::datadir::given_limits::GivenLimitsFile;
 use crate::server::datadir::last_time::LastTimeFile;
@@ -49,7 +49,7 @@ fn of_problem(problem: &Problem) -> Finding {
         Impact::Warning => Verdict::Warn,
         Impact::Critical | Impact::StopsRollout | Impact::Unready => Verdict::Fail,
     };
-    finding(problem.subject.label(), verdict, problem.to_string())
+    Finding::new(problem.subject.label(), verdict, problem.to_string(), "")
 }
 
 /// A failure is only a warning, because hosts are often checked before their etcd runs.
@@ -60,11 +60,12 @@ fn etcd(config: &Config) -> Option<Finding> {
     let (name, members) = (Subject::Etcd.label(), etcd.endpoints.join(","));
     Some(
         match executor::run(probe(etcd)).unwrap_or_else(|error| Err(error.into())) {
-            Ok(()) => finding(name, Verdict::Ok, format!("{members} takes reads and writes")),
-            Err(error) => Finding {
-                fix: "check that etcd runs, and the settings metadata.store and etcd.*".to_owned(),
-                ..finding(name, Verdict::Warn, format!("{members}: {error}"))
-            },
+            Ok(()) => Finding::ok(name, format!("{members} takes reads and writes")),
+            Err(error) => Finding::warn(
+                name,
+                format!("{members}: {error}"),
+                "check that etcd runs, and the settings metadata.store and etcd.*",
+            ),
         },
     )
 }
@@ -80,15 +81,14 @@ fn lost_defaults(config: &Config) -> Option<Finding> {
     let name = Subject::Recovery.label();
     let limits = match GivenLimitsFile::open(&find_home(config)?, config) {
         Ok(stored) => stored.limits(config),
-        Err(error) => return Some(finding(name, Verdict::Warn, error.to_string())),
+        Err(error) => return Some(Finding::warn(name, error, "")),
     };
     let kept = Vec::from_iter(limits.kept().iter().map(|(key, value)| format!("{key}={value}"))).join(", ");
-    limits.held(config).map(|_| Finding {
-        fix: "put the setting back, or decide with `ringfence recovery`".to_owned(),
-        ..finding(
+    limits.held(config).map(|_| {
+        Finding::warn(
             name,
-            Verdict::Warn,
             format!("these settings lack the broker's former {kept}, which it keeps"),
+            "put the setting back, or decide with `ringfence recovery`",
         )
     })
 }
@@ -96,7 +96,7 @@ fn lost_defaults(config: &Config) -> Option<Finding> {
 fn clock(config: &Config) -> Option<Finding> {
     let (now, last_ms) = (now(), LastTimeFile::new(&find_home(config)?).read()?);
     let seconds = Clock::after_run(now, last_ms).read(now).step_ms().unsigned_abs() / 1000;
-    (seconds > 0).then(|| finding(Subject::Clock.label(), Verdict::Warn, describe_step(seconds)))
+    (seconds > 0).then(|| Finding::warn(Subject::Clock.label(), describe_step(seconds), ""))
 }
 
 fn token_keys(config: &Config) -> Vec<Finding> {
@@ -104,9 +104,8 @@ fn token_keys(config: &Config) -> Vec<Finding> {
     let mut endpoints = Vec::from_iter(policies.filter_map(|(it, _)| Some(it.tokens()?.ok()?.keys)));
     endpoints.dedup();
     let check = |endpoint| match oauth::probe(endpoint) {
-        Ok(()) => finding(
+        Ok(()) => Finding::ok(
             Subject::TokenKeys.label(),
-            Verdict::Ok,
             format!("{endpoint} has keys for signatures"),
         ),
         Err(problem) => of_problem(&problem),
@@ -119,7 +118,7 @@ fn unmet_durability(config: &Config) -> Vec<Finding> {
     let check = |cause| {
         let is_refused = refusal.as_ref() == Some(&cause);
         let verdict = if is_refused { Verdict::Fail } else { Verdict::Warn };
-        finding(Subject::Durability.label(), verdict, cause)
+        Finding::new(Subject::Durability.label(), verdict, cause, "")
     };
     durability::unmet(config).into_iter().map(check).collect()
 }

@@ -6,7 +6,6 @@ use ringfence_core::settings::Config;
 use ringfence_engine::io::probe::{Finding, Verdict};
 use ringfence_protocol::native::NodeId;
 
-use super::finding;
 use crate::server::datadir::drives::{DrivesError, Survey};
 use crate::server::datadir::mount_guard::MountGuard;
 use crate::server::datadir::mount_memory::MountMemory;
@@ -20,7 +19,7 @@ pub(super) fn examine_single(config: &Config, dir: &Path) -> Option<Finding> {
         &[],
     )
     .err()?;
-    Some(finding("drives", Verdict::Fail, error.to_string()))
+    Some(Finding::fail("drives", error, ""))
 }
 
 /// What a start refuses unless the data is disposable. Only this user's state directory is known here.
@@ -49,18 +48,15 @@ pub(super) fn examine_durability(config: &Config, dirs: &[PathBuf]) -> Vec<Findi
         errors
             .into_iter()
             .flatten()
-            .map(|error| finding("drives", Verdict::Fail, error)),
+            .map(|error| Finding::fail("drives", error, "")),
     )
 }
 
 pub(super) fn examine(dirs: &[PathBuf], metadata: Option<&Path>, is_member: bool) -> Vec<Finding> {
     let mut findings = assignments(dirs, metadata, is_member)
-        .unwrap_or_else(|error| vec![finding("drives", Verdict::Fail, error.to_string())]);
+        .unwrap_or_else(|error| vec![Finding::fail("drives", error, "")]);
     let mut warn = |found: &str, fix: &str| {
-        findings.push(Finding {
-            fix: fix.to_owned(),
-            ..finding("drives", Verdict::Warn, found.to_owned())
-        });
+        findings.push(Finding::warn("drives", found, fix));
     };
     if layout::other_file_systems(&dirs[0], dirs.to_vec()).len() + 1 < dirs.len() {
         warn(
@@ -94,13 +90,14 @@ fn assignments(
             Ok(_) => (Verdict::Ok, "in place".to_owned()),
             Err(outage) => (Verdict::Warn, format!("offline: {outage}")),
         };
-        finding(
+        Finding::new(
             "drives",
             verdict,
             format!(
                 "drive {number} ({}) is {state}",
                 survey.dirs[assignment.directory].path
             ),
+            "",
         )
     });
     Ok(findings.collect())

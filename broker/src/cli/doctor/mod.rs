@@ -107,7 +107,7 @@ impl Doctor {
             ));
             match certificates {
                 Ok(certificates) => findings.extend(self.examine_security(config, &certificates)),
-                Err(error) => findings.push(finding("configuration", Verdict::Fail, error.to_string())),
+                Err(error) => findings.push(Finding::fail("configuration", error, "")),
             }
         }
         if self.json {
@@ -206,21 +206,16 @@ impl Doctor {
                 "",
             ),
         };
-        let summary = (verdict != Verdict::Ok || self.config.is_some()).then(|| Finding {
-            fix: fix.to_owned(),
-            ..finding("security", verdict, found)
-        });
+        let summary = (verdict != Verdict::Ok || self.config.is_some())
+            .then(|| Finding::new("security", verdict, found, fix));
         let exposures = config
             .exposures()
             .into_iter()
-            .map(|Exposure { found, fix }| Finding {
-                fix,
-                ..finding("exposure", Verdict::Warn, found)
-            });
+            .map(|Exposure { found, fix }| Finding::warn("exposure", found, fix));
         // Without a file, the security settings may be in flags that are unknown here.
         let home = self.config.as_ref().and_then(|_| find_home(config));
         let refusal = home.and_then(|home| ProtectionGate::open(&home, config).err());
-        let refusal = refusal.map(|it| finding("security", Verdict::Fail, it.to_string()));
+        let refusal = refusal.map(|it| Finding::fail("security", it, ""));
         refusal.or(summary).into_iter().chain(exposures).collect()
     }
 }
@@ -251,26 +246,17 @@ fn file_systems(data: &Path) -> Vec<PathBuf> {
 fn examine_layout(data: &Path) -> Vec<Finding> {
     let external = match layout::inspect(data) {
         Ok(external) => external,
-        Err(error) => return vec![finding("layout", Verdict::Fail, error.to_string())],
+        Err(error) => return vec![Finding::fail("layout", error, "")],
     };
     let found = format!("{} linked or mounted directories", external.len());
     let others = layout::other_file_systems(data, external);
-    let mut findings = vec![finding("layout", Verdict::Ok, found)];
+    let mut findings = vec![Finding::ok("layout", found)];
     findings.extend(free_space(data));
     for dir in &others {
         findings.extend(layout::examine(dir));
         findings.extend(free_space(dir));
     }
     findings
-}
-
-fn finding(name: &'static str, verdict: Verdict, found: String) -> Finding {
-    Finding {
-        name,
-        verdict,
-        found,
-        fix: String::new(),
-    }
 }
 
 fn resources(machine: Machine) -> Finding {
@@ -280,7 +266,7 @@ fn resources(machine: Machine) -> Finding {
         machine.memory >> 20,
         default_shards(machine)
     );
-    finding("resources", Verdict::Ok, found)
+    Finding::ok("resources", found)
 }
 
 /// XFS cannot update a file's time without blocking, so io_uring hands the write to a worker thread.
@@ -288,7 +274,7 @@ fn journal_writes(dir: &Path) -> Option<Finding> {
     let found = "on XFS, most go through an io_uring worker thread, which adds a wake-up; for the lowest latency, put the \
                  journal on ext4";
     let is_xfs = probe::file_system_name(dir).is_ok_and(|name| name == "xfs");
-    is_xfs.then(|| finding("journal writes", Verdict::Ok, found.to_owned()))
+    is_xfs.then(|| Finding::ok("journal writes", found))
 }
 
 fn write_budget(per_second: u64) -> Finding {
@@ -297,13 +283,13 @@ fn write_budget(per_second: u64) -> Finding {
         "up to {per_second} small journal writes per second and drive, whose padding adds up to {terabytes:.1} TB a day; on a cloud volume, set \
          log.journal.writes.per.second to half of its IOPS"
     );
-    finding("write budget", Verdict::Ok, found)
+    Finding::ok("write budget", found)
 }
 
 fn free_space(dir: &Path) -> Option<Finding> {
     let (total, free) = layout::space(dir)?;
     let found = format!("{}: {} of {} MiB", dir.display(), free >> 20, total >> 20);
-    Some(finding("free space", Verdict::Ok, found))
+    Some(Finding::ok("free space", found))
 }
 
 fn word(verdict: Verdict) -> &'static str {

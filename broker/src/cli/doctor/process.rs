@@ -5,11 +5,10 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use ringfence_engine::io::probe::{self, Finding, Needs, Verdict};
+use ringfence_engine::io::probe::{self, Finding, Needs};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
 use super::advice::{Check, quote};
-use super::finding;
 use super::host::Host;
 use super::user::User;
 use crate::server::sizing::Machine;
@@ -112,20 +111,19 @@ fn examine_mount(pid: u32, dir: &Path) -> Finding {
             format!("process {pid} does not see this {path}, so the findings about it may not apply"),
             format!("sudo nsenter --target {pid} --mount ringfence doctor --data-dir {path}"),
         ),
-        _ if statvfs(&theirs).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY)) => Finding {
-            fix: format!("mount it for writing; under systemd, also add ReadWritePaths={path} to the unit"),
-            ..finding(
-                MOUNTS.0,
-                Verdict::Fail,
-                format!("{path} is read-only for process {pid}"),
-            )
-        },
+        _ if statvfs(&theirs).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY)) => Finding::fail(
+            MOUNTS.0,
+            format!("{path} is read-only for process {pid}"),
+            format!("mount it for writing; under systemd, also add ReadWritePaths={path} to the unit"),
+        ),
         _ => MOUNTS.ok(format!("process {pid} sees the same {path}")),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use ringfence_engine::io::probe::Verdict;
+
     use super::*;
 
     #[test]

@@ -4,10 +4,9 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use ringfence_engine::io::probe::{Finding, Verdict};
+use ringfence_engine::io::probe::Finding;
 
 use super::advice::quote;
-use super::finding;
 
 /// The user of the package's unit.
 const SERVICE_USER: &str = "ringfence";
@@ -82,37 +81,32 @@ impl User {
             path.metadata().is_ok_and(|it| !self.has(rights, &it))
         });
         let Some(closed) = closed else {
-            return finding(
-                CHECK,
-                Verdict::Ok,
-                format!("user {uid} may write to {}", dir.display()),
-            );
+            return Finding::ok(CHECK, format!("user {uid} may write to {}", dir.display()));
         };
         let path = quote(&closed.to_string_lossy());
         if rustix::fs::getxattr(closed, "system.posix_acl_access", &mut [0u8; 0][..]).is_ok() {
-            return finding(
-                CHECK,
-                Verdict::Ok,
-                format!("unknown: {path} has an access control list"),
-            );
+            return Finding::ok(CHECK, format!("unknown: {path} has an access control list"));
         }
         let found = format!("user {uid} may not write to {}", dir.display());
-        Finding {
-            fix: match closed == dir {
+        Finding::fail(
+            CHECK,
+            found,
+            match closed == dir {
                 true => format!(
                     "let it own the directory: sudo chown {uid}:{} {path}",
                     self.groups[0]
                 ),
                 false => format!("let it pass through: sudo chmod o+x {path}"),
             },
-            ..finding(CHECK, Verdict::Fail, found)
-        }
+        )
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;
+
+    use ringfence_engine::io::probe::Verdict;
 
     use super::*;
 

@@ -94,10 +94,10 @@ fn kernel(release: &str) -> Finding {
         .map(|number| number.parse::<u32>().unwrap_or(0));
     let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
     if version >= KERNEL {
-        return Finding::ok("kernel", release.to_owned());
+        return Finding::ok("kernel", release);
     }
     let fix = format!("use Linux {}.{} or newer", KERNEL.0, KERNEL.1);
-    Finding::warn("kernel", release.to_owned(), fix)
+    Finding::warn("kernel", release, fix)
 }
 
 fn no_ring(error: &RingError, memlock: u64, needed: u64) -> Finding {
@@ -156,13 +156,13 @@ fn features(features: RingFeatures) -> Finding {
         .collect();
     if !missing.is_empty() {
         let found = format!("works, slower without {}", missing.join(", "));
-        return Finding::warn("io_uring", found, "use a newer kernel".to_owned());
+        return Finding::warn("io_uring", found, "use a newer kernel");
     }
     let found = match features.ftruncate {
         true => "all required and optional features are available",
         false => "works; before Linux 6.9, a helper thread truncates files",
     };
-    Finding::ok("io_uring", found.to_owned())
+    Finding::ok("io_uring", found)
 }
 
 fn ring(mut reactor: Reactor) -> Vec<Finding> {
@@ -170,7 +170,7 @@ fn ring(mut reactor: Reactor) -> Vec<Finding> {
     let traffic = match loopback(&mut reactor) {
         Ok(()) => Finding::ok(
             "ring sockets",
-            "multishot accept and receive deliver over loopback".to_owned(),
+            "multishot accept and receive deliver over loopback",
         ),
         Err(found) => Finding::fail(
             "ring sockets",
@@ -267,7 +267,7 @@ fn governor() -> Option<Finding> {
     } else {
         let fix =
             "set it to performance on all CPUs for steady latencies (cpupower frequency-set -g performance)";
-        Finding::warn("cpu governor", governor, fix.to_owned())
+        Finding::warn("cpu governor", governor, fix)
     })
 }
 
@@ -278,7 +278,7 @@ fn clock_source() -> Option<Finding> {
         "hpet" | "acpi_pm" | "jiffies" => Finding::warn(
             "clock source",
             source,
-            "reading it costs a system call; boot with clocksource=tsc if the CPU's is stable".to_owned(),
+            "reading it costs a system call; boot with clocksource=tsc if the CPU's is stable",
         ),
         _ => Finding::ok("clock source", source),
     })

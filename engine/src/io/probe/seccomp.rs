@@ -30,7 +30,7 @@ pub fn refused_calls() -> Option<Finding> {
         Finding::warn(
             "system calls",
             format!("refused, most likely by a seccomp profile: {}", names.join(", ")),
-            "allow them, or use this release's packaging/seccomp.json".to_owned(),
+            "allow them, or use this release's packaging/seccomp.json",
         )
     })
 }

@@ -6,6 +6,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
+use rustix::fs::{FallocateFlags, fallocate, fstatfs};
+
 use super::Finding;
 use crate::io::buf::AppendBuf;
 use crate::io::uring::now;
@@ -75,8 +77,8 @@ fn sample_file(dir: &Path) -> io::Result<File> {
 fn not_tried(name: &'static str) -> Finding {
     Finding::warn(
         name,
-        "not tried: the file system is full, or out of inodes or quota".to_owned(),
-        "free space; until then new records are refused".to_owned(),
+        "not tried: the file system is full, or out of inodes or quota",
+        "free space; until then new records are refused",
     )
 }
 
@@ -111,7 +113,11 @@ fn scratch_file(dir: &Path, flags: i32) -> io::Result<File> {
         Err(Some(libc::EOPNOTSUPP | libc::EISDIR | libc::ENOENT)) => {}
         _ => return unnamed,
     }
-    let path = dir.join(format!(".probe-{}-{}", std::process::id(), thread_id()));
+    let path = dir.join(format!(
+        ".probe-{}-{}",
+        std::process::id(),
+        rustix::thread::gettid().as_raw_nonzero()
+    ));
     let named = OpenOptions::new()
         .read(true)
         .write(true)
@@ -121,11 +127,6 @@ fn scratch_file(dir: &Path, flags: i32) -> io::Result<File> {
     let removed = std::fs::remove_file(&path);
     let file = named?;
     removed.map(|()| file)
-}
-
-fn thread_id() -> i32 {
-    // SAFETY: the call has no arguments and cannot fail.
-    unsafe { libc::gettid() }
 }
 
 fn statx(file: &File) -> io::Result<libc::statx> {
@@ -149,19 +150,7 @@ fn statx(file: &File) -> io::Result<libc::statx> {
 }
 
 fn file_system_block(file: &File) -> io::Result<u64> {
-    Ok(u64::try_from(statfs(file)?.f_bsize).unwrap_or(0))
-}
-
-fn statfs(file: &File) -> io::Result<libc::statfs> {
-    // SAFETY: all-zero is a valid `statfs`, which lives across the call.
-    let (result, stat) = unsafe {
-        let mut stat: libc::statfs = std::mem::zeroed();
-        (libc::fstatfs(file.as_raw_fd(), &raw mut stat), stat)
-    };
-    if result < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(stat)
+    Ok(u64::try_from(fstatfs(file)?.f_bsize).unwrap_or(0))
 }
 
 /// Physical block of a block device or of the disk that a partition is on; 0 when it has none (tmpfs, overlay).
@@ -189,27 +178,23 @@ pub(super) fn findings(dir: &Path) -> Vec<Finding> {
                 ),
                 false => format!("create {} and give this user write permission", dir.display()),
             };
-            return vec![Finding::fail("data directory", error.to_string(), fix)];
+            return vec![Finding::fail("data directory", error, fix)];
         }
     };
     let mut findings = vec![Finding::ok(
         "data directory",
         format!("{} is writable", dir.display()),
     )];
-    findings.push(match statfs(&file) {
+    findings.push(match fstatfs(&file) {
         Ok(stat) => file_system(stat.f_type as u64),
-        Err(error) => Finding::warn("file system", error.to_string(), "check the mount".to_owned()),
+        Err(error) => Finding::warn("file system", error, "check the mount"),
     });
     match block_sizes(dir) {
         Ok(sizes) => {
             findings.push(blocks(&sizes));
             findings.push(direct_io(dir, sizes.grain()));
         }
-        Err(error) => findings.push(Finding::fail(
-            "block sizes",
-            error.to_string(),
-            "check the mount".to_owned(),
-        )),
+        Err(error) => findings.push(Finding::fail("block sizes", error, "check the mount")),
     }
     if let Ok(stat) = statx(&file) {
         findings.extend(write_cache(stat.stx_dev_major, stat.stx_dev_minor));
@@ -223,9 +208,7 @@ pub(super) fn findings(dir: &Path) -> Vec<Finding> {
 /// The journal and the segments need their space before a write is accepted. Other errors, such as a full disk, are
 /// handled at run time.
 fn preallocation(file: &File) -> Option<Finding> {
-    // SAFETY: the descriptor is open.
-    let error = (unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, BLOCK as i64) } < 0)
-        .then(io::Error::last_os_error)?;
+    let error = io::Error::from(fallocate(file, FallocateFlags::empty(), 0, BLOCK as u64).err()?);
     matches!(
         error.raw_os_error(),
         Some(libc::EOPNOTSUPP | libc::ENOSYS | libc::EPERM)
@@ -234,8 +217,7 @@ fn preallocation(file: &File) -> Option<Finding> {
         Finding::fail(
             "preallocation",
             format!("fallocate fails: {error}"),
-            "put the directory on XFS, or on ext4 with extents; ext2, ext3 and some sandboxes lack this call"
-                .to_owned(),
+            "put the directory on XFS, or on ext4 with extents; ext2, ext3 and some sandboxes lack this call",
         )
     })
 }
@@ -247,13 +229,16 @@ const BUSY_DIRECTORIES: [&str; 5] = ["/", "/var", "/var/log", "/tmp", "/home"];
 fn sharing(dir: &Path) -> Finding {
     const NAME: &str = "dedicated file system";
     let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
-    match BUSY_DIRECTORIES.iter().find(|other| device(Path::new(other)) == device(dir)) {
-        None => Finding::ok(NAME, "not shared with the operating system".to_owned()),
+    match BUSY_DIRECTORIES
+        .iter()
+        .find(|other| device(Path::new(other)) == device(dir))
+    {
+        None => Finding::ok(NAME, "not shared with the operating system"),
         Some(other) => Finding::warn(
             NAME,
             format!("shared with {other}"),
             "give Ringfence a file system of its own: checkpoints wait for other programs' writes, and their write errors \
-             stop all shards".to_owned(),
+             stop all shards",
         ),
     }
 }
@@ -267,7 +252,7 @@ fn temporary(dir: &Path) -> Option<Finding> {
         format!(
             "a reboot, a cleanup timer or the stop of a service with PrivateTmp may delete all below {parent}"
         ),
-        "keep records that matter elsewhere, such as in /var/lib/ringfence".to_owned(),
+        "keep records that matter elsewhere, such as in /var/lib/ringfence",
     ))
 }
 
@@ -313,7 +298,7 @@ fn file_system(magic: u64) -> Finding {
         None => Finding::warn(
             "file system",
             format!("unknown (magic {magic:#x})"),
-            "Ringfence is tested on XFS and ext4".to_owned(),
+            "Ringfence is tested on XFS and ext4",
         ),
     }
 }
@@ -323,7 +308,7 @@ fn file_system(magic: u64) -> Finding {
 /// # Errors
 /// When the path cannot be opened.
 pub fn file_system_name(path: &Path) -> io::Result<String> {
-    let magic = statfs(&File::open(path)?)?.f_type as u64;
+    let magic = fstatfs(&File::open(path)?)?.f_type as u64;
     let known = FILE_SYSTEMS.iter().find(|(known, ..)| *known == magic);
     Ok(known.map_or_else(|| format!("{magic:#x}"), |(_, name, _)| (*name).to_owned()))
 }
@@ -373,14 +358,10 @@ fn direct_io(dir: &Path, grain: usize) -> Finding {
         Ok(file) => file,
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
             let fix = "put the data directory on XFS or ext4; files are buffered until then";
-            return Finding::warn(
-                NAME,
-                "the file system refuses O_DIRECT".to_owned(),
-                fix.to_owned(),
-            );
+            return Finding::warn(NAME, "the file system refuses O_DIRECT", fix);
         }
         Err(error) if is_full(&error) => return not_tried(NAME),
-        Err(error) => return Finding::fail(NAME, error.to_string(), format!("needs {what}")),
+        Err(error) => return Finding::fail(NAME, error, format!("needs {what}")),
     };
     match synced_writes(&file, grain) {
         Ok(median) => Finding::ok(
@@ -391,11 +372,7 @@ fn direct_io(dir: &Path, grain: usize) -> Finding {
             ),
         ),
         Err(error) if is_full(&error) => not_tried(NAME),
-        Err(error) => Finding::fail(
-            NAME,
-            error.to_string(),
-            "check the device and its kernel messages".to_owned(),
-        ),
+        Err(error) => Finding::fail(NAME, error, "check the device and its kernel messages"),
     }
 }
 
@@ -436,7 +413,7 @@ fn write_cache(major: u32, minor: u32) -> Option<Finding> {
         }
         other => other,
     };
-    Some(Finding::ok("write cache", found.to_owned()))
+    Some(Finding::ok("write cache", found))
 }
 
 #[cfg(test)]
