@@ -1,16 +1,17 @@
-//! Typed errors of the store's operations, one enum per operation.
-//!
-//! Wire errors live in the broker; environment failures that end the process are [`Fatal`].
+//! The causes inside an [`EngineError`](crate::EngineError), one enum per operation.
 
 use std::ops::Range;
 
 use thiserror::Error;
 
 use crate::formats::batch::BatchError;
+#[doc(inline)]
+pub use crate::recovery::RecoverError;
 use crate::types::{LeaderEpoch, Offset, PartitionId};
 
 /// An environment failure that ends the process. Each has its own exit status.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[doc(hidden)]
 pub enum Fatal {
     /// The ring is dead or was set up wrongly (exit status 70).
     #[error("the ring of a shard died: {0}")]
@@ -71,7 +72,7 @@ pub enum AppendError {
         expected: i32,
     },
     /// With `full`, the producer table admits no new producer. Otherwise the append may be retried once no earlier
-    /// batch of the producer can still arrive ([`crate::partition::requests::AppendRequest`]).
+    /// batch of the producer can still arrive.
     #[error("producer {producer_id} is not known and {}", why_unknown(*found, *full))]
     UnknownProducer {
         producer_id: i64,
@@ -90,7 +91,7 @@ pub enum AppendError {
     /// Retriable: the shard's journal or memory budget is used up for the moment.
     #[error("the shard is over its write budget; retry")]
     Busy,
-    /// Retriable: the disk hangs, see [`crate::store::stall`].
+    /// Retriable: the disk hangs.
     #[error("the disk is stalled; retry, writes resume when it recovers")]
     Stalled,
     /// Creating or allocating the partition's files failed for a reason other than lack of space.

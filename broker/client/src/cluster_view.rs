@@ -155,6 +155,7 @@ fn take_offsets(standing: &mut PartitionStatus, leader: &PartitionStatus) {
     standing.fenced.clone_from(&leader.fenced);
 }
 
+#[doc(hidden)]
 impl Client {
     /// Queries all brokers, waiting up to `timeout` for each, and fails if none responds. Later requests go to the
     /// controller if it responded, and otherwise to another broker that did.
@@ -209,12 +210,7 @@ async fn request_cluster_info(
         }
     };
     let response = tokio::time::timeout(timeout, response).await;
-    response.unwrap_or_else(|_| {
-        Err(ClientError::Disconnected {
-            address: address.clone(),
-            cause: format!("no response within {timeout:?}"),
-        })
-    })
+    response.unwrap_or_else(|_| Err(ClientError::silent(&address, timeout)))
 }
 
 #[cfg(test)]

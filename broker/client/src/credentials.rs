@@ -55,7 +55,8 @@ impl Credentials {
     /// # Errors
     /// As for [`Credentials::from_properties`].
     pub fn from_file(path: &Path) -> Result<Credentials, CredentialsError> {
-        let text = std::fs::read(path).and_then(|bytes| text::decode_properties(&bytes));
+        let text =
+            std::fs::read(path).and_then(|bytes| Ok(text::decode_for(&bytes, |text| properties(text).ok())?));
         let text = text.map_err(|error| CredentialsError(error.to_string()));
         text.and_then(|text| Credentials::from_properties(&text))
             .map_err(|error| CredentialsError(format!("client settings in {}: {error}", path.display())))
@@ -66,8 +67,7 @@ impl Credentials {
     /// # Errors
     /// When a setting is missing or unsupported, or a file that it names cannot be used.
     pub fn from_properties(text: &str) -> Result<Credentials, CredentialsError> {
-        let mut settings = properties(text.trim_start_matches('\u{feff}'))
-            .map_err(|error| CredentialsError(error.to_string()))?;
+        let mut settings = properties(text).map_err(|error| CredentialsError(error.to_string()))?;
         settings
             .values_mut()
             .for_each(|value| *value = value.trim().to_owned());
@@ -110,6 +110,7 @@ impl Credentials {
     }
 
     /// For connections to broker `node`, or to any broker.
+    #[doc(hidden)]
     pub fn of_broker(
         tls: Option<Arc<rustls::ClientConfig>>,
         names: BrokerNames,
@@ -122,6 +123,7 @@ impl Credentials {
         }
     }
 
+    #[doc(hidden)]
     pub fn with_local(self, address: String, dialer: LocalDialer) -> Credentials {
         Credentials {
             local: Some((address, dialer)),
@@ -129,7 +131,7 @@ impl Credentials {
         }
     }
 
-    /// Makes these the credentials of [`Client::connect`](super::Client::connect) and [`Connection::open`](super::Connection::open).
+    /// Makes these the credentials of [`Client::connect`](super::Client::connect).
     pub fn set_default(self) {
         *PROCESS_DEFAULT.write().unwrap_or_else(PoisonError::into_inner) = Some(self);
     }
@@ -148,6 +150,7 @@ impl Credentials {
     ///
     /// # Errors
     /// When `host` is neither a name nor an IP address.
+    #[doc(hidden)]
     pub fn tls_session(&self, host: &str) -> io::Result<Option<rustls::ClientConnection>> {
         self.tls
             .clone()
@@ -168,6 +171,7 @@ impl Credentials {
     ///
     /// # Errors
     /// When the connection fails or the broker refuses.
+    #[doc(hidden)]
     pub fn log_in(&self, stream: &mut (impl Read + Write)) -> io::Result<()> {
         self.log_in_until(stream).map(drop)
     }
@@ -177,6 +181,7 @@ impl Credentials {
     ///
     /// # Errors
     /// When the connection fails or the broker refuses.
+    #[doc(hidden)]
     pub fn log_in_until(&self, stream: &mut (impl Read + Write)) -> io::Result<Option<Instant>> {
         let login = match self.tokens {
             None => self.login.clone(),

@@ -6,7 +6,7 @@ use ringfence_engine::formats::batch::BatchError;
 use ringfence_engine::types::{Offset, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::cause::RefusalCause;
-use ringfence_protocol::native::{DecodeError, FrameError, NodeId, Refusal};
+use ringfence_protocol::native::{NodeId, Refusal};
 use thiserror::Error;
 
 /// An error of the client library.
@@ -117,6 +117,7 @@ impl ClientError {
     }
 
     /// The cause of a refusal, where its error code does not tell.
+    #[doc(hidden)]
     pub fn refusal_cause(&self) -> Option<RefusalCause> {
         match self {
             ClientError::Refused { error, message } => RefusalCause::decode(*error, message),
@@ -126,6 +127,7 @@ impl ClientError {
 
     /// The error for a code in a response. An empty `message` is replaced by the code's own.
     #[must_use]
+    #[doc(hidden)]
     pub fn refused(error: WireError, message: &str) -> ClientError {
         let message = if message.is_empty() {
             error.message()
@@ -167,18 +169,26 @@ impl ClientError {
         }
     }
 
-    pub(super) fn framing(address: &str, error: &FrameError) -> ClientError {
+    pub(super) fn protocol(address: &str, cause: impl ToString) -> ClientError {
         ClientError::Protocol {
             address: address.to_owned(),
-            cause: error.to_string(),
+            cause: cause.to_string(),
         }
     }
 
-    pub(super) fn layout(address: &str, error: &DecodeError) -> ClientError {
-        ClientError::Protocol {
+    pub(super) fn wrong_response(address: &str) -> ClientError {
+        ClientError::protocol(address, "the response type does not match the request")
+    }
+
+    pub(super) fn disconnected(address: &str, cause: impl ToString) -> ClientError {
+        ClientError::Disconnected {
             address: address.to_owned(),
-            cause: error.to_string(),
+            cause: cause.to_string(),
         }
+    }
+
+    pub(super) fn silent(address: &str, timeout: Duration) -> ClientError {
+        ClientError::disconnected(address, format!("no response within {timeout:?}"))
     }
 }
 

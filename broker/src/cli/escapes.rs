@@ -2,8 +2,6 @@
 
 use std::str::Chars;
 
-use super::hex;
-
 /// Reads what follows a backslash.
 pub(super) fn escape(rest: &mut Chars<'_>) -> Option<u8> {
     Some(match rest.next()? {
@@ -11,7 +9,7 @@ pub(super) fn escape(rest: &mut Chars<'_>) -> Option<u8> {
         'r' => b'\r',
         't' => b'\t',
         '\\' => b'\\',
-        'x' => hex::decode(&String::from_iter(rest.take(2)))?.pop()?,
+        'x' => hex::decode(String::from_iter(rest.take(2))).ok()?.pop()?,
         _ => return None,
     })
 }
@@ -47,7 +45,7 @@ impl From<String> for Separator {
 }
 
 impl Separator {
-    /// The spelling that comes first in a line. Earlier releases knew no escapes, and their input still has to work.
+    /// The spelling that comes first in a line. The input may have the typed characters themselves.
     pub(super) fn spelling_in(&self, line: &[u8]) -> Option<&[u8]> {
         let spellings = [self.bytes.as_slice(), self.typed.as_bytes()];
         (0..line.len()).find_map(|at| spellings.into_iter().find(|it| line[at..].starts_with(it)))

@@ -20,7 +20,6 @@ mod escapes;
 mod fault;
 mod followers;
 mod groups;
-mod hex;
 mod log_writer;
 mod man;
 mod names;
@@ -45,6 +44,7 @@ mod trim;
 mod users;
 mod warnings;
 
+use ringfence_protocol::connection::text;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -174,22 +174,14 @@ pub fn main() -> ExitCode {
     if !matches!(cli.command, Command::Man(_)) {
         crate::server::secrets::keep_new_files_private();
     }
-    match run(cli.command) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(CliError::Gone) => ExitCode::SUCCESS,
-        Err(CliError::Usage(message)) => {
-            eprintln!("error: {}", output::escaped(message.as_bytes()));
-            ExitCode::from(USAGE)
-        }
-        Err(CliError::Failed(message)) => {
-            eprintln!("error: {}", output::escaped(message.as_bytes()));
-            ExitCode::FAILURE
-        }
-        Err(CliError::Broke { status, message }) => {
-            eprintln!("error: {}", output::escaped(message.as_bytes()));
-            ExitCode::from(status)
-        }
-    }
+    let (status, message) = match run(cli.command) {
+        Ok(()) | Err(CliError::Gone) => return ExitCode::SUCCESS,
+        Err(CliError::Usage(message)) => (USAGE, message),
+        Err(CliError::Failed(message)) => (1, message),
+        Err(CliError::Broke { status, message }) => (status, message),
+    };
+    eprintln!("error: {}", output::escaped(message.as_bytes()));
+    ExitCode::from(status)
 }
 
 /// Prints help or the usage error.
@@ -240,7 +232,8 @@ fn on_runtime(command: impl Future<Output = Result<(), CliError>>) -> Result<(),
 /// Reads a file with a fault plan.
 fn read_plan(path: &Path) -> Result<Plan, CliError> {
     let name = path.display();
-    let text = ringfence_protocol::connection::text::read(path)
+    let text = std::fs::read(path)
+        .and_then(|bytes| Ok(text::decode_for(&bytes, |text| text.parse::<toml::Table>().ok())?))
         .map_err(|error| CliError::failed(format!("cannot read the fault plan {name}: {error}")))?;
     Plan::from_toml(&text)
         .map_err(|error| CliError::failed(format!("{name}: {error}; see `ringfence fault add --help`")))

@@ -7,7 +7,7 @@ mod reader;
 use std::io::{BufWriter, Write};
 
 use clap::Args;
-use ringfence_client::{Client, ClientError, Fetched, StartAt, TOPIC_MAX_AGE, Topic};
+use ringfence_client::{Client, Fetched, StartAt, TOPIC_MAX_AGE, Topic};
 use ringfence_engine::formats::batch::Record;
 use ringfence_engine::types::{Offset, PartitionId};
 use serde_json::{Map, Value, json};
@@ -204,15 +204,10 @@ pub(super) fn choose_partitions(topic: &Topic, numbers: &[u32]) -> Result<Vec<Pa
     }
     wanted.sort_unstable();
     wanted.dedup();
-    if let Some(wrong) = wanted.iter().find(|index| **index >= topic.partitions) {
-        return Err(ClientError::UnknownPartition {
-            topic: topic.name.clone(),
-            partition: *wrong,
-            count: topic.partitions,
-        }
-        .into());
-    }
-    Ok(wanted.into_iter().map(|index| topic.partition(index)).collect())
+    wanted
+        .into_iter()
+        .map(|index| Ok(topic.checked_partition(index)?))
+        .collect()
 }
 
 struct Printer<'a> {
@@ -294,6 +289,6 @@ fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: Option<&[u8]
     match bytes.map(|bytes| (bytes, std::str::from_utf8(bytes))) {
         None => object.insert(name.to_owned(), Value::Null),
         Some((_, Ok(text))) => object.insert(name.to_owned(), json!(text)),
-        Some((bytes, Err(_))) => object.insert(format!("{name}_hex"), json!(super::hex::encode(bytes))),
+        Some((bytes, Err(_))) => object.insert(format!("{name}_hex"), json!(hex::encode(bytes))),
     };
 }
