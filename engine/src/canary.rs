@@ -4,9 +4,6 @@
 //! it every hook is a constant `false`. `tests/README.md` says how to run them
 //! and how to add one.
 
-use std::fmt;
-use std::str::FromStr;
-
 /// Whether this build can have deliberate bugs. A program that stores real data must refuse to compile if so.
 pub const BUILT_IN: bool = cfg!(feature = "canary");
 
@@ -51,52 +48,6 @@ pub enum Canary {
     ProducersOutliveCut,
     /// Snapshots omit accepted bytes that a full disk has no space for.
     DisplacedLeftOut,
-}
-
-impl Canary {
-    /// All variants.
-    pub const ALL: [Canary; 19] = [
-        Canary::AckBeforeSync,
-        Canary::NoIncarnation,
-        Canary::NoNewTerm,
-        Canary::CheckpointBeforeSync,
-        Canary::CheckpointBeforeFlush,
-        Canary::CutIgnoresCheckpoint,
-        Canary::FreedBelowNewer,
-        Canary::SmallGrain,
-        Canary::TruncateWithoutPrefix,
-        Canary::DuplicateBeforeDurable,
-        Canary::DropByName,
-        Canary::NoMark,
-        Canary::NoDirectorySync,
-        Canary::TrustedCache,
-        Canary::UnnumberedSnapshot,
-        Canary::ExtentBeforeWritten,
-        Canary::ExtentWithoutName,
-        Canary::ProducersOutliveCut,
-        Canary::DisplacedLeftOut,
-    ];
-}
-
-impl fmt::Display for Canary {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
-    }
-}
-
-impl FromStr for Canary {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Canary, String> {
-        let found = Canary::ALL.into_iter().find(|canary| canary.to_string() == text);
-        found.ok_or_else(|| format!("unknown canary {text}: one of {:?}", Canary::ALL))
-    }
-}
-
-/// Further canaries. [`Canary`] is exhaustive, so adding a variant to it would break its users.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Mutant {
     /// A full producer table evicts its quietest producer, whose retry is then stored twice.
     EvictProducers,
     /// Snapshots do not keep when segments were written, so retention starts over at each restart.
@@ -209,14 +160,14 @@ pub enum Mutant {
 
 #[cfg(any(test, feature = "canary"))]
 thread_local! {
-    static MUTANT: std::cell::Cell<Option<Mutant>> = const { std::cell::Cell::new(None) };
+    static CANARY: std::cell::Cell<Option<Canary>> = const { std::cell::Cell::new(None) };
 }
 
-impl Mutant {
+impl Canary {
     /// Enables a bug for all code on this thread, or disables it with `None`.
     #[cfg(any(test, feature = "canary"))]
-    pub fn set(mutant: Option<Mutant>) {
-        MUTANT.set(mutant);
+    pub fn set(canary: Option<Canary>) {
+        CANARY.set(canary);
     }
 
     /// Whether this bug is switched on; never without the feature `canary`.
@@ -224,7 +175,7 @@ impl Mutant {
     #[must_use]
     pub fn is_on(self) -> bool {
         #[cfg(any(test, feature = "canary"))]
-        return MUTANT.get() == Some(self);
+        return CANARY.get() == Some(self);
         #[cfg(not(any(test, feature = "canary")))]
         false
     }

@@ -7,7 +7,7 @@
 
 use std::ops::RangeInclusive;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::types::Now;
 
 /// A step of the host's clock that lasts this long is a correction. NTP polls at least every 17 minutes.
@@ -72,7 +72,7 @@ impl Clock {
     #[must_use]
     pub fn after_run(now: Now, last_ms: i64) -> Clock {
         let gap = now.wall_ms.saturating_sub(last_ms);
-        if (-TOLERANCE_MS..=RESTART_MS).contains(&gap) || Mutant::TrustsClockAtStart.is_on() {
+        if (-TOLERANCE_MS..=RESTART_MS).contains(&gap) || Canary::TrustsClockAtStart.is_on() {
             return Clock::new(now);
         }
         Clock {
@@ -131,7 +131,7 @@ impl Clock {
 
     /// Like [`Clock::read`], but does not record a step. This is enough for expiry checks.
     pub(crate) fn peek(&self, now: Now) -> WallTime {
-        if Mutant::TrustsWallClock.is_on() {
+        if Canary::TrustsWallClock.is_on() {
             return WallTime::trusted(now);
         }
         let at = |moment: i64| moment.saturating_add(self.steady_offset);

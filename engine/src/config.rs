@@ -2,7 +2,6 @@
 
 use thiserror::Error;
 
-use crate::canary::Canary;
 use crate::limits::{BLOCK, MAX_BATCH_BYTES};
 use crate::types::{ShardId, Term};
 
@@ -66,9 +65,6 @@ pub struct StoreConfig {
     pub scrub_bytes_per_second: u64,
     /// The minimum interval between the starts of scrub rounds.
     pub scrub_interval_ms: u64,
-    /// The deliberate bug of this store, in builds with canaries.
-    #[cfg(feature = "canary")]
-    pub canary: Option<crate::canary::Canary>,
 }
 
 /// A setting that cannot work.
@@ -125,8 +121,6 @@ impl StoreConfig {
             producer_expiry_ms: crate::formats::producers::DEFAULT_EXPIRATION_MS,
             scrub_bytes_per_second: 0,
             scrub_interval_ms: 86_400_000,
-            #[cfg(feature = "canary")]
-            canary: None,
         }
     }
 
@@ -167,17 +161,4 @@ impl StoreConfig {
     }
 }
 
-impl StoreConfig {
-    /// Whether `canary` is switched on.
-    #[cfg(feature = "canary")]
-    pub(crate) fn has(&self, canary: Canary) -> bool {
-        self.canary == Some(canary)
-    }
-
-    /// Always false: this build has no deliberate bugs.
-    #[cfg(not(feature = "canary"))]
-    #[inline(always)]
-    pub(crate) const fn has(&self, _: Canary) -> bool {
-        false
-    }
-}
+impl StoreConfig {}

@@ -195,10 +195,6 @@ pub fn replay_command(plan: &Plan) -> String {
         seed, profile, ops, ..
     } = plan;
     let run = "cargo run -p ringfence-tests --bin sim --";
-    #[cfg(feature = "canary")]
-    let run = &plan.canary.map_or(run.to_owned(), |canary| {
-        format!("cargo run -p ringfence-tests --features canary --bin sim -- --canary {canary}")
-    });
     match (plan.script, plan.crash_at) {
         (None, _) => format!("{run} --seed {seed} --profile {profile} --ops {ops}"),
         (Some(script), crash) => {

@@ -2,7 +2,7 @@
 //!
 //! `cargo test -p ringfence-tests --features canary --test canaries -- --nocapture` prints what caught what.
 
-use ringfence_engine::canary::{Canary, Mutant};
+use ringfence_engine::canary::Canary;
 use ringfence_engine::io::sim::Crash;
 use ringfence_tests::sim::{Plan, Script, replay_command, run};
 
@@ -18,6 +18,29 @@ struct Hunt {
 
 const POWER: &[Crash] = &[Crash::Power];
 const KILL: &[Crash] = &[Crash::Kill];
+
+/// The rules of the journal and of checkpoints.
+const OF_THE_JOURNAL: [Canary; 19] = [
+    Canary::AckBeforeSync,
+    Canary::NoIncarnation,
+    Canary::NoNewTerm,
+    Canary::CheckpointBeforeSync,
+    Canary::CheckpointBeforeFlush,
+    Canary::CutIgnoresCheckpoint,
+    Canary::FreedBelowNewer,
+    Canary::SmallGrain,
+    Canary::TruncateWithoutPrefix,
+    Canary::DuplicateBeforeDurable,
+    Canary::DropByName,
+    Canary::NoMark,
+    Canary::NoDirectorySync,
+    Canary::TrustedCache,
+    Canary::UnnumberedSnapshot,
+    Canary::ExtentBeforeWritten,
+    Canary::ExtentWithoutName,
+    Canary::ProducersOutliveCut,
+    Canary::DisplacedLeftOut,
+];
 
 fn hunt(canary: Canary) -> Hunt {
     let (script, crashes, then_after): (_, _, &[u64]) = match canary {
@@ -38,6 +61,7 @@ fn hunt(canary: Canary) -> Hunt {
 
         Canary::CutIgnoresCheckpoint => (Script::SlowJournal, &[], &[]),
         Canary::DisplacedLeftOut => (Script::NoPlace, &[], &[]),
+        other => panic!("{other:?} has a test of its own"),
     };
     Hunt {
         script,
@@ -83,15 +107,14 @@ fn caught(canary: Canary) -> Option<String> {
     let plans = hunt(canary).plans();
     for (index, plan) in plans.iter().enumerate() {
         passes(plan);
-        let broken = Plan {
-            canary: Some(canary),
-            ..plan.clone()
-        };
-        if let Err(violation) = run(&broken) {
+        Canary::set(Some(canary));
+        let result = run(plan);
+        Canary::set(None);
+        if let Err(violation) = result {
             let (run, all) = (index + 1, plans.len());
-            let replay = replay_command(&broken);
+            let replay = replay_command(plan);
             return Some(format!(
-                "{canary}: {script}, run {run} of {all}: {violation:.160}\n    {replay}"
+                "{canary:?}: {script}, run {run} of {all}: {violation:.160}\n    {replay}"
             ));
         }
     }
@@ -101,7 +124,7 @@ fn caught(canary: Canary) -> Option<String> {
 #[test]
 fn every_canary_is_caught() {
     let mut missed = Vec::new();
-    for canary in Canary::ALL {
+    for canary in OF_THE_JOURNAL {
         match caught(canary) {
             Some(how) => println!("{how}"),
             None => missed.push(canary),
@@ -111,28 +134,28 @@ fn every_canary_is_caught() {
 }
 
 /// What the simulator says of `script` with the bug; it passes without.
-fn violation_with(mutant: Mutant, script: Script) -> String {
+fn violation_with(canary: Canary, script: Script) -> String {
     let plan = Plan::scripted(script, None);
     passes(&plan);
-    Mutant::set(Some(mutant));
+    Canary::set(Some(canary));
     let result = run(&plan);
-    Mutant::set(None);
+    Canary::set(None);
     result.expect_err("the bug is noticed").to_string()
 }
 
-fn assert_power_cuts_catch(script: Script, mutants: &[Mutant]) {
+fn assert_power_cuts_catch(script: Script, canaries: &[Canary]) {
     let hunt = Hunt {
         script,
         crashes: POWER,
         then_after: &[],
     };
     let plans = hunt.plans();
-    for &mutant in mutants {
-        Mutant::set(Some(mutant));
+    for &canary in canaries {
+        Canary::set(Some(canary));
         let found = plans.iter().find_map(|plan| Some((plan, run(plan).err()?)));
-        Mutant::set(None);
-        let (plan, violation) = found.unwrap_or_else(|| panic!("nothing noticed {mutant:?}"));
-        println!("{mutant:?}: {violation:.160}");
+        Canary::set(None);
+        let (plan, violation) = found.unwrap_or_else(|| panic!("nothing noticed {canary:?}"));
+        println!("{canary:?}: {violation:.160}");
         passes(plan);
     }
 }
@@ -141,49 +164,49 @@ fn assert_power_cuts_catch(script: Script, mutants: &[Mutant]) {
 fn a_run_that_is_acknowledged_before_it_is_durable_is_caught() {
     assert_power_cuts_catch(
         Script::Runs,
-        &[Mutant::ExtentWithoutFlush, Mutant::RunCoversLaterBatches],
+        &[Canary::ExtentWithoutFlush, Canary::RunCoversLaterBatches],
     );
 }
 
 #[test]
 fn a_checkpoint_that_overtakes_write_back_is_caught() {
-    assert_power_cuts_catch(Script::Snapshots, &[Mutant::CheckpointOvertakesWriteBack]);
+    assert_power_cuts_catch(Script::Snapshots, &[Canary::CheckpointOvertakesWriteBack]);
 }
 
 #[test]
 fn evicting_producers_is_caught() {
-    let violation = violation_with(Mutant::EvictProducers, Script::ProducerLimit);
+    let violation = violation_with(Canary::EvictProducers, Script::ProducerLimit);
     assert!(violation.contains("duplicate: false"), "{violation}");
 }
 
 #[test]
 fn forgetting_append_times_is_caught() {
-    let violation = violation_with(Mutant::ForgetAppendTimes, Script::Ageing);
+    let violation = violation_with(Canary::ForgetAppendTimes, Script::Ageing);
     assert!(violation.contains("outlives retention.ms"), "{violation}");
 }
 
 #[test]
 fn freeing_too_little_or_too_much_is_caught() {
-    for (mutant, words) in [
-        (Mutant::DeletedPrefixKeepsSpace, "keep their space"),
-        (Mutant::FreesFirstLiveBlock, "after reopening"),
-        (Mutant::RetentionCutsBelowLimit, "retention took offset"),
+    for (canary, words) in [
+        (Canary::DeletedPrefixKeepsSpace, "keep their space"),
+        (Canary::FreesFirstLiveBlock, "after reopening"),
+        (Canary::RetentionCutsBelowLimit, "retention took offset"),
     ] {
-        let violation = violation_with(mutant, Script::Trim);
-        assert!(violation.contains(words), "{mutant:?}: {violation}");
+        let violation = violation_with(canary, Script::Trim);
+        assert!(violation.contains(words), "{canary:?}: {violation}");
     }
 }
 
 #[test]
 fn an_erasure_that_does_too_little_or_too_much_is_caught() {
-    let violation = violation_with(Mutant::JournalKeepsDeleted, Script::Erase);
+    let violation = violation_with(Canary::JournalKeepsDeleted, Script::Erase);
     assert!(violation.contains("deleted records are still in"), "{violation}");
-    assert_power_cuts_catch(Script::Erase, &[Mutant::ErasesUsedJournalFile]);
+    assert_power_cuts_catch(Script::Erase, &[Canary::ErasesUsedJournalFile]);
 }
 
 #[test]
 fn masking_a_returned_file_is_caught() {
-    let violation = violation_with(Mutant::StandInReplacesReturnedFile, Script::PutBack);
+    let violation = violation_with(Canary::StandInReplacesReturnedFile, Script::PutBack);
     assert!(violation.contains("but not its records"), "{violation}");
 }
 
@@ -195,10 +218,10 @@ fn a_file_system_that_a_checkpoint_leaves_out_is_caught() {
     });
     let plans: Vec<Plan> = plans.filter(Plan::is_spread).collect();
     plans.iter().for_each(|plan| drop(passes(plan)));
-    for mutant in [Mutant::SyncOneFileSystem, Mutant::FlushOneDevice] {
-        Mutant::set(Some(mutant));
+    for canary in [Canary::SyncOneFileSystem, Canary::FlushOneDevice] {
+        Canary::set(Some(canary));
         let violation = plans.iter().find_map(|plan| run(plan).err());
-        Mutant::set(None);
-        println!("{mutant:?}: {:.160}", violation.expect("the bug is noticed"));
+        Canary::set(None);
+        println!("{canary:?}: {:.160}", violation.expect("the bug is noticed"));
     }
 }

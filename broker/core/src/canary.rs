@@ -1,10 +1,8 @@
-//! Canaries: deliberate bugs, each of which breaks one rule of replication, to test that the cluster simulator notices.
+//! Canaries: deliberate bugs, each of which breaks one rule of the broker, to test that the cluster simulator notices.
 //!
 //! They exist only with the cargo feature `canary`, which also enables the engine's canaries and prevents a release build of
 //! `ringfence`. Without it every hook is a constant `false`. `tests/README.md` says how to run them
 //! and how to add one.
-
-use std::fmt;
 
 /// A deliberate bug, named after what is missing or wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,67 +47,6 @@ pub enum Canary {
     DeepCutInSync,
     /// A controller that is partitioned from most brokers keeps making decisions.
     DecidesAlone,
-}
-
-impl Canary {
-    /// All variants.
-    pub const ALL: [Canary; 19] = [
-        Canary::CutToWatermark,
-        Canary::UnfencedFetch,
-        Canary::UnmatchedAck,
-        Canary::JoinsBelowEpochStart,
-        Canary::ForgottenProposal,
-        Canary::RangeBeforeDivergence,
-        Canary::EligibleBelowMinimum,
-        Canary::DropsNeededCopy,
-        Canary::DroppedCopyCounts,
-        Canary::WatermarkOutlivesCut,
-        Canary::StrangersAtOnce,
-        Canary::LastBackLeads,
-        Canary::CutReplicaLeads,
-        Canary::AnewWhereItSpoke,
-        Canary::BackupUnnoticed,
-        Canary::AckPastSession,
-        Canary::GapBelowStart,
-        Canary::DeepCutInSync,
-        Canary::DecidesAlone,
-    ];
-}
-
-impl fmt::Display for Canary {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
-    }
-}
-
-#[cfg(feature = "canary")]
-thread_local! {
-    static PRESENT: std::cell::Cell<Option<Canary>> = const { std::cell::Cell::new(None) };
-}
-
-/// Enables a canary for all shards on this thread, or disables it with `None`.
-#[cfg(feature = "canary")]
-pub fn set(canary: Option<Canary>) {
-    PRESENT.set(canary);
-}
-
-/// Whether `canary` is switched on.
-#[cfg(feature = "canary")]
-pub(crate) fn has(canary: Canary) -> bool {
-    PRESENT.get() == Some(canary)
-}
-
-/// Always false: this build has no deliberate bugs.
-#[cfg(not(feature = "canary"))]
-#[inline(always)]
-pub(crate) const fn has(_: Canary) -> bool {
-    false
-}
-
-/// Further canaries. [`Canary`] is exhaustive, so adding a variant to it would break its users.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Mutant {
     /// Producer ids derive from the data directory alone, so a restored one repeats them.
     ProducerIdsFromDisk,
     /// A start without a clean shutdown is trusted unless the machine rebooted, though the directory may be a snapshot.
@@ -487,14 +424,14 @@ pub enum Mutant {
 
 #[cfg(feature = "canary")]
 thread_local! {
-    static MUTANT: std::cell::Cell<Option<Mutant>> = const { std::cell::Cell::new(None) };
+    static CANARY: std::cell::Cell<Option<Canary>> = const { std::cell::Cell::new(None) };
 }
 
-impl Mutant {
+impl Canary {
     /// Enables a bug for all code on this thread, or disables it with `None`.
     #[cfg(feature = "canary")]
-    pub fn set(mutant: Option<Mutant>) {
-        MUTANT.set(mutant);
+    pub fn set(canary: Option<Canary>) {
+        CANARY.set(canary);
     }
 
     /// Whether this bug is switched on; never without the feature `canary`.
@@ -502,7 +439,7 @@ impl Mutant {
     #[must_use]
     pub fn is_on(self) -> bool {
         #[cfg(feature = "canary")]
-        return MUTANT.get() == Some(self);
+        return CANARY.get() == Some(self);
         #[cfg(not(feature = "canary"))]
         false
     }

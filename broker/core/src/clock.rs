@@ -10,7 +10,7 @@ use ringfence_engine::clock::{Clock, RESTART_MS, SETTLE_MS, mono_ms};
 use ringfence_engine::types::Now;
 use serde::{Deserialize, Serialize};
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 
 /// Clocks that are this close agree. It also covers the delay of a heartbeat.
 pub const AGREEMENT_MS: i64 = 30_000;
@@ -140,7 +140,7 @@ impl NodeClock {
         // The limits differ, so that a clock at one of them is not taken and dropped in turn.
         let host_limit = if is_stable { AGREEMENT_MS / 2 } else { CORRECTED_MS };
         let time = match agreed {
-            _ if Mutant::OwnClockOutvotesMajority.is_on() => now.wall_ms,
+            _ if Canary::OwnClockOutvotesMajority.is_on() => now.wall_ms,
             AgreedTime::Majority(time) if is_within(now.wall_ms, time, host_limit) => now.wall_ms,
             AgreedTime::Majority(time) if is_within(steady, time, AGREEMENT_MS) => steady,
             AgreedTime::Majority(time) => time,

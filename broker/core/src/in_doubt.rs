@@ -5,7 +5,7 @@
 
 use ringfence_protocol::error::WireError;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 
 /// The error message of a leader that may have been replaced.
 pub(crate) const SESSION_EXPIRED: &str =
@@ -43,8 +43,8 @@ impl InDoubt {
     /// librdkafka and franz-go take every code but these two as "not stored". Their retry gets the specific error.
     pub(crate) fn in_kafka(self) -> WireError {
         match self {
-            InDoubt::Unregistered if Mutant::UnregisteredBatchRefused.is_on() => WireError::NotEnoughReplicas,
-            InDoubt::Deposed | InDoubt::Fenced if Mutant::AppendedBatchRefused.is_on() => self.native(),
+            InDoubt::Unregistered if Canary::UnregisteredBatchRefused.is_on() => WireError::NotEnoughReplicas,
+            InDoubt::Deposed | InDoubt::Fenced if Canary::AppendedBatchRefused.is_on() => self.native(),
             InDoubt::IsrShrank | InDoubt::Unregistered => WireError::NotEnoughReplicasAfterAppend,
             _ => WireError::RequestTimedOut,
         }

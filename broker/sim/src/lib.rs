@@ -27,7 +27,7 @@ pub mod model;
 pub mod shared_disk;
 
 #[cfg(feature = "canary")]
-pub use cluster::Canary;
+pub use cluster::Bug;
 pub use cluster::{Compaction, EXERCISED, Plan, Scenario, Summary, Transactions, run};
 
 /// A broken invariant.

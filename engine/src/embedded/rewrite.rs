@@ -6,7 +6,7 @@
 use super::operation::{Change, Part};
 use super::steps::Steps;
 use super::{Batch, EngineError, Fetched};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::error::ReadError;
 use crate::formats::batch::{NewRecord, Record};
 use crate::types::{LeaderEpoch, Offset};
@@ -55,7 +55,7 @@ impl<'a> Rewrite<'a> {
 
     async fn run(&self, log: &Steps) -> Result<(), EngineError> {
         let is_one_step = self.records.is_empty() && self.epoch == LeaderEpoch(0);
-        if is_one_step || Mutant::RewriteIsNotSaved.is_on() {
+        if is_one_step || Canary::RewriteIsNotSaved.is_on() {
             return self.apply(log).await;
         }
         let saved = log.on(Part::Rewrite);

@@ -12,7 +12,7 @@ use super::operation::{Append, Change, Key, Operation, Part, Query, Scope, Span}
 use super::pending::Reply;
 use super::waiter::{Waiter, wake_all};
 use super::{EngineError, Fetched, LogStatus};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::error::{AppendError, CommandError, FenceReason, ReadError};
 use crate::formats::batch;
 use crate::formats::epochs::EpochOf;
@@ -289,7 +289,7 @@ impl Sequencer {
         };
         let log_end = log.log_end();
         if let Some(base) = append.expected.filter(|base| *base != log_end)
-            && !Mutant::ExpectedOffsetIsIgnored.is_on()
+            && !Canary::ExpectedOffsetIsIgnored.is_on()
         {
             return append
                 .reply
@@ -324,7 +324,7 @@ impl Sequencer {
 
     fn was_appended(&mut self, id: PartitionId, reply: Reply<Offset>, result: Result<Appended, AppendError>) {
         match result {
-            Ok(at) if Mutant::EmbeddedAckBeforeSync.is_on() => reply.send(Ok(at.base)),
+            Ok(at) if Canary::EmbeddedAckBeforeSync.is_on() => reply.send(Ok(at.base)),
             Ok(at) => self.queue(key(id)).unsynced.push_back((at.base, at.end, reply)),
             Err(error) => reply.send(Err(error.into())),
         }

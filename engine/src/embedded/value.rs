@@ -3,14 +3,14 @@
 use super::operation::{Change, Part};
 use super::steps::Steps;
 use super::{Batch, EngineError};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::types::Offset;
 
 /// Earlier values are trimmed once there are this many.
 const TRIM_EVERY: u64 = 16;
 
 pub(super) async fn set(log: &Steps, value: Batch) -> Result<(), EngineError> {
-    if !Mutant::ValueOvertakesAppends.is_on() {
+    if !Canary::ValueOvertakesAppends.is_on() {
         log.change(Change::Flush).await?;
     }
     let values = log.on(Part::Value);

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::costs::Progress;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::io::scheduler::IoClass;
 use crate::limits::BLOCK;
 use crate::types::{LogNo, Offset, Pos};
@@ -48,7 +48,7 @@ impl Run {
 
     /// Whether this run includes the extent that starts at `from` in `segment`.
     pub(crate) fn covers(&self, segment: Offset, from: Pos) -> bool {
-        let is_inside = from < self.to || Mutant::RunCoversLaterBatches.is_on();
+        let is_inside = from < self.to || Canary::RunCoversLaterBatches.is_on();
         self.segment == segment && self.from <= from && is_inside
     }
 

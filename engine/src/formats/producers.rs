@@ -30,7 +30,7 @@ mod tests;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::clock::Correction;
 use crate::formats::batch::BatchHeader;
 use crate::formats::transactions::TransactionTable;
@@ -196,7 +196,7 @@ impl ProducerTable {
         }
         let Some(producer) = self.producers.get(&header.producer_id) else {
             return match header.base_sequence {
-                0 if !self.is_full() || Mutant::EvictProducers.is_on() => Verdict::Append,
+                0 if !self.is_full() || Canary::EvictProducers.is_on() => Verdict::Append,
                 _ => Verdict::Unknown,
             };
         };
@@ -252,7 +252,7 @@ impl ProducerTable {
         producer.push(batch);
         producer.last_ms = now_ms;
         self.incomplete += usize::from(producer.incomplete);
-        if Mutant::EvictProducers.is_on()
+        if Canary::EvictProducers.is_on()
             && self.len() > self.max_producers
             && let Some((_, oldest)) = self.producers.iter().map(|(id, it)| (it.end(), *id)).min()
         {

@@ -11,7 +11,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::clock::Correction;
 use crate::formats::batch::BatchHeader;
 use crate::formats::batch::marker::Marker;
@@ -200,7 +200,7 @@ impl TransactionTable {
         }
         let kept = self.unsettled.partition_point(|it| it.marker < end);
         for ended in self.unsettled.split_off(kept) {
-            if ended.first < end && !Mutant::TruncationKeepsMarker.is_on() {
+            if ended.first < end && !Canary::TruncationKeepsMarker.is_on() {
                 self.open.insert((ended.first, ended.producer_id));
                 self.set_open(ended.producer_id, Some(&ended));
             }

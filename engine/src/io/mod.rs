@@ -187,7 +187,7 @@ impl DiskError {
     /// Whether this error of a synced write counts as a failed sync. The kernel does not say whether the write or its
     /// flush failed, and a failed flush may drop what any file had in the device's cache.
     pub(crate) fn may_be_failed_flush(self) -> bool {
-        !self.is_exhaustion() && !crate::canary::Mutant::SyncedWriteFailsAlone.is_on()
+        !self.is_exhaustion() && !crate::canary::Canary::SyncedWriteFailsAlone.is_on()
     }
 }
 

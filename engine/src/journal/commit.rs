@@ -509,7 +509,7 @@ impl Commit {
 
     /// Whether the last frames are durable but no frame records that yet.
     fn needs_mark(&self) -> bool {
-        self.recorded_durable < self.durable_data && !self.cfg.has(Canary::NoMark)
+        self.recorded_durable < self.durable_data && !Canary::NoMark.is_on()
     }
 
     /// When [`Commit::issue`] should be called again although nothing happened.
@@ -616,7 +616,7 @@ impl Commit {
             *end = end_of_current;
         }
         self.note_roll(free, first);
-        self.max_incarnation += u64::from(!self.cfg.has(Canary::NoIncarnation));
+        self.max_incarnation += u64::from(!Canary::NoIncarnation.is_on());
         self.incarnation = self.max_incarnation;
         self.files[free].state = RingState::Used {
             first,

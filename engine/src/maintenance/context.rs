@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::clock::WallTime;
 use crate::config::StoreConfig;
 use crate::io::FileIds;
@@ -144,7 +144,7 @@ impl<'a> Context<'a> {
             checkpoints_completed: completed,
             ..
         } = self.store;
-        let has_them = completed >= count || Mutant::SwapBeforeCheckpoints.is_on();
+        let has_them = completed >= count || Canary::SwapBeforeCheckpoints.is_on();
         if !has_them && begun == completed && !self.store.is_halted {
             self.push(no, Task::Checkpoint);
         }

@@ -6,7 +6,7 @@
 //!
 //! Only bytes that recovery no longer reads are zeroed, and a file's header last, so a file without a header is all zeros.
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::journal::commit::{Commit, Residue};
 use crate::names::SNAPSHOT_FILES;
 use crate::types::{Lsn, Now};
@@ -85,7 +85,7 @@ impl Erasure {
     pub(crate) fn on_deleted(&mut self, now: Now, appended_ms: Option<i64>, delay_ms: u64, commit: &Commit) {
         let is_erased =
             appended_ms.is_some_and(|ms| ms.saturating_add_unsigned(REST_MS) < self.erased_before_ms);
-        if is_erased || self.due.is_some() || Mutant::JournalKeepsDeleted.is_on() {
+        if is_erased || self.due.is_some() || Canary::JournalKeepsDeleted.is_on() {
             return;
         }
         if self.run.is_none() {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Context;
 use super::prerequisites::Missing;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::formats::batch::{self, HEADER_BYTES};
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, DiskOp, Done, FileId};
@@ -131,7 +131,7 @@ impl Reclaim {
             .and_then(|last| last.queued)
             .filter(|it| log.deleted_prefix_of(first.base) == Some(*it));
         let freed = queued.map_or(Pos(0), |it| it.end.floor(B));
-        if end.floor(B) >= freed.plus(min_bytes) && !Mutant::DeletedPrefixKeepsSpace.is_on() {
+        if end.floor(B) >= freed.plus(min_bytes) && !Canary::DeletedPrefixKeepsSpace.is_on() {
             cx.set_deleted_prefix(no, prefix);
             queued = Some(prefix);
             self.waiting.insert(Hole {
@@ -265,7 +265,7 @@ impl Reclaim {
 impl Hole {
     /// The block in which the prefix ends has remaining records too.
     fn end(&self) -> Pos {
-        match Mutant::FreesFirstLiveBlock.is_on() {
+        match Canary::FreesFirstLiveBlock.is_on() {
             true => self.prefix.end.ceil(B),
             false => self.prefix.end.floor(B),
         }

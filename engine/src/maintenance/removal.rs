@@ -12,7 +12,7 @@
 use std::collections::{HashMap, VecDeque};
 
 use super::spares::{Reuse, Spares};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::io::{DirEntry, DiskError, DiskOp, Done, FileClass, FileId, FileIds, OpenHow};
 pub use crate::names::DELETE_SUFFIX;
 use crate::names::is_partition_file;
@@ -241,7 +241,7 @@ impl Removal {
     /// Takes a rename that found the disk full. It is retried until it is its turn to be removed in place. Its waiters
     /// keep waiting.
     pub(crate) fn rename_refused(&mut self, now: Now, log: LogNo, rename: Rename) {
-        self.retry_later(now, log, rename, !Mutant::RemovalNeedsSpace.is_on());
+        self.retry_later(now, log, rename, !Canary::RemovalNeedsSpace.is_on());
     }
 
     fn retry_later(&mut self, now: Now, log: LogNo, rename: Rename, may_remove: bool) {
@@ -316,7 +316,7 @@ impl Removal {
             self.mode = if checkpoints.completed >= pending.begun + 2 {
                 let reuse = pending.reuse.filter(|it| has_space && self.spares.wants(now, it));
                 reuse.map_or(Mode::Gradual, Mode::Kept)
-            } else if checkpoints.are_blocked && !Mutant::RemovalNeedsSpace.is_on() {
+            } else if checkpoints.are_blocked && !Canary::RemovalNeedsSpace.is_on() {
                 Mode::AtOnce { begun: pending.begun }
             } else {
                 pending.checkpoints_requested = true;

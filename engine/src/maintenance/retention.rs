@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::prerequisites::Missing;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::clock::WallTime;
 use crate::config::StoreConfig;
 use crate::partition::damage::{Cause, Damage};
@@ -98,7 +98,7 @@ impl Retention {
 
     fn next_step(&mut self, now: Now, check_ms: u64) -> Step {
         let due = *self.deletion_due.get_or_insert(now.after_ms(check_ms));
-        if check_ms <= MAX_ROUND_MS || now.mono >= due || Mutant::RetentionIgnoresInterval.is_on() {
+        if check_ms <= MAX_ROUND_MS || now.mono >= due || Canary::RetentionIgnoresInterval.is_on() {
             self.deletion_due = Some(now.after_ms(check_ms));
             Step::Delete
         } else if now.after_ms(2 * MAX_ROUND_MS) >= due {
@@ -203,7 +203,7 @@ impl<'a> RetainedLog<'a> {
             .index()
             .covering_range(first, segment.end())
             .take_while(|it| {
-                let deleted = if Mutant::RetentionCutsBelowLimit.is_on() {
+                let deleted = if Canary::RetentionCutsBelowLimit.is_on() {
                     it.pos
                 } else {
                     it.end

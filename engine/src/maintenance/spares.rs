@@ -4,7 +4,7 @@
 //! name until it is taken, so a restart removes it. Its old batches all lie below the new segment's base, so none can pass for a
 //! batch of that segment.
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::types::{Now, Offset, PartitionId};
 
 /// A log that takes longer to fill a segment gains little, and should get its space back.
@@ -58,7 +58,7 @@ impl Spares {
         let is_expired = |it: &Reuse| now.mono >= it.until || !has_space;
         let at = self.0.iter().position(|(_, it)| is_expired(it))?;
         let (path, _) = self.0.swap_remove(at);
-        (!Mutant::SpareKeepsSpace.is_on()).then_some(path)
+        (!Canary::SpareKeepsSpace.is_on()).then_some(path)
     }
 
     pub(super) fn next_wake(&self) -> Option<u64> {

@@ -1,6 +1,6 @@
 //! Checks whether a batch continues a log, and adds it in memory.
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::clock::WallTime;
 use crate::error::AppendError;
 use crate::formats::batch::{BatchHeader, HEADER_BYTES, TimestampType};
@@ -51,7 +51,7 @@ impl Log {
         match self.producers.check(header) {
             Verdict::Append => Ok(None),
             Verdict::Duplicate { base, .. }
-                if self.given_up_at(base).is_some() && !Mutant::GivenUpBatchIsDuplicate.is_on() =>
+                if self.given_up_at(base).is_some() && !Canary::GivenUpBatchIsDuplicate.is_on() =>
             {
                 self.check_given_up_retry(header, base).map(|()| None)
             }

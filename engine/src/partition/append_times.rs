@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Range;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::clock::Correction;
 use crate::formats::codec::{Put, Reader};
 use crate::formats::remote_span::RemoteSpan;
@@ -156,7 +156,7 @@ pub(crate) fn encode(log: &Log, out: &mut Vec<u8>) {
         .filter(|s| s.next > s.base)
         .map(|s| (s.base, saved.of(s)));
     let segments: Vec<_> = unlisted.chain(listed).collect();
-    if segments.is_empty() || Mutant::ForgetAppendTimes.is_on() {
+    if segments.is_empty() || Canary::ForgetAppendTimes.is_on() {
         return;
     }
     // Earlier releases take it for append times, and replace it with the record that follows.

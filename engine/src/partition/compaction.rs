@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::ops::Range;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::clock::{Correction, WallTime};
 use crate::formats::codec::{Put, Reader};
 use crate::journal::RedoRecord;
@@ -298,7 +298,7 @@ impl Compaction {
     #[inline]
     pub(crate) fn horizon(&self) -> Horizon {
         let mut horizon = self.progress.horizon();
-        let copied = match Mutant::FailedSpliceCountsAsClean.is_on() {
+        let copied = match Canary::FailedSpliceCountsAsClean.is_on() {
             true => horizon.purged,
             false => self.copied_clean.min(horizon.purged),
         };

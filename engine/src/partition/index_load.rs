@@ -1,6 +1,6 @@
 //! Loads a segment's index: takes the valid prefix of the index file, then scans the rest of the segment.
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::formats::index::{self, IndexBuilder, Resync, SegmentKey, Stretch, WalkStop};
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
 use crate::limits::BLOCK;
@@ -341,7 +341,7 @@ impl IndexLoader<'_> {
         let segment = &self.log.segments[self.at];
         // Appends are indexed only if the index reaches the segment's end.
         let has_more = end < segment.end().0
-            || (segment.state() == SegmentState::Active && !Mutant::IndexEndsAtDamage.is_on());
+            || (segment.state() == SegmentState::Active && !Canary::IndexEndsAtDamage.is_on());
         match has_more && self.skip_known_damage() {
             true => self.scan(),
             false => Next::Loaded,

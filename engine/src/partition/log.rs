@@ -7,7 +7,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::clock::{Correction, WallTime};
 use crate::error::FenceReason;
 use crate::formats::batch::BatchHeader;
@@ -448,7 +448,7 @@ impl Log {
 
     /// Forgets a file of diverged batches that the durable log start has passed, and returns its path.
     pub(crate) fn take_expired_diverged(&mut self) -> Option<String> {
-        let end = |name: &SegmentName| match Mutant::DivergedExpiresEarly.is_on() {
+        let end = |name: &SegmentName| match Canary::DivergedExpiresEarly.is_on() {
             true => Some(name.base().plus(1)),
             false => name.next(),
         };
@@ -651,7 +651,7 @@ impl Log {
         self.settings.ages_from_append
             && segment.last_append_ms > 0
             && time.age(segment.last_append_ms) <= keep_ms
-            && !Mutant::DefaultRetentionTrustsTimestamps.is_on()
+            && !Canary::DefaultRetentionTrustsTimestamps.is_on()
     }
 
     /// Whether all records of a segment are older than `keep_ms`, by their timestamps or else by its last append.

@@ -136,8 +136,8 @@ impl SnapshotHeader {
 
 /// The seed of a checkpoint's entry checksums. It combines the number with the term, because the number of a checkpoint
 /// that a crash interrupted is used again.
-pub(crate) fn entry_seed(cfg: &StoreConfig, term: Term, number: u64) -> u64 {
-    if cfg.has(Canary::UnnumberedSnapshot) {
+pub(crate) fn entry_seed(term: Term, number: u64) -> u64 {
+    if Canary::UnnumberedSnapshot.is_on() {
         0
     } else {
         term.0.rotate_left(32) ^ number
@@ -348,7 +348,7 @@ pub fn decode_body(
             .checked_sub(4)
             .map(|at| bytes.split_at(at))
             .ok_or(SnapshotError::Length("entry"))?;
-        if entry_crc(entry_seed(cfg, header.term, header.number), content).to_le_bytes() != crc {
+        if entry_crc(entry_seed(header.term, header.number), content).to_le_bytes() != crc {
             return Err(SnapshotError::Checksum("entry"));
         }
         entries.push(decode_entry(content, cfg).ok_or(SnapshotError::Length("entry"))?);
@@ -451,7 +451,7 @@ mod tests {
             );
             log.segments[0].base = Offset(offset);
             log.segments[0].next = Offset(offset);
-            let seed = entry_seed(&StoreConfig::new(1, ShardId(0)), term, number);
+            let seed = entry_seed(term, number);
             encode_entry(&log, seed, Lsn(offset), false, &mut body);
         }
         let header = SnapshotHeader {

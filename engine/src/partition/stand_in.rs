@@ -6,7 +6,7 @@
 //!
 //! Invariant: a stand-in takes no appends. The journal, and with it recovery, knows only a segment's own name.
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::formats::index::{Resync, Stretch};
 use crate::limits::BLOCK;
 use crate::names::{STAND_IN, SegmentName};
@@ -56,7 +56,7 @@ impl Log {
         let is_absent = |damage: &Damage| {
             damage.segment == base && damage.cause != Cause::Rotten && self.is_wanted(damage)
         };
-        self.damage.iter().any(is_absent) && !Mutant::StandInReplacesReturnedFile.is_on()
+        self.damage.iter().any(is_absent) && !Canary::StandInReplacesReturnedFile.is_on()
     }
 
     /// Whether some of the range's records are neither deleted nor given up.

@@ -371,7 +371,7 @@ impl Store {
         cfg: StoreConfig,
         now: Now,
     ) -> Result<(Store, RecoveryReport), RecoverError> {
-        let grain = grain(disk, &cfg);
+        let grain = grain(disk);
         let mut files = Files {
             disk,
             ops: Ops::default(),
@@ -528,8 +528,8 @@ fn refuse_a_lost_journal(
 }
 
 /// The unit of frame sizes. No two frames share a block that the device writes as a whole.
-fn grain(disk: &dyn Disk, cfg: &StoreConfig) -> usize {
-    if cfg.has(Canary::SmallGrain) {
+fn grain(disk: &dyn Disk) -> usize {
+    if Canary::SmallGrain.is_on() {
         BLOCK
     } else {
         disk.grain()
@@ -562,7 +562,7 @@ fn replay_shard(
     let (cfg, ring) = ring::open(files, cfg, grain)?;
     cfg.check(grain)?;
     let mut snapshots = open_snapshots(files, &cfg)?;
-    if !cfg.has(Canary::NoDirectorySync) {
+    if !Canary::NoDirectorySync.is_on() {
         files.one(&dir, DiskOp::SyncDir { path: dir.clone() })?;
     }
     let replayed = replay::run(files, &cfg, grain, ring, &snapshots, budget, now);

@@ -11,7 +11,7 @@ use super::ring::{Rebuilt, Ring};
 use super::spill::Spill;
 use super::unproven::Unproven;
 use super::{Files, RecoverError, RecoveryReport, Snapshots, incarnation};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::config::StoreConfig;
 use crate::error::FenceReason;
 use crate::formats::batch::{BatchHeader, batches, peek, verify_crc};
@@ -266,7 +266,7 @@ pub(super) fn run(
     }
     spill.write(files, second.logs.iter_mut().collect())?;
     second.logs.iter_mut().for_each(note_written);
-    if !Mutant::ReplayWritesNotSynced.is_on() {
+    if !Canary::ReplayWritesNotSynced.is_on() {
         files.one(names::LOGS, DiskOp::SyncAll)?;
     }
     Ok(second)
@@ -497,7 +497,7 @@ impl Replay<'_> {
                 let logs = self.state.logs.values_mut().map(|(log, _)| log);
                 self.spill.enforce(files, logs.collect())?;
             }
-            if matches!(record, RedoRecord::Mark) && frame.whole && !Mutant::ReplayForgetsWatermarks.is_on() {
+            if matches!(record, RedoRecord::Mark) && frame.whole && !Canary::ReplayForgetsWatermarks.is_on() {
                 for (id, offset, is_stopped) in watermarks::decode(frame.bytes) {
                     self.state.raise_high_watermark(lsn, id, offset);
                     self.state.set_stopped(lsn, id, is_stopped);

@@ -233,7 +233,7 @@ fn open_file(
         shard: cfg.shard.0,
         what,
     };
-    let class = match cfg.has(Canary::AckBeforeSync) {
+    let class = match Canary::AckBeforeSync.is_on() {
         true => FileClass::Segment,
         false => FileClass::Journal,
     };
@@ -253,7 +253,7 @@ fn open_file(
     }
     // The writes of a killed process may be only in the device's cache. They must be durable before recovery relies on
     // them.
-    if !cfg.has(Canary::TrustedCache) {
+    if !Canary::TrustedCache.is_on() {
         match files.one(&path, DiskOp::Sync { file }) {
             Err(error @ RecoverError::Disk { .. }) => *sync_failed = Some(error),
             done => drop(done?),

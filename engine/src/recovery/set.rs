@@ -43,7 +43,7 @@ pub fn open_set(
     shards: u16,
     now: Now,
 ) -> Result<JournalSet, RecoverError> {
-    let written_grain = grain(disk, template);
+    let written_grain = grain(disk);
     open_moved_set(disk, template, shards, written_grain, now)
 }
 
@@ -107,13 +107,13 @@ pub fn open_drive_set(
         });
     }
     let mut set = JournalSet {
-        term: Term(old.term.0 + u64::from(!template.has(Canary::NoNewTerm))),
+        term: Term(old.term.0 + u64::from(!Canary::NoNewTerm.is_on())),
         ..old
     };
     write_set(&mut files, &set)?;
     generations::remove_others(&mut files, set.generation)?;
     let is_resized = template.resize_journal && has_other_size(&mut files, template, &old)?;
-    let is_usable = old.shards == shards && written_grain == grain(files.disk, template);
+    let is_usable = old.shards == shards && written_grain == grain(files.disk);
     if is_usable && !is_resized {
         return Ok(set);
     }
@@ -322,7 +322,7 @@ fn close_all(
 
 /// Creates the journal of a shard whose first snapshots hold `logs`.
 fn make_shard(files: &mut Files<'_>, cfg: StoreConfig, logs: &[Log]) -> Result<(), RecoverError> {
-    let grain = grain(files.disk, &cfg);
+    let grain = grain(files.disk);
     let dir = journal_dir(cfg.generation, cfg.shard.0);
     files.make_dirs(&dir)?;
     let (cfg, ring) = ring::open(files, cfg, grain)?;
@@ -353,7 +353,7 @@ fn write_snapshot(
     logs: &[Log],
 ) -> Result<(), RecoverError> {
     let mut body = Vec::new();
-    let seed = entry_seed(cfg, cfg.term, number);
+    let seed = entry_seed(cfg.term, number);
     logs.iter()
         .for_each(|log| encode_entry(log, seed, Lsn(0), true, &mut body));
     logs.iter().for_each(|log| append_times::encode(log, &mut body));

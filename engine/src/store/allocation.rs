@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::io::{DiskError, DiskOp, FileClass, FileId, OpenHow};
 use crate::limits::{BLOCK, MAX_SEGMENT_BYTES};
 use crate::partition::log::{DirState, Listing, Log, LogState};
@@ -64,7 +64,7 @@ impl Allocator {
         log.place_retry_at = now.after_ms(RETRY_MS);
         log.place_error = error;
         log.place_step = MIN_STEP;
-        if error == DiskError::NoSpace || !Mutant::CarriesOnlyOnFullDisk.is_on() {
+        if error == DiskError::NoSpace || !Canary::CarriesOnlyOnFullDisk.is_on() {
             log.is_displaced = lacks_storage(log);
         }
     }

@@ -9,7 +9,7 @@
 
 use std::task::Poll;
 
-use crate::canary::{Canary, Mutant};
+use crate::canary::Canary;
 use crate::clock::WallTime;
 use crate::error::AppendError;
 use crate::extents::policy::Route;
@@ -195,7 +195,7 @@ impl Store {
         }
         let journal = self.commit.max_batch_bytes();
         let max = match is_copy || log.takes_any_batch {
-            true if Mutant::JournalLimitsCopies.is_on() => journal,
+            true if Canary::JournalLimitsCopies.is_on() => journal,
             true => MAX_BATCH_BYTES,
             false => log.settings.max_message_bytes.min(journal),
         };
@@ -307,7 +307,7 @@ impl Store {
                 return Ok(Verdict::Wait(Obstacle::Producers));
             }
             if let Some(original) = log.check_sequence(header, request.begins_anywhere)? {
-                if self.cfg.has(Canary::DuplicateBeforeDurable) && original.end > log.durable_end {
+                if Canary::DuplicateBeforeDurable.is_on() && original.end > log.durable_end {
                     let (partition, end) = (log.id, original.end);
                     log.durable_end = end;
                     out.events.push(StoreEvent::Durable { partition, end });

@@ -11,7 +11,7 @@
 //! If the newest snapshot is corrupt, the older one therefore still has its journal, even while the third file is being
 //! overwritten. Only `Checkpointer::set_phase` changes the phase.
 
-use crate::canary::{Canary, Mutant};
+use crate::canary::Canary;
 use crate::config::StoreConfig;
 use crate::error::FenceReason;
 use crate::io::buf::{AppendBuf, BufSlice};
@@ -373,13 +373,13 @@ impl Checkpointer {
             self.displaced_bytes += log.counted_dirty();
         }
         let number = self.number + 1;
-        let seed = entry_seed(cfg, cfg.term, number);
-        let includes_dirty = carry && !(log.is_displaced && cfg.has(Canary::DisplacedLeftOut));
+        let seed = entry_seed(cfg.term, number);
+        let includes_dirty = carry && !(log.is_displaced && Canary::DisplacedLeftOut.is_on());
         encode_entry(log, seed, applied, includes_dirty, &mut self.body);
         append_times::encode(log, &mut self.append_times);
         log.compaction.progress.encode(log.id, &mut self.compaction);
         self.count += 1;
-        if !carry && !log.is_dropping() && !log.is_written() && !Mutant::CheckpointOvertakesWriteBack.is_on()
+        if !carry && !log.is_dropping() && !log.is_written() && !Canary::CheckpointOvertakesWriteBack.is_on()
         {
             log.pin = Some((log.active().base, log.active().end().floor(BLOCK as u64)));
             self.pinned += 1;
@@ -439,11 +439,11 @@ impl Checkpointer {
         self.set_phase(Phase::Writing);
     }
 
-    fn sync_everything(&mut self, cfg: &StoreConfig, ops: &mut Ops, out: &mut Outbox) {
+    fn sync_everything(&mut self, ops: &mut Ops, out: &mut Outbox) {
         self.closing = std::mem::take(&mut self.sealed);
         self.set_phase(Phase::Syncing);
         let op = ops.id(Pending::Checkpoint);
-        let sync = match cfg.has(Canary::CheckpointBeforeSync) {
+        let sync = match Canary::CheckpointBeforeSync.is_on() {
             true => DiskOp::SyncDir { path: ".".to_owned() },
             false => DiskOp::SyncAll,
         };
@@ -582,7 +582,7 @@ impl Checkpointer {
         out.ops.push((op, DiskOp::Sync { file }));
     }
 
-    fn complete(&mut self, cfg: &StoreConfig, commit: &mut Commit, stats: &mut StoreStats) {
+    fn complete(&mut self, commit: &mut Commit, stats: &mut StoreStats) {
         let older = self.newer_lsn;
         self.newer = self.target();
         if self.written[self.newer] == (BLOCK + self.body.len()) as u64 {
@@ -600,7 +600,7 @@ impl Checkpointer {
         stats.snapshot_bytes = self.body_bytes as u64;
         // Keep the buffer: the next snapshot is about as large, and fresh memory costs page faults.
         self.body.clear();
-        let freed = match cfg.has(Canary::FreedBelowNewer) {
+        let freed = match Canary::FreedBelowNewer.is_on() {
             true => self.newer_lsn,
             false => older,
         };
@@ -659,7 +659,7 @@ impl Store {
     fn end_draining(&mut self, out: &mut Outbox) {
         let checkpoint = &self.checkpoint;
         if checkpoint.phase == Phase::Draining && checkpoint.pinned == 0 && !self.clear_leftovers(out) {
-            self.checkpoint.sync_everything(&self.cfg, &mut self.ops, out);
+            self.checkpoint.sync_everything(&mut self.ops, out);
         }
     }
 
@@ -713,7 +713,7 @@ impl Store {
                 self.checkpoint.set_phase(Phase::Flushing);
                 let file = self.checkpoint.files[self.checkpoint.target()];
                 let op = self.ops.id(Pending::Checkpoint);
-                let sync = match self.cfg.has(Canary::CheckpointBeforeFlush) {
+                let sync = match Canary::CheckpointBeforeFlush.is_on() {
                     true => DiskOp::SyncDir { path: ".".to_owned() },
                     false => DiskOp::Sync { file },
                 };
@@ -728,9 +728,7 @@ impl Store {
             (Phase::Writing, Ok(_)) => {
                 self.write_snapshot(out);
             }
-            (Phase::Closing, Ok(_)) => self
-                .checkpoint
-                .complete(&self.cfg, &mut self.commit, &mut self.stats),
+            (Phase::Closing, Ok(_)) => self.checkpoint.complete(&mut self.commit, &mut self.stats),
             // A failed sync may have lost any write since the last one, so it is never retried. The journal still has
             // the data: the shard is fenced, and the next recovery replays it.
             (_, Err(_)) => self.fence_shard(FenceReason::SyncFailed, out),

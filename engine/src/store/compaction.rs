@@ -1,5 +1,5 @@
 //! Wires the cleaner to the store, and lets the owner exchange horizons between replicas.
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::error::{CommandError, FenceReason};
 use crate::io::{DiskError, Done};
 use crate::journal::Body;
@@ -107,7 +107,7 @@ impl Store {
             return Ok(());
         };
         let (progress, offsets) = (&log.compaction.progress, log.log_start..log.log_end());
-        if progress.is_orphaned(&offsets, epoch) && !Mutant::TruncatesBelowHorizon.is_on() {
+        if progress.is_orphaned(&offsets, epoch) && !Canary::TruncatesBelowHorizon.is_on() {
             return Err(MustResync::PartialCopy);
         }
         match progress.misses_tombstones(&offsets, source) {

@@ -4,7 +4,7 @@
 //! The `LogStart`, `Truncate` or `Drop` record is durable before a file is renamed, and the rename completes before a
 //! snapshot omits the file.
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::error::{FenceReason, ReadError};
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, Done};
@@ -149,7 +149,7 @@ impl Store {
             pending
         });
         self.pending_removals.leftovers = left;
-        if Mutant::CheckpointAheadOfDrops.is_on() && self.removal.has_deferred_drops() {
+        if Canary::CheckpointAheadOfDrops.is_on() && self.removal.has_deferred_drops() {
             return false;
         }
         // A `Drop` that the snapshot covers must take effect on the files first, because recovery will not replay it.

@@ -13,7 +13,7 @@
 //! have stored it, and so may this broker before its journal shrank. It always becomes an extent, and a failed write of it
 //! counts as a failed write of the journal.
 
-use crate::canary::{Canary, Mutant};
+use crate::canary::Canary;
 use crate::error::FenceReason;
 use crate::extents::costs::Progress;
 use crate::extents::policy::{Arrival, Route};
@@ -245,7 +245,7 @@ impl Store {
             written: false,
         });
         self.write_extent_piece(run, run.from, out);
-        if self.cfg.has(Canary::ExtentBeforeWritten) {
+        if Canary::ExtentBeforeWritten.is_on() {
             run.unblock(&mut self.logs, true);
             self.release(now, run.log);
         }
@@ -275,7 +275,7 @@ impl Store {
             file,
             pos: at.0,
             bufs: segment.tail.slices(at, end),
-            sync: !Mutant::ExtentWithoutFlush.is_on(),
+            sync: !Canary::ExtentWithoutFlush.is_on(),
         };
 
         self.schedule(extent.class, Pending::Extent { extent, end }, write, out);

@@ -205,7 +205,7 @@ impl LogFiles<'_> {
 
     /// Returns whether the active segment's directory entry is durable, and starts to sync it if not.
     pub(super) fn has_durable_name(&mut self, no: LogNo, out: &mut Outbox) -> bool {
-        if self.cfg.has(Canary::ExtentWithoutName) {
+        if Canary::ExtentWithoutName.is_on() {
             return true;
         }
         let Some(log) = self.log_mut(no) else { return false };

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::partition::log::{Listing, Log};
 use crate::types::{LogNo, Now, Pos};
 
@@ -50,7 +50,7 @@ impl FirstWrites {
             && log.listing == Listing::Known
             && !log.expects_dir;
         let is_first = active.end() == Pos(0);
-        let fits = self.bytes + bytes <= spare.snapshot_bytes || Mutant::FirstWritesOutgrowSnapshot.is_on();
+        let fits = self.bytes + bytes <= spare.snapshot_bytes || Canary::FirstWritesOutgrowSnapshot.is_on();
         let is_listed = || self.allocating.contains(&no) || self.queued.contains(&no);
         let has_descriptor = self.queued.len() + 2 * MAX_ALLOCATING < spare.descriptors;
         let is_admitted = self.is_enabled && is_new && fits && has_descriptor && (is_first || is_listed());

@@ -1,6 +1,6 @@
 //! Raising the log start, for retention or a command. Its record is durable before a file is set aside.
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::error::CommandError;
 use crate::formats::remote_span::RemoteSpan;
 use crate::journal::commit::Effect;
@@ -60,7 +60,7 @@ impl Store {
         if let Some(mut span) = self
             .log(no)
             .and_then(|log| log.tiering.span())
-            .filter(|_| !Mutant::RetentionLeavesGap.is_on())
+            .filter(|_| !Canary::RetentionLeavesGap.is_on())
         {
             span.delete_below(start);
             self.record_span(now, no, span);

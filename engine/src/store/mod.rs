@@ -329,7 +329,7 @@ impl Store {
     pub(crate) fn add_log(&mut self, log: Log) -> LogNo {
         #[cfg(feature = "canary")]
         let log = Log {
-            dir_by_name: self.cfg.has(crate::canary::Canary::DropByName),
+            dir_by_name: crate::canary::Canary::DropByName.is_on(),
             ..log
         };
         let no = LogNo(self.logs.len() as u32);
@@ -717,7 +717,7 @@ impl Store {
                 }
             }
             Pending::SyncWritten { piece } => {
-                if result.is_err() && !crate::canary::Mutant::WriteBackSyncFailsAlone.is_on() {
+                if result.is_err() && !crate::canary::Canary::WriteBackSyncFailsAlone.is_on() {
                     // Other writes may be lost too, and the next checkpoint's sync would not report the error.
                     self.fence_shard(FenceReason::SyncFailed, out);
                 }

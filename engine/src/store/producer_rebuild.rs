@@ -21,7 +21,7 @@
 //!   that never became durable.
 //! - Memory use is one table and one read of about [`STEP`] bytes.
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::config::StoreConfig;
 use crate::error::{AppendError, ReadError};
 use crate::formats::producers::{ProducerTable, decode_file, encode_file};
@@ -126,7 +126,7 @@ impl Store {
         let max_producers = self.cfg.producers;
         // A log that is recovered, but not opened yet, cannot be read.
         let is_readable =
-            |log: &Log| self.find_no(log.id) == Some(no) || Mutant::RebuildPrecedesOpening.is_on();
+            |log: &Log| self.find_no(log.id) == Some(no) || Canary::RebuildPrecedesOpening.is_on();
         let begins = self
             .log(no)
             .is_some_and(|log| log.wants_rebuild() && is_readable(log));
@@ -242,7 +242,7 @@ impl Store {
                 self.abandon_rebuild(no);
                 return;
             }
-            let end = if Mutant::RebuildSkipsCopies.is_on() {
+            let end = if Canary::RebuildSkipsCopies.is_on() {
                 rebuild.committed
             } else {
                 end

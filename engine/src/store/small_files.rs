@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::error::{CommandError, FenceReason};
 use crate::io::buf::BufSlice;
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
@@ -61,7 +61,7 @@ impl SmallWrite {
     /// The partition, if the chain has to sync.
     fn synced_in(&self) -> Option<PartitionId> {
         match self.kind {
-            SmallKind::Diverged { partition, .. } if !Mutant::DivergedNotSynced.is_on() => Some(partition),
+            SmallKind::Diverged { partition, .. } if !Canary::DivergedNotSynced.is_on() => Some(partition),
             _ => None,
         }
     }

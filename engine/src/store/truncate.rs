@@ -8,7 +8,7 @@
 //! 4. The `Truncate` record becomes durable, with the surviving prefix of the last block.
 //! 5. Later segments are set aside, and appends resume.
 
-use crate::canary::{Canary, Mutant};
+use crate::canary::Canary;
 use crate::error::{CommandError, FenceReason, ReadError};
 use crate::formats::batch::{self, BatchHeader};
 use crate::io::{DiskError, FileClass};
@@ -72,7 +72,7 @@ impl Log {
     /// remaining log could lack a key's latest value, so it must be cleared.
     fn must_clear(&self, end: Offset) -> bool {
         let removed = self.compaction.progress.horizon().removed;
-        end < removed.min(self.log_end()) && !Mutant::TruncatesBelowHorizon.is_on()
+        end < removed.min(self.log_end()) && !Canary::TruncatesBelowHorizon.is_on()
     }
 
     /// Returns the first offset of the index interval that holds `offset`.
@@ -440,8 +440,8 @@ impl Store {
         if let Some(log) = self.log(no).filter(|log| log.must_clear(offset)) {
             return self.record_start_at(now, no, log.log_start, out);
         }
-        let forgets = !self.cfg.has(Canary::ProducersOutliveCut);
-        let restarts_checkpoint = !self.cfg.has(Canary::CutIgnoresCheckpoint);
+        let forgets = !Canary::ProducersOutliveCut.is_on();
+        let restarts_checkpoint = !Canary::CutIgnoresCheckpoint.is_on();
         let Some(log) = self.log_mut(no) else { return };
         let LogState::Cutting { token, to, reach, .. } = log.state else {
             return;
@@ -474,7 +474,7 @@ impl Store {
             true => self.checkpoint.restart(&mut self.logs),
             false => self.checkpoint.unpin(no, &mut self.logs),
         }
-        let prefix = match self.cfg.has(Canary::TruncateWithoutPrefix) {
+        let prefix = match Canary::TruncateWithoutPrefix.is_on() {
             true => vec![0; prefix.len()],
             false => prefix,
         };

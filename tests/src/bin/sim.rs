@@ -52,10 +52,6 @@ struct Args {
     /// Prints at the end what was simulated: time, crashes, faults by kind.
     #[arg(long)]
     totals: bool,
-    /// Switches a deliberate bug of the store on.
-    #[cfg(feature = "canary")]
-    #[arg(long)]
-    canary: Option<ringfence_engine::canary::Canary>,
 }
 
 impl Args {
@@ -260,11 +256,6 @@ fn main() {
         for _ in 0..args.jobs.max(1) {
             scope.spawn(|| {
                 while let Some(plan) = plans.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    #[cfg(feature = "canary")]
-                    let plan = Plan {
-                        canary: args.canary,
-                        ..plan
-                    };
                     let result = run(&plan);
                     let mut totals = totals.lock().expect("a run's panic is a violation, not ours");
                     totals.add(&plan, &result, !args.quiet);

@@ -46,9 +46,6 @@ pub struct Plan {
     pub crash_at: Option<(u64, Crash)>,
     /// A second crash of the script, this many boundaries after the first restart.
     pub then_after: Option<u64>,
-    /// A deliberate bug of the store.
-    #[cfg(feature = "canary")]
-    pub canary: Option<ringfence_engine::canary::Canary>,
 }
 
 impl Plan {
@@ -62,8 +59,6 @@ impl Plan {
             script: None,
             crash_at: None,
             then_after: None,
-            #[cfg(feature = "canary")]
-            canary: None,
         }
     }
 
@@ -207,11 +202,6 @@ impl Runner {
                 // Other profiles disable stall detection, so requests wait for a slow disk and then succeed.
                 _ => 0,
             },
-            ..config
-        };
-        #[cfg(feature = "canary")]
-        let config = StoreConfig {
-            canary: plan.canary,
             ..config
         };
         let mut runner = Runner {

@@ -1,49 +1,49 @@
 //! Bugs of groups and transactions.
 
-use ringfence_core::canary::Mutant;
-use ringfence_engine::canary::Mutant as Engine;
-use ringfence_tests::cluster::{Canary, Plan, Transactions};
+use ringfence_core::canary::Canary;
+use ringfence_engine::canary::Canary as Engine;
+use ringfence_tests::cluster::{Bug, Plan, Transactions};
 
 use crate::{GROUPS, RECORDS, assert_mode_catches};
 
 #[test]
 fn bugs_of_the_group_coordinator_are_caught() {
-    for (mutant, symptom) in [
-        (Mutant::GroupRespondsBeforeCommit, "was acknowledged"),
-        (Mutant::GroupLoadStopsAtWatermark, "was acknowledged"),
-        (Mutant::GroupTrimsSnapshot, "was acknowledged"),
-        (Mutant::GroupForgetsGeneration, "two owners in generation"),
-        (Mutant::GroupAssignsUnreleased, "before it was revoked"),
+    for (canary, symptom) in [
+        (Canary::GroupRespondsBeforeCommit, "was acknowledged"),
+        (Canary::GroupLoadStopsAtWatermark, "was acknowledged"),
+        (Canary::GroupTrimsSnapshot, "was acknowledged"),
+        (Canary::GroupForgetsGeneration, "two owners in generation"),
+        (Canary::GroupAssignsUnreleased, "before it was revoked"),
     ] {
-        assert_mode_catches(Canary::Mutant(mutant), GROUPS, symptom);
+        assert_mode_catches(Bug::Broker(canary), GROUPS, symptom);
     }
 }
 
 #[test]
 fn each_scenario_of_transactions_catches_its_bugs() {
     use Transactions::*;
-    let (broker, engine) = (Canary::Mutant, Canary::Engine);
+    let (broker, engine) = (Bug::Broker, Bug::Engine);
     for (scenario, canary, symptom) in [
-        (LateWrite, broker(Mutant::TransactionSkipsAdmission), ""),
-        (LostRegistration, broker(Mutant::AckBeforeRegistration), ""),
+        (LateWrite, broker(Canary::TransactionSkipsAdmission), ""),
+        (LostRegistration, broker(Canary::AckBeforeRegistration), ""),
         (
             LostRegistration,
-            broker(Mutant::LeadersNeverInquire),
+            broker(Canary::LeadersNeverInquire),
             "in the healed cluster",
         ),
-        (LateMarker, broker(Mutant::LateMarkerEndsNext), ""),
-        (LateEnd, broker(Mutant::EndIgnoresEpoch), "an aborted read"),
-        (InterruptedMarkers, broker(Mutant::LoadSkipsMarkers), ""),
-        (Failovers, broker(Mutant::TransactionActsBeforeCommit), ""),
+        (LateMarker, broker(Canary::LateMarkerEndsNext), ""),
+        (LateEnd, broker(Canary::EndIgnoresEpoch), "an aborted read"),
+        (InterruptedMarkers, broker(Canary::LoadSkipsMarkers), ""),
+        (Failovers, broker(Canary::TransactionActsBeforeCommit), ""),
         (
             Failovers,
-            broker(Mutant::CommittedReadPassesStableOffset),
+            broker(Canary::CommittedReadPassesStableOffset),
             "an aborted read",
         ),
-        (TruncatedMarker, broker(Mutant::MarkerAckedBeforeCommit), ""),
+        (TruncatedMarker, broker(Canary::MarkerAckedBeforeCommit), ""),
         (
             TruncatedMarker,
-            broker(Mutant::LookupPassesUncommittedMarker),
+            broker(Canary::LookupPassesUncommittedMarker),
             "regresses",
         ),
         (
@@ -51,12 +51,12 @@ fn each_scenario_of_transactions_catches_its_bugs() {
             engine(Engine::TruncationKeepsMarker),
             "an aborted read",
         ),
-        (PurgedMarker, broker(Mutant::FollowerMissesTombstones), ""),
+        (PurgedMarker, broker(Canary::FollowerMissesTombstones), ""),
         (Cleaning, engine(Engine::CleanerKeepsAborted), "an aborted read"),
         (Cleaning, engine(Engine::CleanerMapsMarkers), "a lost write"),
         (
             PendingOffsets,
-            broker(Mutant::GroupLoadIgnoresTransactions),
+            broker(Canary::GroupLoadIgnoresTransactions),
             "its group has offset",
         ),
     ] {
@@ -68,38 +68,38 @@ fn each_scenario_of_transactions_catches_its_bugs() {
 fn refusals_after_an_append_are_caught() {
     let groups = Plan::new(0, 12).with_groups(true);
     let transactions = groups.with_transactions(Some(Transactions::LostRegistration));
-    for (mutant, mode) in [
-        (Mutant::AppendedBatchRefused, Plan::new(0, 12)),
-        (Mutant::AppendedCommitRefused, groups),
-        (Mutant::AppendedCommitRefused, transactions),
-        (Mutant::UnregisteredBatchRefused, transactions),
+    for (canary, mode) in [
+        (Canary::AppendedBatchRefused, Plan::new(0, 12)),
+        (Canary::AppendedCommitRefused, groups),
+        (Canary::AppendedCommitRefused, transactions),
+        (Canary::UnregisteredBatchRefused, transactions),
     ] {
-        assert_mode_catches(Canary::Mutant(mutant), mode, "a refused write");
+        assert_mode_catches(Bug::Broker(canary), mode, "a refused write");
     }
 }
 
 #[test]
 fn bugs_of_share_groups_are_caught() {
-    for (mutant, variants, symptom) in [
-        (Mutant::ShareConfirmsBeforeStore, &[][..], "delivered again"),
-        (Mutant::ShareStoresLocksAsFinished, &[], "has skipped"),
-        (Mutant::ShareStoreIgnoresToken, &["offset resets"], "has skipped"),
-        (Mutant::ShareCloseReleasesAll, &[], "locks overlap"),
-        (Mutant::ShareDeliversAborted, &[], "an aborted read"),
-        (Mutant::ShareLocksNeverExpire, &[], "reach the end"),
+    for (canary, variants, symptom) in [
+        (Canary::ShareConfirmsBeforeStore, &[][..], "delivered again"),
+        (Canary::ShareStoresLocksAsFinished, &[], "has skipped"),
+        (Canary::ShareStoreIgnoresToken, &["offset resets"], "has skipped"),
+        (Canary::ShareCloseReleasesAll, &[], "locks overlap"),
+        (Canary::ShareDeliversAborted, &[], "an aborted read"),
+        (Canary::ShareLocksNeverExpire, &[], "reach the end"),
         (
-            Mutant::ShareResetsAddedPartition,
+            Canary::ShareResetsAddedPartition,
             &["growing topic"],
             "has skipped (2,",
         ),
         (
-            Mutant::ShareStartsOnlyFetched,
+            Canary::ShareStartsOnlyFetched,
             &["growing topic"],
             "start offset in every partition",
         ),
     ] {
         assert_mode_catches(
-            Canary::Mutant(mutant),
+            Bug::Broker(canary),
             RECORDS.with_share_group(true).with_variants(variants),
             symptom,
         );

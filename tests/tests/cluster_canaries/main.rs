@@ -15,9 +15,9 @@ mod settings;
 mod tiering;
 mod timelines;
 
-use ringfence_core::canary::{Canary as Replica, Mutant};
-use ringfence_engine::canary::Canary as Store;
-use ringfence_tests::cluster::{Canary, Compaction, Plan, Scenario, Transactions};
+use ringfence_core::canary::Canary;
+use ringfence_engine::canary::Canary as Engine;
+use ringfence_tests::cluster::{Bug, Compaction, Plan, Scenario, Transactions};
 
 use crate::seeds::{PANIC, assert_catches};
 use crate::timelines::{assert_told, timeline};
@@ -26,30 +26,53 @@ use crate::timelines::{assert_told, timeline};
 const FAULTS: u64 = 25;
 
 /// Any violation or assertion counts.
-fn assert_noticed(canary: Canary) {
+fn assert_noticed(canary: Bug) {
     let scenario = match canary {
-        Canary::Replica(Replica::LastBackLeads) => Some(Scenario::LostTail),
-        Canary::Replica(Replica::CutReplicaLeads) => Some(Scenario::LyingDisk),
-        Canary::Replica(Replica::BackupUnnoticed) => Some(Scenario::Restored),
-        Canary::Replica(Replica::AckPastSession) => Some(Scenario::PastSession),
-        Canary::Replica(Replica::EligibleBelowMinimum) => Some(Scenario::LoweredMinimum),
-        Canary::Replica(Replica::DecidesAlone) => Some(Scenario::CutController),
-        Canary::Mutant(Mutant::DamagedStaysEligible) | Canary::Replica(Replica::RangeBeforeDivergence) => {
+        Bug::Broker(Canary::LastBackLeads) => Some(Scenario::LostTail),
+        Bug::Broker(Canary::CutReplicaLeads) => Some(Scenario::LyingDisk),
+        Bug::Broker(Canary::BackupUnnoticed) => Some(Scenario::Restored),
+        Bug::Broker(Canary::AckPastSession) => Some(Scenario::PastSession),
+        Bug::Broker(Canary::EligibleBelowMinimum) => Some(Scenario::LoweredMinimum),
+        Bug::Broker(Canary::DecidesAlone) => Some(Scenario::CutController),
+        Bug::Broker(Canary::DamagedStaysEligible) | Bug::Broker(Canary::RangeBeforeDivergence) => {
             Some(Scenario::DamagedEligible)
         }
-        Canary::Mutant(Mutant::ResyncTrustsLoneLeader) => Some(Scenario::FailedSource),
-        Canary::Mutant(Mutant::ResyncTrustsLeaderCache) => Some(Scenario::CachedSource),
-        Canary::Mutant(Mutant::NewLeaderKeepsFetching) => Some(Scenario::ElectedInBackoff),
+        Bug::Broker(Canary::ResyncTrustsLoneLeader) => Some(Scenario::FailedSource),
+        Bug::Broker(Canary::ResyncTrustsLeaderCache) => Some(Scenario::CachedSource),
+        Bug::Broker(Canary::NewLeaderKeepsFetching) => Some(Scenario::ElectedInBackoff),
         _ => None,
     };
     let plan_of = |seed| Plan::new(seed, FAULTS).with_scenario(scenario);
     assert_catches(canary, plan_of, &["", PANIC]);
 }
 
+/// The rules of replication.
+const REPLICATION: [Canary; 19] = [
+    Canary::CutToWatermark,
+    Canary::UnfencedFetch,
+    Canary::UnmatchedAck,
+    Canary::JoinsBelowEpochStart,
+    Canary::ForgottenProposal,
+    Canary::RangeBeforeDivergence,
+    Canary::EligibleBelowMinimum,
+    Canary::DropsNeededCopy,
+    Canary::DroppedCopyCounts,
+    Canary::WatermarkOutlivesCut,
+    Canary::StrangersAtOnce,
+    Canary::LastBackLeads,
+    Canary::CutReplicaLeads,
+    Canary::AnewWhereItSpoke,
+    Canary::BackupUnnoticed,
+    Canary::AckPastSession,
+    Canary::GapBelowStart,
+    Canary::DeepCutInSync,
+    Canary::DecidesAlone,
+];
+
 #[test]
 fn every_canary_is_caught() {
-    let store = [Canary::Store(Store::AckBeforeSync)];
-    for canary in store.into_iter().chain(Replica::ALL.map(Canary::Replica)) {
+    let store = [Bug::Engine(Engine::AckBeforeSync)];
+    for canary in store.into_iter().chain(REPLICATION.map(Bug::Broker)) {
         match timeline(canary) {
             Some((canary, timeline)) => assert_told(canary, timeline),
             None => assert_noticed(canary),
@@ -57,11 +80,11 @@ fn every_canary_is_caught() {
     }
 }
 
-fn assert_caught(mutant: Mutant) {
-    assert_noticed(Canary::Mutant(mutant));
+fn assert_caught(canary: Canary) {
+    assert_noticed(Bug::Broker(canary));
 }
 
-fn assert_mode_catches(canary: Canary, mode: Plan, symptom: &str) {
+fn assert_mode_catches(canary: Bug, mode: Plan, symptom: &str) {
     assert_catches(canary, |seed| mode.with_seed(seed), &[symptom]);
 }
 
@@ -79,22 +102,22 @@ const COMPACTION: Plan = RECORDS.with_compaction(Some(Compaction::Random));
 fn the_simulator_reports_broken_invariants() {
     for (canary, mode, rule) in [
         (
-            Canary::Replica(Replica::EligibleBelowMinimum),
+            Bug::Broker(Canary::EligibleBelowMinimum),
             scripted(Scenario::LoweredMinimum, &[]),
             "eligible only while",
         ),
         (
-            Canary::Mutant(Mutant::NewLeaderKeepsFetching),
+            Bug::Broker(Canary::NewLeaderKeepsFetching),
             scripted(Scenario::ElectedInBackoff, &[]),
             "fetches only while it follows",
         ),
         (
-            Canary::Mutant(Mutant::GroupAssignsUnreleased),
+            Bug::Broker(Canary::GroupAssignsUnreleased),
             GROUPS,
             "a partition has one holder",
         ),
         (
-            Canary::Mutant(Mutant::TransactionActsBeforeCommit),
+            Bug::Broker(Canary::TransactionActsBeforeCommit),
             GROUPS.with_transactions(Some(Transactions::Failovers)),
             "only for a committed decision",
         ),

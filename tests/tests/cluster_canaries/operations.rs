@@ -1,36 +1,36 @@
 //! Bugs in moves and other operations, and harm to a healthy cluster.
 
-use ringfence_core::canary::Mutant;
-use ringfence_tests::cluster::{Canary, Scenario};
+use ringfence_core::canary::Canary;
+use ringfence_tests::cluster::{Bug, Scenario};
 
 use crate::{RECORDS, assert_mode_catches, scripted};
 
 #[test]
 fn bugs_of_moves_and_follower_reads_are_caught() {
-    for (mutant, scenario, symptom) in [
+    for (canary, scenario, symptom) in [
         (
-            Mutant::LateDeletionHitsSuccessor,
+            Canary::LateDeletionHitsSuccessor,
             Scenario::MovedBack,
             "deleted its new replica",
         ),
         (
-            Mutant::BalancerRemovesFirst,
+            Canary::BalancerRemovesFirst,
             Scenario::Balancing,
             "lowers the replication factor",
         ),
         (
-            Mutant::DecommissionEndsEarly,
+            Canary::DecommissionEndsEarly,
             Scenario::Balancing,
             "a decommissioned broker",
         ),
         (
-            Mutant::FollowerServesUncommitted,
+            Canary::FollowerServesUncommitted,
             Scenario::Balancing,
             "are committed",
         ),
     ] {
         assert_mode_catches(
-            Canary::Mutant(mutant),
+            Bug::Broker(canary),
             RECORDS.with_scenario(Some(scenario)),
             symptom,
         );
@@ -40,46 +40,46 @@ fn bugs_of_moves_and_follower_reads_are_caught() {
 #[test]
 fn blaming_one_of_equally_slow_brokers_is_caught() {
     let mode = RECORDS.with_scenario(Some(Scenario::SlowBroker));
-    assert_mode_catches(Canary::Mutant(Mutant::SlowestBrokerIsSlow), mode, "all are alike");
+    assert_mode_catches(Bug::Broker(Canary::SlowestBrokerIsSlow), mode, "all are alike");
 }
 
 #[test]
 fn a_rough_operation_is_noticed() {
-    for (mutant, variants, symptom) in [
+    for (canary, variants, symptom) in [
         (
-            Mutant::ElectionIgnoresHandover,
+            Canary::ElectionIgnoresHandover,
             &["preferred election"][..],
             "ends in doubt",
         ),
         (
-            Mutant::HandoverSkipsCommit,
+            Canary::HandoverSkipsCommit,
             &["preferred election"],
             "ends in doubt",
         ),
         (
-            Mutant::HandoverKeepsAppending,
+            Canary::HandoverKeepsAppending,
             &["preferred election"],
             "ends in doubt",
         ),
         (
-            Mutant::NextLeaderRefuses,
+            Canary::NextLeaderRefuses,
             &["preferred election"],
             "refuses a write",
         ),
         (
-            Mutant::JoinerPacesAwaitedRecords,
+            Canary::JoinerPacesAwaitedRecords,
             &["added replica"],
             "above the limit",
         ),
-        (Mutant::BurstFillsWindow, &["burst"], "above the limit"),
+        (Canary::BurstFillsWindow, &["burst"], "above the limit"),
         (
-            Mutant::CatchUpIgnoresDistance,
+            Canary::CatchUpIgnoresDistance,
             &["busy rejoin"],
             "it does not happen that all replicas are in sync",
         ),
     ] {
         assert_mode_catches(
-            Canary::Mutant(mutant),
+            Bug::Broker(canary),
             scripted(Scenario::Operations, variants),
             symptom,
         );
@@ -88,22 +88,22 @@ fn a_rough_operation_is_noticed() {
 
 #[test]
 fn a_second_round_trip_is_noticed() {
-    for (mutant, variants, symptom) in [
+    for (canary, variants, symptom) in [
         (
-            Mutant::FetchNeverStaysOpen,
+            Canary::FetchNeverStaysOpen,
             &["one partition"][..],
             "above the limit",
         ),
-        (Mutant::FetchNeverStaysOpen, &["16 partitions"], "above the limit"),
-        (Mutant::CreditIsKept, &["large batches"], "gets error 7"),
+        (Canary::FetchNeverStaysOpen, &["16 partitions"], "above the limit"),
+        (Canary::CreditIsKept, &["large batches"], "gets error 7"),
         (
-            Mutant::JoinerIsNeverAwaited,
+            Canary::JoinerIsNeverAwaited,
             &["busy catch-up"],
             "does not catch up",
         ),
     ] {
         assert_mode_catches(
-            Canary::Mutant(mutant),
+            Bug::Broker(canary),
             scripted(Scenario::RoundTrips, variants),
             symptom,
         );
@@ -112,27 +112,27 @@ fn a_second_round_trip_is_noticed() {
 
 #[test]
 fn harm_to_a_healthy_cluster_is_noticed() {
-    for (mutant, variants, symptom) in [
+    for (canary, variants, symptom) in [
         (
-            Mutant::DistanceIsSlowness,
+            Canary::DistanceIsSlowness,
             &["one distant broker"][..],
             "one distant broker",
         ),
         (
-            Mutant::EvictionIgnoresRacks,
+            Canary::EvictionIgnoresRacks,
             &["a saturated link"],
             "a zone has dropped out",
         ),
         (
-            Mutant::EvictionChasesLoad,
+            Canary::EvictionChasesLoad,
             &["a hot partition"],
             "a hot partition",
         ),
-        (Mutant::CatchingUpIsSlowness, &["a catch-up"], "a catch-up"),
-        (Mutant::DialingOutProvesReach, &["late names"], "late names"),
+        (Canary::CatchingUpIsSlowness, &["a catch-up"], "a catch-up"),
+        (Canary::DialingOutProvesReach, &["late names"], "late names"),
     ] {
         assert_mode_catches(
-            Canary::Mutant(mutant),
+            Bug::Broker(canary),
             scripted(Scenario::OrdinaryDay, variants),
             symptom,
         );
@@ -141,16 +141,12 @@ fn harm_to_a_healthy_cluster_is_noticed() {
 
 #[test]
 fn bugs_in_the_code_of_large_clusters_are_caught() {
-    for (mutant, symptom) in [
-        (Mutant::SlicedProduceIsOvertaken, "OutOfOrderSequence"),
-        (Mutant::SlicedUpdateEndsEarly, "does not come together"),
-        (Mutant::PagedUpdateSkipsRecord, "does not come together"),
-        (Mutant::DeferredFetchIsForgotten, "does not come together"),
+    for (canary, symptom) in [
+        (Canary::SlicedProduceIsOvertaken, "OutOfOrderSequence"),
+        (Canary::SlicedUpdateEndsEarly, "does not come together"),
+        (Canary::PagedUpdateSkipsRecord, "does not come together"),
+        (Canary::DeferredFetchIsForgotten, "does not come together"),
     ] {
-        assert_mode_catches(
-            Canary::Mutant(mutant),
-            scripted(Scenario::SlicedWork, &[]),
-            symptom,
-        );
+        assert_mode_catches(Bug::Broker(canary), scripted(Scenario::SlicedWork, &[]), symptom);
     }
 }

@@ -1,47 +1,47 @@
 //! Bugs with restored disks and restored metadata.
 
-use ringfence_core::canary::{Canary as Replica, Mutant};
-use ringfence_tests::cluster::{Canary, Compaction, Scenario};
+use ringfence_core::canary::Canary;
+use ringfence_tests::cluster::{Bug, Compaction, Scenario};
 
 use crate::{COMPACTION, GROUPS, RECORDS, assert_caught, assert_mode_catches, scripted};
 
 #[test]
 fn random_seeds_find_producer_ids_repeated_by_a_stale_copy() {
-    assert_caught(Mutant::ProducerIdsFromDisk);
+    assert_caught(Canary::ProducerIdsFromDisk);
 }
 
 #[test]
 fn random_seeds_find_a_stale_copy_that_leads() {
-    assert_caught(Mutant::SnapshotTrusted);
+    assert_caught(Canary::SnapshotTrusted);
 }
 
 #[test]
 fn random_seeds_find_a_stale_copy_that_displaces_its_owner() {
-    assert_caught(Mutant::CloneDisplacesOwner);
+    assert_caught(Canary::CloneDisplacesOwner);
 }
 
 #[test]
 fn ignoring_missing_records_is_caught() {
-    for (mutant, scenario, symptom) in [
+    for (canary, scenario, symptom) in [
         (
-            Mutant::SequenceIgnoresLostBatches,
+            Canary::SequenceIgnoresLostBatches,
             Scenario::LostFrame,
             "belongs to",
         ),
         (
-            Mutant::ShutdownTrustsAnyLogs,
+            Canary::ShutdownTrustsAnyLogs,
             Scenario::PartialRestore,
             "restored logs",
         ),
-        (Mutant::AnyDirectoryIsReinstated, Scenario::Unmounted, ""),
+        (Canary::AnyDirectoryIsReinstated, Scenario::Unmounted, ""),
         (
-            Mutant::StopEndsOutsideIsr,
+            Canary::StopEndsOutsideIsr,
             Scenario::UndetectedRestore,
             "are committed",
         ),
     ] {
         assert_mode_catches(
-            Canary::Mutant(mutant),
+            Bug::Broker(canary),
             RECORDS.with_scenario(Some(scenario)),
             symptom,
         );
@@ -50,38 +50,38 @@ fn ignoring_missing_records_is_caught() {
 
 #[test]
 fn a_fork_within_an_epoch_is_caught() {
-    for (mutant, variants, symptom) in [
+    for (canary, variants, symptom) in [
         (
-            Mutant::SkipsForkCheck,
+            Canary::SkipsForkCheck,
             &["leader crashes", "reads work"][..],
             "differ",
         ),
-        (Mutant::ForkCheckSkipsErrors, &["short read outage"], "differ"),
-        (Mutant::ForkCheckPassesUnread, &["long read outage"], "differ"),
+        (Canary::ForkCheckSkipsErrors, &["short read outage"], "differ"),
+        (Canary::ForkCheckPassesUnread, &["long read outage"], "differ"),
         (
-            Mutant::EarlierForkFollowsLeader,
+            Canary::EarlierForkFollowsLeader,
             &["leader stays", "short read outage"],
             "belongs to",
         ),
     ] {
         assert_mode_catches(
-            Canary::Mutant(mutant),
+            Bug::Broker(canary),
             scripted(Scenario::ResumedSnapshot, variants),
             symptom,
         );
     }
     let mode = RECORDS.with_compaction(Some(Compaction::CompactedFork));
-    assert_mode_catches(Canary::Mutant(Mutant::ForkCheckTrustsCompacted), mode, "on node");
+    assert_mode_catches(Bug::Broker(Canary::ForkCheckTrustsCompacted), mode, "on node");
 }
 
 #[test]
 fn a_move_that_loses_records_during_a_recovery_is_caught() {
-    for (mutant, scenario) in [
-        (Mutant::LateCopyUndoesMove, Scenario::FinishedMove),
-        (Mutant::CancelPrecedesComparison, Scenario::CancelledMove),
+    for (canary, scenario) in [
+        (Canary::LateCopyUndoesMove, Scenario::FinishedMove),
+        (Canary::CancelPrecedesComparison, Scenario::CancelledMove),
     ] {
         assert_mode_catches(
-            Canary::Mutant(mutant),
+            Bug::Broker(canary),
             RECORDS.with_scenario(Some(scenario)),
             "committed",
         );
@@ -90,23 +90,23 @@ fn a_move_that_loses_records_during_a_recovery_is_caught() {
 
 #[test]
 fn a_late_copy_that_undoes_a_change_is_caught() {
-    for (mutant, scenario, symptom) in [
-        (Mutant::MergeForgetsOrigin, Scenario::RedirectedMove, "its origin"),
-        (Mutant::LateCopyUndoesDrain, Scenario::LateDrain, "undoes a drain"),
-        (Mutant::LateCopyUndoesRemoval, Scenario::LateDrain, "is awaited"),
+    for (canary, scenario, symptom) in [
+        (Canary::MergeForgetsOrigin, Scenario::RedirectedMove, "its origin"),
+        (Canary::LateCopyUndoesDrain, Scenario::LateDrain, "undoes a drain"),
+        (Canary::LateCopyUndoesRemoval, Scenario::LateDrain, "is awaited"),
         (
-            Mutant::LateCopyUndoesPassword,
+            Canary::LateCopyUndoesPassword,
             Scenario::LatePassword,
             "password returns",
         ),
         (
-            Mutant::LateCopyDropsKeptDefaults,
+            Canary::LateCopyDropsKeptDefaults,
             Scenario::LateDefaults,
             "nobody deleted beyond",
         ),
     ] {
         assert_mode_catches(
-            Canary::Mutant(mutant),
+            Bug::Broker(canary),
             RECORDS.with_scenario(Some(scenario)),
             symptom,
         );
@@ -116,15 +116,15 @@ fn a_late_copy_that_undoes_a_change_is_caught() {
 #[test]
 fn restored_metadata_that_is_believed_is_caught() {
     let retention = RECORDS.with_scenario(Some(Scenario::StaleRetention));
-    for mutant in [
-        Mutant::RestoreIgnoresCopies,
-        Mutant::RetentionBeforeReconciliation,
+    for canary in [
+        Canary::RestoreIgnoresCopies,
+        Canary::RetentionBeforeReconciliation,
     ] {
-        assert_mode_catches(Canary::Mutant(mutant), retention, "nobody deleted beyond");
+        assert_mode_catches(Bug::Broker(canary), retention, "nobody deleted beyond");
     }
     for mode in [RECORDS, GROUPS, COMPACTION] {
         assert_mode_catches(
-            Canary::Replica(Replica::BackupUnnoticed),
+            Bug::Broker(Canary::BackupUnnoticed),
             mode.with_variants(&["store restores"]),
             "the restore is noticed",
         );
@@ -133,47 +133,43 @@ fn restored_metadata_that_is_believed_is_caught() {
 
 #[test]
 fn a_recovery_that_deletes_for_a_clone_is_caught() {
-    for (mutant, variants, symptom) in [
+    for (canary, variants, symptom) in [
         (
-            Mutant::RecoveryAdoptsDeletions,
+            Canary::RecoveryAdoptsDeletions,
             &["alone", "shorter retention"][..],
             "nobody deleted beyond",
         ),
         (
-            Mutant::RecoveryAdoptsDeletions,
+            Canary::RecoveryAdoptsDeletions,
             &["alone", "deleted topic"],
             "nobody deleted on this cluster",
         ),
         (
-            Mutant::RefusedCloneIsMerged,
+            Canary::RefusedCloneIsMerged,
             &["beside its original"],
             "changes the metadata: true",
         ),
     ] {
-        assert_mode_catches(
-            Canary::Mutant(mutant),
-            scripted(Scenario::Cloned, variants),
-            symptom,
-        );
+        assert_mode_catches(Bug::Broker(canary), scripted(Scenario::Cloned, variants), symptom);
     }
 }
 
 #[test]
 fn a_rollback_that_a_new_controller_overlooks_is_caught() {
     let mode = scripted(Scenario::ResumedAlone, &["controller is lost"]);
-    assert_mode_catches(Canary::Mutant(Mutant::CountsEndWithController), mode, "");
+    assert_mode_catches(Bug::Broker(Canary::CountsEndWithController), mode, "");
 }
 
 #[test]
 fn a_forked_leader_that_wins_every_comparison_is_caught() {
-    for (mutant, mode, symptom) in [
+    for (canary, mode, symptom) in [
         (
-            Mutant::DisputedLeaderIsTrusted,
+            Canary::DisputedLeaderIsTrusted,
             scripted(Scenario::ResumedAlone, &["quorum commit", "leader forks"]),
             "in sync",
         ),
         (
-            Mutant::ForkOutvotesLastVoter,
+            Canary::ForkOutvotesLastVoter,
             scripted(
                 Scenario::ResumedSnapshot,
                 &["quorum commit", "two voters are left"],
@@ -181,15 +177,15 @@ fn a_forked_leader_that_wins_every_comparison_is_caught() {
             "elections do not end",
         ),
     ] {
-        assert_mode_catches(Canary::Mutant(mutant), mode, symptom);
+        assert_mode_catches(Bug::Broker(canary), mode, symptom);
     }
 }
 
 #[test]
 fn a_fork_that_outvotes_the_committed_records_is_caught() {
-    for (mutant, variants, symptom) in [
+    for (canary, variants, symptom) in [
         (
-            Mutant::UnconfirmedTailIsSent,
+            Canary::UnconfirmedTailIsSent,
             &[
                 "quorum commit",
                 "all return",
@@ -200,7 +196,7 @@ fn a_fork_that_outvotes_the_committed_records_is_caught() {
             "",
         ),
         (
-            Mutant::QuorumEndsUnconfirmed,
+            Canary::QuorumEndsUnconfirmed,
             &[
                 "quorum commit",
                 "all return",
@@ -211,7 +207,7 @@ fn a_fork_that_outvotes_the_committed_records_is_caught() {
             "",
         ),
         (
-            Mutant::JoinPrecedesConfirmation,
+            Canary::JoinPrecedesConfirmation,
             &[
                 "quorum commit",
                 "all return",
@@ -221,18 +217,18 @@ fn a_fork_that_outvotes_the_committed_records_is_caught() {
             "",
         ),
         (
-            Mutant::CommittedForkPasses,
+            Canary::CommittedForkPasses,
             &["quorum commit", "both sides commit"],
             "",
         ),
         (
-            Mutant::ForkAwaitsIdleLeader,
+            Canary::ForkAwaitsIdleLeader,
             &["quorum commit", "others go on idle"],
             "",
         ),
     ] {
         assert_mode_catches(
-            Canary::Mutant(mutant),
+            Bug::Broker(canary),
             scripted(Scenario::ResumedSnapshot, variants),
             symptom,
         );

@@ -1,48 +1,48 @@
 //! Bugs of replication, elections and sessions.
 
-use ringfence_core::canary::Mutant;
-use ringfence_engine::canary::Mutant as Engine;
-use ringfence_tests::cluster::{Canary, Scenario};
+use ringfence_core::canary::Canary;
+use ringfence_engine::canary::Canary as Engine;
+use ringfence_tests::cluster::{Bug, Scenario};
 
 use crate::{RECORDS, assert_caught, assert_mode_catches, scripted};
 
 #[test]
 fn a_new_leader_that_keeps_fetching_is_noticed() {
-    assert_caught(Mutant::NewLeaderKeepsFetching);
+    assert_caught(Canary::NewLeaderKeepsFetching);
 }
 
 #[test]
 fn random_seeds_find_a_replica_stuck_inside_a_batch() {
-    assert_caught(Mutant::StartInsideBatchIgnored);
+    assert_caught(Canary::StartInsideBatchIgnored);
 }
 
 #[test]
 fn elections_that_pick_a_stale_log_are_caught() {
     let told = |scenario| RECORDS.with_scenario(Some(scenario));
-    for (mutant, mode, symptom) in [
+    for (canary, mode, symptom) in [
         (
-            Mutant::FollowersSkipEmptyEpochs,
+            Canary::FollowersSkipEmptyEpochs,
             RECORDS,
             "without having accepted",
         ),
         (
-            Mutant::CandidateBeatsLaterEpoch,
+            Canary::CandidateBeatsLaterEpoch,
             told(Scenario::StaleFork),
             "record",
         ),
-        (Mutant::LoneCandidateLeads, told(Scenario::StaleFork), "record"),
-        (Mutant::WinnerKeepsLogStart, told(Scenario::StaleStart), "deleted"),
+        (Canary::LoneCandidateLeads, told(Scenario::StaleFork), "record"),
+        (Canary::WinnerKeepsLogStart, told(Scenario::StaleStart), "deleted"),
     ] {
-        assert_mode_catches(Canary::Mutant(mutant), mode, symptom);
+        assert_mode_catches(Bug::Broker(canary), mode, symptom);
     }
 }
 
 #[test]
 fn a_truncation_of_the_last_copy_is_caught() {
     for (canary, variants) in [
-        (Canary::Mutant(Mutant::TruncatesWithoutSaving), &["reads work"]),
-        (Canary::Mutant(Mutant::SaveSkipsErrors), &["read outage"]),
-        (Canary::Engine(Engine::DivergedNotSynced), &["reads work"]),
+        (Bug::Broker(Canary::TruncatesWithoutSaving), &["reads work"]),
+        (Bug::Broker(Canary::SaveSkipsErrors), &["read outage"]),
+        (Bug::Engine(Engine::DivergedNotSynced), &["reads work"]),
     ] {
         assert_mode_catches(canary, scripted(Scenario::TwoRestored, variants), "the last copy");
     }
@@ -52,7 +52,7 @@ fn a_truncation_of_the_last_copy_is_caught() {
 fn a_restart_that_forgets_the_high_watermark_is_caught() {
     let mode = scripted(Scenario::UndetectedRestore, &["followers crash"]);
     assert_mode_catches(
-        Canary::Engine(Engine::ReplayForgetsWatermarks),
+        Bug::Engine(Engine::ReplayForgetsWatermarks),
         mode,
         "are committed",
     );
@@ -61,7 +61,7 @@ fn a_restart_that_forgets_the_high_watermark_is_caught() {
 #[test]
 fn an_isr_that_shrinks_to_a_dead_broker_is_caught() {
     assert_mode_catches(
-        Canary::Mutant(Mutant::ShrinksToSilentBroker),
+        Bug::Broker(Canary::ShrinksToSilentBroker),
         RECORDS.with_scenario(Some(Scenario::UnnoticedDeath)),
         "the intact replica is elected",
     );
@@ -69,14 +69,14 @@ fn an_isr_that_shrinks_to_a_dead_broker_is_caught() {
 
 #[test]
 fn bugs_of_quorum_commit_are_caught() {
-    for (mutant, variants, symptom) in [
-        (Mutant::VoterLeadsUncompared, &["one crash"][..], ""),
-        (Mutant::LoneVoterLeads, &["two crashes"], ""),
-        (Mutant::QuorumEndsBelowEpochStart, &["unannounced commit"], ""),
-        (Mutant::QuorumSkipsWhileEnding, &["unnoticed end"], ""),
+    for (canary, variants, symptom) in [
+        (Canary::VoterLeadsUncompared, &["one crash"][..], ""),
+        (Canary::LoneVoterLeads, &["two crashes"], ""),
+        (Canary::QuorumEndsBelowEpochStart, &["unannounced commit"], ""),
+        (Canary::QuorumSkipsWhileEnding, &["unnoticed end"], ""),
     ] {
         assert_mode_catches(
-            Canary::Mutant(mutant),
+            Bug::Broker(canary),
             scripted(Scenario::QuorumFailover, variants),
             symptom,
         );
@@ -85,25 +85,25 @@ fn bugs_of_quorum_commit_are_caught() {
 
 #[test]
 fn breaking_a_rule_of_the_session_is_caught() {
-    for (mutant, scenario, symptom) in [
+    for (canary, scenario, symptom) in [
         (
-            Mutant::ControllersBrokerHasFullSession,
+            Canary::ControllersBrokerHasFullSession,
             Scenario::DeposedController,
             "may still lead",
         ),
         (
-            Mutant::SessionResumesWithOldRoles,
+            Canary::SessionResumesWithOldRoles,
             Scenario::DeposedController,
             "with its old roles",
         ),
         (
-            Mutant::TopicsPrecedeProfile,
+            Canary::TopicsPrecedeProfile,
             Scenario::OverruledDefault,
             "overrule",
         ),
     ] {
         assert_mode_catches(
-            Canary::Mutant(mutant),
+            Bug::Broker(canary),
             RECORDS.with_scenario(Some(scenario)),
             symptom,
         );
@@ -112,15 +112,11 @@ fn breaking_a_rule_of_the_session_is_caught() {
 
 #[test]
 fn a_commit_of_pushed_records_before_their_sync_is_noticed() {
-    assert_caught(Mutant::AppendedCountsAsSynced);
+    assert_caught(Canary::AppendedCountsAsSynced);
 }
 
 #[test]
 fn a_report_of_logs_before_the_end_of_an_update_is_caught() {
     let mode = scripted(Scenario::PagedRecovery, &[]);
-    assert_mode_catches(
-        Canary::Mutant(Mutant::EarlyPageReportsLogs),
-        mode,
-        "can still grow",
-    );
+    assert_mode_catches(Bug::Broker(Canary::EarlyPageReportsLogs), mode, "can still grow");
 }

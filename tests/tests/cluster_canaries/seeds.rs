@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::panic::catch_unwind;
 use std::sync::Mutex;
 
-use ringfence_tests::cluster::{Canary, Plan, run};
+use ringfence_tests::cluster::{Bug, Plan, run};
 
 const KNOWN: &str = include_str!("../../canary-seeds.txt");
 /// A canary that needs more seeds depends on luck, and is not remembered.
@@ -15,7 +15,7 @@ const LAST: u64 = 200;
 pub(crate) const PANIC: &str = "a panic";
 
 /// Some seed must fail with one of the symptoms, and pass without the bug.
-pub(crate) fn assert_catches(canary: Canary, plan_of: impl Fn(u64) -> Plan, symptoms: &[&str]) {
+pub(crate) fn assert_catches(canary: Bug, plan_of: impl Fn(u64) -> Plan, symptoms: &[&str]) {
     let name = format!("{canary:?} ");
     let known = KNOWN.lines().filter_map(|line| line.strip_prefix(&name));
     let known = Vec::from_iter(
@@ -35,7 +35,7 @@ pub(crate) fn assert_catches(canary: Canary, plan_of: impl Fn(u64) -> Plan, symp
     assert_passes(plan_of(seed));
 }
 
-fn shows(canary: Canary, plan: Plan, symptoms: &[&str]) -> bool {
+fn shows(canary: Bug, plan: Plan, symptoms: &[&str]) -> bool {
     match catch_unwind(|| run(plan.with_canary(Some(canary)))) {
         Ok(Ok(_)) => false,
         Ok(Err(violation)) => {

@@ -1,8 +1,8 @@
 //! Bugs in how settings and changes of them apply.
 
-use ringfence_core::canary::Mutant;
-use ringfence_engine::canary::Mutant as Engine;
-use ringfence_tests::cluster::{Canary, Compaction, Scenario};
+use ringfence_core::canary::Canary;
+use ringfence_engine::canary::Canary as Engine;
+use ringfence_tests::cluster::{Bug, Compaction, Scenario};
 
 use crate::{COMPACTION, GROUPS, RECORDS, assert_caught, assert_mode_catches, scripted};
 
@@ -10,7 +10,7 @@ use crate::{COMPACTION, GROUPS, RECORDS, assert_caught, assert_mode_catches, scr
 fn retention_without_a_session_is_caught() {
     let mode = RECORDS.with_scenario(Some(Scenario::MissedRetention));
     assert_mode_catches(
-        Canary::Mutant(Mutant::RetentionOutlivesSession),
+        Bug::Broker(Canary::RetentionOutlivesSession),
         mode,
         "nobody deleted beyond",
     );
@@ -18,19 +18,19 @@ fn retention_without_a_session_is_caught() {
 
 #[test]
 fn outdated_settings_and_rights_are_caught() {
-    let (broker, engine) = (Canary::Mutant, Canary::Engine);
+    let (broker, engine) = (Bug::Broker, Bug::Engine);
     let [retention, grants] =
         [Scenario::AwaitedRetention, Scenario::LateGrants].map(|it| RECORDS.with_scenario(Some(it)));
     let cleaner = RECORDS.with_compaction(Some(Compaction::OutdatedSettings));
     for (canary, mode, symptom) in [
         (
-            broker(Mutant::RetentionAckedAtCommit),
+            broker(Canary::RetentionAckedAtCommit),
             retention,
             "the old TopicRetention",
         ),
-        (broker(Mutant::LateAclOutlivesRevocation), grants, "for Acl"),
+        (broker(Canary::LateAclOutlivesRevocation), grants, "for Acl"),
         (
-            broker(Mutant::LateUserOutlivesRevocation),
+            broker(Canary::LateUserOutlivesRevocation),
             grants,
             "for Credential",
         ),
@@ -48,26 +48,23 @@ fn outdated_settings_and_rights_are_caught() {
 #[test]
 fn defaults_that_stop_applying_are_caught() {
     let rebuilt = RECORDS.with_scenario(Some(Scenario::RebuiltHost));
-    for (mutant, symptom) in [
-        (Mutant::DefaultsLeaveWithBroker, "nobody deleted beyond"),
-        (Mutant::DefaultsLeaveWithStore, "nobody deleted beyond"),
-        (Mutant::MinIsrIgnoresDefault, "min.insync.replicas"),
+    for (canary, symptom) in [
+        (Canary::DefaultsLeaveWithBroker, "nobody deleted beyond"),
+        (Canary::DefaultsLeaveWithStore, "nobody deleted beyond"),
+        (Canary::MinIsrIgnoresDefault, "min.insync.replicas"),
     ] {
-        assert_mode_catches(Canary::Mutant(mutant), rebuilt, symptom);
+        assert_mode_catches(Bug::Broker(canary), rebuilt, symptom);
     }
 }
 
 #[test]
 fn a_deletion_that_nobody_chose_is_caught() {
     for (canary, variant) in [
-        (Canary::Mutant(Mutant::OwnClockOutvotesMajority), &["one clock"]),
-        (Canary::Engine(Engine::TrustsClockAtStart), &["all clocks"]),
+        (Bug::Broker(Canary::OwnClockOutvotesMajority), &["one clock"]),
+        (Bug::Engine(Engine::TrustsClockAtStart), &["all clocks"]),
+        (Bug::Broker(Canary::AbsenceShortensRetention), &["absent setting"]),
         (
-            Canary::Mutant(Mutant::AbsenceShortensRetention),
-            &["absent setting"],
-        ),
-        (
-            Canary::Engine(Engine::DefaultRetentionTrustsTimestamps),
+            Bug::Engine(Engine::DefaultRetentionTrustsTimestamps),
             &["backfill"],
         ),
     ] {
@@ -81,34 +78,30 @@ fn a_deletion_that_nobody_chose_is_caught() {
 
 #[test]
 fn a_wrong_minimum_for_a_partition_with_few_replicas_is_caught() {
-    for (mutant, symptom) in [
-        (Mutant::MinIsrExceedsReplicas, "with all its replicas commits"),
-        (Mutant::ThinPartitionCommitsAlone, "with one of its two replicas"),
+    for (canary, symptom) in [
+        (Canary::MinIsrExceedsReplicas, "with all its replicas commits"),
+        (Canary::ThinPartitionCommitsAlone, "with one of its two replicas"),
     ] {
-        assert_mode_catches(
-            Canary::Mutant(mutant),
-            scripted(Scenario::ThinTopic, &[]),
-            symptom,
-        );
+        assert_mode_catches(Bug::Broker(canary), scripted(Scenario::ThinTopic, &[]), symptom);
     }
 }
 
 #[test]
 fn random_seeds_find_brokers_that_apply_their_own_defaults() {
-    assert_caught(Mutant::BrokersKeepOwnDefaults);
+    assert_caught(Canary::BrokersKeepOwnDefaults);
 }
 
 #[test]
 fn limits_that_apply_to_stored_data_are_caught_in_every_mode() {
     for mode in [RECORDS, COMPACTION] {
         assert_mode_catches(
-            Canary::Engine(Engine::JournalLimitsCopies),
+            Bug::Engine(Engine::JournalLimitsCopies),
             mode.with_variants(&["lowered limits"]),
             "has copied the stored batches",
         );
     }
     assert_mode_catches(
-        Canary::Mutant(Mutant::LimitAppliesToStoredGroups),
+        Bug::Broker(Canary::LimitAppliesToStoredGroups),
         GROUPS.with_variants(&["lowered limits"]),
         "above the lowered limit",
     );
@@ -122,7 +115,7 @@ fn a_trusted_wall_clock_is_caught_in_every_mode() {
         (COMPACTION, "tombstone"),
     ] {
         assert_mode_catches(
-            Canary::Engine(Engine::TrustsWallClock),
+            Bug::Engine(Engine::TrustsWallClock),
             mode.with_clock_drill(),
             symptom,
         );
@@ -133,31 +126,31 @@ fn a_trusted_wall_clock_is_caught_in_every_mode() {
 fn changes_that_are_overtaken_or_discarded_are_caught() {
     let [overtaken, late] =
         [Scenario::DefaultOvertaken, Scenario::LateSettings].map(|it| RECORDS.with_scenario(Some(it)));
-    for (mutant, mode, symptom) in [
+    for (canary, mode, symptom) in [
         (
-            Mutant::TopicChangeOvertakesDefault,
+            Canary::TopicChangeOvertakesDefault,
             overtaken,
             "nobody deleted beyond",
         ),
         (
-            Mutant::ResponsePrecedesEffect,
+            Canary::ResponsePrecedesEffect,
             RECORDS.with_variants(&["changing settings"]),
             "precedes its effect",
         ),
-        (Mutant::HigherSerialReplacesCopy, late, "nobody deleted beyond"),
-        (Mutant::AlteredTopicIgnoresCopy, late, "nobody deleted beyond"),
+        (Canary::HigherSerialReplacesCopy, late, "nobody deleted beyond"),
+        (Canary::AlteredTopicIgnoresCopy, late, "nobody deleted beyond"),
     ] {
-        assert_mode_catches(Canary::Mutant(mutant), mode, symptom);
+        assert_mode_catches(Bug::Broker(canary), mode, symptom);
     }
 }
 
 #[test]
 fn durability_that_is_acknowledged_before_it_applies_is_caught() {
     let mode = RECORDS.with_scenario(Some(Scenario::AwaitedDurability));
-    for (mutant, symptom) in [
-        (Mutant::DurabilityAckedAtCommit, "the old Durability"),
-        (Mutant::MinIsrAckedAtCommit, "the old MinIsr"),
+    for (canary, symptom) in [
+        (Canary::DurabilityAckedAtCommit, "the old Durability"),
+        (Canary::MinIsrAckedAtCommit, "the old MinIsr"),
     ] {
-        assert_mode_catches(Canary::Mutant(mutant), mode, symptom);
+        assert_mode_catches(Bug::Broker(canary), mode, symptom);
     }
 }

@@ -1,8 +1,8 @@
 //! Bugs of tiered storage.
 
-use ringfence_core::canary::Mutant;
-use ringfence_engine::canary::Mutant as Engine;
-use ringfence_tests::cluster::{Canary, Plan, Scenario, Transactions};
+use ringfence_core::canary::Canary;
+use ringfence_engine::canary::Canary as Engine;
+use ringfence_tests::cluster::{Bug, Plan, Scenario, Transactions};
 
 use crate::seeds::{PANIC, assert_catches};
 use crate::{RECORDS, assert_mode_catches, scripted};
@@ -12,8 +12,8 @@ const TIERED: Plan = RECORDS.with_tiering(true);
 #[test]
 fn unchecked_transfers_of_tiered_storage_are_caught() {
     assert_tiering_catches(&[
-        (Mutant::DownloadIsNotChecked, TIERED, ""),
-        (Mutant::UploadIsNotVerified, TIERED, ""),
+        (Canary::DownloadIsNotChecked, TIERED, ""),
+        (Canary::UploadIsNotVerified, TIERED, ""),
     ]);
 }
 
@@ -21,11 +21,11 @@ fn unchecked_transfers_of_tiered_storage_are_caught() {
 fn bugs_in_failovers_of_tiered_storage_are_caught() {
     let [tiered, deposed] = [Scenario::Tiered, Scenario::DeposedUploader].map(|it| scripted(it, &[]));
     assert_tiering_catches(&[
-        (Mutant::LeaderAwaitsBucket, tiered, "beside a stalled bucket"),
-        (Mutant::TailLacksProducers, tiered, "knows the producers"),
-        (Mutant::UncleanLeaderSkipsBucket, tiered, ""),
+        (Canary::LeaderAwaitsBucket, tiered, "beside a stalled bucket"),
+        (Canary::TailLacksProducers, tiered, "knows the producers"),
+        (Canary::UncleanLeaderSkipsBucket, tiered, ""),
         (
-            Mutant::DeposedLeaderUploads,
+            Canary::DeposedLeaderUploads,
             deposed,
             "does not continue the history",
         ),
@@ -41,19 +41,19 @@ fn bugs_in_deletions_of_tiered_storage_are_caught() {
     ]
     .map(|it| scripted(it, &[]));
     assert_tiering_catches(&[
-        (Mutant::BucketKeepsTooLittle, retaining, "bytes left of"),
+        (Canary::BucketKeepsTooLittle, retaining, "bytes left of"),
         (
-            Mutant::BucketTrustsEstimatedSize,
+            Canary::BucketTrustsEstimatedSize,
             uneven,
             "less than retention.bytes",
         ),
         (
-            Mutant::DeletionSkipsBucket,
+            Canary::DeletionSkipsBucket,
             TIERED.with_variants(&["deleted records"]),
             "were deleted",
         ),
-        (Mutant::OrphansStay, refusing, "orphan"),
-        (Mutant::EveryStartIsInherited, refusing, "orphan"),
+        (Canary::OrphansStay, refusing, "orphan"),
+        (Canary::EveryStartIsInherited, refusing, "orphan"),
     ]);
 }
 
@@ -62,95 +62,95 @@ fn an_open_transaction_in_tiered_storage_is_caught() {
     let plan = TIERED
         .with_groups(true)
         .with_transactions(Some(Transactions::Random));
-    assert_tiering_catches(&[(Mutant::UploadPassesStableOffset, plan, "abort")]);
+    assert_tiering_catches(&[(Canary::UploadPassesStableOffset, plan, "abort")]);
 }
 
-fn assert_tiering_catches(cases: &[(Mutant, Plan, &str)]) {
-    for &(mutant, plan, symptom) in cases {
+fn assert_tiering_catches(cases: &[(Canary, Plan, &str)]) {
+    for &(canary, plan, symptom) in cases {
         // The simulated clients panic at a batch that fails its checksum.
         let symptoms = if symptom.is_empty() {
             &["", PANIC][..]
         } else {
             &[symptom]
         };
-        assert_catches(Canary::Mutant(mutant), |seed| plan.with_seed(seed), symptoms);
+        assert_catches(Bug::Broker(canary), |seed| plan.with_seed(seed), symptoms);
     }
 }
 
 #[test]
 fn misplaced_trust_in_a_bucket_is_caught() {
-    for (mutant, mode, symptom) in [
+    for (canary, mode, symptom) in [
         (
-            Mutant::AnyBucketIsTrusted,
+            Canary::AnyBucketIsTrusted,
             scripted(Scenario::WrongBucket, &[]),
             "neither on its disk",
         ),
         (
-            Mutant::FollowerTrustsLeadersBucket,
+            Canary::FollowerTrustsLeadersBucket,
             scripted(Scenario::WrongBucket, &[]),
             "its own bucket lacks",
         ),
         (
-            Mutant::AbsenceIsEmptyHistory,
+            Canary::AbsenceIsEmptyHistory,
             scripted(Scenario::StaleBucket, &["without manifests"]),
             "nobody deleted beyond",
         ),
         (
-            Mutant::ConfirmedEndIsForgotten,
+            Canary::ConfirmedEndIsForgotten,
             scripted(Scenario::StaleBucket, &["with manifests"]),
             "neither on its disk",
         ),
         (
-            Mutant::RestoredLeaderSkipsBucket,
+            Canary::RestoredLeaderSkipsBucket,
             scripted(Scenario::RestoredBesideBucket, &["file copies"]),
             "offsets that the bucket holds",
         ),
         (
-            Mutant::EqualEpochsProveEqualLogs,
+            Canary::EqualEpochsProveEqualLogs,
             scripted(Scenario::RestoredBesideBucket, &["volume snapshots"]),
             "the bucket has others",
         ),
     ] {
-        assert_mode_catches(Canary::Mutant(mutant), mode, symptom);
+        assert_mode_catches(Bug::Broker(canary), mode, symptom);
     }
 }
 
 #[test]
 fn deletions_from_the_bucket_that_are_early_or_that_nobody_asked_for_are_caught() {
-    for (mutant, scenario, symptom) in [
+    for (canary, scenario, symptom) in [
         (
-            Mutant::ReleasedObjectsGoAtOnce,
+            Canary::ReleasedObjectsGoAtOnce,
             Scenario::RestoredTopic,
             "of their grace period",
         ),
         (
-            Mutant::DeletedTopicGoesAtOnce,
+            Canary::DeletedTopicGoesAtOnce,
             Scenario::RestoredTopic,
             "of their grace period",
         ),
         (
-            Mutant::DeletionSkipsUpload,
+            Canary::DeletionSkipsUpload,
             Scenario::RestoredTopic,
             "before their upload",
         ),
         (
-            Mutant::TrimSkipsUpload,
+            Canary::TrimSkipsUpload,
             Scenario::RestoredTopic,
             "before their upload",
         ),
         (
-            Mutant::CopySharesBucket,
+            Canary::CopySharesBucket,
             Scenario::CopiedCluster,
             "of a copy changes the bucket",
         ),
         (
-            Mutant::BackupOverrulesBucket,
+            Canary::BackupOverrulesBucket,
             Scenario::OutdatedRetention,
             "which nobody deleted",
         ),
     ] {
         assert_mode_catches(
-            Canary::Mutant(mutant),
+            Bug::Broker(canary),
             RECORDS.with_scenario(Some(scenario)),
             symptom,
         );
@@ -160,7 +160,7 @@ fn deletions_from_the_bucket_that_are_early_or_that_nobody_asked_for_are_caught(
 #[test]
 fn freeing_a_full_bucket_ahead_of_a_follower_is_caught() {
     assert_mode_catches(
-        Canary::Mutant(Mutant::FullBucketIsFreedEarly),
+        Bug::Broker(Canary::FullBucketIsFreedEarly),
         RECORDS.with_scenario(Some(Scenario::FullBucket)),
         "though the objects below",
     );
@@ -170,7 +170,7 @@ fn freeing_a_full_bucket_ahead_of_a_follower_is_caught() {
 fn retention_that_leaves_a_gap_after_the_bucket_is_caught() {
     let mode = RECORDS.with_scenario(Some(Scenario::PausedUploads));
     assert_mode_catches(
-        Canary::Engine(Engine::RetentionLeavesGap),
+        Bug::Engine(Engine::RetentionLeavesGap),
         mode,
         "neither on its disk",
     );

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ringfence_core::canary::{self, Canary as Replica};
+use ringfence_core::canary::Canary;
 use ringfence_core::controller::elections::rules::begin_reassignment;
 use ringfence_core::metadata::records::PartitionRecord;
 use ringfence_core::metadata::topic::Topic;
@@ -15,7 +15,7 @@ use ringfence_engine::store::PartitionView;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::FetchedPartition;
-use ringfence_tests::cluster::Canary;
+use ringfence_tests::cluster::Bug;
 
 const LAG: u64 = 1_000_000_000;
 
@@ -254,34 +254,34 @@ fn anew_where_it_spoke() -> Result<(), String> {
 pub(crate) type Timeline = fn() -> Result<(), String>;
 
 /// The timelines that are told.
-pub(crate) fn timeline(canary: Canary) -> Option<(Replica, Timeline)> {
-    let Canary::Replica(canary) = canary else {
+pub(crate) fn timeline(canary: Bug) -> Option<(Canary, Timeline)> {
+    let Bug::Broker(canary) = canary else {
         return None;
     };
     let timeline: Timeline = match canary {
-        Replica::UnfencedFetch => late_answer,
-        Replica::JoinsBelowEpochStart => joins_below_epoch_start,
-        Replica::ForgottenProposal => forgotten_proposal,
-        Replica::UnmatchedAck => unmatched_ack,
-        Replica::DropsNeededCopy => drops_needed_copy,
-        Replica::DroppedCopyCounts => dropped_copy_counts,
-        Replica::WatermarkOutlivesCut => watermark_outlives_cut,
-        Replica::StrangersAtOnce => strangers_at_once,
-        Replica::AnewWhereItSpoke => anew_where_it_spoke,
-        Replica::GapBelowStart => gap_below_start,
-        Replica::DeepCutInSync => deep_cut_in_sync,
+        Canary::UnfencedFetch => late_answer,
+        Canary::JoinsBelowEpochStart => joins_below_epoch_start,
+        Canary::ForgottenProposal => forgotten_proposal,
+        Canary::UnmatchedAck => unmatched_ack,
+        Canary::DropsNeededCopy => drops_needed_copy,
+        Canary::DroppedCopyCounts => dropped_copy_counts,
+        Canary::WatermarkOutlivesCut => watermark_outlives_cut,
+        Canary::StrangersAtOnce => strangers_at_once,
+        Canary::AnewWhereItSpoke => anew_where_it_spoke,
+        Canary::GapBelowStart => gap_below_start,
+        Canary::DeepCutInSync => deep_cut_in_sync,
         _ => return None,
     };
     Some((canary, timeline))
 }
 
 /// The timeline must fail with the canary, and only with it.
-pub(crate) fn assert_told(canary: Replica, timeline: Timeline) {
-    canary::set(None);
+pub(crate) fn assert_told(canary: Canary, timeline: Timeline) {
+    Canary::set(None);
     timeline().expect("nothing is wrong without any bug");
-    canary::set(Some(canary));
+    Canary::set(Some(canary));
     let found = timeline().err();
-    canary::set(None);
+    Canary::set(None);
     println!(
         "{canary:?}: {}",
         found.unwrap_or_else(|| panic!("nothing noticed {canary:?}"))

@@ -30,7 +30,7 @@ use ringfence_protocol::native::{
 use ringfence_protocol::ordered::CollectTree;
 use ringfence_protocol::topic_name::TRANSACTIONS_TOPIC;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::command::{ControlCommand, ShardEvent};
 use crate::metadata::catalog::Catalog;
 use crate::metadata::closing::Closings;
@@ -412,7 +412,7 @@ impl<S: MetadataStore> AdminService<S> {
         self.apply_records(controller, update.metadata, commands)?;
         // After the records, which stop the logs from growing. The shards get none from an incomplete update, so the controller
         // has to ask again.
-        if (is_complete || Mutant::EarlyPageReportsLogs.is_on()) && !wanted.is_empty() {
+        if (is_complete || Canary::EarlyPageReportsLogs.is_on()) && !wanted.is_empty() {
             commands.extend(
                 self.shards()
                     .map(|shard| (shard, ControlCommand::ReportLogEnds(wanted.clone()))),

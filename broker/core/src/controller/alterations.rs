@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ringfence_engine::types::TopicId;
 use serde::{Deserialize, Serialize};
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::copy::MetadataCopy;
 use crate::metadata::records::{decode, encode, topic_id};
 pub(super) use crate::metadata::stamp::Term;
@@ -93,7 +93,7 @@ impl Alterations {
             .flat_map(|record| &record.terms);
         for (key, _) in terms.filter(|(_, term)| term.is_after(copy)) {
             let result = match topic.config.overrides().find(|(name, _)| name == key) {
-                _ if Mutant::AlteredTopicIgnoresCopy.is_on() => return topic.config.clone(),
+                _ if Canary::AlteredTopicIgnoresCopy.is_on() => return topic.config.clone(),
                 Some((_, value)) => config.set(key, value),
                 None => config.unset(key).map(drop),
             };

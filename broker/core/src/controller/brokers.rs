@@ -15,7 +15,7 @@ use ringfence_protocol::slow_broker::SlowBroker;
 use super::balancer::Goals;
 use super::displaced::Directory;
 use super::newcomers::Newcomers;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::features::FeatureLevel;
 use crate::metadata::Version;
 use crate::metadata::drives::{DriveIds, FailedDrives};
@@ -121,7 +121,7 @@ impl Broker {
         // listens at its address.
         let is_restart = (&self.info.host, self.info.port) == (&request.broker.host, request.broker.port)
             && (self.disconnected || self.state == BrokerState::Known);
-        let is_owner = is_same || is_restart || Mutant::CloneDisplacesOwner.is_on();
+        let is_owner = is_same || is_restart || Canary::CloneDisplacesOwner.is_on();
         may_be_running && !(is_owner && self.is_on_disk_of(request))
     }
 
@@ -152,7 +152,7 @@ impl Broker {
 
     /// Whether it awaits admission, and the partition's drive is a replacement.
     fn has_new_drive(&self, at: PartitionId) -> bool {
-        self.drives.is_replaced(&self.pending.admitted_drives, at) && !Mutant::IgnoresDriveId.is_on()
+        self.drives.is_replaced(&self.pending.admitted_drives, at) && !Canary::IgnoresDriveId.is_on()
     }
 
     /// Whether its replica accepts writes.

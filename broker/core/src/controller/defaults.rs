@@ -16,7 +16,7 @@ use ringfence_protocol::ordered::CollectTree;
 use serde::Serialize;
 
 use super::kept_defaults::{KEPT_DEFAULTS, Kept, KeptDefaults, kept_keys};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::Transaction;
 use crate::metadata::copy::MetadataCopy;
 use crate::metadata::page::TopicUpdate;
@@ -111,7 +111,7 @@ impl ClusterDefaults {
 
     /// Sets the profile of a broker with this data directory. Returns whether the settings of topics may have changed.
     pub(super) fn set(&mut self, node: u32, disk: &str, profile: Profile) -> bool {
-        if Mutant::BrokersKeepOwnDefaults.is_on() {
+        if Canary::BrokersKeepOwnDefaults.is_on() {
             return false;
         }
         let is_rebuilt = self.kept.is_rebuilt(node, disk) && self.remove(node);
@@ -162,7 +162,7 @@ impl ClusterDefaults {
 
     /// Keeps the defaults that applied according to a broker's copy, because their brokers may never return.
     pub(super) fn recover(&mut self, copy: &MetadataCopy, transaction: &mut Transaction) {
-        let is_usable = !copy.head.is_partial && !Mutant::DefaultsLeaveWithStore.is_on();
+        let is_usable = !copy.head.is_partial && !Canary::DefaultsLeaveWithStore.is_on();
         let Some(defaults) = copy.defaults.as_ref().filter(|_| is_usable) else {
             return;
         };
@@ -294,7 +294,7 @@ impl ClusterDefaults {
     }
 
     pub(super) fn prevailing(&self, key: &'static str) -> Option<u64> {
-        if Mutant::CleanupDefaultIsLocal.is_on() && key == POLICY {
+        if Canary::CleanupDefaultIsLocal.is_on() && key == POLICY {
             return None;
         }
         let kept = self.kept.get(key, self.of_cluster(key)).map(|kept| kept.rank);

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::brokers::Brokers;
 use super::elections::comparison::candidates;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::drives::DriveId;
 use crate::metadata::quorum::Quorum;
 use crate::metadata::records::{CHUNK, PartitionRecord};
@@ -60,7 +60,7 @@ impl DisplacedReplica {
         brokers: &Brokers,
     ) {
         let is_back = brokers.arrives_with(self.node, at, self.directory)
-            || (Mutant::AnyDirectoryIsReinstated.is_on() && brokers.is_arriving(self.node));
+            || (Canary::AnyDirectoryIsReinstated.is_on() && brokers.is_arriving(self.node));
         // A damaged sole replica serves its intact records.
         let is_usable = record.replicas.len() == 1 || !brokers.arrives_damaged(self.node, at);
         if self.applies_to(record, settings) && is_back && is_usable {

@@ -12,7 +12,7 @@ use ringfence_protocol::native::{ControllerEpoch, NodeId, Response, TopicGone};
 use super::brokers::BrokerState;
 use super::changes::Item;
 use super::{Controller, MS, Outbox, respond};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::clock::ClockVotes;
 use crate::metadata::fenced::RegisteredBrokers;
 use crate::metadata::handovers::SPARE_HEARTBEATS;
@@ -307,7 +307,7 @@ impl Controller {
     /// Only the last page carries log requests. Until then the broker keeps its old roles, and a log could outgrow its report.
     fn next_update(&mut self, node: u32, known: Option<u64>, asked: Vec<LogRequest>) -> Update {
         let mut update = self.next_page(node, known);
-        match update.metadata.is_last || Mutant::EarlyPageReportsLogs.is_on() {
+        match update.metadata.is_last || Canary::EarlyPageReportsLogs.is_on() {
             true => update.log_requests = asked,
             false => self.sessions.mark_unsent(node, &asked),
         }
@@ -343,7 +343,7 @@ impl Controller {
             // Never end a page at the broker's `outdated` revision: its next heartbeat would report that revision and
             // restart the full update.
             if outdated != Some(revision) && self.tuning.is_crossed(Threshold::PageRecords, count + 1) {
-                cut_at = Some(if Mutant::PagedUpdateSkipsRecord.is_on() {
+                cut_at = Some(if Canary::PagedUpdateSkipsRecord.is_on() {
                     at
                 } else {
                     revision

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use ringfence_protocol::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::settings::Holder;
 use crate::settings::agreement::{combine, excess};
 use crate::settings::deletion::limit_keys;
@@ -118,14 +118,14 @@ impl KeptDefaults {
             kept.is_recovered &= rank == kept.rank || known.is_recovered;
             kept.rank = rank;
         }
-        if kept_keys().any(|other| other == key) && !Mutant::DefaultsLeaveWithBroker.is_on() {
+        if kept_keys().any(|other| other == key) && !Canary::DefaultsLeaveWithBroker.is_on() {
             self.kept.insert(key.to_owned(), kept);
         }
     }
 
     pub(super) fn drop_recovered(&mut self) {
         self.kept
-            .retain(|_, kept| !kept.is_recovered && !Mutant::LateCopyDropsKeptDefaults.is_on());
+            .retain(|_, kept| !kept.is_recovered && !Canary::LateCopyDropsKeptDefaults.is_on());
     }
 
     /// Drops a value that the `cluster`'s stored default has replaced, or that adds nothing to that of the `members`.

@@ -14,7 +14,7 @@ use super::elections::comparison::is_candidate;
 use super::takeover::Readiness;
 use super::writes::Waiter;
 use super::{ChunkId, Controller, Effect, Outbox, respond};
-use crate::canary::{self, Canary};
+use crate::canary::Canary;
 use crate::features::{self, FeatureLevel};
 use crate::metadata::records::{CHUNK, PartitionRecord};
 use crate::settings::tier::GRACE;
@@ -180,7 +180,7 @@ impl Controller {
 
     /// Marks a broker's replicas of these partitions as unverified, where there are others to verify them against.
     fn mark_replicas_unverified(&mut self, node: u32, concerned: impl Fn(&PartitionRecord) -> bool) {
-        if !canary::has(Canary::CutReplicaLeads) && !canary::has(Canary::LastBackLeads) {
+        if !Canary::CutReplicaLeads.is_on() && !Canary::LastBackLeads.is_on() {
             let partitions = self.partitions_where(|record| record.replicas.len() > 1 && concerned(record));
             self.brokers.mark_unverified(node, partitions.into_iter());
         }
@@ -294,7 +294,7 @@ impl Controller {
     /// within one heartbeat interval of each other, so half a session timeout of silence is enough here.
     fn is_isolated(&self, now: u64) -> bool {
         let since = now.saturating_sub(self.session_ns() / 2);
-        self.brokers.hears_minority(since, &self.absent_brokers()) && !canary::has(Canary::DecidesAlone)
+        self.brokers.hears_minority(since, &self.absent_brokers()) && !Canary::DecidesAlone.is_on()
     }
 
     /// Resigns in favor of a node that may reach more brokers.

@@ -17,7 +17,7 @@ use super::restored::Recovery;
 use super::topics::tombstone_of;
 use super::writes::MetadataBatch;
 use super::{Controller, StoredTopic};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::copy::{Assignment, CopiedTopic, MetadataCopy};
 use crate::metadata::records::{CHUNK, PartitionRecord, encode, partitions_key, tombstone_key, topic_key};
 use crate::metadata::topic::Topic;
@@ -77,7 +77,7 @@ impl<'a> Merge<'a> {
     /// The transactions, to be committed in order. The records are valid after each.
     pub(super) fn transactions(mut self, copy: &MetadataCopy) -> VecDeque<Transaction> {
         let controller = self.controller;
-        let holds_deletions = self.gate.is_some() && !Mutant::RecoveryAdoptsDeletions.is_on();
+        let holds_deletions = self.gate.is_some() && !Canary::RecoveryAdoptsDeletions.is_on();
         let (deleted, kept): (Vec<_>, Vec<_>) = controller
             .topics
             .values()
@@ -295,7 +295,7 @@ impl<'a> Merge<'a> {
             if copy.head.is_partial {
                 add_holder(record, assignment, holder.copied());
             } else if (stored.moved.is_after(index, copy) || index < disputed)
-                && !Mutant::LateCopyUndoesMove.is_on()
+                && !Canary::LateCopyUndoesMove.is_on()
             {
                 let mut merged = moved_from(assignment, record, |node| self.has_left(node, copy));
                 // No operator has moved these away, and each may have records that no other log has.
@@ -366,7 +366,7 @@ fn reassigned(record: &PartitionRecord, assignment: &Assignment) -> PartitionRec
         adding: assignment.adding.clone(),
         removing: assignment.removing.clone(),
         dropping: assignment.dropping.clone(),
-        before: match Mutant::MergeForgetsOrigin.is_on() {
+        before: match Canary::MergeForgetsOrigin.is_on() {
             true => Vec::new(),
             false => assignment.before.clone(),
         },

@@ -62,7 +62,7 @@ use ringfence_protocol::native::balance::BalanceRequest;
 use ringfence_protocol::native::{BrokerInfo, ControllerEpoch, Request, Response};
 use ringfence_protocol::timeline::Change;
 
-use crate::canary::{self, Canary, Mutant};
+use crate::canary::Canary;
 use crate::metadata::closing::Closings;
 use crate::metadata::records::{CHUNK, PartitionRecord};
 use crate::metadata::topic::Topic;
@@ -412,7 +412,7 @@ impl Controller {
         if self.registrar.take_changed() {
             self.changes.note(Item::Registry);
         }
-        let is_late = Mutant::TopicChangeOvertakesDefault.is_on() && self.stepped_at % (1_000 * MS) > 50 * MS;
+        let is_late = Canary::TopicChangeOvertakesDefault.is_on() && self.stepped_at % (1_000 * MS) > 50 * MS;
         if !is_late && self.registrar.take_new_settings() {
             let node = self
                 .live
@@ -539,7 +539,7 @@ impl Controller {
             Event::Request { call, request, fresh } => self.on_request(now, call, *request, fresh, out),
             Event::Hung { node, generation } => self.probe(node, generation, out),
             Event::Refused { node, generation } => self.mark_dead(node, generation),
-            Event::Restored if canary::has(Canary::BackupUnnoticed) => {}
+            Event::Restored if Canary::BackupUnnoticed.is_on() => {}
             Event::Restored => self.on_restored(out),
             // The scans below visit all pending partitions, which is quadratic if done per commit. The next tick does them.
             Event::Committed { write, result } if self.writes.is_burst() => {

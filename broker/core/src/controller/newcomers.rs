@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfence_protocol::ordered::Tree;
 
 use super::MS;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::unreached::{Incarnation, UnreachedBrokers};
 use crate::wire::Reach;
 
@@ -48,7 +48,7 @@ impl Newcomers {
             incarnation,
             connected: reach.connected,
             heard_at: now,
-            wait: wait.filter(|_| !reach.is_reached && !Mutant::DialingOutProvesReach.is_on()),
+            wait: wait.filter(|_| !reach.is_reached && !Canary::DialingOutProvesReach.is_on()),
         };
         self.reporters.insert(incarnation.node, reporter);
     }

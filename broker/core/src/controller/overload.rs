@@ -3,7 +3,7 @@
 use ringfence_protocol::slow_broker::{SlowBroker, SlowPart};
 
 use super::MS;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 
 /// Clients have followed a handover within this time.
 const HANDOVER_NS: u64 = 5_000 * MS;
@@ -67,7 +67,7 @@ impl Overload {
                 // It was evicted for its other part.
                 None => self.on_eviction(now, slow.node),
             }
-        } else if !self.is_active && self.is_load(now, slow) && !Mutant::EvictionChasesLoad.is_on() {
+        } else if !self.is_active && self.is_load(now, slow) && !Canary::EvictionChasesLoad.is_on() {
             tracing::warn!(
                 part = slow.part.name(),
                 "the cluster is overloaded, so slow brokers are no longer evicted; add capacity or set quotas"

@@ -9,7 +9,7 @@ use ringfence_protocol::native::{Refusal, Response};
 
 use super::changes::Index;
 use super::{MS, Outbox, respond};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::records::encode;
 use crate::metadata::{Commit, MetadataError, Transaction, Version, Versioned};
 use crate::security::broker_settings::settings_key;
@@ -394,7 +394,7 @@ impl Registrar {
                 .reports
                 .iter()
                 .find(|(node, report)| lags(report) && is_live(**node));
-            let response = match lagging.filter(|_| !Mutant::ResponsePrecedesEffect.is_on()) {
+            let response = match lagging.filter(|_| !Canary::ResponsePrecedesEffect.is_on()) {
                 None if !self.is_rewriting_topics => Response::AlterTopic,
                 _ if committed.at >= overdue => return true,
                 None => stored_but("it has not reached all topics yet"),

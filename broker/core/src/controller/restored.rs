@@ -21,7 +21,7 @@ use super::merge::{Gate, Merge};
 use super::provenance::{Provenance, Witnesses};
 use super::writes::Write;
 use super::{Controller, Outbox};
-use crate::canary::{self, Canary, Mutant};
+use crate::canary::Canary;
 use crate::metadata::copy::{MAX_DELETED, MetadataCopy};
 use crate::metadata::records::{
     CONTROLLER_EPOCH, ControllerEpochRecord, PartitionRecord, RESTORED, RestoredRecord, decode, encode,
@@ -247,9 +247,9 @@ impl Controller {
     /// Refuses a heartbeat while restored metadata is reconciled, or because it shows that this is necessary.
     pub(super) fn check_history(&mut self, now: u64, request: &Heartbeat) -> Result<(), Refusal> {
         let (node, stamp) = (request.broker.node.0, request.stamp);
-        let is_behind = self.is_store_behind(request) && !canary::has(Canary::BackupUnnoticed);
+        let is_behind = self.is_store_behind(request) && !Canary::BackupUnnoticed.is_on();
         let is_stranger = self.is_stranger(request);
-        if is_behind && !Mutant::RefusedCloneIsMerged.is_on() {
+        if is_behind && !Canary::RefusedCloneIsMerged.is_on() {
             self.check_clone(now, request, is_stranger)?;
         }
         if !is_stranger && self.brokers.is_registered(node) && stamp.revision > 0 {
@@ -283,7 +283,7 @@ impl Controller {
     fn is_refuted(&self, node: u32) -> bool {
         self.restore.awaited().is_empty()
             && self.restore.witnesses.refute(node, self.brokers.nodes().count())
-            && !Mutant::RefusedCloneIsMerged.is_on()
+            && !Canary::RefusedCloneIsMerged.is_on()
     }
 
     /// Refuses the copy of a broker that would be refused itself, or that belongs to a clone of the cluster.
@@ -433,7 +433,7 @@ impl Controller {
             self.restore.recovery.is_manual = copy.head.is_partial;
         }
         let merge = Merge::new(self, is_late.then_some(&self.restore.recovery), gate);
-        let mut steps = match Mutant::RestoreIgnoresCopies.is_on() {
+        let mut steps = match Canary::RestoreIgnoresCopies.is_on() {
             true => VecDeque::new(),
             false => merge.transactions(copy),
         };
@@ -445,7 +445,7 @@ impl Controller {
         recovery.pending.extend(copy.brokers());
         recovery
             .pending
-            .retain(|node| !recovery.removed.contains(node) || Mutant::LateCopyUndoesRemoval.is_on());
+            .retain(|node| !recovery.removed.contains(node) || Canary::LateCopyUndoesRemoval.is_on());
         recovery.floor = recovery.floor.max(floor_above(copy.head.leader_epoch));
         recovery.is_manual &= copy.head.is_partial || !copy.exists();
         recovery.merged_at = MERGING;
@@ -518,7 +518,7 @@ impl Controller {
         transaction.put(RESTORED, encode(RestoredRecord { floor, forgotten }));
         if !is_late {
             self.reset_goals(&mut transaction);
-        } else if Mutant::LateCopyUndoesDrain.is_on() {
+        } else if Canary::LateCopyUndoesDrain.is_on() {
             transaction.remove(GOALS);
         }
         transaction.put(CONTROLLER_EPOCH, encode(ControllerEpochRecord { epoch }));

@@ -13,7 +13,7 @@ use super::MS;
 use super::brokers::Brokers;
 use super::elections::rules::{elect_any, set_isr, without};
 use super::overload::Overload;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::slowness::{Latencies, is_kept_out, is_outlier};
 
@@ -252,7 +252,7 @@ impl SlowBrokers {
     fn is_excused(&self, node: u32) -> bool {
         self.verdict.is_none_or(|it| it.node != node)
             && self.reports.get(&node).is_some_and(|(_, it)| it.is_catching_up)
-            && !Mutant::CatchingUpIsSlowness.is_on()
+            && !Canary::CatchingUpIsSlowness.is_on()
     }
 
     /// One of the only two brokers that blame each other. Without either, no commit crosses their link.
@@ -275,7 +275,7 @@ impl SlowBrokers {
                 .filter(|(_, other)| *other != node)
                 .map(|(nanos, _)| nanos)
         };
-        let reference = match Mutant::SlowestBrokerIsSlow.is_on() {
+        let reference = match Canary::SlowestBrokerIsSlow.is_on() {
             true => 0,
             false => others().max()?,
         };

@@ -15,7 +15,7 @@ use ringfence_protocol::ordered::CollectTree;
 
 use super::SHORT_SESSION_NS;
 use super::brokers::Brokers;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Readiness {
@@ -61,7 +61,7 @@ impl Takeover {
     /// A registered incarnation has sent its first heartbeat of this term.
     pub(super) fn on_survivor(&mut self, is_unverified: bool) {
         self.has_survivor = true;
-        self.has_unverified_survivor |= is_unverified && !Mutant::UnverifiedBrokerEndsWait.is_on();
+        self.has_unverified_survivor |= is_unverified && !Canary::UnverifiedBrokerEndsWait.is_on();
     }
 
     pub(super) fn is_complete(&self) -> bool {

@@ -17,7 +17,7 @@ use super::placement::{BrokerShape, Candidate, Count, Load, Placement};
 use super::restored::distinct_epoch;
 use super::writes::Write;
 use super::{ChunkId, Controller, Outbox, StoredTopic, min_isr};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::features::{self, FeatureLevel};
 use crate::metadata::assignment::{check_added, check_drives, id_on_working_drives, of_new};
 use crate::metadata::records::{CHUNK, PartitionRecord, Tombstone, encode, tombstone_key, topic_key};
@@ -298,7 +298,7 @@ impl Controller {
     fn review_min_isr(&mut self, may_lower: bool, out: &mut Outbox) {
         let outdated = |id| {
             let topic = &self.topics.get(&id)?.topic;
-            if topic.config.is_chosen(MIN_ISR) || Mutant::MinIsrIgnoresDefault.is_on() {
+            if topic.config.is_chosen(MIN_ISR) || Canary::MinIsrIgnoresDefault.is_on() {
                 return None;
             }
             let due = min_isr::derive(topic, self.defaults.min_isr());
@@ -485,7 +485,7 @@ impl Controller {
         let finish = Finish::Alter {
             topic: Box::new(changed.topic),
             awaits_brokers: requested.is_some_and(|(_, request)| protects_records(request))
-                && !Mutant::RetentionAckedAtCommit.is_on(),
+                && !Canary::RetentionAckedAtCommit.is_on(),
         };
         self.begin(requested.map(|(call, _)| call), steps, finish, out);
         true
@@ -548,8 +548,8 @@ pub(super) fn replica_lists(topic: &Topic) -> Vec<&[u32]> {
 fn protects_records(request: &AlterTopic) -> bool {
     let set = request.set.iter().map(|setting| &setting.key);
     set.chain(&request.unset)
-        .filter(|key| !(Mutant::DurabilityAckedAtCommit.is_on() && *key == "durability"))
-        .filter(|key| !(Mutant::MinIsrAckedAtCommit.is_on() && *key == MIN_ISR))
+        .filter(|key| !(Canary::DurabilityAckedAtCommit.is_on() && *key == "durability"))
+        .filter(|key| !(Canary::MinIsrAckedAtCommit.is_on() && *key == MIN_ISR))
         .any(|key| AWAITED_KEYS.contains(&key.as_str()))
 }
 

@@ -9,7 +9,7 @@ use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::log::RETRY_MS;
 use super::{LogOperation, LogResult, RecordError};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 
 /// The state that a log is read into.
 pub(crate) trait Replay {
@@ -102,13 +102,13 @@ impl Loader {
         let bytes = pieces.iter().map(|piece| &piece[..]).collect::<Vec<_>>().concat();
         for found in batch::batches(&bytes) {
             let (header, batch) = found?;
-            if header.count == 0 && Mutant::GroupTrimsSnapshot.is_on() {
+            if header.count == 0 && Canary::GroupTrimsSnapshot.is_on() {
                 state.clear();
             }
             state.replay(&header, batch)?;
             self.next = header.next_offset();
         }
-        let stops_early = Mutant::GroupLoadStopsAtWatermark.is_on() && !bytes.is_empty();
+        let stops_early = Canary::GroupLoadStopsAtWatermark.is_on() && !bytes.is_empty();
         if self.next < end && !stops_early {
             return Ok(false);
         }

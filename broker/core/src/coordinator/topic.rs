@@ -4,7 +4,7 @@ use ringfence_engine::types::PartitionId;
 use ringfence_protocol::native::{AlterTopic, CreateTopic, Setting};
 use ringfence_protocol::topic_name::{OFFSETS_TOPIC, is_internal_topic};
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::topic::Topic;
 
 pub const PARTITIONS: u32 = 50;
@@ -64,7 +64,7 @@ pub(crate) fn missing_settings(topic: &Topic) -> Vec<(&'static str, &'static str
 
 /// The coordinator applies `max.message.bytes` to new records. Those that replace or delete a stored one may be larger.
 pub(crate) fn limits_itself(topic: &Topic) -> bool {
-    is_internal_topic(&topic.name) && !Mutant::LimitAppliesToStoredGroups.is_on()
+    is_internal_topic(&topic.name) && !Canary::LimitAppliesToStoredGroups.is_on()
 }
 
 /// Kafka's mapping of a group or a transactional id: Java's string hash, without its sign.

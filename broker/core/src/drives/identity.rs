@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::DriveId;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 
 /// Kept with the broker's metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -311,7 +311,7 @@ impl Member {
         let id = match &dir.content {
             Content::Labelled(label) if self.tokens.contains(&label.token) => label.id,
             Content::Unreadable(reason) => return Err(Outage::Failed(reason.clone())),
-            Content::Empty if self.is_new || Mutant::EmptyDirectoryIsDrive.is_on() => fresh,
+            Content::Empty if self.is_new || Canary::EmptyDirectoryIsDrive.is_on() => fresh,
             _ if self.was_requested => return Err(Outage::RequestSpent),
             _ if dir.replaces => fresh,
             Content::Empty => return Err(Outage::Empty),

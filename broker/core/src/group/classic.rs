@@ -25,7 +25,7 @@ use super::context::{Context, Env};
 use super::protocols::Protocols;
 use super::records::{ClassicMemberValue, ClassicValue, Key, Value};
 use super::{Client, GroupResponse, Ticket, weight};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use member::Member;
 
 /// From this version of JoinGroup on a new member first fetches its id (KIP-394).
@@ -211,7 +211,7 @@ impl ClassicGroup {
             tracing::warn!(group = ?cx.group, "{}", GroupError::RECORD_TOO_LARGE.message);
             return Err(GroupError::RECORD_TOO_LARGE);
         }
-        if !(Mutant::GroupForgetsGeneration.is_on() && self.generation > 0) {
+        if !(Canary::GroupForgetsGeneration.is_on() && self.generation > 0) {
             cx.store(Key::Classic, &value);
         }
         Ok(())

@@ -32,7 +32,7 @@ use super::protocols::Protocols;
 use super::records::{EpochValue, Key, MemberValue, RecordError, Value};
 use super::stored::Stored;
 use super::{Client, weight};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata_cache::MetadataCache;
 use crate::tuning::Threshold;
 use assigning::{Assigning, Inputs};
@@ -284,7 +284,7 @@ impl ConsumerGroup {
         // epoch would get a second owner in this one.
         let may_gain = self.are_targets_settled
             || self.epoch == self.target_epoch
-            || Mutant::SlicedAssignmentGrantsEarly.is_on();
+            || Canary::SlicedAssignmentGrantsEarly.is_on();
         let has_changed = member.reconcile(cx.env, self.target_epoch, may_gain, owned, &mut self.taken);
         cx.store(Key::Current(id.to_owned()), &member.value());
         has_changed

@@ -19,7 +19,7 @@ use super::{
     GroupCall, GroupConfig, GroupRequest, GroupResponse, GroupResult, LogOperation, LogResult, Term, Ticket,
 };
 use crate::budget::{Budget, Charge};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::coordinator::{Loader, LogWriter, Position};
 use crate::metadata_cache::MetadataCache;
 use crate::tuning::Threshold;
@@ -138,7 +138,7 @@ impl OffsetsPartition {
 
     pub(super) fn fail_waiting(&mut self, error: GroupError, out: &mut Responses) {
         debug_assert!(error.may_follow_append());
-        let error = match Mutant::AppendedCommitRefused.is_on() {
+        let error = match Canary::AppendedCommitRefused.is_on() {
             true => GroupError::LOAD_IN_PROGRESS,
             false => error,
         };
@@ -262,7 +262,7 @@ impl OffsetsPartition {
 
     fn release(&mut self, out: &mut Responses) {
         let is_ready =
-            |held: &&Held| self.log.is_committed(held.position) || Mutant::GroupRespondsBeforeCommit.is_on();
+            |held: &&Held| self.log.is_committed(held.position) || Canary::GroupRespondsBeforeCommit.is_on();
         let ready = self.held.iter().take_while(is_ready).count();
         out.extend(self.held.drain(..ready).map(|held| (held.ticket, held.result)));
     }

@@ -19,7 +19,7 @@ use super::context::{Context, Env, pause_after};
 use super::records::{Key, RecordError, ShareEpochValue, ShareMemberValue, Value};
 use super::stored::Stored;
 use super::{Client, GroupResponse, GroupResult, ShareGroupRequest, weight};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::topic::Topic;
 use crate::metadata_cache::MetadataCache;
 use crate::settings::group::ConsumerTiming;
@@ -146,7 +146,7 @@ impl ShareGroup {
     fn load_or_store(&mut self, cx: &mut Context<'_>, request: StateRequest) -> GroupResult {
         let own = request.partition();
         let response = states::load_or_store(cx, request)?;
-        if cx.env.now.mono < self.check_starts_at || Mutant::ShareStartsOnlyFetched.is_on() {
+        if cx.env.now.mono < self.check_starts_at || Canary::ShareStartsOnlyFetched.is_on() {
             return Ok(response);
         }
         self.check_starts_at = cx.env.now.after_ms(START_RETRY_MS) + pause_after(cx.stored.len());

@@ -22,7 +22,7 @@ pub use self::session::{HeartbeatId, Timing};
 use ringfence_protocol::native::{BrokerInfo, ControllerEpoch, DiskId, NodeId};
 
 use crate::admin::{AdminService, Commands, to_all};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::clock::{AGREEMENT_MS, NodeClock};
 use crate::command::{ControlCommand, ShardEvent};
 use crate::metadata::drives::DriveIds;
@@ -325,7 +325,7 @@ impl Member {
             .borrow_mut()
             .on_response(update.registry.take(), &mut update.metadata, followed);
         let published = publisher.publish(admin.store_mut());
-        if Mutant::TopicsPrecedeProfile.is_on() {
+        if Canary::TopicsPrecedeProfile.is_on() {
             self.configure(publisher.settings(), admin);
         }
         // These topics are relative to the old defaults, so the shards get none until the next full update.

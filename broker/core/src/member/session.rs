@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ringfence_protocol::native::ControllerEpoch;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::controller::SHORT_SESSION_NS;
 use crate::metadata::handovers::{Phase, SPARE_HEARTBEATS};
 use crate::metadata::records::FollowedRecord;
@@ -132,7 +132,7 @@ impl Session {
         let sent_at = self.in_flight.get(&id).copied();
         self.in_flight.retain(|other, _| sent_at.is_none() || *other > id);
         // Others may have been elected since, so the session resumes only with current roles. Before the first one, there are no roles.
-        let is_expired = (1..now).contains(&self.deadline) && !Mutant::SessionResumesWithOldRoles.is_on();
+        let is_expired = (1..now).contains(&self.deadline) && !Canary::SessionResumesWithOldRoles.is_on();
         self.resumes_from = sent_at.filter(|_| is_expired);
         let mut deadline = sent_at.filter(|_| !is_expired).and_then(|at| self.extend(at));
         let page = &update.metadata;
@@ -179,7 +179,7 @@ impl Session {
     /// The session counts from when the heartbeat was sent, so it expires here no later than at the controller.
     fn extend(&mut self, sent_at: u64) -> Option<u64> {
         // A controller that is cut off still responds to its own broker, for which its successor waits only this long.
-        let session_ns = match self.is_controller_local && !Mutant::ControllersBrokerHasFullSession.is_on() {
+        let session_ns = match self.is_controller_local && !Canary::ControllersBrokerHasFullSession.is_on() {
             true => self.timing.session_ns.min(SHORT_SESSION_NS),
             false => self.timing.session_ns,
         };

@@ -9,7 +9,7 @@ use ringfence_protocol::native::AlterTopic;
 use serde::{Deserialize, Serialize};
 
 use super::topic::Topic;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::settings::tier::ClosingId;
 
 /// How long a deletion waits while no leader uploads. That covers a failover, a restart or a short transaction.
@@ -65,7 +65,7 @@ impl Closings {
     /// Closes a topic that is to be deleted, if it uploads. Returns whether its leaders must be told.
     pub(crate) fn close(&mut self, topic: &Topic, now_ms: u64) -> bool {
         let tier = topic.config.tier();
-        let uploads = tier.is_enabled && !tier.is_copy_disabled && !Mutant::DeletionSkipsUpload.is_on();
+        let uploads = tier.is_enabled && !tier.is_copy_disabled && !Canary::DeletionSkipsUpload.is_on();
         if !uploads || self.topics.contains_key(&topic.id) {
             return false;
         }

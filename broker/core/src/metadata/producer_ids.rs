@@ -8,7 +8,7 @@ use std::ops::Range;
 use ringfence_engine::io::rng::Rng;
 
 use super::catalog::PRODUCER_BLOCK;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 
 const BLOCK_BITS: u32 = 10;
 const BLOCKS: u64 = 1 << 52;
@@ -27,7 +27,7 @@ impl ProducerIds {
     /// `random` must not derive from anything in the data directory.
     #[must_use]
     pub(crate) fn new(random: u64) -> ProducerIds {
-        let offset = match Mutant::ProducerIdsFromDisk.is_on() {
+        let offset = match Canary::ProducerIdsFromDisk.is_on() {
             true => 0,
             false => random % BLOCKS,
         };
@@ -47,7 +47,7 @@ impl ProducerIds {
 /// Mixes the nanosecond of its request into an id. A process whose memory is rolled back repeats its blocks, and other
 /// brokers would take a new producer's batches for retries of an old one's.
 pub(crate) fn mix_with_time(id: i64, mono: u64) -> i64 {
-    if Mutant::ProducerIdsFromDisk.is_on() {
+    if Canary::ProducerIdsFromDisk.is_on() {
         return id;
     }
     let bits = Rng::new(id.cast_unsigned()).bits() ^ Rng::new(mono).bits();

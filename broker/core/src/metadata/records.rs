@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{MetadataError, MetadataStore, Version};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::settings::TopicConfig;
 
 /// Partitions described by one record.
@@ -125,7 +125,7 @@ impl BootRecord {
     pub(crate) fn restart(&mut self, life: u64, machine: &str, was_clean: bool) {
         let is_unverified = self.rebooted || (self.starts > 0 && !was_clean);
         self.begin(life, machine);
-        if !Mutant::SnapshotTrusted.is_on() {
+        if !Canary::SnapshotTrusted.is_on() {
             self.rebooted = is_unverified;
         }
     }

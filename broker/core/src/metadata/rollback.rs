@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use ringfence_protocol::ordered::CollectTree;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 
 /// The highest known count of each incarnation id.
 #[derive(Debug, Default)]
@@ -64,7 +64,7 @@ impl RollbackDetector {
         let others = self
             .others
             .iter()
-            .filter(|_| !Mutant::CountsEndWithController.is_on());
+            .filter(|_| !Canary::CountsEndWithController.is_on());
         others.chain([(self.incarnation, self.count)]).collect()
     }
 

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::records::{CLEAN_SHUTDOWN, CleanShutdownRecord, fetch};
 use super::{MetadataError, MetadataStore};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::drives::ShardStore;
 
 /// Partition index, leader epoch and log end. A tuple keeps the record small.
@@ -79,7 +79,7 @@ impl LastShutdown {
         let store = match store {
             ShardStore::Recovered(store) => store,
             // It is unknown what the drive will hold when it returns. The doubt lasts while any replica is a candidate.
-            ShardStore::DriveOffline(_) => return !Mutant::TrustsReturnedDrive.is_on(),
+            ShardStore::DriveOffline(_) => return !Canary::TrustsReturnedDrive.is_on(),
             ShardStore::Absent(_) => return false,
         };
         let views: BTreeMap<PartitionId, PartitionView> = store.views().collect_tree();
@@ -88,7 +88,7 @@ impl LastShutdown {
             views.get(id).map(|view| (view.epoch.0, view.log_end.0)) != Some((*epoch, *end))
         });
         let Some((partition, _)) =
-            changed.filter(|_| self.is_latest && !Mutant::ShutdownTrustsAnyLogs.is_on())
+            changed.filter(|_| self.is_latest && !Canary::ShutdownTrustsAnyLogs.is_on())
         else {
             return false;
         };

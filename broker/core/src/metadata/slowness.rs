@@ -9,7 +9,7 @@ use ringfence_protocol::drives::Drives;
 use ringfence_protocol::slow_broker::SlowBroker;
 
 use super::records::PartitionRecord;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 
 /// A latency is an outlier if it exceeds its reference by this much, and by this factor.
 const MARGIN_NS: u64 = 5_000_000;
@@ -34,7 +34,7 @@ pub(crate) fn is_kept_out<R: PartialEq>(
     let is_last_of_rack = others().all(|node| rack(node) != rack(slow.node));
     let leaves_one_rack = others().zip(others().skip(1)).all(|(a, b)| rack(a) == rack(b));
     let adds_rack =
-        is_last_of_rack && (slow.keeps_rack || leaves_one_rack) && !Mutant::EvictionIgnoresRacks.is_on();
+        is_last_of_rack && (slow.keeps_rack || leaves_one_rack) && !Canary::EvictionIgnoresRacks.is_on();
     others().count() >= least_copies(min_isr) && record.leader != Some(slow.node) && !is_target && !adds_rack
 }
 
@@ -75,7 +75,7 @@ impl Latencies {
         let slow = (0..)
             .zip(&shards)
             .filter(|(_, it)| !is_outlier(worst, it.disk.unwrap_or(0)));
-        let drives = if Mutant::SlowDriveEvictsBroker.is_on() {
+        let drives = if Canary::SlowDriveEvictsBroker.is_on() {
             1
         } else {
             drives

@@ -10,7 +10,7 @@ use ringfence_protocol::native::{BrokerInfo, ControllerEpoch, PartitionsDropped,
 use ringfence_protocol::ordered::CollectTree;
 use ringfence_protocol::slow_broker::SlowBroker;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::drives::FailedDrives;
 use crate::metadata::fenced::RegisteredBrokers;
 use crate::metadata::handovers::PlannedHandover;
@@ -144,7 +144,7 @@ impl Records {
 
     /// Suspends retention and compaction of all topics while brokers are unreconciled, and resumes them.
     fn apply_suspension(&mut self) {
-        let is_suspended = self.notice.unreconciled > 0 && !Mutant::RetentionBeforeReconciliation.is_on();
+        let is_suspended = self.notice.unreconciled > 0 && !Canary::RetentionBeforeReconciliation.is_on();
         if std::mem::replace(&mut self.is_suspended, is_suspended) != is_suspended {
             self.changed.extend(self.topics.keys().copied());
         }

@@ -15,7 +15,7 @@ use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::FetchedPartition;
 
 use super::read_failures::{Failure, ReadFailures};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::pieces::headers;
 use round::Round;
 pub(crate) use round::{Findings, Kept, Probe, Scope};
@@ -85,7 +85,7 @@ impl Check {
         let read = self.failing.entry(probe).or_default();
         read.failed_at = now.mono;
         read.is_lasting = read.failures.record(now) == Failure::Lasting;
-        read.is_lasting || Mutant::GivesUpDuringOutage.is_on()
+        read.is_lasting || Canary::GivesUpDuringOutage.is_on()
     }
 }
 
@@ -112,7 +112,7 @@ impl CopyChecks {
     /// Forgets the responses so far, because a copy may have recovered since.
     pub(crate) fn restart(&mut self, id: PartitionId) {
         let check = self.checks.entry(id).or_default();
-        if !Mutant::GivesUpOnOldResponse.is_on() {
+        if !Canary::GivesUpOnOldResponse.is_on() {
             check.followers.clear();
             check.forget_responses();
         }

@@ -15,7 +15,7 @@ use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
 use ringfence_protocol::native::{FailedReplica, PartitionsDropped};
 use ringfence_protocol::ordered::CollectTree;
 
-use crate::canary::{self, Canary};
+use crate::canary::Canary;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::topic::Topic;
 
@@ -71,7 +71,7 @@ impl FailedReplicas {
             };
             let times = self.resyncs.entry(*at).or_default();
             let is_new =
-                record.leader_epoch > replica.last_reported_epoch || canary::has(Canary::AnewWhereItSpoke);
+                record.leader_epoch > replica.last_reported_epoch || Canary::AnewWhereItSpoke.is_on();
             if is_replaceable(record, me) && is_new && *times < MAX_RESYNCS {
                 replica.is_deleting = true;
                 *times += 1;

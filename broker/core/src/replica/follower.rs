@@ -17,7 +17,7 @@ use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::FetchedPartition;
 
 use super::safety_stop;
-use crate::canary::{self, Canary, Mutant};
+use crate::canary::Canary;
 use crate::metadata::records::PartitionRecord;
 use crate::settings::TopicSettings;
 use crate::wire::replication::{Divergence, FetchOutcome};
@@ -147,7 +147,7 @@ impl Follower {
     /// damaged log, it repairs it when node 1 returns.
     #[must_use]
     pub fn may_truncate_further(&self) -> bool {
-        !(self.in_sync || self.eligible) || canary::has(Canary::DeepCutInSync)
+        !(self.in_sync || self.eligible) || Canary::DeepCutInSync.is_on()
     }
 
     /// The partition epoch of the last applied partition record.
@@ -180,7 +180,7 @@ impl Follower {
 
     /// Applies the topic's settings.
     pub(crate) fn configure(&mut self, settings: &TopicSettings) {
-        self.accepts_loss = safety_stop::accepts_loss(settings) || Mutant::StopEndsOutsideIsr.is_on();
+        self.accepts_loss = safety_stop::accepts_loss(settings) || Canary::StopEndsOutsideIsr.is_on();
         self.resume_if_allowed();
     }
 
@@ -218,7 +218,7 @@ impl Follower {
         };
         let may_discard = (self.in_sync && common < self.epoch)
             || self.may_lose_committed()
-            || Mutant::TruncatesWithoutSaving.is_on();
+            || Canary::TruncatesWithoutSaving.is_on();
         (from < own.log_end && !may_discard).then_some(from..own.log_end)
     }
 
@@ -301,7 +301,7 @@ impl Follower {
     /// log may be shorter. Without the cap, its new records below the old high watermark would count as committed.
     pub fn begin_truncation(&mut self, offset: Offset) {
         self.enter(Stage::Busy);
-        if canary::has(Canary::WatermarkOutlivesCut) {
+        if Canary::WatermarkOutlivesCut.is_on() {
             return;
         }
         self.on_truncated(offset);
@@ -342,7 +342,7 @@ impl Follower {
             Some(_) => return Step::Rest,
             None => {}
         }
-        if response.epoch != Some(self.epoch) && !canary::has(Canary::UnfencedFetch) {
+        if response.epoch != Some(self.epoch) && !Canary::UnfencedFetch.is_on() {
             return Step::Again;
         }
         let FetchOutcome::Diverged(Divergence { epoch, end }) = FetchOutcome::of(response) else {
@@ -355,12 +355,12 @@ impl Follower {
         let is_undecided = epoch == self.epoch
             && end < own.log_end
             && response.high_watermark <= Some(end)
-            && (own.epoch == self.epoch || !Mutant::EarlierForkFollowsLeader.is_on());
+            && (own.epoch == self.epoch || !Canary::EarlierForkFollowsLeader.is_on());
         let must_keep = (truncate_to < self.high_watermark && has_committed) || is_undecided;
         if must_keep && !self.may_lose_committed() {
             return Step::Stop;
         }
-        match truncate_to < own.log_start && !canary::has(Canary::GapBelowStart) {
+        match truncate_to < own.log_start && !Canary::GapBelowStart.is_on() {
             // The logs diverge below the local log start, so resync. Example: the log starts at 200, and an unclean
             // election picks a leader whose log ends at 150. A plain truncation would continue at 200 and miss the new
             // 150..200.

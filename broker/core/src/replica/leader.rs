@@ -27,7 +27,7 @@ use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::Acks;
 
 use super::log_start::LogStarts;
-use crate::canary::{self, Canary, Mutant};
+use crate::canary::Canary;
 use crate::metadata::records::PartitionRecord;
 use crate::settings::{Durability, TopicSettings};
 use progress::Progress;
@@ -206,7 +206,7 @@ impl Leader {
 
     /// The end of the records that this leader or an earlier one may have committed.
     pub(crate) fn possibly_committed_end(&self) -> Offset {
-        match canary::Mutant::RepairEndsAtStaleWatermark.is_on() {
+        match Canary::RepairEndsAtStaleWatermark.is_on() {
             true => self.high_watermark,
             false => self.high_watermark.max(self.epoch_start),
         }
@@ -280,8 +280,8 @@ impl Leader {
 
     fn min_isr(&self) -> u32 {
         let replicas = match u32::from(self.full_replicas) {
-            _ if Mutant::MinIsrExceedsReplicas.is_on() => u32::MAX,
-            few if few < self.min_insync && Mutant::ThinPartitionCommitsAlone.is_on() => 1,
+            _ if Canary::MinIsrExceedsReplicas.is_on() => u32::MAX,
+            few if few < self.min_insync && Canary::ThinPartitionCommitsAlone.is_on() => 1,
             replicas => replicas,
         };
         self.min_insync.min(replicas)
@@ -303,7 +303,7 @@ impl Leader {
     /// `FencedLeaderEpoch` when the requester's is older, `UnknownLeaderEpoch` when it is newer.
     pub fn check_epoch(&self, requested: Option<LeaderEpoch>) -> Result<(), WireError> {
         match requested {
-            _ if canary::has(Canary::UnfencedFetch) => Ok(()),
+            _ if Canary::UnfencedFetch.is_on() => Ok(()),
             Some(requested) if requested < self.epoch => Err(WireError::FencedLeaderEpoch),
             Some(requested) if requested > self.epoch => Err(WireError::UnknownLeaderEpoch),
             _ => Ok(()),

@@ -18,7 +18,7 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::FetchedPartition;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::records::PartitionRecord;
 use crate::replica::failed::is_replaceable;
 use crate::replica::safety_stop::{Evidence, LastCommitted};
@@ -88,7 +88,7 @@ impl ResyncGuard {
     /// Sets the record that the leader must have before the deletion.
     pub(crate) fn protect(&mut self, id: PartitionId, last: Option<LastCommitted>) {
         if let Some(deferred) = self.deferred.get_mut(&id) {
-            deferred.last_committed = last.filter(|_| !Mutant::ResyncSkipsComparison.is_on());
+            deferred.last_committed = last.filter(|_| !Canary::ResyncSkipsComparison.is_on());
         }
     }
 
@@ -189,11 +189,11 @@ impl Deferred {
             due: 0,
             has_failed: false,
             has_last_committed: false,
-            is_scrubbed: Mutant::ResyncTrustsLeaderCache.is_on(),
+            is_scrubbed: Canary::ResyncTrustsLeaderCache.is_on(),
         }));
         let unconfirmed = self.last_committed.filter(|_| !verification.has_last_committed);
         let is_needed = unconfirmed.is_some() || (record.isr.len() < 2 && verification.next < view.log_end);
-        if !is_needed || Mutant::ResyncTrustsLoneLeader.is_on() {
+        if !is_needed || Canary::ResyncTrustsLoneLeader.is_on() {
             return ResyncStep::Delete(std::mem::take(commands));
         }
         if verification.due > now.mono {

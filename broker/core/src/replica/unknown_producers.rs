@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
 
-use crate::canary::{self, Canary};
+use crate::canary::Canary;
 
 /// Longer than a client needs to find a new leader and retry.
 const REJECT_PERIOD_NS: u64 = 1_000_000_000;
@@ -62,7 +62,7 @@ impl UnknownProducers {
     #[must_use]
     pub fn may_start_at(&self, now: u64, partition: PartitionId, (producer, sequence): (i64, i32)) -> bool {
         let state = self.refused.get(&(partition, producer));
-        canary::has(Canary::StrangersAtOnce)
+        Canary::StrangersAtOnce.is_on()
             || state.is_some_and(|state| {
                 state.lowest == sequence
                     && now >= state.since + REJECT_PERIOD_NS

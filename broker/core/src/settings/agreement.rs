@@ -10,7 +10,7 @@ use ringfence_protocol::ordered::SharedSort;
 use super::compaction::POLICY;
 use super::topic::{Ranking, TOPIC_KEYS, TopicKey};
 use super::{Config, KEYS, TopicConfig, TopicSettings};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 
 const FIRST_EXTRA: u32 = 100;
 
@@ -50,7 +50,7 @@ pub fn rule(key: &str) -> Option<Rule> {
 /// The rank that applies among these: it keeps every record that any of them keeps. That is the largest, except for the
 /// cleanup policy. Retention and compaction delete different records, so each runs only if all ranks have it.
 pub(crate) fn combine(key: &str, ranks: impl IntoIterator<Item = u64>) -> Option<u64> {
-    let is_set = key == POLICY && !Mutant::CompactOutranksDelete.is_on();
+    let is_set = key == POLICY && !Canary::CompactOutranksDelete.is_on();
     ranks
         .into_iter()
         .reduce(|all, rank| if is_set { all | rank } else { all.max(rank) })

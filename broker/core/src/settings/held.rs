@@ -15,7 +15,7 @@ use super::live::Overrides;
 use super::tier::{DELETE_ON_DISABLE, ENABLE, STATE};
 use super::topic::TOPIC_KEYS;
 use super::{TopicConfig, TopicConfigError, TopicSettings};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 
 /// The keys with which an AlterTopic request carries a [`HoldRequest`]. Each value begins with the topic's id.
 pub const CONFIRM: &str = "recovery.confirm";
@@ -165,7 +165,7 @@ impl HoldRequest {
 impl TopicConfig {
     /// Holds back each value with which this topic, over `defaults`, would keep less than replicas that follow `kept`.
     pub(crate) fn keep_limits(&mut self, cause: Cause, defaults: &Limits, kept: &Limits) {
-        if Mutant::RecoveryAdoptsDeletions.is_on() {
+        if Canary::RecoveryAdoptsDeletions.is_on() {
             return;
         }
         let own = defaults.under(self);
@@ -183,7 +183,7 @@ impl TopicConfig {
     pub(crate) fn keep_tiering(&mut self, cause: Cause, kept: &TopicConfig) {
         if kept.is_tiered()
             && self.tier_state().generation > kept.tier_state().generation
-            && !Mutant::RecoveryAdoptsDeletions.is_on()
+            && !Canary::RecoveryAdoptsDeletions.is_on()
         {
             for key in TIERING {
                 self.hold(cause, key, kept.chosen(key));

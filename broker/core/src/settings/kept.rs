@@ -13,7 +13,7 @@ use super::forecast::meaning;
 use super::held::{Cause, HeldChange};
 use super::live::{Overrides, StoredSettings};
 use super::{Config, KEYS, Key};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 
 /// A setting's name and value.
 pub(super) type Entry = (String, String);
@@ -78,7 +78,7 @@ impl GivenLimits {
             .filter_map(|name| deciding(&self.limits, name))
             .collect_tree();
         limits.retain(|name, _| {
-            keeps_more(name, &before, now) && !is_chosen(name) && !Mutant::AbsenceShortensRetention.is_on()
+            keeps_more(name, &before, now) && !is_chosen(name) && !Canary::AbsenceShortensRetention.is_on()
         });
         self.kept = limits.keys().cloned().collect_tree();
         self.accepted.retain(|name| self.kept.contains(name));

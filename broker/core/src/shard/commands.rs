@@ -6,7 +6,7 @@ use ringfence_engine::types::{Now, PartitionId};
 use super::sweeps::{Job, Sweep};
 use super::topic_updates::TopicUpdate;
 use super::{Map, Shard};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::command::{ControlCommand, ShardEvent};
 use crate::event::Outbox;
 
@@ -116,7 +116,7 @@ impl Shard {
             ControlCommand::InSession { until } => {
                 self.session_expires_at = Some(until);
                 // 0 precedes the first session, when there are no settings that could be outdated.
-                if until > 0 && !Mutant::RetentionOutlivesSession.is_on() {
+                if until > 0 && !Canary::RetentionOutlivesSession.is_on() {
                     self.store.lease_settings(now, until);
                 }
                 self.metadata.set_clustered();

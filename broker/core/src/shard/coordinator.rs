@@ -13,7 +13,7 @@ use super::Shard;
 use super::produce::ProduceTask;
 use super::session::Authority;
 use super::transactions::{Action, Context, GatedWrite, HeldWrite, ShardTransactions, for_group};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::coordinator::{LogResult, Term, Ticket};
 use crate::event::Outbox;
 use crate::group::{GroupCall, GroupRequest, GroupResult};
@@ -282,7 +282,7 @@ impl Shard {
             epoch: Some(key.leader_epoch),
             records: BufSlice::copy_of(&marker.encode(self.store.wall_time(now).stamp())),
         };
-        let acks = if Mutant::MarkerAckedBeforeCommit.is_on() {
+        let acks = if Canary::MarkerAckedBeforeCommit.is_on() {
             Acks::None
         } else {
             Acks::All

@@ -12,7 +12,7 @@ use ringfence_protocol::ordered::CollectTree;
 
 use super::{Shard, StoreCall, Task};
 use crate::call::CallRef;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::event::Outbox;
 use crate::tier::Tail;
 use crate::work::{ProducersResult, WorkResult};
@@ -90,7 +90,7 @@ impl Shard {
     fn await_upload(&mut self, now: Now, (id, task, part): (PartitionId, u64, u32), before: Offset) -> bool {
         let leader = self.partitions.get(&id).and_then(|it| it.leader());
         let Some(leader) =
-            leader.filter(|it| before <= it.high_watermark() && !Mutant::TrimSkipsUpload.is_on())
+            leader.filter(|it| before <= it.high_watermark() && !Canary::TrimSkipsUpload.is_on())
         else {
             return false;
         };
@@ -162,7 +162,7 @@ impl Shard {
         if let Some(mut span) = self
             .store
             .remote_span(id)
-            .filter(|_| !Mutant::DeletionSkipsBucket.is_on())
+            .filter(|_| !Canary::DeletionSkipsBucket.is_on())
             && self
                 .store
                 .view(id)
@@ -268,7 +268,7 @@ impl Shard {
         else {
             return Err(WireError::UnknownTopicOrPartition);
         };
-        if Mutant::TrimAckedByLeaderAlone.is_on() {
+        if Canary::TrimAckedByLeaderAlone.is_on() {
             return Ok(own);
         }
         let lag = self.limits.replica_lag_ms.saturating_mul(1_000_000);
@@ -290,7 +290,7 @@ impl Shard {
         let Some(stored) = self
             .tier
             .stored_start(id)
-            .filter(|_| !Mutant::DeletionSkipsBucket.is_on())
+            .filter(|_| !Canary::DeletionSkipsBucket.is_on())
         else {
             return Ok(local);
         };

@@ -6,7 +6,7 @@ use ringfence_engine::types::{Now, PartitionId, TopicId};
 use super::partition::Role;
 use super::partitions::Slot;
 use super::{Shard, StoreCall};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::event::Outbox;
 use crate::in_doubt::InDoubt;
 use crate::tier;
@@ -99,7 +99,7 @@ impl Shard {
         self.partitions
             .get(&id)
             .is_some_and(|state| state.slot() == deletion.slot)
-            || Mutant::LateDeletionHitsSuccessor.is_on()
+            || Canary::LateDeletionHitsSuccessor.is_on()
     }
 
     /// Retries the deletions that conflicted with a truncation or with another deletion.

@@ -11,7 +11,7 @@ use ringfence_protocol::ordered::CollectTree;
 
 use super::partition::Partition;
 use super::partitions::{Partitions, Slot};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::handovers::{HandoverId, NOTICE_NS, PREPARATION_NS, Phase, PlannedHandover};
 use crate::metadata::records::PartitionRecord;
 use crate::metadata_cache::MetadataCache;
@@ -108,7 +108,7 @@ impl Handovers {
         &mut self,
         mut cx: Context<'_, impl FnMut(PartitionId, NodeId) -> bool>,
     ) -> Vec<HandoverId> {
-        let lifetime = match Mutant::HoldNeverEnds.is_on() {
+        let lifetime = match Canary::HoldNeverEnds.is_on() {
             true => u64::MAX / 2,
             false => LIFETIME_NS,
         };
@@ -144,7 +144,7 @@ impl Handovers {
                 it.stage = Stage::Committing(leader.accepted_end());
             }
             if let Stage::Committing(end) = it.stage
-                && (leader.is_on_whole_isr(end) || Mutant::HandoverSkipsCommit.is_on())
+                && (leader.is_on_whole_isr(end) || Canary::HandoverSkipsCommit.is_on())
             {
                 it.stage = Stage::Ready;
                 ready.push(it.handover.id);
@@ -158,7 +158,7 @@ impl Handovers {
         self.tracked
             .get(&id)
             .is_some_and(|it| it.stage != Stage::Announced || it.inherits_hold)
-            && !Mutant::HandoverKeepsAppending.is_on()
+            && !Canary::HandoverKeepsAppending.is_on()
     }
 
     /// The epoch that ends, if `node` is to lead the next one.

@@ -15,7 +15,7 @@ use super::partition::Partition;
 use super::shutdown::RunState;
 use super::{Shard, StoreCall, Task};
 use crate::call::CallRef;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::event::Outbox;
 use crate::tier::{EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST_TIERED, Miss};
 use crate::work::WorkResult;
@@ -159,7 +159,7 @@ impl Shard {
     }
 
     fn committed_end(&self, at: PartitionId) -> Option<Offset> {
-        match Mutant::LookupPassesUncommittedMarker.is_on() {
+        match Canary::LookupPassesUncommittedMarker.is_on() {
             true => self.store.readable_offset(at, self.led_high_watermark(at)?),
             false => self.store.stable_offset(at, self.led_high_watermark(at)?),
         }

@@ -11,7 +11,7 @@ use super::partition::{Partition, Role};
 use super::partitions::Partitions;
 use super::produce::Intake;
 use crate::call::CallRef;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::replica::leader::FollowerIdentity;
 use crate::wire::replication::FollowerAck;
 use crate::work::{Work, WorkKind};
@@ -213,5 +213,5 @@ fn is_unmet(outlook: Outlook<'_>, state: &Partition, need: Need) -> bool {
                 || (inherited.is_some() && state.leader().is_some_and(|it| !it.is_high_watermark_current()))
         }
     };
-    is_unmet && !Mutant::NextLeaderRefuses.is_on()
+    is_unmet && !Canary::NextLeaderRefuses.is_on()
 }

@@ -13,7 +13,7 @@ use ringfence_protocol::error::WireError;
 use super::fetcher::Attachment;
 use super::partitions::Slot;
 use super::produce::Parked;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::replica::follower::Follower;
 use crate::replica::leader::Leader;
 use crate::replica::log_start::LastReport;
@@ -214,7 +214,7 @@ impl Partition {
         self.role = role;
         // The follower stays for its high watermark. A response of the old leader could truncate the new epoch.
         if let Some(follower) = &mut self.follower
-            && !Mutant::NewLeaderKeepsFetching.is_on()
+            && !Canary::NewLeaderKeepsFetching.is_on()
         {
             follower.forget_leader();
         }

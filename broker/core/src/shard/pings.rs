@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use ringfence_protocol::native::BrokerInfo;
 use ringfence_protocol::ordered::CollectTree;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::slowness::{STALL_NS, is_outlier};
 
 /// Unless one stalls, it takes this many slow round trips in a row.
@@ -102,7 +102,7 @@ impl Pings {
         {
             // A peer's restart renews `pinged_at`, also while a ping is on its way. Too short a time would become the usual one.
             let nanos = now.saturating_sub(at.min(sent_at));
-            let usual = if Mutant::DistanceIsSlowness.is_on() {
+            let usual = if Canary::DistanceIsSlowness.is_on() {
                 0
             } else {
                 nanos.min(peer.usual.unwrap_or(MAX_USUAL_NS))

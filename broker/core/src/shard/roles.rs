@@ -13,7 +13,7 @@ use super::fetcher::Fetcher;
 use super::partition::{Partition, Role};
 use super::topic_updates::{TopicDelta, TopicUpdate};
 use super::{Shard, StoreCall, handovers};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::command::ShardEvent;
 use crate::drives::ShardKind;
 use crate::event::Outbox;
@@ -77,7 +77,7 @@ impl Shard {
                 self.apply_change(now, (token, epoch), id, &delta, out);
             }
             budget = budget.saturating_sub(delta.after.partitions.len());
-            if delta.left.len() > 0 && !Mutant::SlicedUpdateEndsEarly.is_on() {
+            if delta.left.len() > 0 && !Canary::SlicedUpdateEndsEarly.is_on() {
                 update.current = Some(delta);
                 break;
             }
@@ -277,9 +277,9 @@ impl Shard {
         let is_new = self.store.view(id).is_some_and(|view| view.log_end == Offset(0))
             && self.store.epoch_starts(id).next().is_none();
         let may_be_replaced = record.replicas.len() == 1 || topic.config.tier_state().restored.is_some();
-        let is_unclean = record.unclean && !Mutant::UncleanLeaderSkipsBucket.is_on();
+        let is_unclean = record.unclean && !Canary::UncleanLeaderSkipsBucket.is_on();
         if !succeeds_itself
-            && (is_unclean || (is_new && may_be_replaced) || Mutant::LeaderAwaitsBucket.is_on())
+            && (is_unclean || (is_new && may_be_replaced) || Canary::LeaderAwaitsBucket.is_on())
         {
             return Some(Reason::Election);
         }
@@ -289,7 +289,7 @@ impl Shard {
             true => Some(Reason::Backup),
             false => (!is_new && !state.has_served()).then_some(Reason::Restart),
         };
-        reason.filter(|_| !Mutant::RestoredLeaderSkipsBucket.is_on())
+        reason.filter(|_| !Canary::RestoredLeaderSkipsBucket.is_on())
     }
 
     pub(super) fn begin_verified_epoch(

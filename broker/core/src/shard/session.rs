@@ -11,7 +11,7 @@ use super::Shard;
 use super::follower_session::FollowerSessions;
 use super::partition::Partition;
 use super::partitions::Partitions;
-use crate::canary::{self, Canary};
+use crate::canary::Canary;
 use crate::metadata_cache::MetadataCache;
 use crate::replica::leader::Leader;
 
@@ -56,7 +56,7 @@ impl Authority<'_> {
         match epoch.map(|epoch| epoch.cmp(&follower.epoch())) {
             Some(Ordering::Less) => Err(WireError::FencedLeaderEpoch),
             Some(Ordering::Greater) => Err(WireError::UnknownLeaderEpoch),
-            _ if canary::Mutant::FollowerServesUncommitted.is_on() => Ok(view.log_end),
+            _ if Canary::FollowerServesUncommitted.is_on() => Ok(view.log_end),
             _ => Ok(follower.high_watermark().min(view.high_watermark)),
         }
     }
@@ -97,7 +97,7 @@ impl Authority<'_> {
     /// whole ISR survive any clean election.
     #[inline]
     pub(super) fn is_ack_unsafe(&self, state: &Partition, acks: Acks) -> bool {
-        if !self.is_session_expired() || canary::has(Canary::AckPastSession) {
+        if !self.is_session_expired() || Canary::AckPastSession.is_on() {
             return false;
         }
         let at = state.id();

@@ -10,7 +10,7 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 use super::follower_session::FollowerRead;
 use super::{Shard, epochs, repair};
 use crate::call::CallRef;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::command::ShardEvent;
 use crate::event::Outbox;
 use crate::in_doubt::InDoubt;
@@ -121,7 +121,7 @@ impl Shard {
                 // write the journal has them all, so that report waits until the replica has a role.
                 if reason != FenceReason::SegmentFailed
                     || self.partitions.get(&partition).is_some()
-                    || Mutant::EarlyWriteFailureIsLoss.is_on()
+                    || Canary::EarlyWriteFailureIsLoss.is_on()
                 {
                     out.send_event(ShardEvent::ReplicasFailed(vec![partition]));
                 }

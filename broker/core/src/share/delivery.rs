@@ -8,7 +8,7 @@ use ringfence_protocol::kafka::share::AcquiredRecords;
 use super::message::{Allowance, Outcome};
 use super::pace::{Candidates, Pace};
 use super::window::{Lock, Window};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::pieces::{headers, select};
 use crate::settings::share::{MAX_LOCKS, ShareSettings};
 use crate::work::FetchResult;
@@ -43,7 +43,7 @@ impl Delivery<'_> {
             // Empty batches stand for compacted or given-up offsets.
             BatchHeader { count: 0, .. } => true,
             _ if it.is_marker() => !takes_markers,
-            _ => is_withheld(it) && !Mutant::ShareDeliversAborted.is_on(),
+            _ => is_withheld(it) && !Canary::ShareDeliversAborted.is_on(),
         };
         let (mut next, mut position, mut sent) = (from, 0, Vec::<Range<usize>>::new());
         let is_whole = headers(&read.fetched.records).all(|header| {

@@ -20,7 +20,7 @@ use super::pace::Pace;
 use super::window::{Lock, Window};
 use crate::budget::{Budget, Charge, Owner};
 use crate::call::CallRef;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::pieces::headers;
 use crate::settings::memory::StateKind;
 use crate::settings::share::{MAX_LOCKS, ShareSettings};
@@ -235,7 +235,7 @@ impl Queue {
     fn confirm(&mut self, cx: &mut Context<'_>) {
         while let Some(first) = self.unconfirmed.front() {
             let error =
-                match self.storage.has_stored(first.version) || Mutant::ShareConfirmsBeforeStore.is_on() {
+                match self.storage.has_stored(first.version) || Canary::ShareConfirmsBeforeStore.is_on() {
                     true => None,
                     false if first.deadline > cx.now.mono => return,
                     false => Some(GroupError::from(WireError::RequestTimedOut).because(UNCONFIRMED)),
@@ -249,7 +249,7 @@ impl Queue {
     }
 
     pub(super) fn release(&mut self, member: &str) {
-        self.release_where(|lock| *lock.member == *member || Mutant::ShareCloseReleasesAll.is_on());
+        self.release_where(|lock| *lock.member == *member || Canary::ShareCloseReleasesAll.is_on());
     }
 
     fn release_where(&mut self, is_over: impl Fn(&Lock) -> bool) {

@@ -12,7 +12,7 @@ use ringfence_protocol::native::share::{ASSUMED_EPOCH, Progress, Run};
 
 use super::acknowledgements::{Acknowledgements, Verdict};
 use super::lots::Lots;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 
 const FINISHED: i8 = -1;
 const PAST_END: GroupError = GroupError::INVALID_REQUEST.because("these offsets have not been delivered yet");
@@ -110,7 +110,7 @@ impl Window {
         let mut runs: Vec<Run> = Vec::new();
         for span in &self.spans {
             let attempts = match span.state {
-                State::Acquired(..) if Mutant::ShareStoresLocksAsFinished.is_on() => FINISHED,
+                State::Acquired(..) if Canary::ShareStoresLocksAsFinished.is_on() => FINISHED,
                 State::Available(failed) | State::Acquired(failed, _) => failed,
                 State::Finished => FINISHED,
             };
@@ -158,7 +158,7 @@ impl Window {
 
     pub(super) fn next_expiry(&self) -> Option<u64> {
         let deadlines = self.spans.iter().filter_map(|span| Some(span.lock()?.deadline));
-        deadlines.min().filter(|_| !Mutant::ShareLocksNeverExpire.is_on())
+        deadlines.min().filter(|_| !Canary::ShareLocksNeverExpire.is_on())
     }
 
     /// The first available offsets at or after `from`, and their failed deliveries.

@@ -10,7 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::directory::Directory;
 use crate::metadata::stamp::Term;
 use crate::settings::MetadataChoice;
@@ -314,7 +314,7 @@ impl Claimant {
             };
         }
         let continues = holder.is_some_and(|it| self.continues(it, has_majority));
-        if !continues && !claim.is_home(self.node, &self.site, term) && !Mutant::CopySharesBucket.is_on() {
+        if !continues && !claim.is_home(self.node, &self.site, term) && !Canary::CopySharesBucket.is_on() {
             return Standing::Displaced(None);
         }
         let was_displaced = holder

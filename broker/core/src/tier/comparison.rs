@@ -9,7 +9,7 @@ use ringfence_engine::types::Offset;
 use super::cache::Miss;
 use super::context::Env;
 use super::reader::Reader;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::pieces::headers;
 
 pub(super) enum Verdict {
@@ -47,7 +47,7 @@ impl Comparison {
         Ok(match self.local.filter(|(offset, _)| *offset == last) {
             _ if is_lost => Verdict::Same,
             _ if epochs.is_some_and(|(own, remote)| own != remote) => Verdict::Different,
-            _ if (end..=view.log_end).contains(&span.end) || Mutant::EqualEpochsProveEqualLogs.is_on() => {
+            _ if (end..=view.log_end).contains(&span.end) || Canary::EqualEpochsProveEqualLogs.is_on() => {
                 Verdict::Same
             }
             None => Verdict::Read(ReadRequest {

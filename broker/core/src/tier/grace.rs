@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::context::Env;
 use super::manifest::{Descriptor, Entry, Manifest};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::topic::Topic;
 use crate::metadata_cache::MetadataCache;
 use crate::settings::tier::grace_ms;
@@ -117,7 +117,7 @@ impl Grace {
     /// Records in `next` the objects that it has `dropped`. Leaves those in the list that may be deleted at once.
     pub(super) fn release(&self, next: &mut Manifest, dropped: &mut Vec<Entry>, now_ms: i64) {
         next.released.retain(|it| self.removed_below < it.next);
-        if Mutant::ReleasedObjectsGoAtOnce.is_on() {
+        if Canary::ReleasedObjectsGoAtOnce.is_on() {
             return;
         }
         // A page stays with the first of its objects. It saves a restore the download of all of them.

@@ -16,7 +16,7 @@ use super::bucket::{ClusterPrefix, LISTING_KEYS, Op, Reply, TierError};
 use super::claim::{Claim, Claimant, Standing, Version};
 use super::context::{Backoff, Env};
 use super::register::{self, Progress, Register};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::stamp::Term;
 use crate::metadata::topic::Topic;
 use crate::settings::tier::BucketId;
@@ -205,7 +205,7 @@ impl Identity {
         let Some(found) = &self.found else {
             return Ok(false);
         };
-        if Mutant::AnyBucketIsTrusted.is_on() {
+        if Canary::AnyBucketIsTrusted.is_on() {
             return Ok(true);
         }
         if let Some(id) = self.topics.values().flatten().next() {

@@ -8,7 +8,7 @@ use super::bucket::{LISTING_KEYS, Op, Prefix, Reply, TierError};
 use super::context::{Context, Env};
 use super::manifest::{Descriptor, Entry, Manifest};
 use super::register::{Progress, Register};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 
 #[derive(Debug)]
 enum Step {
@@ -108,7 +108,7 @@ impl Load {
         let span = env.store.remote_span(id).unwrap_or_default();
         let local_start = env.store.view(id).map_or(Offset(0), |it| it.log_start);
         let has_gap = span.start.max(Offset(manifest.end())) < local_start;
-        if is_new && Mutant::AbsenceIsEmptyHistory.is_on() {
+        if is_new && Canary::AbsenceIsEmptyHistory.is_on() {
             manifest.raise_start(span.end.0);
         } else if span.end == Offset(0)
             && manifest.entries.is_empty()

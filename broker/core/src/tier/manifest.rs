@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::bucket::{Prefix, TierError};
 use super::claim::Place;
 use super::grace::Release;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 
 pub(crate) type Settings = BTreeMap<String, String>;
 
@@ -258,7 +258,7 @@ impl Manifest {
             false => span.delete_below(start),
         }
         span.is_start_inherited |=
-            Mutant::EveryStartIsInherited.is_on() && span.start == start && self.start > 0;
+            Canary::EveryStartIsInherited.is_on() && span.start == start && self.start > 0;
         (span.end, span.bytes) = (Offset(self.end()), self.bytes());
         span.newest_ms = self
             .entries

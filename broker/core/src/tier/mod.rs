@@ -74,7 +74,7 @@ use self::rollback::Rollback;
 use self::tail::ClosedTopics;
 pub(crate) use self::tail::Tail;
 pub use self::usage::{COPY, DISPLACED, INCARNATION, LOCATION, PLACE, Usage};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::stamp::Term;
 use crate::metadata::topic::Topic;
 use crate::metadata_cache::MetadataCache;
@@ -788,7 +788,7 @@ impl Tier {
     ) -> Option<ringfence_engine::io::buf::BufSlice> {
         self.outputs.push_back(Output::Wake(at.prefix.id()));
         let error = match result.map(Outcome::into_reply) {
-            Ok(Reply::Bytes(bytes, crc)) if crc == at.crc || Mutant::DownloadIsNotChecked.is_on() => {
+            Ok(Reply::Bytes(bytes, crc)) if crc == at.crc || Canary::DownloadIsNotChecked.is_on() => {
                 env.stats.remote_downloaded_bytes.add(bytes.len() as u64);
                 if self.download_failures.is_over(env.now) {
                     self.download_failures = Backoff::default();

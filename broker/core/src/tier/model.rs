@@ -151,10 +151,10 @@ fn a_remembered_end_exposes_a_stale_bucket_and_no_other() {
 #[cfg(feature = "canary")]
 #[test]
 fn without_the_listing_one_does() {
-    use crate::canary::Mutant;
-    Mutant::set(Some(Mutant::ManifestSkipsListing));
+    use crate::canary::Canary;
+    Canary::set(Some(Canary::ManifestSkipsListing));
     assert_eq!(explore([2, 5, 1], None, false), None);
-    Mutant::set(None);
+    Canary::set(None);
 }
 
 /// Explores the starts of a broker and of a copy of its disk, and every interleaving of their looks at the claim with their writes.

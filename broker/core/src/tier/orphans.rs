@@ -12,7 +12,7 @@ use super::context::{Backoff, Context};
 use super::grace::{Grace, Release};
 use super::manifest::{Entry, Manifest, Name};
 use super::reader::Reader;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::tuning::TierTuning;
 
 /// A sweep finds the garbage that there is no room for.
@@ -161,7 +161,7 @@ impl Orphans {
             self.garbage.extend(
                 self.suspects
                     .pop()
-                    .filter(|_| is_orphan && !Mutant::OrphansStay.is_on()),
+                    .filter(|_| is_orphan && !Canary::OrphansStay.is_on()),
             );
         }
     }

@@ -8,7 +8,7 @@ use super::bucket::{Prefix, TierError};
 use super::context::Context;
 use super::grace;
 use super::manifest::{Entry, Manifest};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::settings::Durability;
 use crate::settings::tier::Retention;
 
@@ -64,7 +64,7 @@ impl Policy {
         );
         let may_delete =
             env.store.has_current_settings(env.now) && cx.rollback.deletion_hold(topic).is_none();
-        let stable = match Mutant::UploadPassesStableOffset.is_on() {
+        let stable = match Canary::UploadPassesStableOffset.is_on() {
             true => Some(view.high_watermark),
             false => env.store.stable_offset(id, view.high_watermark),
         };
@@ -72,7 +72,7 @@ impl Policy {
             .store
             .bytes_between(id, Offset(manifest.end()), view.high_watermark);
         // These count as in the store's own retention.
-        let only_local = match Mutant::BucketTrustsEstimatedSize.is_on() {
+        let only_local = match Canary::BucketTrustsEstimatedSize.is_on() {
             true => estimate,
             false => env.store.segment_bytes_from(id, Offset(manifest.end())),
         };
@@ -105,7 +105,7 @@ impl Policy {
 
     /// The bucket must have all that has left the disk, and all that a leader has confirmed.
     pub(super) fn check_holds(&self, prefix: Prefix, manifest: &Manifest) -> Result<(), TierError> {
-        let confirmed = if manifest.is_rebuilt || Mutant::ConfirmedEndIsForgotten.is_on() {
+        let confirmed = if manifest.is_rebuilt || Canary::ConfirmedEndIsForgotten.is_on() {
             Offset(0)
         } else {
             self.span.end
@@ -123,7 +123,7 @@ impl Policy {
     }
 
     pub(super) fn has_expired(&self, entry: &Entry) -> bool {
-        let surplus = if Mutant::BucketKeepsTooLittle.is_on() {
+        let surplus = if Canary::BucketKeepsTooLittle.is_on() {
             entry.bytes
         } else {
             0

@@ -15,7 +15,7 @@ use super::grace;
 use super::identity::Identity;
 use super::manifest::{Descriptor, Manifest, Settings};
 use super::register::{Progress, Register};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::topic::Topic;
 use crate::settings::tier::{self, GRACE_KEYS};
 use crate::tuning::TierTuning;
@@ -342,7 +342,7 @@ impl Purge {
         let age_ms = grace::age_ms(env, deleted_ms).max(grace::elapsed_ms(kept.seen_at, env.now));
         let grace_ms = self.grace_ms(env, found);
         match age_ms.checked_sub(grace_ms) {
-            None if !Mutant::DeletedTopicGoesAtOnce.is_on() => {
+            None if !Canary::DeletedTopicGoesAtOnce.is_on() => {
                 self.kept.insert(prefix.generation, kept);
                 self.review_in(env, (grace_ms - age_ms).min(tuning.purge_ms));
                 Vec::new()

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::bucket::{LISTING_KEYS, Op, Reply, TierError};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 
 const FORMAT: &str = "1";
 /// With several versions, a listing that runs beside a write still finds a recent one.
@@ -97,7 +97,7 @@ impl<T: Serialize + DeserializeOwned + PartialEq> Register<T> {
         debug_assert!(matches!(self.step, Step::Idle), "it is loaded or confirmed");
         (self.number, self.step) = (self.number + 1, Step::Creating);
         self.obsolete.clear();
-        self.has_predecessor = self.number == 1 || Mutant::ManifestSkipsListing.is_on();
+        self.has_predecessor = self.number == 1 || Canary::ManifestSkipsListing.is_on();
         let key = self.key();
         let bytes = encode(&key, self.written.insert(value));
         Op::Create(key, vec![BufSlice::copy_of(&bytes)])
@@ -168,7 +168,7 @@ impl<T: Serialize + DeserializeOwned + PartialEq> Register<T> {
             if self.written.is_none() {
                 self.number = self.number.max(number);
             } else if (number > self.number || self.skipped.contains(&number))
-                && !Mutant::ManifestSkipsListing.is_on()
+                && !Canary::ManifestSkipsListing.is_on()
             {
                 return Err(TierError::Conflict);
             } else if number + KEPT_VERSIONS <= self.number && self.obsolete.len() < MAX_OBSOLETE {

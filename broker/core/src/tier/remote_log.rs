@@ -22,7 +22,7 @@ use super::register::{Progress, Register};
 use super::retention::{self, Expiry};
 use super::upload::{Staged, Upload};
 use super::wait::{Reason, Wait};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::settings::tier::TierState;
 use crate::tuning::TierTuning;
 
@@ -455,7 +455,7 @@ impl RemoteLog {
         policy.check_holds(self.prefix, manifest)?;
         let is_fenced = self.register.number() > 0
             && !self.writer.may_succeed(manifest.writer)
-            && !Mutant::DeposedLeaderUploads.is_on();
+            && !Canary::DeposedLeaderUploads.is_on();
         let (is_short, env) = (policy.view.log_end.0 < manifest.end(), cx.env);
         match self.wait.reason() {
             Some(Reason::Election) if is_fenced && env.metadata.is_clustered() => {
@@ -552,7 +552,7 @@ impl RemoteLog {
         let grace = self.orphans.grace();
         let expired = grace.expired(&env, manifest).filter(|_| policy.may_delete);
         let start = match cx.gates.writes.is_closed(now) {
-            true if Mutant::FullBucketIsFreedEarly.is_on() => grace.outlasted(),
+            true if Canary::FullBucketIsFreedEarly.is_on() => grace.outlasted(),
             true => grace.outlasted().min(env.replicas.replicated_start(self.id()).0),
             false => 0,
         };
@@ -744,7 +744,7 @@ impl RemoteLog {
     fn on_stored(&mut self, cx: &Context<'_>, staged: Box<Staged>, reply: &Reply) -> Next {
         let key = self.prefix.object(staged.entry.first, staged.entry.number);
         match reply {
-            Reply::Checksum(crc) if *crc != staged.crc && !Mutant::UploadIsNotVerified.is_on() => {
+            Reply::Checksum(crc) if *crc != staged.crc && !Canary::UploadIsNotVerified.is_on() => {
                 Err(TierError::Corrupt(key))
             }
             Reply::Checksum(_) => {

@@ -18,7 +18,7 @@ use super::identity::Identity;
 use super::manifest::{Descriptor, Settings};
 use super::register::{Progress, Register};
 use super::wait::{Reason, Wait};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::topic::Topic;
 use crate::settings::tier::{GRACE, TierState};
 use crate::tuning::TierTuning;
@@ -35,7 +35,7 @@ impl Advance {
         let state = topic.config.tier_state();
         if generation < state.generation
             || found.cluster != env.cluster().to_string()
-            || Mutant::BackupOverrulesBucket.is_on()
+            || Canary::BackupOverrulesBucket.is_on()
         {
             return None;
         }

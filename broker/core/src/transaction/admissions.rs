@@ -16,7 +16,7 @@ use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::native::transaction::{AdmissionRequest, MarkerRequest};
 
 use super::{Stamp, TransactionRef};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 
 /// How long a marker is remembered here. The log has it by then.
 const CLOSED_MS: u64 = 60_000;
@@ -98,7 +98,7 @@ impl<W> Gate<W> {
         while let Some(applicant) = self.waiting.pop_front() {
             verdicts.push(match self.open_for {
                 Some(epoch) if applicant.producer_epoch == epoch => {
-                    let waits = !self.is_registered && !Mutant::AckBeforeRegistration.is_on();
+                    let waits = !self.is_registered && !Canary::AckBeforeRegistration.is_on();
                     let registration = waits.then(|| request(key, &applicant));
                     Verdict::Proceed(applicant.write, registration)
                 }
@@ -175,7 +175,7 @@ impl<W> Admissions<W> {
     }
 
     pub(crate) fn submit(&mut self, key: Participation, applicant: Applicant<W>) -> Vec<Verdict<W>> {
-        if Mutant::TransactionSkipsAdmission.is_on() && !applicant.transaction.adds {
+        if Canary::TransactionSkipsAdmission.is_on() && !applicant.transaction.adds {
             return vec![Verdict::Proceed(applicant.write, None)];
         }
         let (gate, mut verdicts) = (self.gate(key), Vec::new());
@@ -253,7 +253,7 @@ impl<W> Admissions<W> {
         let gate = self.gate(key);
         let (own, open) = (Some(request.batch_epoch), log.open.map(|open| open.epoch));
         let is_late = (request.stamp < gate.admitted || gate.open_for.max(open) > own)
-            && !Mutant::LateMarkerEndsNext.is_on();
+            && !Canary::LateMarkerEndsNext.is_on();
         if !is_late {
             gate.closed = gate.closed.max(request.stamp);
             gate.close(now);

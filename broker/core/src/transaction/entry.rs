@@ -14,7 +14,7 @@ use ringfence_protocol::ordered::CollectTree;
 
 use super::records::{PreviousValue, TransactionValue};
 use super::request::NamedPartition;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::coordinator::{Position, Producer, RecordError};
 
 /// Partitions of one transaction, and the bytes of their topics' names. Every change stores all of them.
@@ -466,7 +466,7 @@ impl Entry {
                 GroupError::INVALID_TXN_STATE.unless(outcome == is_commit)?;
                 return self.usable_successor(spare_id);
             }
-            None if Mutant::EndIgnoresEpoch.is_on() && self.state.outcome().is_none() => {}
+            None if Canary::EndIgnoresEpoch.is_on() && self.state.outcome().is_none() => {}
             None => self.check(producer)?,
         }
         // A producer that does not know whether its first batch arrived aborts a transaction that never began.

@@ -18,7 +18,7 @@ use super::records::record;
 use super::timers::Timers;
 use super::{Context, Output, TransactionRequest, TransactionResponse, TransactionResult, UNAVAILABLE};
 use crate::budget::Budget;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::coordinator::{Loader, LogOperation, LogResult, LogWriter, Position, Term, Ticket};
 
 /// Records share a batch up to this size, which the smallest journal takes.
@@ -163,7 +163,7 @@ impl StatePartition {
             (TransactionRequest::Inquire(_), Ok(TransactionResponse::Done), _) => Position::default(),
             (_, Err(error), _) if error.is_transient() => Position::default(),
             (TransactionRequest::Describe(_) | TransactionRequest::List, ..) => self.log.pushed(),
-            (_, _, Some(entry)) if Mutant::DeposedCoordinatorResponds.is_on() => entry.stored_at,
+            (_, _, Some(entry)) if Canary::DeposedCoordinatorResponds.is_on() => entry.stored_at,
             // A deposed coordinator would respond from old state, but it cannot commit a new record. No id is empty.
             _ => {
                 if !self.log.has_unsent() {
@@ -212,7 +212,7 @@ impl StatePartition {
 
     fn release(&mut self, cx: &mut Context<'_>) {
         let is_ready = |held: &&Held| {
-            self.log.is_committed(held.position) || Mutant::TransactionActsBeforeCommit.is_on()
+            self.log.is_committed(held.position) || Canary::TransactionActsBeforeCommit.is_on()
         };
         let ready = self.held.iter().take_while(is_ready).count();
         for held in self.held.drain(..ready).collect::<Vec<_>>() {
@@ -391,7 +391,7 @@ impl StatePartition {
             self.timers.set(id, Some(cx.now.after_ms(wait_ms)));
         }
         for (id, mut decision) in decided {
-            if Mutant::LoadSkipsMarkers.is_on() {
+            if Canary::LoadSkipsMarkers.is_on() {
                 decision.partitions.clear();
             }
             self.write_markers(id, decision);

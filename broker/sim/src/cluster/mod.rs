@@ -75,7 +75,7 @@ use ringfence_engine::types::{Now, PartitionId, ShardId, TopicId};
 pub use compaction::{Compaction, EXERCISED};
 pub use groups::Transactions;
 #[cfg(feature = "canary")]
-pub use plan::Canary;
+pub use plan::Bug;
 pub use plan::{Plan, Summary};
 pub use scenarios::Scenario;
 
@@ -198,8 +198,6 @@ enum SimEvent {
 }
 
 struct Cluster {
-    #[cfg(feature = "canary")]
-    canary: Option<ringfence_engine::canary::Canary>,
     plan: Plan,
     /// For faults and the choices of scripts alone.
     rng: FaultRng,
@@ -251,7 +249,7 @@ struct Cluster {
 /// Returns the first violation that the run finds.
 pub fn run(plan: Plan) -> Result<Summary, Violation> {
     #[cfg(feature = "canary")]
-    Canary::set(plan.canary);
+    Bug::set(plan.canary);
     plan.check_variants().map_err(Violation)?;
     let mut cluster = Cluster::boot(plan)?;
     if plan.groups {
@@ -341,11 +339,6 @@ impl Cluster {
         });
         let hosts = hosts.collect();
         let mut cluster = Cluster {
-            #[cfg(feature = "canary")]
-            canary: match plan.canary {
-                Some(Canary::Store(canary)) => Some(canary),
-                _ => None,
-            },
             plan,
             now: 0,
             variety,
@@ -468,8 +461,6 @@ impl Cluster {
             } else {
                 5_000
             },
-            #[cfg(feature = "canary")]
-            canary: self.canary,
             ..StoreConfig::new(node, ShardId(0))
         };
         let config = if self.plan.has_load() {

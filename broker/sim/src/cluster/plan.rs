@@ -32,7 +32,7 @@ pub struct Plan {
     pub scenario: Option<Scenario>,
     /// A deliberate bug of every node.
     #[cfg(feature = "canary")]
-    pub canary: Option<Canary>,
+    pub canary: Option<Bug>,
     /// Whether the state machines check their own invariants; `None` leaves it to [`Plan::checks_invariants`].
     invariants: Option<bool>,
     pub(super) has_clock_drill: bool,
@@ -93,7 +93,7 @@ impl Plan {
 
     #[cfg(feature = "canary")]
     setters! {
-        with_canary(canary: Option<Canary>);
+        with_canary(canary: Option<Bug>);
     }
 
     /// Names variants of the scenario, which the seed would otherwise choose. `variant.rs` lists them.
@@ -394,35 +394,25 @@ impl Plan {
     }
 }
 
-/// A deliberate bug, of the store or of replication.
+/// The canary of a run.
 #[cfg(feature = "canary")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Canary {
-    /// A bug in the store.
-    Store(ringfence_engine::canary::Canary),
-    /// A bug elsewhere in the engine.
-    Engine(ringfence_engine::canary::Mutant),
-    /// A bug in replication.
-    Replica(ringfence_core::canary::Canary),
-    /// A bug elsewhere in the broker.
-    Mutant(ringfence_core::canary::Mutant),
+pub enum Bug {
+    Engine(ringfence_engine::canary::Canary),
+    Broker(ringfence_core::canary::Canary),
 }
 
 #[cfg(feature = "canary")]
-impl Canary {
-    /// Enables this bug, and no other, on the current thread. A store's canary is passed in its configuration instead.
-    pub(super) fn set(canary: Option<Canary>) {
-        let (mut engine, mut replica, mut broker) = (None, None, None);
-        match canary {
-            Some(Canary::Engine(mutant)) => engine = Some(mutant),
-            Some(Canary::Replica(canary)) => replica = Some(canary),
-            Some(Canary::Mutant(mutant)) => broker = Some(mutant),
-            Some(Canary::Store(_)) | None => {}
-        }
-        ringfence_engine::canary::Mutant::set(engine);
-        ringfence_core::canary::set(replica);
-        ringfence_core::canary::Mutant::set(broker);
+impl Bug {
+    /// Enables this bug, and no other, on the current thread.
+    pub(super) fn set(bug: Option<Bug>) {
+        let (engine, broker) = match bug {
+            Some(Bug::Engine(canary)) => (Some(canary), None),
+            Some(Bug::Broker(canary)) => (None, Some(canary)),
+            None => (None, None),
+        };
+        ringfence_engine::canary::Canary::set(engine);
+        ringfence_core::canary::Canary::set(broker);
     }
 }
 

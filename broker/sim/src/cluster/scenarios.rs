@@ -1,7 +1,7 @@
 //! Scripted timelines for states that random faults rarely reach. The seed determines the timing between the steps.
 //!
-//! The timelines of `tests/tests/cluster_canaries.rs` that need no whole cluster drive a single leader, follower or
-//! election (`tests/cluster_canaries.rs`).
+//! The timelines of `tests/tests/cluster_canaries/` that need no whole cluster drive a single leader, follower or
+//! election (`tests/cluster_canaries/`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

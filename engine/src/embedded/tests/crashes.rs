@@ -4,7 +4,7 @@ use std::task::Poll;
 
 use super::simulated::{Node, poll};
 use super::small;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::embedded::{Batch, LogHandle, Pending};
 use crate::io::rng::Rng;
 use crate::io::sim::Crash;
@@ -185,8 +185,8 @@ fn a_crash_leaves_a_prefix_of_the_calls() {
 
 #[test]
 fn the_canaries_do_not() {
-    for mutant in [Mutant::RewriteIsNotSaved, Mutant::ValueOvertakesAppends] {
-        Mutant::set(Some(mutant));
-        assert!(!(0..200).all(survives), "{mutant:?}");
+    for canary in [Canary::RewriteIsNotSaved, Canary::ValueOvertakesAppends] {
+        Canary::set(Some(canary));
+        assert!(!(0..200).all(survives), "{canary:?}");
     }
 }

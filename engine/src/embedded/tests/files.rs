@@ -2,7 +2,7 @@
 
 use super::simulated::Node;
 use super::small;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::embedded::{Batch, EngineError, LogHandle};
 use crate::error::ReadError;
 use crate::formats::batch::NewRecord;
@@ -89,7 +89,7 @@ fn a_damaged_piece_or_table_is_never_served_and_the_canary_is() {
             "{result:?}"
         );
     }
-    Mutant::set(Some(Mutant::PieceTableIsTrusted));
+    Canary::set(Some(Canary::PieceTableIsTrusted));
     assert!(!read_after_flip(in_base_timestamp).unwrap());
 }
 
@@ -200,7 +200,7 @@ fn space_kept() -> u64 {
 #[test]
 fn a_spare_file_that_nobody_takes_is_removed_and_the_canary_keeps_it() {
     assert_eq!(space_kept(), 0);
-    Mutant::set(Some(Mutant::SpareKeepsSpace));
+    Canary::set(Some(Canary::SpareKeepsSpace));
     assert!(space_kept() > 0);
 }
 

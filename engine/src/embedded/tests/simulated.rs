@@ -5,7 +5,7 @@ use std::sync::mpsc::Receiver;
 use std::task::{Context, Poll, Waker};
 
 use super::{batch, small};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::embedded::driver::{self, Command, Commands};
 use crate::embedded::logs::{Call, Logs};
 use crate::embedded::operation::Part;
@@ -156,7 +156,7 @@ fn survives_power_cut(seed: u64) -> bool {
 #[test]
 fn acknowledged_appends_survive_power_cuts_and_the_canary_does_not() {
     assert!((0..20).all(survives_power_cut));
-    Mutant::set(Some(Mutant::EmbeddedAckBeforeSync));
+    Canary::set(Some(Canary::EmbeddedAckBeforeSync));
     assert!(!(0..20).all(survives_power_cut));
 }
 
@@ -253,7 +253,7 @@ fn has_gap_on_a_full_disk() -> bool {
 #[test]
 fn a_refused_append_leaves_no_gap_and_the_canary_does() {
     assert!(!has_gap_on_a_full_disk());
-    Mutant::set(Some(Mutant::ExpectedOffsetIsIgnored));
+    Canary::set(Some(Canary::ExpectedOffsetIsIgnored));
     assert!(has_gap_on_a_full_disk());
 }
 

@@ -180,7 +180,7 @@ impl Filter {
         let mut batch = encoder.finish().map_err(failed)?;
         put(&mut batch, field::RECORD_COUNT, self.count.to_be_bytes());
         put(&mut batch, field::MAX_TIMESTAMP, self.max_timestamp.to_be_bytes());
-        if crate::canary::Mutant::CleanerRenumbers.is_on() && codec == 0 {
+        if crate::canary::Canary::CleanerRenumbers.is_on() && codec == 0 {
             super::records::renumber_first(&mut batch[HEADER_BYTES..]);
         }
         seal(&mut batch, header.attributes);

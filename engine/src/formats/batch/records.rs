@@ -320,7 +320,7 @@ fn walk_to(
     Ok((records, times))
 }
 
-/// [`crate::canary::Mutant::CleanerRenumbers`]: moves the first record to the batch's base offset.
+/// [`crate::canary::Canary::CleanerRenumbers`]: moves the first record to the batch's base offset.
 pub(super) fn renumber_first(body: &mut [u8]) {
     let mut rest = &*body;
     let is_read = varint(&mut rest).is_ok() && rest.split_off_first().is_some() && varlong(&mut rest).is_ok();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::io::DiskOp;
 use crate::io::file_systems::{Device, FileSystems, directory_used_by, parent};
 use crate::names::{self, JOURNAL, LOGS};
@@ -55,7 +55,7 @@ impl Mounts {
 
     /// The file systems that [`DiskOp::SyncAll`] syncs.
     pub(super) fn to_sync(&self) -> BTreeSet<Device> {
-        if Mutant::SyncOneFileSystem.is_on() {
+        if Canary::SyncOneFileSystem.is_on() {
             return BTreeSet::from([ROOT]);
         }
         self.in_use.to_sync().copied().chain([ROOT]).collect()
@@ -63,7 +63,7 @@ impl Mounts {
 
     /// The devices whose cache [`DiskOp::SyncAll`] flushes after syncing.
     pub(super) fn to_flush(&self) -> BTreeSet<Device> {
-        if Mutant::FlushOneDevice.is_on() {
+        if Canary::FlushOneDevice.is_on() {
             return BTreeSet::new();
         }
         self.in_use.to_flush().copied().collect()

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::{Commit, RingFile, RingState};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::io::FileId;
 use crate::types::Lsn;
 
@@ -96,7 +96,7 @@ impl Commit {
         old.find_map(|(index, file)| {
             let from = match file.state {
                 RingState::Free => with_free.then_some(0),
-                RingState::Used { .. } if Mutant::ErasesUsedJournalFile.is_on() => Some(0),
+                RingState::Used { .. } if Canary::ErasesUsedJournalFile.is_on() => Some(0),
                 RingState::Used { first, .. } => (first >= lsn).then(|| self.needed_end(file)),
             };
             let bytes = from?..file.content.end;

@@ -3,7 +3,7 @@ use std::collections::VecDeque;
 use std::task::Poll;
 
 use super::Failure;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::error::ReadError;
 use crate::formats::batch::{self, BatchHeader, empty};
 use crate::io::buf::{AppendBuf, BufSlice};
@@ -91,7 +91,7 @@ impl Input {
         }
         let Some(read) = self.reads.front_mut() else {
             return match self.error.take() {
-                Some(ReadError::Damaged { to, .. }) if Mutant::CleanerSkipsDamage.is_on() => {
+                Some(ReadError::Damaged { to, .. }) if Canary::CleanerSkipsDamage.is_on() => {
                     let epoch = cx
                         .log(self.log)
                         .and_then(|log| log.epochs.epoch_at(self.position));

@@ -14,7 +14,7 @@ use thiserror::Error;
 
 use super::Context;
 use super::prerequisites::Missing;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::error::{CommandError, ReadError};
 use crate::formats::batch::scheduler::Budget;
 use crate::formats::batch::{self, BatchError};
@@ -448,5 +448,5 @@ impl Cleaner {
 }
 
 fn is_damaged(log: &Log) -> bool {
-    log.has_losses() && !log.unresolved_damage().is_empty() && !Mutant::CleanerSkipsDamage.is_on()
+    log.has_losses() && !log.unresolved_damage().is_empty() && !Canary::CleanerSkipsDamage.is_on()
 }

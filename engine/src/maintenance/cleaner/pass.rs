@@ -13,7 +13,7 @@ use super::keys::{KeyMap, Secret};
 use super::plan::{self, Plan};
 use super::swap::Swap;
 use super::{CleanerStats, Failure};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::error::ReadError;
 use crate::formats::batch::filter::{Filter, Filtered, Walker};
 use crate::formats::batch::scheduler::Budget;
@@ -57,7 +57,7 @@ impl Judge {
         let (producer, base) = (header.producer_id, header.base_offset);
         let mut begun = self.aborted.range((producer, Offset(0))..=(producer, base));
         header.is_transactional()
-            && !Mutant::CleanerKeepsAborted.is_on()
+            && !Canary::CleanerKeepsAborted.is_on()
             && begun.next_back().is_some_and(|(_, marker)| base < *marker)
     }
 
@@ -67,7 +67,7 @@ impl Judge {
         if header.is_marker() {
             self.last_tombstone = Some(header.base_offset);
         }
-        (!header.is_marker() || Mutant::CleanerMapsMarkers.is_on()) && !self.is_aborted(header)
+        (!header.is_marker() || Canary::CleanerMapsMarkers.is_on()) && !self.is_aborted(header)
     }
 
     fn begin_mapping(&mut self, header: &BatchHeader, log: &Log) {
@@ -236,7 +236,7 @@ impl Pass {
             return Poll::Ready(Err(Failure::Stale));
         }
         // It pauses instead of ending, or brief lapses of the lease could keep a long pass from ever completing.
-        if !cx.store.may_delete && !is_committing && !Mutant::PassOutlivesLease.is_on() {
+        if !cx.store.may_delete && !is_committing && !Canary::PassOutlivesLease.is_on() {
             return Poll::Pending;
         }
         let oldest = cx.log(self.log).map_or(Offset(0), |log| log.oldest);

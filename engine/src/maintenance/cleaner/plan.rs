@@ -1,7 +1,7 @@
 //! Whether a log is due for a pass, how far that may go, and which segments are merged.
 use std::ops::Range;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::clock::WallTime;
 use crate::formats::index::SegmentKey;
 use crate::maintenance::prerequisites::Missing;
@@ -44,7 +44,7 @@ impl Plan {
     pub(super) fn holds_for(&self, log: &Log) -> bool {
         let state = &log.compaction;
         let keeps_no_more = |policy: CompactionPolicy| {
-            Mutant::PassKeepsOldPolicy.is_on()
+            Canary::PassKeepsOldPolicy.is_on()
                 || (policy.min_lag_ms <= self.policy.min_lag_ms
                     && policy.delete_retention_ms <= self.policy.delete_retention_ms)
         };
@@ -52,7 +52,7 @@ impl Plan {
             && (state.policy.is_some_and(keeps_no_more) || self.is_requested)
             && state.revision == self.revision
             && !log.producers.transactions.is_stale()
-            && (state.damage_found == self.damage_found || Mutant::CleanerSkipsDamage.is_on())
+            && (state.damage_found == self.damage_found || Canary::CleanerSkipsDamage.is_on())
     }
 }
 
@@ -111,7 +111,7 @@ impl<'a> CompactedLog<'a> {
             dirty_from < limit && (is_behind || is_requested || self.is_dirty_enough(dirty_from, limit));
         let map_to = match is_dirty {
             // The other replica has compacted these records. The policy may protect all later ones.
-            true if is_requested && !Mutant::RequestCleansWholeSegments.is_on() => {
+            true if is_requested && !Canary::RequestCleansWholeSegments.is_on() => {
                 limit.min(log.compaction.requested)
             }
             true => limit,
@@ -131,7 +131,7 @@ impl<'a> CompactedLog<'a> {
     }
 
     fn limit(&self, dirty_from: Offset) -> Result<Offset, Missing> {
-        let committed = match Mutant::CleansUncommitted.is_on() {
+        let committed = match Canary::CleansUncommitted.is_on() {
             true => self.log.log_end(),
             false => (self.log.stable_offset(self.log.high_watermark)).unwrap_or_default(),
         };

@@ -17,7 +17,7 @@ use super::Failure;
 use super::input::{Input, within};
 use super::plan::is_writable;
 use super::swap::Swap;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::error::{CommandError, ReadError};
 use crate::formats::batch::scheduler::Budget;
 use crate::formats::batch::{self, BatchHeader};
@@ -74,7 +74,7 @@ impl Mixture {
         // This also completes an earlier splice that raised `purged` and then failed.
         let clean_to = lacks_to.max(own.purged.min(to));
         let has_no_victims = clean_to <= own.clean || (from <= prefix.end && clean_to <= prefix.clean);
-        if !Mutant::SpliceIgnoresHorizon.is_on() {
+        if !Canary::SpliceIgnoresHorizon.is_on() {
             if own.purged.max(lacks_to) > source.clean.max(from) {
                 return Err(Hazard::BringsVictims);
             }

@@ -8,7 +8,7 @@ use std::task::Poll;
 
 use super::Failure;
 use super::writer::SegmentWriter;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::error::FenceReason;
 use crate::formats::index::SegmentKey;
 use crate::io::scheduler::IoClass;
@@ -143,7 +143,7 @@ impl Swap {
             // A file of the same name may be in the middle of a rename.
             (Step::Nothing, _) if log.renaming == 0 => self.open(cx),
             (Step::Open | Step::Write, Some(file)) => self.write(file, cx),
-            (Step::Resize, Some(file)) if !Mutant::SwapBeforeSync.is_on() => {
+            (Step::Resize, Some(file)) if !Canary::SwapBeforeSync.is_on() => {
                 self.issue(Step::Sync, DiskOp::Sync { file }, cx);
             }
             (Step::Resize | Step::Sync, _) => self.commit(cx)?,

@@ -11,7 +11,7 @@ mod writer;
 use std::collections::{HashMap, VecDeque};
 
 use super::{Files, RecoverError, Replayed};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::config::StoreConfig;
 use crate::journal::RedoRecord;
 use crate::limits::BLOCK;
@@ -200,7 +200,7 @@ impl Spill {
         let cuts = self
             .cuts
             .get(&id)
-            .filter(|_| !Mutant::ReplayWritesTruncatedBytes.is_on());
+            .filter(|_| !Canary::ReplayWritesTruncatedBytes.is_on());
         match cuts.into_iter().flatten().min() {
             _ if is_deleted => Pos(0),
             Some((base, _)) if *base < segment.base => Pos(0),

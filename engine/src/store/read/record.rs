@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use super::B;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::formats::batch::pieces::{PieceTable, max_table_bytes};
 use crate::formats::index::{INTERVAL_BYTES, Interval, SegmentKey};
 use crate::io::buf::BufSlice;
@@ -99,7 +99,7 @@ impl RecordRead {
 
     fn verify(self, table: PieceTable, lead: &BufSlice) -> Progress {
         if !self.key.verify_with_label(&self.interval, lead, table.label())
-            && !Mutant::PieceTableIsTrusted.is_on()
+            && !Canary::PieceTableIsTrusted.is_on()
         {
             return Progress::Failed;
         }

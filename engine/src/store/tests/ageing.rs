@@ -74,10 +74,10 @@ fn retention_does_not_depend_on_restarts() {
 
 #[test]
 fn expired_records_stay_until_the_next_retention_check() {
-    use crate::canary::Mutant;
+    use crate::canary::Canary;
 
-    for (mutant, waits) in [(None, true), (Some(Mutant::RetentionIgnoresInterval), false)] {
-        Mutant::set(mutant);
+    for (canary, waits) in [(None, true), (Some(Canary::RetentionIgnoresInterval), false)] {
+        Canary::set(canary);
         let cfg = StoreConfig {
             retention_check_ms: LIMIT_MS,
             ..config()

@@ -6,7 +6,7 @@ mod replicas;
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::formats::batch::BatchHeader;
 use crate::names::SegmentName;
 use crate::partition::compaction::CompactionPolicy;
@@ -217,7 +217,7 @@ fn the_canary_that_renumbers_is_caught() {
     let mut rig = new_rig(1);
     rig.churn(P, 60, 150);
     let written = rig.entries();
-    Mutant::set(Some(Mutant::CleanerRenumbers));
+    Canary::set(Some(Canary::CleanerRenumbers));
     rig.clean();
     assert!(rig.entries() != latest(&written));
 }
@@ -236,7 +236,7 @@ fn uncommitted_records_supersede_nothing() {
         rig.entries().len() == 2
     };
     assert!(survives());
-    Mutant::set(Some(Mutant::CleansUncommitted));
+    Canary::set(Some(Canary::CleansUncommitted));
     assert!(!survives(), "the canary is caught");
 }
 

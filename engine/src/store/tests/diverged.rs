@@ -1,7 +1,7 @@
 //! Batches that are saved before a truncation.
 
 use super::*;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::io::fault::{Fault, FaultKind, OpKind, When};
 
 fn path() -> String {
@@ -43,7 +43,7 @@ fn saved_batches_survive_a_power_cut_and_expire_with_the_log_start() {
 
 #[test]
 fn the_canary_that_expires_saved_batches_early_is_caught() {
-    Mutant::set(Some(Mutant::DivergedExpiresEarly));
+    Canary::set(Some(Canary::DivergedExpiresEarly));
     assert_eq!(kept_as_the_log_start_rises(false), [true, false, false]);
 }
 

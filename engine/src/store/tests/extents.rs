@@ -1,7 +1,7 @@
 //! Large batches that are written directly to their segments.
 
 use super::*;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
 use crate::io::{DiskError, FileClass};
 
@@ -154,7 +154,7 @@ fn a_failed_extent_is_a_failed_sync() {
         )
     };
     assert_eq!(run(), (Some(FenceReason::SyncFailed), true));
-    Mutant::set(Some(Mutant::SyncedWriteFailsAlone));
+    Canary::set(Some(Canary::SyncedWriteFailsAlone));
     assert_eq!(run(), (None, false), "the canary is caught");
 }
 

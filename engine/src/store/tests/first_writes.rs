@@ -1,7 +1,7 @@
 //! The first batches of a partition, which are accepted before it has files.
 
 use super::*;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::io::fault::{Fault, FaultKind, OpKind, When};
 
 #[test]
@@ -52,9 +52,9 @@ fn checkpoints_on_a_full_disk() -> bool {
 #[test]
 fn a_full_disk_strands_no_first_write() {
     assert!(checkpoints_on_a_full_disk());
-    Mutant::set(Some(Mutant::FirstWritesOutgrowSnapshot));
+    Canary::set(Some(Canary::FirstWritesOutgrowSnapshot));
     assert!(!checkpoints_on_a_full_disk());
-    Mutant::set(None);
+    Canary::set(None);
 }
 
 fn completes_checkpoint(rig: &mut Rig) -> bool {
@@ -109,9 +109,9 @@ fn no_error_of_a_first_write_pins_the_journal() {
             );
         }
     }
-    Mutant::set(Some(Mutant::CarriesOnlyOnFullDisk));
+    Canary::set(Some(Canary::CarriesOnlyOnFullDisk));
     assert!(!checkpoints_despite(refusal(OpKind::MakeDir, DENIED)));
-    Mutant::set(None);
+    Canary::set(None);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Freeing a resource does not need that resource.
 
 use super::*;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::io::FileClass;
 use crate::io::fault::{Fault, FaultKind, OpKind, When};
 
@@ -60,9 +60,9 @@ fn deletions_free_a_disk_that_is_too_full_for_renames_or_snapshots() {
     for (delete, _) in DELETIONS {
         for fill in [refuse_renames, refuse_snapshots] {
             assert!(frees_space(fill, delete, 3_000));
-            Mutant::set(Some(Mutant::RemovalNeedsSpace));
+            Canary::set(Some(Canary::RemovalNeedsSpace));
             assert!(!frees_space(fill, delete, 3_000));
-            Mutant::set(None);
+            Canary::set(None);
         }
         assert!(
             !frees_space(|_| (), delete, 500),

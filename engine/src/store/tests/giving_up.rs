@@ -1,7 +1,7 @@
 //! Operator decisions about losses: giving up damaged offsets, and accepting losses of unknown extent.
 
 use super::*;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::io::FileClass;
 use crate::io::sim::{Crash, Fault, FaultKind, OpKind, When};
 use crate::partition::damage::Cause;
@@ -315,7 +315,7 @@ fn records_after_damage_at_the_log_end_are_served() {
 #[test]
 #[should_panic(expected = "a record is hidden")]
 fn an_index_that_ends_at_damage_is_caught() {
-    Mutant::set(Some(Mutant::IndexEndsAtDamage));
+    Canary::set(Some(Canary::IndexEndsAtDamage));
     records_after_damage_at_the_log_end_are_served();
 }
 

@@ -1,7 +1,7 @@
 //! A journal that was filled with much memory is replayed with little.
 
 use super::*;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::io::rng::Rng;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
 use crate::io::{DiskError, FileClass};
@@ -112,32 +112,32 @@ fn with_small_batches() -> Rig {
 
 #[test]
 fn truncated_batches_do_not_overwrite_the_extents_in_their_place() {
-    for mutant in [None, Some(Mutant::ReplayWritesTruncatedBytes)] {
+    for canary in [None, Some(Canary::ReplayWritesTruncatedBytes)] {
         let mut rig = with_small_batches();
         rig.call(|store, now, out| store.truncate(now, 2, P, Offset(1), out));
         rig.done(2).unwrap();
         (0..4).for_each(|i| rig.append_durably(&[i; 50_000]));
         let expected = contents(&mut rig);
-        Mutant::set(mutant);
+        Canary::set(canary);
         let mut rig = small_host(rig.disk.crash(Crash::Power, 1), false);
-        assert_eq!(contents(&mut rig) == expected, mutant.is_none());
+        assert_eq!(contents(&mut rig) == expected, canary.is_none());
     }
 }
 
 #[test]
 fn replayed_bytes_are_durable_before_their_journal_is_replaced() {
-    for mutant in [None, Some(Mutant::ReplayWritesNotSynced)] {
+    for canary in [None, Some(Canary::ReplayWritesNotSynced)] {
         let mut rig = large_host(1);
         rig.append_durably(b"first");
         rig.checkpoint();
         (0..25).for_each(|i| rig.append_durably(&[i; 10_000]));
         let expected = contents(&mut rig);
-        Mutant::set(mutant);
+        Canary::set(canary);
         let mut disk = rig.disk.crash(Crash::Power, 1);
         prepare(&mut disk, true).unwrap();
         let survives =
             |seed| contents(&mut small_host(disk.clone().crash(Crash::Power, seed), true)) == expected;
-        assert_eq!((0..3).all(survives), mutant.is_none());
+        assert_eq!((0..3).all(survives), canary.is_none());
     }
 }
 

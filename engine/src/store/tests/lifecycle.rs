@@ -269,7 +269,7 @@ fn deletions_take_turns_and_no_crash_leaks_a_directory() {
             .sum()
     };
     assert_eq!((leaked(Crash::Kill), leaked(Crash::Power)), (0, 0));
-    crate::canary::Mutant::set(Some(crate::canary::Mutant::CheckpointAheadOfDrops));
+    crate::canary::Canary::set(Some(crate::canary::Canary::CheckpointAheadOfDrops));
     assert!(leaked(Crash::Kill) > 0, "the canary is caught");
 }
 

@@ -1,7 +1,7 @@
 //! Under an even load on many partitions, background work reaches the device at an even pace.
 
 use super::*;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::io::sim::Latency;
 
 const PARTITIONS: u32 = 64;
@@ -118,12 +118,12 @@ fn write_back_and_allocation_keep_an_even_pace_through_checkpoints() {
 /// Paced pieces are late and mostly unsynced, so only the checkpoints make them durable.
 #[test]
 fn a_power_cut_during_paced_write_back_loses_nothing() {
-    let is_intact = |mutant| {
-        Mutant::set(mutant);
+    let is_intact = |canary| {
+        Canary::set(canary);
         let (rig, _) = produce_evenly();
         assert!(rig.store.stats().checkpoints > 0);
         let before: Vec<_> = rig.store.views().collect();
-        Mutant::set(None);
+        Canary::set(None);
         let mut rig = rig.restart(Crash::Power);
         before.into_iter().all(|(id, view)| {
             rig.store.create(id, "topic", LogSettings::default());
@@ -133,7 +133,7 @@ fn a_power_cut_during_paced_write_back_loses_nothing() {
     };
     assert!(is_intact(None));
     assert!(
-        !is_intact(Some(Mutant::CheckpointOvertakesWriteBack)),
+        !is_intact(Some(Canary::CheckpointOvertakesWriteBack)),
         "the canary is caught"
     );
 }

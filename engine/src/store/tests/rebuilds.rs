@@ -2,7 +2,7 @@
 
 use super::following::batches;
 use super::*;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::io::FileClass;
 use crate::io::fault::{Fault, FaultKind, OpKind, When};
 
@@ -41,7 +41,7 @@ fn a_transaction_table_is_rebuilt_however_late_its_partition_is_opened() {
 #[test]
 #[should_panic(expected = "committed reads hang")]
 fn a_rebuild_before_the_partition_is_opened_is_caught() {
-    Mutant::set(Some(Mutant::RebuildPrecedesOpening));
+    Canary::set(Some(Canary::RebuildPrecedesOpening));
     a_transaction_table_is_rebuilt_however_late_its_partition_is_opened();
 }
 
@@ -78,6 +78,6 @@ fn a_batch_that_is_copied_during_a_rebuild_is_known_to_the_next_leader() {
 #[test]
 #[should_panic(expected = "the retry is stored twice")]
 fn a_rebuild_that_skips_copies_is_caught() {
-    Mutant::set(Some(Mutant::RebuildSkipsCopies));
+    Canary::set(Some(Canary::RebuildSkipsCopies));
     a_batch_that_is_copied_during_a_rebuild_is_known_to_the_next_leader();
 }

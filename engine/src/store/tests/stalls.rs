@@ -1,7 +1,7 @@
 //! A hanging disk: which appends wait, which fail, and how the stall ends.
 
 use super::*;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
 use crate::io::{DiskError, FileClass};
 use crate::store::stall::{StallCause, Wait};
@@ -300,7 +300,7 @@ fn while_there_is_time_write_back_goes_in_small_pieces_and_lets_others_go_first(
 #[test]
 #[should_panic(expected = "the shard is not fenced")]
 fn a_failed_sync_of_a_write_back_that_spares_the_shard_is_caught() {
-    Mutant::set(Some(Mutant::WriteBackSyncFailsAlone));
+    Canary::set(Some(Canary::WriteBackSyncFailsAlone));
     while_there_is_time_write_back_goes_in_small_pieces_and_lets_others_go_first();
 }
 

@@ -15,7 +15,7 @@ use ringfence_protocol::native::{DiskId, NodeId};
 use ringfence_protocol::ordered::CollectTree;
 
 use super::MS;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::planner::{Availability, Healing, Layout, Move, Scope};
 use crate::settings::BalanceConfig;
 use drives::DriveFailures;
@@ -290,7 +290,7 @@ impl Balancer {
             {
                 continue;
             }
-            if Mutant::BalancerRemovesFirst.is_on() {
+            if Canary::BalancerRemovesFirst.is_on() {
                 next.to.retain(|node| next.from.contains(node));
             }
             room -= 1;
@@ -455,7 +455,7 @@ impl Balancer {
 fn is_empty(node: u32, cluster: ClusterState<'_>) -> bool {
     let deletes = cluster.brokers.can_write(node);
     cluster.partitions().map(|it| it.record).all(|record| {
-        let is_ignored = Mutant::DecommissionEndsEarly.is_on() && record.removing.contains(&node);
+        let is_ignored = Canary::DecommissionEndsEarly.is_on() && record.removing.contains(&node);
         is_ignored || !(record.replicas.contains(&node) || (deletes && record.dropping.contains(&node)))
     })
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::controller::brokers::Brokers;
 use crate::metadata::records::{PartitionRecord, awaited_replicas};
 use crate::wire::{LogPosition, LogReport};
@@ -86,12 +86,12 @@ impl Reports {
     pub(super) fn missing_start(&self, node: u32) -> Option<Offset> {
         let log = self.0.get(&node).filter(|log| !log.positions.is_empty())?;
         let start = self.0.values().map(|other| log.start_by(other)).max()?;
-        (start > log.start() && !Mutant::WinnerKeepsLogStart.is_on()).then_some(start)
+        (start > log.start() && !Canary::WinnerKeepsLogStart.is_on()).then_some(start)
     }
 
     /// The best replicas. Of equal logs, those with the highest log start come first, then candidates.
     pub(super) fn winners(&self, record: &PartitionRecord) -> Vec<u32> {
-        let is_biased = Mutant::CandidateBeatsLaterEpoch.is_on() && !record.has_no_candidate();
+        let is_biased = Canary::CandidateBeatsLaterEpoch.is_on() && !record.has_no_candidate();
         let mut best = self.greatest(|node| !is_biased || is_candidate(record, node));
         let flaws = |node: u32| (self.missing_start(node).is_some(), !is_candidate(record, node));
         let least = best.iter().map(|node| flaws(*node)).min();
@@ -136,7 +136,7 @@ pub(super) fn due_at(
 ) -> Option<u64> {
     let available = || candidates(record).filter(|node| brokers.may_lead(*node, at));
     let complete = match (available().count(), candidates(record).count()) {
-        (1, 1) if awaited(record, at, brokers).is_empty() || Mutant::LoneCandidateLeads.is_on() => true,
+        (1, 1) if awaited(record, at, brokers).is_empty() || Canary::LoneCandidateLeads.is_on() => true,
         (1, 1) if min_isr <= 1 => false,
         (0 | 1, _) => return None,
         (count, all) => count == all && !record.replicas.iter().any(|node| brokers.is_arriving(*node)),

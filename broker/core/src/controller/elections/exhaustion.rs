@@ -6,7 +6,7 @@
 use ringfence_engine::types::PartitionId;
 
 use super::rules::{elect, set_isr};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::controller::brokers::Brokers;
 use crate::metadata::records::PartitionRecord;
 
@@ -23,7 +23,7 @@ pub(super) fn demote_exhausted(
     let can_write = |node: u32| brokers.may_lead(node, at) && !brokers.is_exhausted(node, at);
     if brokers.is_exhausted(leader, at) {
         let is_successor = |node: u32| can_write(node) && !brokers.is_unverified(node, at);
-        if record.isr.iter().any(|node| is_successor(*node)) && !Mutant::ExhaustedLeaderStays.is_on() {
+        if record.isr.iter().any(|node| is_successor(*node)) && !Canary::ExhaustedLeaderStays.is_on() {
             elect(record, is_successor, min_isr);
         }
     } else if let Some(node) = withdrawing.filter(|node| *node != leader && record.isr.contains(node))

@@ -7,7 +7,7 @@ use ringfence_protocol::native::NodeId;
 
 use super::Context;
 use super::rules::RequestedElection;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::controller::{ChunkId, MS, chunk_of};
 use crate::metadata::handovers::{HandoverId, NOTICE_NS, PREPARATION_NS, Phase, PlannedHandover};
 use crate::metadata::records::{CHUNK, PartitionRecord};
@@ -90,7 +90,7 @@ impl Handovers {
         }
         let pending = self.pending.get_mut(&at).expect("it was just announced");
         (pending.handover.successor, pending.election) = (successor, election);
-        pending.is_due || Mutant::ElectionIgnoresHandover.is_on()
+        pending.is_due || Canary::ElectionIgnoresHandover.is_on()
     }
 
     /// The partition needs no handover in its present epoch after all.

@@ -12,7 +12,7 @@ use ringfence_protocol::slow_broker::SlowPart;
 
 use super::comparison::candidates;
 use super::rules::{PartitionInputs, RequestedElection, start_epoch};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::controller::brokers::Brokers;
 use crate::controller::{ChunkId, MS, chunk_of};
 use crate::metadata::quorum::Quorum;
@@ -40,7 +40,7 @@ pub(super) fn review_election(
     must_go: bool,
 ) {
     let stays = next.leader == before.leader && !must_go;
-    if stays || next.leader.is_none() || !next.has_voters() || Mutant::VoterLeadsUncompared.is_on() {
+    if stays || next.leader.is_none() || !next.has_voters() || Canary::VoterLeadsUncompared.is_on() {
         return;
     }
     *next = before;
@@ -156,7 +156,7 @@ impl Quorums {
     ) -> impl Iterator<Item = u32> + 'a {
         let disputed = self
             .disputed_leader(at)
-            .filter(|_| !Mutant::DisputedLeaderIsTrusted.is_on());
+            .filter(|_| !Canary::DisputedLeaderIsTrusted.is_on());
         verified(record, at, brokers).filter(move |node| Some(*node) != disputed)
     }
 
@@ -176,7 +176,7 @@ impl Quorums {
             .filter(|node| reports(*node))
             .count();
         let has_all = record.replicas.iter().all(|node| reports(*node));
-        verified >= 2 - usize::from(Mutant::LoneVoterLeads.is_on())
+        verified >= 2 - usize::from(Canary::LoneVoterLeads.is_on())
             || voters >= 3
             || (has_all && (voters == 2 || accepts_loss))
     }
@@ -191,7 +191,7 @@ impl Quorums {
     ) -> Option<u32> {
         let leader = self.disputed_leader(at)?;
         let others = || candidates(record).filter(|node| *node != leader);
-        let is_last = others().eq([self.disputed[&at]]) && !Mutant::ForkOutvotesLastVoter.is_on();
+        let is_last = others().eq([self.disputed[&at]]) && !Canary::ForkOutvotesLastVoter.is_on();
         (others().filter(|node| reports(*node)).count() >= 2 - usize::from(is_last)).then_some(leader)
     }
 

@@ -9,7 +9,7 @@ use ringfence_protocol::native::InSync;
 
 use super::comparison::{Verdict, candidates};
 use super::quorum;
-use crate::canary::{self, Canary, Mutant};
+use crate::canary::Canary;
 use crate::controller::brokers::Brokers;
 use crate::controller::displaced::DisplacedReplica;
 use crate::controller::restored::reset_to_floor;
@@ -85,7 +85,7 @@ impl IsrChangeRequest {
             && !self.disputes()
             && !record.has_voters()
             && brokers.is_unverified(self.from, at)
-            && !Mutant::UnverifiedFollowerTakesOver.is_on()
+            && !Canary::UnverifiedFollowerTakesOver.is_on()
     }
 
     /// The requested ISR without the new members that may not join. A new member must be alive in the named generation,
@@ -181,7 +181,7 @@ pub(super) fn next_record(
     let mut next = record.clone();
     // Once the minimum is lowered to the ISR's size, the high watermark advances again, past the eligible replicas.
     // With ISR {1}, eligible {2} and the minimum lowered from 2 to 1, node 1 commits alone; node 2 must not succeed it.
-    if next.isr.len() as u32 >= min_isr && !next.has_voters() && !canary::has(Canary::EligibleBelowMinimum) {
+    if next.isr.len() as u32 >= min_isr && !next.has_voters() && !Canary::EligibleBelowMinimum.is_on() {
         next.eligible.clear();
     }
     let isr_request = inputs
@@ -227,7 +227,7 @@ pub(super) fn next_record(
     if !inputs.keeps_leader {
         finish_reassignment(&mut next);
     }
-    let readmits = inputs.readmits && !Mutant::ReadmissionKeepsEpoch.is_on();
+    let readmits = inputs.readmits && !Canary::ReadmissionKeepsEpoch.is_on();
     // In a new epoch, a follower whose claim is refused tries to read from the leader again.
     let needs_new_epoch = readmits || is_refused || needs_epoch_bump(&next, at, brokers);
     let among_voters = next.has_voters().then(|| next.clone());
@@ -384,7 +384,7 @@ fn remove_unavailable_replicas(
     // A restart loses records acknowledged from memory. If all candidates restarted, the logs are compared
     // ([`has_lost_tail`]).
     let mut members = record.isr.iter().copied().chain(record.eligible.last().copied());
-    let last = members.next_back().filter(|_| canary::has(Canary::LastBackLeads));
+    let last = members.next_back().filter(|_| Canary::LastBackLeads.is_on());
     let lost_unsynced = |node: u32| {
         let restarted = settings.durability == Durability::Memory && brokers.is_arriving(node);
         restarted && !is_sole_replica && Some(node) != last
@@ -477,9 +477,9 @@ pub fn begin_reassignment(record: &mut PartitionRecord, target: &[u32]) {
     let target = if target.is_empty() { &origin[..] } else { target };
     let needed = |node: &u32| {
         before.contains(node)
-            || (record.has_no_candidate() && !Mutant::CancelPrecedesComparison.is_on())
+            || (record.has_no_candidate() && !Canary::CancelPrecedesComparison.is_on())
             || ((record.isr.contains(node) || record.eligible.contains(node))
-                && !canary::has(Canary::DropsNeededCopy))
+                && !Canary::DropsNeededCopy.is_on())
     };
     let adding = without(target, &before);
     let removing: Vec<u32> = without(&record.replicas, target)

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::rules::PartitionInputs;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::controller::ChunkId;
 use crate::metadata::records::PartitionRecord;
 
@@ -20,7 +20,7 @@ pub(super) fn sole_survivor(
 ) -> Option<u32> {
     // A lowered minimum must clear the eligible set at once, and an input is used only once.
     let has_only_isr = |it: &PartitionRecord| it.eligible.is_empty() && !it.has_voters();
-    let can_wait = has_only_isr(record) && inputs.is_empty() && !Mutant::ShrinksToSilentBroker.is_on();
+    let can_wait = has_only_isr(record) && inputs.is_empty() && !Canary::ShrinksToSilentBroker.is_on();
     match next.isr[..] {
         [node] if can_wait && record.isr.len() > 1 && has_only_isr(next) => Some(node),
         _ => None,

@@ -102,6 +102,6 @@ fn a_move_that_keeps_its_leader_begins_an_epoch_only_to_readmit_a_replica() {
 #[test]
 #[should_panic(expected = "a late fetch would count")]
 fn a_readmission_in_the_same_epoch_is_caught() {
-    crate::canary::Mutant::set(Some(crate::canary::Mutant::ReadmissionKeepsEpoch));
+    crate::canary::Canary::set(Some(crate::canary::Canary::ReadmissionKeepsEpoch));
     a_move_that_keeps_its_leader_begins_an_epoch_only_to_readmit_a_replica();
 }

@@ -364,8 +364,8 @@ fn a_new_controller_waits_for_all_brokers_that_lost_power() {
 #[cfg(feature = "canary")]
 #[should_panic(expected = "node 3 may have lost something")]
 fn a_new_controller_that_hurries_after_an_outage_is_caught() {
-    use crate::canary::Mutant;
-    Mutant::set(Some(Mutant::UnverifiedBrokerEndsWait));
+    use crate::canary::Canary;
+    Canary::set(Some(Canary::UnverifiedBrokerEndsWait));
     a_new_controller_waits_for_all_brokers_that_lost_power();
 }
 

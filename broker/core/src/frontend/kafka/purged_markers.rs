@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::Offset;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::pieces::{headers, select};
 
 /// `aborted` has the producer and the marker's offset of each listed transaction, by marker.
@@ -26,7 +26,7 @@ pub(super) fn end_before_hidden(pieces: &mut Vec<BufSlice>, aborted: impl Iterat
             kept.end += header.size;
             false
         });
-    if is_hidden && !Mutant::PurgedMarkerHidesCommits.is_on() {
+    if is_hidden && !Canary::PurgedMarkerHidesCommits.is_on() {
         *pieces = select(pieces, &[kept]);
     }
 }
@@ -64,7 +64,7 @@ mod tests {
     #[cfg(feature = "canary")]
     #[should_panic(expected = "batches in the response")]
     fn a_fetch_that_passes_a_purged_marker_is_caught() {
-        Mutant::set(Some(Mutant::PurgedMarkerHidesCommits));
+        Canary::set(Some(Canary::PurgedMarkerHidesCommits));
         a_response_ends_before_the_first_batch_that_the_consumer_would_drop();
     }
 }

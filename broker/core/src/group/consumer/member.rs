@@ -6,7 +6,7 @@ use ringfence_engine::types::PartitionId;
 use ringfence_protocol::kafka::groups::{AssignedTopic, Assignment};
 use ringfence_protocol::ordered::CollectTree;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::group::context::Env;
 use crate::group::records::{CurrentValue, HeldTopic, MemberValue};
 
@@ -183,7 +183,7 @@ impl Member {
             (self.previous_epoch, self.epoch) = (self.epoch, target_epoch);
         }
         for at in self.target.iter().filter(|_| may_gain) {
-            if taken.insert(*at) || Mutant::GroupAssignsUnreleased.is_on() {
+            if taken.insert(*at) || Canary::GroupAssignsUnreleased.is_on() {
                 self.assigned.insert(*at, target_epoch);
                 has_changed = true;
             }

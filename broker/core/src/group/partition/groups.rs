@@ -6,7 +6,7 @@ use ringfence_engine::formats::batch::marker::Marker;
 use ringfence_engine::formats::batch::{self, BatchHeader};
 use ringfence_protocol::topic_name::OFFSETS_TOPIC;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::coordinator::{RecordError, Replay};
 use crate::group::entry::Group;
 use crate::group::records::Key;
@@ -43,7 +43,7 @@ impl Replay for Groups {
             }
             return Ok(());
         }
-        let is_pending = header.is_transactional() && !Mutant::GroupLoadIgnoresTransactions.is_on();
+        let is_pending = header.is_transactional() && !Canary::GroupLoadIgnoresTransactions.is_on();
         let producer_id = is_pending.then_some(header.producer_id);
         for record in batch::records(batch)? {
             let record = record?;

@@ -10,7 +10,7 @@ use ringfence_protocol::kafka::share::{ShareOffset, TopicShareOffsets};
 use ringfence_protocol::native::share::{ASSUMED_EPOCH, PROPOSAL, Progress, ShareState, StateRequest};
 use ringfence_protocol::native::transaction::Stamp;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::group::account::NO_ROOM_FOR_ASSIGNMENT;
 use crate::group::context::Context;
 use crate::group::records::{Key, RecordError, Value};
@@ -46,7 +46,7 @@ fn keys_of<'a>(cx: &'a Context<'_>, topic: TopicId) -> impl Iterator<Item = &'a 
 /// The partitions without a state, each with its start for [`reset`]. `share.auto.offset.reset` is only for a topic
 /// that is new to the group: producers may use an added partition before any member does.
 pub(super) fn missing(cx: &Context<'_>, topic: &Topic) -> Vec<(PartitionId, i64)> {
-    let is_new = keys_of(cx, topic.id).next().is_none() || Mutant::ShareResetsAddedPartition.is_on();
+    let is_new = keys_of(cx, topic.id).next().is_none() || Canary::ShareResetsAddedPartition.is_on();
     let missing = super::partitions(topic).filter(|at| !exists(cx, *at));
     missing.map(|at| (at, if is_new { -1 } else { 0 })).collect()
 }
@@ -91,7 +91,7 @@ pub(super) fn load_or_store(cx: &mut Context<'_>, request: StateRequest) -> Grou
         return Ok(GroupResponse::Done);
     }
     let is_current = state.token == stored.token && state.sequence >= stored.sequence;
-    GroupError::FENCED_STATE_EPOCH.unless(is_current || Mutant::ShareStoreIgnoresToken.is_on())?;
+    GroupError::FENCED_STATE_EPOCH.unless(is_current || Canary::ShareStoreIgnoresToken.is_on())?;
     let fits = || cx.may_grow(cx.stored_weight(&key), weight::record(&key, &state.encode()));
     NO_ROOM_FOR_ASSIGNMENT.unless(state.progress.runs.len() <= FREE_RUNS || fits())?;
     cx.store(key, &state);

@@ -159,10 +159,10 @@ fn no_partition_is_granted_from_a_half_stored_assignment() {
     assert!(!(0..150).any(gains_early));
     #[cfg(feature = "canary")]
     {
-        use crate::canary::Mutant;
-        Mutant::set(Some(Mutant::SlicedAssignmentGrantsEarly));
+        use crate::canary::Canary;
+        Canary::set(Some(Canary::SlicedAssignmentGrantsEarly));
         let is_caught = (0..150).any(gains_early);
-        Mutant::set(None);
+        Canary::set(None);
         assert!(is_caught, "no heartbeat came between two stored targets");
     }
 }

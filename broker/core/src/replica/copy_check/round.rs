@@ -14,7 +14,7 @@ use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::FetchedPartition;
 use ringfence_protocol::ordered::CollectTree;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::replica::read_failures::OUTAGE_MS;
 use crate::wire::replication::SourceLog;
 
@@ -229,7 +229,7 @@ impl Round {
             }
             None => Some(reason_to_keep(probe, part.error, log_end, position.damaged.end)),
         };
-        let is_ignored = matches!(kept, Some(Kept::Partial { .. })) && Mutant::GivesUpPartialCopy.is_on();
+        let is_ignored = matches!(kept, Some(Kept::Partial { .. })) && Canary::GivesUpPartialCopy.is_on();
         position.kept = position.kept.max(kept.filter(|_| !is_ignored));
         position.responses += 1;
         self.position = match position.responses < self.findings.followers.len() {
@@ -277,7 +277,7 @@ fn lacking_to(offset: Offset, part: &FetchedPartition<BufSlice>, log_end: Option
         Some(WireError::OffsetOutOfRange) if log_end.is_some_and(|end| end <= offset) => {
             Some(Offset(u64::MAX))
         }
-        Some(WireError::DamagedRange) if Mutant::GivesUpBeyondSharedDamage.is_on() => Some(Offset(u64::MAX)),
+        Some(WireError::DamagedRange) if Canary::GivesUpBeyondSharedDamage.is_on() => Some(Offset(u64::MAX)),
         Some(WireError::OffsetOutOfRange | WireError::DamagedRange | WireError::StorageError) => {
             part.log_start
         }

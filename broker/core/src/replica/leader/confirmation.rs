@@ -8,7 +8,7 @@
 use ringfence_engine::types::Offset;
 
 use super::Leader;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::records::PartitionRecord;
 use crate::replica::read_failures::OUTAGE_MS;
 
@@ -35,7 +35,7 @@ impl Confirmations {
     }
 
     pub(super) fn holds_joins(&self) -> bool {
-        self.holds_joins && !Mutant::JoinPrecedesConfirmation.is_on()
+        self.holds_joins && !Canary::JoinPrecedesConfirmation.is_on()
     }
 }
 
@@ -60,7 +60,7 @@ impl Leader {
     #[inline]
     pub(crate) fn awaits_confirmation(&self) -> bool {
         let awaits_absent =
-            || self.confirmations.waits_from.is_some() && !Mutant::QuorumEndsUnconfirmed.is_on();
+            || self.confirmations.waits_from.is_some() && !Canary::QuorumEndsUnconfirmed.is_on();
         self.has_voters()
             && (!self.have_confirmed(&self.isr)
                 || (awaits_absent() && !self.have_confirmed(self.quorum.absent())))
@@ -69,7 +69,7 @@ impl Leader {
     /// Whether followers get nothing that could win them a log comparison: no uncommitted record, and no epoch.
     #[inline]
     pub(crate) fn withholds_tail(&self) -> bool {
-        self.awaits_confirmation() && !Mutant::UnconfirmedTailIsSent.is_on()
+        self.awaits_confirmation() && !Canary::UnconfirmedTailIsSent.is_on()
     }
 
     /// The end of the records that followers may fetch.

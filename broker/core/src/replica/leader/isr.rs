@@ -6,7 +6,7 @@ use ringfence_protocol::ordered::SharedSort;
 
 use super::Leader;
 use super::progress::Progress;
-use crate::canary::{self, Canary};
+use crate::canary::Canary;
 use crate::metadata::records::PartitionRecord;
 
 /// An undecided ISR proposal is resent after this interval.
@@ -130,7 +130,7 @@ impl Leader {
         if settled || already_proposed {
             return None;
         }
-        if canary::has(Canary::ForgottenProposal) {
+        if Canary::ForgottenProposal.is_on() {
             self.proposals.clear();
         }
         // Keep each proposal once, the newest last. Otherwise the list would grow without bound while the controller is
@@ -152,7 +152,7 @@ impl Leader {
     /// Whether a follower may join the ISR. It must have reached the high watermark, the epoch start and the log start,
     /// and be past any backoff.
     fn may_join(&self, now: u64, node: u32) -> bool {
-        let min_end = match canary::has(Canary::JoinsBelowEpochStart) {
+        let min_end = match Canary::JoinsBelowEpochStart.is_on() {
             true => self.high_watermark,
             false => self.high_watermark.max(self.epoch_start),
         };

@@ -6,7 +6,7 @@
 use ringfence_engine::types::Offset;
 
 use super::Leader;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 
 /// A follower keeps up if it has all that the leader had this long ago. So one that fails delays commits by no more.
 const MAX_LAG_NS: u64 = 500_000_000;
@@ -54,7 +54,7 @@ impl Leader {
             let due_at = (backlog_at + PATIENCE_NS).min(it.since + BACKLOG_PATIENCE_NS);
             Joiner {
                 backlog_at,
-                is_awaited: now >= due_at && !Mutant::JoinerIsNeverAwaited.is_on(),
+                is_awaited: now >= due_at && !Canary::JoinerIsNeverAwaited.is_on(),
                 ..it
             }
         });

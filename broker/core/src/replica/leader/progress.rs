@@ -6,7 +6,7 @@ use ringfence_engine::types::{LeaderEpoch, Offset};
 use ringfence_protocol::native::FetchPartition;
 
 use super::{FollowerIdentity, Leader, ReplicaLag};
-use crate::canary::{self, Canary, Mutant};
+use crate::canary::Canary;
 use crate::replica::acceptance::Acceptance;
 use crate::settings::Durability;
 
@@ -54,7 +54,7 @@ impl Progress {
 
     pub(super) fn counted(&self, durability: Durability) -> Offset {
         let own = self.reported_end(durability);
-        match canary::has(Canary::UnmatchedAck) {
+        match Canary::UnmatchedAck.is_on() {
             true => own,
             false => own.min(self.matched),
         }
@@ -191,7 +191,7 @@ impl Leader {
         if follower_id.generation > progress.follower_id.generation {
             progress.refused_at = None;
         }
-        let is_resyncing = offset < progress.matched && !canary::has(Canary::DroppedCopyCounts);
+        let is_resyncing = offset < progress.matched && !Canary::DroppedCopyCounts.is_on();
         if progress.follower_id != follower_id || is_resyncing {
             // Reset the progress. The follower may have truncated what an earlier session matched. Or its replica was
             // deleted and is resyncing on the same connection, and the empty log would count as synced up to the old
@@ -226,7 +226,7 @@ impl Leader {
         epoch: LeaderEpoch,
         durable: Offset,
     ) -> bool {
-        if epoch != self.epoch && !canary::has(Canary::UnmatchedAck) {
+        if epoch != self.epoch && !Canary::UnmatchedAck.is_on() {
             return false;
         }
         let Some(progress) = self.session(follower_id) else {
@@ -245,7 +245,7 @@ impl Leader {
             return false;
         };
         progress.position = progress.position.max(end.min(progress.matched));
-        if Mutant::AppendedCountsAsSynced.is_on() {
+        if Canary::AppendedCountsAsSynced.is_on() {
             progress.durable = progress.durable.max(end);
         }
         self.update_caught_up(now, follower_id.node)

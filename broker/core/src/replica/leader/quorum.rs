@@ -6,7 +6,7 @@
 use ringfence_engine::types::Offset;
 
 use super::Leader;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::quorum::Quorum;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::slowness::least_copies;
@@ -113,7 +113,7 @@ impl Leader {
         let Some(progress) = self.followers.get(&node) else {
             return node == self.me;
         };
-        let has_records = match Mutant::QuorumEndsBelowEpochStart.is_on() {
+        let has_records = match Canary::QuorumEndsBelowEpochStart.is_on() {
             true => progress.counted(self.durability) >= self.high_watermark,
             false => self.has_synced(node, self.high_watermark.max(self.epoch_start)),
         };
@@ -132,7 +132,7 @@ impl Leader {
     }
 
     fn may_skip(&self, node: u32) -> bool {
-        let is_steady = match Mutant::QuorumSkipsWhileEnding.is_on() {
+        let is_steady = match Canary::QuorumSkipsWhileEnding.is_on() {
             true => true,
             false => self.should_have_quorum() && self.quorum.requested.is_none(),
         };

@@ -9,7 +9,7 @@ use ringfence_protocol::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::MetadataError;
 use crate::security::state::{GROUPS, LISTENERS, QUOTAS, SETTINGS, USERS, Write};
 
@@ -53,7 +53,7 @@ pub struct Edit {
 impl Edit {
     /// The removal of a credential that only a late copy may have.
     pub(crate) fn of_absent_credential(removal: Write) -> Edit {
-        if Mutant::LateUserOutlivesRevocation.is_on() {
+        if Canary::LateUserOutlivesRevocation.is_on() {
             return removal.into();
         }
         Edit::of_credential(removal)
@@ -61,7 +61,7 @@ impl Edit {
 
     /// Sets or removes a whole credential.
     pub(crate) fn of_credential(write: Write) -> Edit {
-        if Mutant::LateCopyUndoesPassword.is_on() {
+        if Canary::LateCopyUndoesPassword.is_on() {
             return write.into();
         }
         Edit {

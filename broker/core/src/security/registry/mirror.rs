@@ -11,7 +11,7 @@ use ringfence_protocol::native::ControllerEpoch;
 use super::revocation::{REVOCATIONS, Revocations};
 use super::wire::{Page, Position, Report, Start};
 use super::{Batch, Budget, Edit, Entry, Head, Listing, Registry, Serial, below};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::page::MetadataPage;
 use crate::metadata::{MetadataError, MetadataStore, Transaction};
 use crate::security::SecurityState;
@@ -231,7 +231,7 @@ impl Mirror {
             let own = self.own.get(&key);
             let merged = match key == self.listeners {
                 true => own.clone(),
-                false if Mutant::HigherSerialReplacesCopy.is_on() && head.serial >= self.own.head.serial => {
+                false if Canary::HigherSerialReplacesCopy.is_on() && head.serial >= self.own.head.serial => {
                     entry.clone()
                 }
                 false => entry.merged(head.baseline, &key, (own, self.own.head.baseline)),

@@ -6,7 +6,7 @@ use ringfence_protocol::kafka::security::AclFilter;
 use serde::{Deserialize, Serialize};
 
 use super::{Edit, Entry, Serial};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::records::{decode, encode};
 use crate::security::acl::Acl;
 use crate::security::acl::selects;
@@ -52,7 +52,7 @@ impl Revocations {
 
     /// What remains of an entry if it is an ACL that a later deletion selects.
     pub(super) fn revoke(&self, key: &str, entry: &Entry) -> Option<Entry> {
-        if self.0.is_empty() || !key.starts_with(ACLS) || Mutant::LateAclOutlivesRevocation.is_on() {
+        if self.0.is_empty() || !key.starts_with(ACLS) || Canary::LateAclOutlivesRevocation.is_on() {
             return None;
         }
         let acl: Acl = decode(key, entry.value()?).ok()?;

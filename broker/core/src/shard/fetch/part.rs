@@ -9,7 +9,7 @@ use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{FetchPartition, FetchedPartition};
 
-use crate::canary::{self, Canary, Mutant};
+use crate::canary::Canary;
 use crate::pieces::{headers, length};
 use crate::replica::leader::divergence;
 use crate::shard::partition::Partition;
@@ -97,7 +97,7 @@ impl FetchPart {
     pub(crate) fn add_producers(&mut self, store: &Store, state: Option<&Partition>, used: usize) -> usize {
         if self.error != Some(WireError::OffsetOutOfRange)
             || self.remote_end(store, state).is_none()
-            || Mutant::TailLacksProducers.is_on()
+            || Canary::TailLacksProducers.is_on()
         {
             return 0;
         }
@@ -218,7 +218,7 @@ pub(super) fn compare(
     let Some(last) = requested.last_fetched_epoch else {
         return Ok(None);
     };
-    if canary::has(Canary::RangeBeforeDivergence) && requested.offset > view.log_end {
+    if Canary::RangeBeforeDivergence.is_on() && requested.offset > view.log_end {
         return Ok(None);
     }
     // If this log knows nothing about the epoch, no record is known to match.

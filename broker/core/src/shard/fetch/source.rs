@@ -8,7 +8,7 @@ use ringfence_protocol::native::FetchPartition;
 use ringfence_protocol::topic_name::is_internal_topic;
 
 use super::part::{FetchPart, compare, view_of};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::shard::partition::Partition;
 use crate::shard::partitions::Partitions;
 use crate::shard::session::Authority;
@@ -155,7 +155,7 @@ impl Source<'_> {
         high_watermark: Offset,
         committed_from: Option<Offset>,
     ) -> Offset {
-        let Some(from) = committed_from.filter(|_| !Mutant::CommittedReadPassesStableOffset.is_on()) else {
+        let Some(from) = committed_from.filter(|_| !Canary::CommittedReadPassesStableOffset.is_on()) else {
             return high_watermark;
         };
         let stable = self.stable_offset(state, high_watermark).unwrap_or(from);

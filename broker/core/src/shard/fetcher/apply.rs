@@ -18,7 +18,7 @@ use super::diverged_tails::{self, DivergedTails};
 use super::probe::Probed;
 use super::steps::{self, Fetched};
 use super::{Context, Fetcher, STORE_ERROR_BACKOFF_MS, tiered};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::command::ShardEvent;
 use crate::message::{Message, Peer};
 use crate::replica::follower::{Follower, Stage, Step};
@@ -33,7 +33,7 @@ use crate::wire::replication::FetchOutcome;
 /// The request with which an eligible replica gives up its eligibility, so that it may truncate below damage or be
 /// resynced.
 pub(super) fn leave_eligible_request(partition: PartitionId, follower: &Follower) -> Option<(Peer, Message)> {
-    let is_needed = follower.is_eligible() && !Mutant::DamagedStaysEligible.is_on();
+    let is_needed = follower.is_eligible() && !Canary::DamagedStaysEligible.is_on();
     is_needed.then(|| leave_isr_request(partition, follower))
 }
 
@@ -99,7 +99,7 @@ impl Fetcher {
         let may_be_joining = is_pushed_as_awaited || part.high_watermark <= Some(view.log_end);
         let fetched = Fetched {
             is_awaited: follower.is_in_sync()
-                || (may_be_joining && !Mutant::JoinerPacesAwaitedRecords.is_on()),
+                || (may_be_joining && !Canary::JoinerPacesAwaitedRecords.is_on()),
             part,
             slot: state.slot(),
             log,
@@ -348,7 +348,7 @@ impl Fetcher {
         let base = first.map_or(view.log_end, |header| header.base_offset);
         // The leader's log starts inside a batch. Batches are copied whole, so the empty log restarts at its base (as in KAFKA-6975); the next
         // response raises the start again.
-        if base < view.log_start && view.log_start == view.log_end && !Mutant::StartInsideBatchIgnored.is_on()
+        if base < view.log_start && view.log_start == view.log_end && !Canary::StartInsideBatchIgnored.is_on()
         {
             cx.partitions.get_mut(&id)?.follower_mut()?.on_truncated(base);
             let token = cx.begin_log_change(id);
@@ -379,7 +379,7 @@ impl Fetcher {
         if is_matched
             && view.epoch != epoch
             && view.log_end > Offset(0)
-            && !Mutant::FollowersSkipEmptyEpochs.is_on()
+            && !Canary::FollowersSkipEmptyEpochs.is_on()
         {
             let token = cx.begin_log_change(id);
             cx.store.begin_epoch(cx.now, token, id, epoch, &mut cx.out.disk);

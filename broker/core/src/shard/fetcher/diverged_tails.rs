@@ -15,7 +15,7 @@ use ringfence_engine::io::scheduler::IoClass;
 use ringfence_engine::store::{Outbox, ReadBytes, ReadRequest, Store};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::replica::read_failures::{Failure, ReadFailures};
 use crate::shard::StoreCall;
 use crate::stats::ShardStats;
@@ -74,11 +74,11 @@ impl Save {
         if failure == Failure::First {
             tracing::warn!(partition = %id, offset = self.next.0, "cannot read diverged records to save them; retrying. Check the disk");
         }
-        failure == Failure::Lasting || Mutant::SaveSkipsErrors.is_on()
+        failure == Failure::Lasting || Canary::SaveSkipsErrors.is_on()
     }
 
     fn skip_to(&mut self, to: Offset) {
-        let to = if Mutant::SaveEndsAtDamage.is_on() {
+        let to = if Canary::SaveEndsAtDamage.is_on() {
             self.tail.offsets.end
         } else {
             to

@@ -3,7 +3,7 @@
 use ringfence_protocol::native::Ack;
 use ringfence_protocol::native::push::PushedPart;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::wire::replication::FollowerAck;
 
 /// Less credit than this waits for another request to travel with.
@@ -25,7 +25,7 @@ impl Feedback {
     pub(super) fn on_applied(&mut self, part: &PushedPart) {
         if part.header.is_catch_up {
             self.return_catch_up_credit(part.credit());
-        } else if !Mutant::CreditIsKept.is_on() {
+        } else if !Canary::CreditIsKept.is_on() {
             self.credit += part.credit();
         }
     }

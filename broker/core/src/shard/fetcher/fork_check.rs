@@ -19,7 +19,7 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::FetchedPartition;
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::pieces::headers;
 use crate::replica::read_failures::{Failure, ReadFailures};
 use crate::wire::replication::{Divergence, FetchOutcome};
@@ -67,7 +67,7 @@ impl Fork {
 
     /// Whether a commit of the leader's side is still to decide the fork. A log that ends there has no side.
     pub(super) fn awaits_commit(self, probe: &FetchedPartition<BufSlice>) -> bool {
-        let has_side = probe.log_end > Some(self.offset) || Mutant::ForkAwaitsIdleLeader.is_on();
+        let has_side = probe.log_end > Some(self.offset) || Canary::ForkAwaitsIdleLeader.is_on();
         has_side && !self.leader_prevails && probe.high_watermark <= Some(self.offset)
     }
 
@@ -141,20 +141,20 @@ impl Uncompared {
     ) -> Resolution {
         let is_decided = accepts_loss || leader_high_watermark >= Some(self.end);
         // Even a candidate's uncommitted tail may differ, because it could be the former leader that was rolled back.
-        let is_trusted = self.is_candidate && Mutant::CandidateTrustsUnreadTail.is_on();
+        let is_trusted = self.is_candidate && Canary::CandidateTrustsUnreadTail.is_on();
         let may_differ = self.uncommitted < self.end && !is_trusted;
         match self.side {
-            _ if Mutant::ForkCheckPassesUnread.is_on() || Mutant::ForkCheckSkipsErrors.is_on() => {
+            _ if Canary::ForkCheckPassesUnread.is_on() || Canary::ForkCheckSkipsErrors.is_on() => {
                 Resolution::Pass
             }
             Side::Leader if !is_decided && self.is_candidate => Resolution::TakeOver,
             // Nothing else would decide. As for damaged batches, a repair replaces them with the leader's.
-            Side::Own if !is_decided && needed.for_commit && !Mutant::UnreadTailBlocksCommit.is_on() => {
+            Side::Own if !is_decided && needed.for_commit && !Canary::UnreadTailBlocksCommit.is_on() => {
                 Resolution::Pass
             }
             _ if !is_decided => Resolution::Retry,
             // The leader's repair needs this copy, which is served only once it is known to be committed.
-            Side::Leader if needed.for_repair && !Mutant::FollowerAwaitsBadSector.is_on() => Resolution::Pass,
+            Side::Leader if needed.for_repair && !Canary::FollowerAwaitsBadSector.is_on() => Resolution::Pass,
             // It may neither trust nor truncate them until the quorum has ended without it.
             _ if self.is_voter && self.uncommitted < self.end && !accepts_loss => Resolution::Retry,
             Side::Leader if !self.is_candidate && !accepts_loss => Resolution::Retry,
@@ -221,7 +221,7 @@ impl ForkCheck {
         let both_committed = own.committed.min(leader_high_watermark);
         // A fork that both have committed shows in its last batch. If that is truncated, the next check begins earlier.
         let looks_back = own.is_overruled || (own.is_left_behind && leader_high_watermark > own.committed);
-        let looks_back = looks_back && !Mutant::CommittedForkPasses.is_on();
+        let looks_back = looks_back && !Canary::CommittedForkPasses.is_on();
         let from = Offset(both_committed.0.saturating_sub(looks_back.into()))
             .max(own.view.log_start)
             .max(probe.log_start.unwrap_or_default());
@@ -419,7 +419,7 @@ impl ForkCheck {
     fn on_io_error(&mut self, now: Now, side: Side) -> bool {
         let at = self.unchecked.start;
         let was_awaited = self.own.has_unreadable_tail || self.own.unreadable_at == Some(at);
-        let is_known = side == Side::Own && was_awaited && !Mutant::ForkCheckForgetsErrors.is_on();
+        let is_known = side == Side::Own && was_awaited && !Canary::ForkCheckForgetsErrors.is_on();
         if is_known {
             self.skip_some();
         }
@@ -447,7 +447,7 @@ impl ForkCheck {
                  and see 'A replica has stopped' in docs/troubleshooting.md"
             );
         }
-        let gives_up = failure == Failure::Lasting || Mutant::ForkCheckSkipsErrors.is_on();
+        let gives_up = failure == Failure::Lasting || Canary::ForkCheckSkipsErrors.is_on();
         if gives_up {
             self.skip_some();
         }
@@ -510,7 +510,7 @@ impl ForkCheck {
             && is_unproven
             && is_whole(own)
             && is_compacted
-            && !Mutant::ForkCheckTrustsCompacted.is_on()
+            && !Canary::ForkCheckTrustsCompacted.is_on()
     }
 }
 

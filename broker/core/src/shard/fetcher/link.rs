@@ -14,7 +14,7 @@ use ringfence_protocol::native::{
 
 use super::feedback::Feedback;
 use super::{FETCH_BYTES, LinkId};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::command::ShardEvent;
 use crate::event::Outbox;
 use crate::frontend::SOFTWARE;
@@ -189,7 +189,7 @@ impl Link {
             && (self.deferred_until <= now.mono
                 || self.unsettled() <= tuning.limit(Threshold::UnsettledPartitions))
         {
-            if Mutant::DeferredFetchIsForgotten.is_on() {
+            if Canary::DeferredFetchIsForgotten.is_on() {
                 self.deferred.pop();
             }
             self.ready.extend(std::mem::take(&mut self.deferred));
@@ -278,7 +278,7 @@ impl Link {
                 bufs.push(self.ack_frame(me, capability.encode()));
             }
         }
-        if self.id.replicates() && !Mutant::FetchNeverStaysOpen.is_on() {
+        if self.id.replicates() && !Canary::FetchNeverStaysOpen.is_on() {
             bufs.push(self.ack_frame(me, vec![FollowerAck::Window(windows.awaited).encode_for_link()]));
         }
         out.net.push(NetOp::Send { conn, bufs });

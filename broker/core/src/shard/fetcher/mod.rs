@@ -47,7 +47,7 @@ use super::partition::{Partition, Role};
 use super::partitions::{Key, Partitions, Slot};
 use super::peer_reads::{PeerRead, PeerReads, Purpose};
 use super::watches::Watches;
-use crate::canary::{self, Canary};
+use crate::canary::Canary;
 use crate::event::Outbox;
 use crate::listener::assembler;
 use crate::metadata::records::PartitionRecord;
@@ -279,7 +279,7 @@ impl Fetcher {
             // Prefer the replica's own value. While a truncation is pending, the store's is stale and would restore a
             // high watermark that an unclean election has lowered.
             .map_or(stored, |own| own.max(start));
-        if canary::has(Canary::CutToWatermark) && state.pending == 0 {
+        if Canary::CutToWatermark.is_on() && state.pending == 0 {
             state.pending += 1;
             let token = cx.store_calls.insert(StoreCall::LogChange);
             cx.store.truncate(cx.now, token, id, known, &mut cx.out.disk);

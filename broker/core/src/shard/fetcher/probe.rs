@@ -8,7 +8,7 @@ use ringfence_protocol::native::{FetchedPartition, NodeId};
 
 use super::fork_check::{Fork, ForkCheck, Needed, Next, OwnLog, PIECE_BYTES, Resolution, Side, Uncompared};
 use super::link::MAX_IN_FLIGHT;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata_cache::MetadataCache;
 use crate::replica::follower::Follower;
 use crate::shard::StoreCall;
@@ -103,7 +103,7 @@ impl Probing {
     #[inline]
     pub(super) fn begin_fetch(&mut self, is_log_empty: bool) -> bool {
         if !self.has_passed {
-            self.has_passed = is_log_empty || Mutant::SkipsForkCheck.is_on();
+            self.has_passed = is_log_empty || Canary::SkipsForkCheck.is_on();
             self.outstanding = (self.outstanding + usize::from(!self.has_passed)).min(MAX_IN_FLIGHT);
         }
         !self.has_passed
@@ -181,7 +181,7 @@ impl Probing {
             Resolution::TakeOver if follower.is_in_sync() || follower.is_eligible() => {
                 Probed::LeaderUnreadable
             }
-            Resolution::Withdraw if !Mutant::UnreadTailStaysEligible.is_on() => Probed::OwnUnreadable,
+            Resolution::Withdraw if !Canary::UnreadTailStaysEligible.is_on() => Probed::OwnUnreadable,
             Resolution::TakeOver | Resolution::Withdraw | Resolution::Retry => Probed::Comparing,
         }
     }

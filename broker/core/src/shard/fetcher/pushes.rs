@@ -7,7 +7,7 @@ use ringfence_protocol::native::push::{PartHeader, PushedPart};
 use super::links::LinkNo;
 use super::open_fetch::OpenFetch;
 use super::{Context, Fetcher, tiered};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::replica::follower::{Follower, Stage};
 use crate::shard::partitions::Slot;
 use crate::wire::replication::FollowerAck;
@@ -28,7 +28,7 @@ impl Fetcher {
             Some(open) if stage == Some(Stage::Busy) => {
                 let was_awaited = open.holds_awaited();
                 open.hold(part);
-                if !was_awaited && open.holds_awaited() && !Mutant::JoinerPacesAwaitedRecords.is_on() {
+                if !was_awaited && open.holds_awaited() && !Canary::JoinerPacesAwaitedRecords.is_on() {
                     state
                         .log()
                         .into_iter()

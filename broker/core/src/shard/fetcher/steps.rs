@@ -13,7 +13,7 @@ use ringfence_protocol::native::FetchedPartition;
 
 use super::diverged_tails::{self, DivergedTails, Tail};
 use super::{Context, tiered};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata_cache::MetadataCache;
 use crate::replica::follower::{Follower, Step};
 use crate::shard::partitions::Slot;
@@ -99,7 +99,7 @@ fn review_stop(cx: &mut Context<'_>, step: Step, part: &FetchedPartition<BufSlic
         return step;
     }
     if cx.stopped_at(id).is_some_and(|last| part.log_start > Some(last))
-        && !Mutant::StopEndsAtLogStart.is_on()
+        && !Canary::StopEndsAtLogStart.is_on()
     {
         return Step::Stop;
     }
@@ -165,7 +165,7 @@ pub(super) fn resync_reason(
     source: Horizon,
 ) -> Option<MustResync> {
     let reason = store.check_source_at(log, epoch, source).err()?;
-    (reason != MustResync::MissedTombstones || !Mutant::FollowerMissesTombstones.is_on()).then_some(reason)
+    (reason != MustResync::MissedTombstones || !Canary::FollowerMissesTombstones.is_on()).then_some(reason)
 }
 
 pub(super) fn with_diverged_tails<T>(

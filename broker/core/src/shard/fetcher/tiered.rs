@@ -8,7 +8,7 @@ use ringfence_engine::types::{Offset, PartitionId};
 use ringfence_protocol::native::FetchedPartition;
 
 use super::Context;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::shard::partition::Partition;
 use crate::wire::replication::SpanUpdate;
 
@@ -73,7 +73,7 @@ fn span_of(cx: &Context<'_>, id: PartitionId) -> Option<RemoteSpan> {
     let span = sent
         .filter(|it| it.generation >= generation)
         .or(cx.store.remote_span(id));
-    span.filter(|_| !Mutant::FollowerTrustsLeadersBucket.is_on())
+    span.filter(|_| !Canary::FollowerTrustsLeadersBucket.is_on())
 }
 
 /// How far the local start may follow the leader's now. The tier raises it the rest of the way.

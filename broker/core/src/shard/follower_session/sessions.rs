@@ -20,7 +20,7 @@ use super::shipment::{len_of, may_stream, must_send_starts, ship, ship_open, spa
 use super::unclean_copies::{UncleanCopies, purgeable};
 use super::window::Window;
 use super::{Context, PendingRequest};
-use crate::canary::{self, Canary, Mutant};
+use crate::canary::Canary;
 use crate::metadata_cache::MetadataCache;
 use crate::replica::acceptance::Acceptance;
 use crate::replica::leader::{FollowerIdentity, Leader};
@@ -613,12 +613,12 @@ fn record_fetch(
     leader
         .log_starts
         .fetched(session.follower_id, requested.offset, is_valid);
-    let acceptance = match Mutant::FollowersSkipEmptyEpochs.is_on() {
+    let acceptance = match Canary::FollowersSkipEmptyEpochs.is_on() {
         true => Acceptance::Durable,
         false => leader.acceptance(requested),
     };
     let synced = requested.durable_end.unwrap_or(Offset(0));
-    (is_valid || canary::has(Canary::UnmatchedAck))
+    (is_valid || Canary::UnmatchedAck.is_on())
         && leader.fetched_with(
             now.mono,
             session.follower_id,

@@ -11,7 +11,7 @@ use ringfence_protocol::native::push::PushedPart;
 use super::Context;
 use super::parked::{FetchState, ParkedFetch, Queues};
 use super::session::Session;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::replica::leader::{FollowerIdentity, Leader};
 use crate::replica::log_start::is_copied_whole;
 use crate::shard::fetch::FetchPart;
@@ -132,7 +132,7 @@ pub(super) fn ship_open(
         None => header.is_last = true,
         Some(leader) => {
             header.wants_position =
-                (leader.is_memory() || Mutant::AppendedCountsAsSynced.is_on()) && header.first < header.next;
+                (leader.is_memory() || Canary::AppendedCountsAsSynced.is_on()) && header.first < header.next;
             header.wants_starts =
                 must_send_starts(cx, leader, session, fetch, fetched.log_start.unwrap_or_default());
             fetch.awaits_starts |= header.wants_starts;

@@ -10,7 +10,7 @@ use ringfence_engine::partition::compaction::Horizon;
 use ringfence_engine::store::Store;
 use ringfence_engine::types::{Offset, PartitionId};
 
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::shard::fetch::FetchPart;
 
 /// No tombstone from here on is removed until this offset has risen above it.
@@ -39,7 +39,7 @@ impl UncleanCopies {
         part: &FetchPart,
         horizon: Horizon,
     ) -> Horizon {
-        if part.next >= horizon.purged || Mutant::UncleanCopyContinues.is_on() {
+        if part.next >= horizon.purged || Canary::UncleanCopyContinues.is_on() {
             return horizon;
         }
         let (key, offset, purgeable) = ((part.partition, node), part.next, purgeable(horizon));

@@ -6,7 +6,7 @@
 use ringfence_engine::io::ConnId;
 
 use super::capacity::Capacity;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::settings::Limits;
 
 /// Any burst of this size leaves at once, whatever is known about the path.
@@ -88,7 +88,7 @@ impl Window {
     #[inline]
     fn limit(&self) -> usize {
         let most = self.size - self.size / RESERVE_DIVISOR;
-        match Mutant::BurstFillsWindow.is_on() {
+        match Canary::BurstFillsWindow.is_on() {
             true => most,
             false => (2 * self.capacity.bytes()).max(MIN_BURST_BYTES).min(most),
         }
@@ -109,7 +109,7 @@ impl Window {
     pub(super) fn catch_up_room(&self, reserved: usize, preferred: Option<usize>) -> usize {
         // The surplus lets the limit grow, and delays new records. A follower whose credit comes unevenly needs the larger one.
         let surplus = self.capacity.bytes() / if self.race.is_close { 2 } else { 6 };
-        let measured = match Mutant::CatchUpIgnoresDistance.is_on() {
+        let measured = match Canary::CatchUpIgnoresDistance.is_on() {
             true => 0,
             false => self.capacity.bytes() + surplus,
         };

@@ -35,7 +35,7 @@ use super::session::Authority;
 use super::store_events::StoreCall;
 use super::transactions::{GatedWrite, ShardTransactions};
 use crate::call::CallRef;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::in_doubt::{InDoubt, SESSION_EXPIRED};
 use crate::metadata_cache::MetadataCache;
 use crate::replica::unknown_producers::UnknownProducers;
@@ -748,7 +748,7 @@ fn log_start(cx: &Context<'_>, state: &Partition) -> Option<Offset> {
 #[inline]
 fn is_lost(cx: &Context<'_>, state: &Partition, end: Offset) -> bool {
     let last = Offset(end.0 - 1);
-    state.log().is_some_and(|log| cx.store.is_lost_at(log, last)) && !Mutant::AcknowledgesGivenUp.is_on()
+    state.log().is_some_and(|log| cx.store.is_lost_at(log, last)) && !Canary::AcknowledgesGivenUp.is_on()
 }
 
 fn is_transactional(records: &[u8]) -> bool {

@@ -8,7 +8,7 @@ use ringfence_engine::store::validation::Inspection;
 use ringfence_engine::types::TopicId;
 
 use super::{Batches, Intake};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::table::Map;
 
 /// A queue that never empties forgets the topics of past requests beyond this number.
@@ -43,7 +43,7 @@ impl IntakeQueue {
         self.requests
             .front()
             .is_some_and(|first| last_requests.any(|last| *last >= first.number))
-            && !Mutant::SlicedProduceIsOvertaken.is_on()
+            && !Canary::SlicedProduceIsOvertaken.is_on()
     }
 
     pub(super) fn push(&mut self, mut intake: Intake, deadline: u64) {

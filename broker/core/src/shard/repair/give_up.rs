@@ -22,7 +22,7 @@ use ringfence_protocol::ordered::Tree;
 
 use super::{Context, Output, Repairs};
 use crate::call::CallRef;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::command::ShardEvent;
 use crate::metadata_cache::MetadataCache;
 use crate::replica::copy_check::{Findings, Kept, Probe, Scope, Step};
@@ -694,7 +694,7 @@ fn add_read(
         (Side::Before, Ok(read)) => report.before.extend(neighbour(&read, false)),
         (Side::Behind, Ok(read)) => report.behind.extend(neighbour(&read, true)),
         (Side::Within(offset), Ok(read)) => {
-            neighbour(&read, true).filter(|_| !Mutant::GivesUpOwnCopy.is_on())?;
+            neighbour(&read, true).filter(|_| !Canary::GivesUpOwnCopy.is_on())?;
             repaired.error = Some(WireError::NotDamaged);
             repaired.message = format!(
                 "offset {offset} can be read again; run `ringfence scrub` to find what is still damaged"

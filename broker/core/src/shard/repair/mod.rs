@@ -18,7 +18,7 @@ use super::fetcher::ReadEvent;
 use super::partitions::Partitions;
 use super::peer_reads::{PeerReads, Purpose};
 use crate::call::CallRef;
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::event::Outbox;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata_cache::MetadataCache;
@@ -75,7 +75,7 @@ impl Context<'_> {
             .partitions
             .get(&id)
             .is_some_and(|state| state.follower().is_some());
-        match follows || Mutant::GivesUpUnasked.is_on() {
+        match follows || Canary::GivesUpUnasked.is_on() {
             true => Vec::new(),
             false => self.sources(id),
         }

@@ -34,7 +34,7 @@ use ringfence_protocol::ordered::CollectTree;
 
 use super::copies::Copies;
 use super::{Context, PIECE, Repairs};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata_cache::MetadataCache;
 use crate::replica::follower::Follower;
@@ -134,9 +134,9 @@ impl Restores {
         gaps.any(|gap| {
             self.may_be_elsewhere(metadata, id, |copies, node| {
                 copies.ends_before(node, &gap)
-                    || (Mutant::SequenceIgnoresDamagedCopy.is_on() && copies.lacks(node, &gap))
+                    || (Canary::SequenceIgnoresDamagedCopy.is_on() && copies.lacks(node, &gap))
             })
-        }) && !Mutant::SequenceIgnoresLostBatches.is_on()
+        }) && !Canary::SequenceIgnoresLostBatches.is_on()
     }
 
     /// Whether a repair may bring back any damaged batch.
@@ -179,7 +179,7 @@ impl Restores {
         };
         store.losses(id).iter().any(is_in_isr)
             && *attempt.yielded_in.get_or_insert(record.leader_epoch) == record.leader_epoch
-            && !Mutant::DamagedLeaderBlocksIsr.is_on()
+            && !Canary::DamagedLeaderBlocksIsr.is_on()
     }
 
     /// Tries each of the damaged `ranges` without a backoff, because an operator waits.

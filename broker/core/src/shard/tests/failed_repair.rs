@@ -11,7 +11,7 @@ use super::replica_repair::rot;
 use super::replicas::{Nodes, partition};
 use super::rig::MS;
 #[cfg(feature = "canary")]
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use ringfence_protocol::native::{Acks, ProduceBatch};
 
 use crate::work::WorkKind;
@@ -135,7 +135,7 @@ fn a_follower_that_stalls_between_a_value_and_its_tombstone_resyncs() {
     assert!(!has_returned());
     #[cfg(feature = "canary")]
     {
-        Mutant::set(Some(Mutant::UncleanCopyContinues));
+        Canary::set(Some(Canary::UncleanCopyContinues));
         assert!(has_returned(), "the canary is caught");
     }
 }

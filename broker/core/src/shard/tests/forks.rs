@@ -87,8 +87,8 @@ fn an_eligible_replica_trusts_no_tail_that_it_cannot_read() {
     assert!(!hides_fork());
     #[cfg(feature = "canary")]
     {
-        use crate::canary::Mutant;
-        Mutant::set(Some(Mutant::CandidateTrustsUnreadTail));
+        use crate::canary::Canary;
+        Canary::set(Some(Canary::CandidateTrustsUnreadTail));
         assert!(hides_fork(), "the canary is caught");
     }
 }

@@ -157,6 +157,6 @@ fn a_write_waits_for_a_new_epoch_but_not_for_a_stalled_disk() {
 #[test]
 #[should_panic(expected = "the write is still held")]
 fn an_endless_hold_is_caught() {
-    crate::canary::Mutant::set(Some(crate::canary::Mutant::HoldNeverEnds));
+    crate::canary::Canary::set(Some(crate::canary::Canary::HoldNeverEnds));
     a_hold_ends_by_itself_and_does_not_begin_again();
 }

@@ -184,19 +184,19 @@ fn a_gap_is_fetched_at_once() {
 
 #[cfg(feature = "canary")]
 mod canaries {
-    use crate::canary::Mutant;
+    use crate::canary::Canary;
 
     #[test]
     #[should_panic(expected = "the gap remains")]
     fn an_accepted_gap_is_caught() {
-        Mutant::set(Some(Mutant::GapIsAccepted));
+        Canary::set(Some(Canary::GapIsAccepted));
         super::a_gap_is_fetched_at_once();
     }
 
     #[test]
     #[should_panic(expected = "the rest is missing")]
     fn kept_credit_is_caught() {
-        Mutant::set(Some(Mutant::CreditIsKept));
+        Canary::set(Some(Canary::CreditIsKept));
         super::a_stalled_follower_is_sent_one_burst_and_later_the_rest();
     }
 }

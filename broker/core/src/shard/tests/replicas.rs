@@ -1110,8 +1110,8 @@ fn a_stop_outlasts_the_deletion_of_its_offsets_on_the_leader() {
 #[test]
 #[should_panic(expected = "the records are gone")]
 fn a_stop_that_ends_at_the_leaders_log_start_is_caught() {
-    use crate::canary::Mutant;
-    Mutant::set(Some(Mutant::StopEndsAtLogStart));
+    use crate::canary::Canary;
+    Canary::set(Some(Canary::StopEndsAtLogStart));
     a_stop_outlasts_the_deletion_of_its_offsets_on_the_leader();
 }
 
@@ -1119,8 +1119,8 @@ fn a_stop_that_ends_at_the_leaders_log_start_is_caught() {
 #[test]
 #[should_panic(expected = "the replica is gone")]
 fn a_resync_without_a_comparison_is_caught() {
-    use crate::canary::Mutant;
-    Mutant::set(Some(Mutant::ResyncSkipsComparison));
+    use crate::canary::Canary;
+    Canary::set(Some(Canary::ResyncSkipsComparison));
     assert_kept_until_the_loss_is_accepted(true, &[1, 3], 8);
 }
 

@@ -5,7 +5,7 @@ use ringfence_engine::types::Now;
 use ringfence_protocol::native::transaction::InquiryRequest;
 
 use super::{Action, Context, Purpose, ShardTransactions};
-use crate::canary::Mutant;
+use crate::canary::Canary;
 use crate::coordinator::Ticket;
 use crate::shard::partitions::Partitions;
 use crate::stats::ShardStats;
@@ -68,7 +68,7 @@ impl ShardTransactions {
         let log = cx.producer_log(key);
         let open = log
             .open
-            .filter(|_| !log.is_changing && !Mutant::LeadersNeverInquire.is_on())?;
+            .filter(|_| !log.is_changing && !Canary::LeadersNeverInquire.is_on())?;
         self.inquire(cx, key, open, None)
     }
 

@@ -111,9 +111,9 @@ fn a_crash_at_any_step_leaves_the_old_or_the_new_segments() {
 
 #[test]
 fn the_canaries_of_the_swap_are_caught() {
-    for mutant in [Mutant::SwapBeforeSync, Mutant::SwapBeforeCheckpoints] {
-        Mutant::set(Some(mutant));
-        assert!(crash_everywhere().is_err(), "{mutant:?}");
+    for canary in [Canary::SwapBeforeSync, Canary::SwapBeforeCheckpoints] {
+        Canary::set(Some(canary));
+        assert!(crash_everywhere().is_err(), "{canary:?}");
     }
 }
 
@@ -230,7 +230,7 @@ fn damage_stops_the_cleaning_of_its_partition_until_it_is_given_up() {
             .is_given_up()
     );
     assert_eq!(rig.entries().len(), 5);
-    Mutant::set(Some(Mutant::CleanerSkipsDamage));
+    Canary::set(Some(Canary::CleanerSkipsDamage));
     assert!(!damage_stops_one_partition().1, "the canary is caught");
 }
 

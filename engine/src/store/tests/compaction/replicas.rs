@@ -157,7 +157,7 @@ fn a_truncation_below_the_horizon_keeps_nothing() {
         rig.view(P).log_end
     };
     assert_eq!(end_after_truncation(), Offset(0));
-    Mutant::set(Some(Mutant::TruncatesBelowHorizon));
+    Canary::set(Some(Canary::TruncatesBelowHorizon));
     assert_ne!(end_after_truncation(), Offset(0), "the canary is caught");
 }
 
@@ -221,7 +221,7 @@ fn repair_does_not_bring_a_deleted_key_back() {
         has_returned(&mut rig)
     };
     assert_eq!((brings_value(), loses_tombstone()), (false, false));
-    Mutant::set(Some(Mutant::SpliceIgnoresHorizon));
+    Canary::set(Some(Canary::SpliceIgnoresHorizon));
     assert_eq!(
         (brings_value(), loses_tombstone()),
         (true, true),
@@ -254,7 +254,7 @@ fn a_failed_repair_does_not_let_the_next_one_bring_a_deleted_key_back() {
         rig.keys().contains(&"deleted".to_owned())
     };
     assert!(!has_returned(false) && !has_returned(true));
-    Mutant::set(Some(Mutant::FailedSpliceCountsAsClean));
+    Canary::set(Some(Canary::FailedSpliceCountsAsClean));
     assert!(has_returned(true), "the canary is caught");
 }
 
@@ -310,7 +310,7 @@ fn a_source_cleans_on_request_whatever_its_policy_and_no_further() {
         ..eager()
     };
     assert!(keeps_later_records(None) && keeps_later_records(Some(delayed)));
-    Mutant::set(Some(Mutant::RequestCleansWholeSegments));
+    Canary::set(Some(Canary::RequestCleansWholeSegments));
     assert!(!keeps_later_records(None), "the canary is caught");
 }
 
