@@ -199,3 +199,18 @@ pub(super) fn ignore_revocations(release: Release) {
     let listed = members.node(1).run("acls list", "");
     assert!(listed.contains("alice") && listed.contains("carol"), "{listed}");
 }
+
+pub(super) fn refuse_directory(release: Release) {
+    let dir = scratch();
+    let old = Setup::of(release.program(), dir.path()).small();
+    let mut new = old.clone();
+    new.program = ringfence_tests::process::program().to_owned();
+    old.start().run("topics create orders", "");
+    new.start().run("produce orders", "kept\n");
+    let (status, output) = old.refused();
+    assert!(
+        !status.success() && output.contains("format 6 is not known"),
+        "{output}"
+    );
+    assert_eq!(new.start().run("consume orders", ""), "kept\n");
+}

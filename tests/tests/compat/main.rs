@@ -1,13 +1,10 @@
 //! What the releases stored opens whole, and a cluster upgrades one broker at a time.
 
 mod downgrade;
-mod live_settings;
 mod registry;
 mod repair;
-mod shares;
 mod stored;
 mod tiering;
-mod transactions;
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -134,33 +131,35 @@ for_releases! {
 }
 
 for_releases! {
-    [third: Third, fourth: Fourth, fifth: Fifth, sixth: Sixth, seventh: Seventh]
-    a_release_replays_the_current_journal: downgrade::replay_journal;
-    a_release_opens_a_stopped_replica: downgrade::open_stopped_replica;
-    a_release_ignores_stored_revocations: downgrade::ignore_revocations;
+    [first: First, second: Second, third: Third, fourth: Fourth, fifth: Fifth]
+    a_release_refuses_a_directory_that_it_could_misread: downgrade::refuse_directory;
 }
 
 for_releases! {
     [sixth: Sixth, seventh: Seventh]
+    a_release_replays_the_current_journal: downgrade::replay_journal;
+    a_release_opens_a_stopped_replica: downgrade::open_stopped_replica;
+    a_release_ignores_stored_revocations: downgrade::ignore_revocations;
     a_release_opens_a_segment_with_a_hole: downgrade::open_freed_prefix;
-}
-
-// This release lacks share groups.
-for_releases! {
-    [third: Third]
-    share_groups_end_the_way_back: shares::upgrade_node;
 }
 
 // These releases lack what the tests are about.
 for_releases! {
     [first: First, second: Second]
     a_lost_etcd_is_rebuilt_from_logs_alone: recover_without_a_copy;
-    a_release_never_misreads_transactions: transactions::upgrade_node;
-    only_stored_topic_defaults_end_the_way_back: live_settings::upgrade_node;
 }
 
 fn partitions(topic: TopicId) -> impl Iterator<Item = PartitionId> {
     (0..PARTITIONS).map(move |index| PartitionId { topic, index })
+}
+
+fn restart(members: &mut Members, node: u32, is_upgrade: bool) {
+    assert!(members.node(node).stop().success());
+    wait_until("a controller among the others", || members.controller().is_some());
+    if is_upgrade {
+        members.node(node).setup.program = program().to_owned();
+    }
+    members.restart(node);
 }
 
 fn kafka(broker: &Broker) -> Client {

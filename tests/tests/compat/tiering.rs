@@ -5,7 +5,7 @@ use ringfence_harness::certificates::Authority;
 use ringfence_harness::members::Members;
 use ringfence_tests::process::{scratch, wait_until};
 
-use super::transactions::{assert_refuses_format, restart};
+use super::restart;
 use super::{Release, kafka, released_cluster};
 
 /// Each broker leads in turn, with followers of both releases.

@@ -37,9 +37,7 @@ use crate::metadata::closing::Closings;
 use crate::metadata::copy::MetadataCopy;
 use crate::metadata::page::MetadataPage;
 use crate::metadata::producer_ids::ProducerIds;
-use crate::metadata::records::{
-    CLEANUP_DEFAULT_FORMAT, FollowedRecord, PartitionRecord, SHARE_GROUPS_FORMAT, UPGRADED_FORMAT,
-};
+use crate::metadata::records::{FollowedRecord, PartitionRecord};
 use crate::metadata::shard_load::ShardLoad;
 use crate::metadata::shutdown::StoppedLogs;
 use crate::metadata::topic::Topic;
@@ -261,21 +259,6 @@ impl<S: MetadataStore> AdminService<S> {
         self.factors = Factors::new(live.config());
         self.catalog.set_tier_support(TierSupport::of(live.config()));
         self.node.config = Arc::new(live.config().clone());
-        // An earlier release would apply the retention of its file instead.
-        let has_policy = live
-            .stored()
-            .ranks()
-            .keys()
-            .any(|(_, key)| *key == crate::settings::compaction::POLICY);
-        if live.stored().has_topic_defaults()
-            && let Err(error) = self.catalog.bar_downgrade(if has_policy {
-                CLEANUP_DEFAULT_FORMAT
-            } else {
-                UPGRADED_FORMAT
-            })
-        {
-            tracing::warn!(%error, "cannot mark the data directory as using stored topic defaults; do not downgrade this broker");
-        }
     }
 
     /// On a single node that is serving, applies them to its topics. In a cluster the controller sends those again.
@@ -455,7 +438,6 @@ impl<S: MetadataStore> AdminService<S> {
             tracing::warn!(%error, "cannot update the local copy of the cluster's metadata; retrying with the next change");
         }
         Self::note_settings(&mut self.catalog, &update.topics);
-        Self::note_features(&mut self.catalog, &update.topics);
         self.held.on_changed(&update.topics);
         self.held.retain(|id| records.topic(id).is_some());
         self.thin.on_changed(&update.topics);
@@ -485,19 +467,6 @@ impl<S: MetadataStore> AdminService<S> {
         }
         self.drop_topics(update.forgotten, update.gone, commands);
         Ok(())
-    }
-
-    fn note_features(catalog: &mut Catalog<S>, topics: &[Arc<Topic>]) {
-        if topics.iter().any(|topic| topic.name == TRANSACTIONS_TOPIC)
-            && let Err(error) = catalog.bar_downgrade(UPGRADED_FORMAT)
-        {
-            tracing::warn!(%error, "cannot mark the data directory as holding transactions; do not downgrade this broker");
-        }
-        if topics.iter().any(|topic| topic.config.has_share_groups())
-            && let Err(error) = catalog.bar_downgrade(SHARE_GROUPS_FORMAT)
-        {
-            tracing::warn!(%error, "cannot mark the data directory as holding share groups; do not downgrade this broker");
-        }
     }
 
     /// Deletes the replicas that have moved away, and those that are resynced.

@@ -18,7 +18,6 @@ use crate::metadata::MetadataStore;
 use crate::metadata::assignment::{Assignable, check_drives, id_on_working_drives, of_new};
 use crate::metadata::catalog::NewTopic;
 use crate::metadata::closing::TailReport;
-use crate::metadata::records::{SHARE_GROUPS_FORMAT, UPGRADED_FORMAT};
 use crate::metadata::shard_load::ShardLoad;
 use crate::metadata::topic::Topic;
 use crate::metadata::topic_state::partition_infos;
@@ -158,9 +157,6 @@ impl<S: MetadataStore> AdminService<S> {
             replication_factor,
             config,
         };
-        if request.name == TRANSACTIONS_TOPIC {
-            self.catalog.bar_downgrade(UPGRADED_FORMAT)?;
-        }
         let topic = self.catalog.create(new, now_ms, request.validate_only)?;
         let id = topic.id;
         let created = TopicCreated {
@@ -272,12 +268,6 @@ impl<S: MetadataStore> AdminService<S> {
     ) -> Result<(), TopicError> {
         let set = request.set.iter().map(|s| (s.key.as_str(), s.value.as_str()));
         let unset = request.unset.iter().map(String::as_str);
-        if set
-            .clone()
-            .any(|(key, _)| key == crate::settings::share::SHARE_VERSION)
-        {
-            self.catalog.bar_downgrade(SHARE_GROUPS_FORMAT)?;
-        }
         let topic = self.catalog.alter(&request.name, set, unset)?;
         let response = Box::new(Response::AlterTopic);
         self.send_topics(Job::Respond { origin, response }, vec![topic], commands);

@@ -13,7 +13,7 @@ use super::assignment::{Assignable, check_added};
 use super::records::{
     BOOT, BootRecord, CHUNK, CLEAN_SHUTDOWN, CLUSTER, CleanShutdownRecord, FOLLOWED, FollowedRecord,
     GRACE_SETTING_FORMAT, PRODUCER_IDS, PartitionChunk, PartitionRecord, ProducerIdRecord, THROTTLE,
-    TOMBSTONES, TOPIC_SETTINGS_FORMAT, TOPICS, ThrottleRecord, Tombstone, TopicRecord, decode, encode, fetch,
+    TOMBSTONES, TOPICS, TOPICS_FORMAT, ThrottleRecord, Tombstone, TopicRecord, decode, encode, fetch,
     partitions_key, partitions_prefix, raise_cluster_format, tombstone_key, topic_id, topic_key,
 };
 use super::shutdown::{LastShutdown, StoppedLogs};
@@ -50,6 +50,8 @@ pub(crate) struct NewTopic<'a> {
 /// The catalog of a single node.
 #[derive(Debug)]
 pub struct Catalog<S> {
+    /// The `cluster` record has at least this format.
+    marked_format: u32,
     store: S,
     node: u32,
     epoch: LeaderEpoch,
@@ -70,6 +72,7 @@ impl<S: MetadataStore> Catalog<S> {
         limits: TopicLimits,
     ) -> Catalog<S> {
         Catalog {
+            marked_format: 0,
             store,
             node,
             epoch,
@@ -440,21 +443,22 @@ impl<S: MetadataStore> Catalog<S> {
         self.defaults = defaults;
     }
 
-    /// Keeps releases that do not know this `format` of the cluster record from opening this directory.
-    pub(crate) fn bar_downgrade(&mut self, format: u32) -> Result<(), MetadataError> {
-        let Some(stored) = self.store.read(CLUSTER)? else {
-            return Ok(());
-        };
-        let raised = raise_cluster_format(&stored.value, format)?;
-        raised.map_or(Ok(()), |value| self.put_record(CLUSTER, value))
-    }
-
+    /// Keeps the releases that would misread a topic with these settings from opening this directory.
     pub(crate) fn note_settings(&mut self, config: &TopicConfig) -> Result<(), MetadataError> {
-        match config.needs_tiering() || config.has_record_limit() {
-            _ if config.has_own_grace() => self.bar_downgrade(GRACE_SETTING_FORMAT),
-            true => self.bar_downgrade(TOPIC_SETTINGS_FORMAT),
-            false => Ok(()),
+        let format = if config.has_own_grace() {
+            GRACE_SETTING_FORMAT
+        } else {
+            TOPICS_FORMAT
+        };
+        if format > self.marked_format
+            && let Some(stored) = self.store.read(CLUSTER)?
+        {
+            if let Some(value) = raise_cluster_format(&stored.value, format)? {
+                self.put_record(CLUSTER, value)?;
+            }
+            self.marked_format = format;
         }
+        Ok(())
     }
 
     fn put_record(&mut self, key: &str, value: Vec<u8>) -> Result<(), MetadataError> {
@@ -597,8 +601,7 @@ mod tests {
         let (_, mut catalog) = start(Memory::default());
         catalog.create(new("orders", 1, 1), 5, false).unwrap();
         for (setting, format) in [
-            ((crate::settings::RECORD_LIMIT, "2147483639"), 1),
-            ((crate::settings::RECORD_LIMIT, "1000"), TOPIC_SETTINGS_FORMAT),
+            ((crate::settings::RECORD_LIMIT, "1000"), TOPICS_FORMAT),
             ((crate::settings::tier::GRACE, "0"), GRACE_SETTING_FORMAT),
         ] {
             catalog.alter("orders", [setting], []).unwrap();

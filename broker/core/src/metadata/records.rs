@@ -433,17 +433,10 @@ struct Label {
 
 /// Version of the encoding.
 const FORMAT: u32 = 1;
-/// The format of a broker's own [`ClusterRecord`] once its logs may hold transactions, or follow stored topic
-/// defaults. Releases without those refuse to start on it. Also that of a [`PartitionChunk`] with
-/// [voters](super::quorum) and of a [`BrokerRecord`] with [drives](super::drives), which a controller of such a release refuses to load.
-pub(crate) const UPGRADED_FORMAT: u32 = 2;
-/// The format of a broker's own [`ClusterRecord`] once its logs may hold the records of share groups.
-pub(crate) const SHARE_GROUPS_FORMAT: u32 = 3;
-/// The same once `log.cleanup.policy` is stored. An earlier release would ignore that, and apply retention.
-pub(crate) const CLEANUP_DEFAULT_FORMAT: u32 = 4;
-/// The same once a topic is tiered. 0.4.0, which wrote 5 for that, cannot read the remote spans in the journal.
-/// Also once a topic has `max.decompressed.message.bytes`: 0.4.0 would discard all its settings, and so its retention.
-pub(crate) const TOPIC_SETTINGS_FORMAT: u32 = 6;
+/// That of a chunk with voters, and of a broker with several drives.
+const UPGRADED_FORMAT: u32 = 2;
+/// That of the `cluster` record in a directory with topics. Formats 2 to 5 marked single features, and read the same.
+pub(crate) const TOPICS_FORMAT: u32 = 6;
 /// The same once a topic has `remote.storage.delete.delay.ms`, for which 0.6.0 would discard all its settings.
 pub(crate) const GRACE_SETTING_FORMAT: u32 = 7;
 
@@ -490,7 +483,7 @@ pub fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, Metadat
     };
     if !(FORMAT..=latest).contains(&label.format) {
         return Err(damaged(format!(
-            "format {} is not known to this version, which writes {FORMAT}",
+            "format {} is not known to this version; if a later release has used this data, run that release",
             label.format
         )));
     }

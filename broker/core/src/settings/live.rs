@@ -45,13 +45,6 @@ impl StoredSettings {
         self.0.insert(scope, settings);
     }
 
-    pub(crate) fn has_topic_defaults(&self) -> bool {
-        self.0
-            .values()
-            .flat_map(rows)
-            .any(|(key, _)| key.topic_key().is_some())
-    }
-
     /// Those on which brokers [agree](super::agreement), as in their profiles.
     pub(crate) fn ranks(&self) -> BTreeMap<(Scope, &'static str), u64> {
         let mut ranks = BTreeMap::new();

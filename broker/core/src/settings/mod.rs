@@ -40,8 +40,6 @@ mod parse;
 pub mod principal_rules;
 pub mod protection;
 pub mod security;
-#[cfg(test)]
-mod security_tests;
 mod services;
 pub mod shard_aware;
 pub(crate) mod share;

@@ -1,5 +1,7 @@
 //! Tests of how settings are read, layered and refused.
 
+mod security;
+
 use std::path::PathBuf;
 
 use super::*;

@@ -20,8 +20,6 @@ mod load;
 mod manifest;
 #[cfg(any(test, feature = "sim"))]
 pub mod memory;
-#[cfg(test)]
-mod model;
 mod orphans;
 mod policy;
 mod purge;
@@ -33,6 +31,8 @@ mod report;
 mod retention;
 mod rollback;
 mod tail;
+#[cfg(test)]
+mod tests;
 mod upload;
 mod usage;
 mod wait;

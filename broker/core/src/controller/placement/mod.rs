@@ -5,8 +5,6 @@
 
 mod load;
 mod revision;
-#[cfg(test)]
-mod totals_tests;
 
 use std::collections::BTreeMap;
 
@@ -296,6 +294,8 @@ fn alternate_racks<'a>(brokers: &[Candidate<'a>]) -> Vec<Candidate<'a>> {
 
 #[cfg(test)]
 mod tests {
+    mod totals;
+
     use std::collections::BTreeSet;
 
     use super::*;

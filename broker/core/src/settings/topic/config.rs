@@ -217,10 +217,6 @@ impl TopicConfig {
         self.overrides.iter().map(|(k, v)| (k.as_str(), v.as_str()))
     }
 
-    pub(crate) fn has_record_limit(&self) -> bool {
-        self.over(&TopicSettings::default()).record_limit().is_some()
-    }
-
     /// The complete settings over the node's `defaults`.
     #[must_use]
     pub fn over(&self, defaults: &TopicSettings) -> TopicSettings {
@@ -364,7 +360,7 @@ mod tests {
                 config.describe(&config.over(&TopicSettings::default()))[key],
                 stored
             );
-            assert!(!config.has_record_limit());
+            assert_eq!(config.over(&TopicSettings::default()).record_limit(), None);
         }
     }
 

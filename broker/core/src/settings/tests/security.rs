@@ -5,9 +5,9 @@ use std::os::unix::ffi::OsStringExt;
 
 use ringfence_protocol::connection::security::ClientAuth;
 
-use super::protection::Protection;
-use super::security::Policy;
-use super::*;
+use crate::settings::protection::Protection;
+use crate::settings::security::Policy;
+use crate::settings::*;
 
 const TLS: &str = "ssl.keystore.location=k\nssl.truststore.location=t\n";
 const MAP: &str = "listener.security.protocol.map";

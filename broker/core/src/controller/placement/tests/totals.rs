@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::*;
+use crate::controller::placement::*;
 use crate::planner::{self, Broker, Layout, Move, Outage, Partition, Scope};
 
 /// Equal brokers from 0 on, each on the rack that its letter names.

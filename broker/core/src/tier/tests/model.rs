@@ -3,9 +3,9 @@
 
 use std::collections::HashSet;
 
-use super::Op;
-use super::memory::MemoryBucket;
-use super::register::{Progress, Register, decode, key};
+use crate::tier::Op;
+use crate::tier::memory::MemoryBucket;
+use crate::tier::register::{Progress, Register, decode, key};
 
 /// The epoch of each write so far.
 type History = Vec<usize>;
