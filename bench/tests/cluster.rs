@@ -7,6 +7,7 @@ mod kafka_load;
 mod merging;
 mod model;
 
+use ringfence_protocol::native::NodeId;
 use std::cell::RefCell;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -236,7 +237,7 @@ fn a_controller_that_reaches_only_etcd_is_replaced() {
     for partition in partitions() {
         wait_until("a decision without the old controller", || {
             let record = cluster.record(partition).expect("it is there");
-            record.isr.len() == 2 && !record.isr.contains(&old)
+            record.isr.len() == 2 && !record.isr.contains(&NodeId(old))
         });
         cluster.wait_other_leader(partition, old);
         let before = cluster.read(partition).len();

@@ -239,7 +239,7 @@ impl Members {
     /// Who leads a partition, as the controller says.
     #[must_use]
     pub fn leader(&self, partition: PartitionId) -> Option<u32> {
-        self.record(partition)?.leader
+        self.record(partition)?.leader.map(|it| it.0)
     }
 
     /// Waits until somebody else leads, and serves; who.
@@ -268,7 +268,7 @@ impl Members {
                 let whole = record.filter(|record| record.isr.len() == self.brokers.len());
                 whole
                     .and_then(|record| record.leader)
-                    .is_some_and(|leader| self.serves(partition, leader))
+                    .is_some_and(|leader| self.serves(partition, leader.0))
             });
         }
     }

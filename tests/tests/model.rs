@@ -16,6 +16,7 @@ mod share;
 #[path = "model/transactions.rs"]
 mod transactions;
 
+use ringfence_protocol::native::NodeId;
 use ringfence_tests::model::rules::{ISR_EXPANDED, NOTHING_LOST, STRONG_ISR, TRUNCATED, TWO_EPOCHS};
 use ringfence_tests::model::{Action, Bounds, Flaw, Pace, Replication, format_path};
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
@@ -113,19 +114,19 @@ fn each_rule_is_needed() {
 fn epochs_have_to_be_compared() {
     let bounds = SMALL.with_epochs(3).with_versions(3).with_words(2);
     let before = [
-        Action::Write(1),
-        Action::Fetch(2, Pace::Late),
+        Action::Write(NodeId(1)),
+        Action::Fetch(NodeId(2), Pace::Late),
         Action::Deliver(0),
-        Action::Elect(3),
-        Action::Obey(3),
-        Action::Write(3),
-        Action::Obey(1),
-        Action::Fetch(1, Pace::Prompt),
-        Action::Fetch(1, Pace::Prompt),
-        Action::Elect(1),
-        Action::Obey(1),
-        Action::Obey(2),
-        Action::Obey(3),
+        Action::Elect(NodeId(3)),
+        Action::Obey(NodeId(3)),
+        Action::Write(NodeId(3)),
+        Action::Obey(NodeId(1)),
+        Action::Fetch(NodeId(1), Pace::Prompt),
+        Action::Fetch(NodeId(1), Pace::Prompt),
+        Action::Elect(NodeId(1)),
+        Action::Obey(NodeId(1)),
+        Action::Obey(NodeId(2)),
+        Action::Obey(NodeId(3)),
     ];
     breaks(Flaw::UnfencedFetch, STRONG_ISR, bounds, &before);
 }

@@ -1,6 +1,7 @@
 //! Followers that have much to fetch, or nothing: what catching up costs the others, what idle partitions cost, and how long
 //! acknowledgements wait when a follower's link is cut.
 
+use ringfence_protocol::native::NodeId;
 use std::path::Path;
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -199,7 +200,7 @@ fn catch_up(plan: &Plan, rate: u64) -> Outcome<CaughtUp> {
 
 fn in_sync(cluster: &Members, partition: PartitionId, node: u32) -> bool {
     let record = cluster.record(partition);
-    record.is_some_and(|record| record.isr.contains(&node))
+    record.is_some_and(|record| record.isr.contains(&NodeId(node)))
 }
 
 /// A follower that fell behind, with and without the throttle.

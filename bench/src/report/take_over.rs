@@ -1,5 +1,6 @@
 //! How a controller's take-over grows with the number of topics.
 
+use ringfence_protocol::native::NodeId;
 use std::time::{Duration, Instant};
 
 use ringfence_core::metadata::records::{
@@ -149,7 +150,9 @@ fn put_topic(transaction: &mut Transaction, number: u64) {
         settings: TopicConfig::default(),
         created_ms: 0,
     };
-    let replicas = (0..3).map(|turn| 1 + ((number + turn) % 3) as u32).collect();
+    let replicas = (0..3)
+        .map(|turn| NodeId(1 + ((number + turn) % 3) as u32))
+        .collect();
     let partitions = vec![PartitionRecord::without_leader(replicas)];
     transaction.put(topic_key(&format!("topic-{number}")), encode(topic));
     transaction.put(partitions_key(id, 0), encode(PartitionChunk { partitions }));

@@ -118,7 +118,7 @@ impl ClusterView {
         problems.extend(own.iter().map(|it| BrokerProblem::Listed(it.subject, it.impact)));
         problems.extend(
             self.slow_broker()
-                .filter(|it| it.node == node.0)
+                .filter(|it| it.node == node)
                 .map(BrokerProblem::Slow),
         );
         problems

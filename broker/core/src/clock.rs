@@ -3,6 +3,7 @@
 //! Each heartbeat carries a [`ClockVote`], and each response the time that most brokers agree on. A broker whose clock differs
 //! from that stores and expires by the agreed time, however long the difference lasts.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -55,11 +56,11 @@ pub(crate) enum AgreedTime {
 #[derive(Debug, Default)]
 pub(crate) struct ClockVotes {
     /// By broker, with times relative to the controller's monotonic one.
-    offsets: BTreeMap<u32, ClockVote>,
+    offsets: BTreeMap<NodeId, ClockVote>,
 }
 
 impl ClockVotes {
-    pub(crate) fn on_vote(&mut self, now_ms: i64, node: u32, vote: ClockVote) {
+    pub(crate) fn on_vote(&mut self, now_ms: i64, node: NodeId, vote: ClockVote) {
         let (host_ms, steady_ms) = (
             vote.host_ms.saturating_sub(now_ms),
             vote.steady_ms.saturating_sub(now_ms),
@@ -75,7 +76,7 @@ impl ClockVotes {
     }
 
     /// `None` while the clocks that have voted agree, but are too few or unstable. `now_ms` is the controller's monotonic time.
-    pub(crate) fn agreed(&self, now_ms: i64, registered: impl Iterator<Item = u32>) -> Option<AgreedTime> {
+    pub(crate) fn agreed(&self, now_ms: i64, registered: impl Iterator<Item = NodeId>) -> Option<AgreedTime> {
         let all = Vec::from_iter(registered.map(|node| self.offsets.get(&node).copied()));
         let mut votes = Vec::from_iter(all.iter().copied().flatten());
         votes.sort_unstable_by_key(|it| it.host_ms);
@@ -193,7 +194,7 @@ mod tests {
             let steady_ms = if is_stable { host_ms } else { 0 };
             count.on_vote(
                 0,
-                node,
+                NodeId(node),
                 ClockVote {
                     host_ms,
                     steady_ms,
@@ -201,7 +202,7 @@ mod tests {
                 },
             );
         }
-        count.agreed(7, 0..registered)
+        count.agreed(7, (0..registered).map(NodeId))
     }
 
     #[test]

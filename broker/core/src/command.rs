@@ -65,7 +65,7 @@ pub enum ControlCommand {
     },
     /// The response to [`ShardEvent::Dial`]; `socket` is `None` if the connection failed.
     Dialed {
-        node: u32,
+        node: NodeId,
         shard: ShardId,
         socket: Option<Socket>,
     },
@@ -106,7 +106,7 @@ pub enum ShardEvent {
         failed: Vec<(PartitionId, CommandError)>,
     },
     /// The shard needs a connection to `shard` of broker `node`, which leads partitions that it follows.
-    Dial { node: u32, shard: ShardId },
+    Dial { node: NodeId, shard: ShardId },
     /// Asks the controller to change the ISR that the partition has at `partition_epoch`.
     AlterIsr {
         partition: PartitionId,

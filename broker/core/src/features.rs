@@ -4,6 +4,7 @@
 //! heartbeat and stores it unchanged in the broker's record, so the controller knows the level of absent brokers too,
 //! and no format changes.
 
+use ringfence_protocol::native::NodeId;
 const RANDOM_BITS: u32 = 48;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,7 +47,7 @@ pub fn is_too_old(software: &str) -> bool {
 }
 
 /// Why a feature cannot be used yet.
-pub(crate) fn lacking(node: u32, feature: &str) -> String {
+pub(crate) fn lacking(node: NodeId, feature: &str) -> String {
     format!(
         "broker {node} runs a release without {feature}; upgrade it, or remove it with `ringfence cluster forget`"
     )

@@ -2,6 +2,7 @@
 //!
 //! An invariant holds between any two events. A check changes nothing, so it cannot affect a seed's trace.
 
+use ringfence_protocol::native::NodeId;
 use std::fmt::Arguments;
 
 /// A rule that does not hold.
@@ -38,7 +39,7 @@ impl Within for Checked {
     }
 }
 
-pub(crate) fn is_subset(nodes: &[u32], all: &[u32]) -> bool {
+pub(crate) fn is_subset(nodes: &[NodeId], all: &[NodeId]) -> bool {
     nodes.iter().all(|node| all.contains(node))
 }
 

@@ -105,7 +105,7 @@ pub(crate) struct MetadataCache {
     topic_weight: Option<(u16, usize)>,
     /// The topics with a disputed cleanup policy.
     disputed: BTreeSet<TopicId>,
-    brokers: BTreeMap<u32, BrokerInfo>,
+    brokers: BTreeMap<NodeId, BrokerInfo>,
     brokers_changed_at: u64,
     slow_broker: Option<SlowBroker>,
     unreached: UnreachedBrokers,
@@ -134,7 +134,7 @@ impl MetadataCache {
             tuning,
             scenarios: None,
             live: Arc::new(LiveSettings::of(Config {
-                node_id: node.node.0,
+                node_id: node.node,
                 ..Config::clone(&node.config)
             })),
             listener_names: shard_listener_names(&node.config.given),
@@ -193,7 +193,7 @@ impl MetadataCache {
             index => {
                 let (host, port) = self
                     .security()?
-                    .listeners(broker.node.0)?
+                    .listeners(broker.node)?
                     .addresses
                     .get(self.listener_names.get(index)?)?;
                 Some((host, *port))
@@ -202,14 +202,14 @@ impl MetadataCache {
     }
 
     /// The port of each shard of a live broker, if its listener of the same name as this one is shard-aware.
-    pub(crate) fn shard_ports(&self, node: u32, listener: u16) -> Option<&[u16]> {
+    pub(crate) fn shard_ports(&self, node: NodeId, listener: u16) -> Option<&[u16]> {
         let name = self
             .listener_names
             .get(usize::from(listener))
             .filter(|_| listener > 1)?;
         let ports = self.security()?.listeners(node)?.shard_ports.get(name)?;
         let shards = match self.brokers.get(&node) {
-            None if node == self.node.node.0 => self.node.shards,
+            None if node == self.node.node => self.node.shards,
             broker => broker?.shards,
         };
         // The ports are published apart from the broker's registration, so they may be from its previous start.
@@ -338,11 +338,11 @@ impl MetadataCache {
     }
 
     /// The live brokers by node; none on a single node.
-    pub(crate) fn brokers(&self) -> &BTreeMap<u32, BrokerInfo> {
+    pub(crate) fn brokers(&self) -> &BTreeMap<NodeId, BrokerInfo> {
         &self.brokers
     }
 
-    pub(crate) fn set_brokers(&mut self, now: Now, brokers: BTreeMap<u32, BrokerInfo>) {
+    pub(crate) fn set_brokers(&mut self, now: Now, brokers: BTreeMap<NodeId, BrokerInfo>) {
         self.brokers = brokers;
         self.brokers_changed_at = now.mono;
     }
@@ -356,19 +356,18 @@ impl MetadataCache {
     }
 
     /// Whether a replica's drive is unusable, while its broker may be up.
-    pub(crate) fn is_on_failed_drive(&self, node: u32, at: PartitionId) -> bool {
+    pub(crate) fn is_on_failed_drive(&self, node: NodeId, at: PartitionId) -> bool {
         self.failed_drives.holds(node, at)
-            || (node == self.node.node.0 && self.node.space.is_on_failed_drive(at))
+            || (node == self.node.node && self.node.space.is_on_failed_drive(at))
     }
 
     /// Whether a replica's broker is a live member of the cluster, and its drive works.
-    pub(crate) fn is_replica_online(&self, node: u32, at: PartitionId) -> bool {
+    pub(crate) fn is_replica_online(&self, node: NodeId, at: PartitionId) -> bool {
         self.brokers.contains_key(&node) && !self.is_on_failed_drive(node, at)
     }
 
-    pub(crate) fn is_drained(&self, node: u32) -> bool {
-        self.security()
-            .is_some_and(|state| state.is_drained(NodeId(node)))
+    pub(crate) fn is_drained(&self, node: NodeId) -> bool {
+        self.security().is_some_and(|state| state.is_drained(node))
     }
 
     #[inline]
@@ -407,7 +406,7 @@ impl MetadataCache {
     }
 
     /// The number of shards of a partition's leader; this node's when that is unknown.
-    pub(crate) fn shards_of(&self, leader: Option<u32>) -> u16 {
+    pub(crate) fn shards_of(&self, leader: Option<NodeId>) -> u16 {
         let broker = leader.and_then(|leader| self.brokers.get(&leader));
         broker.map_or(self.node.shards, |broker| broker.shards)
     }

@@ -3,6 +3,7 @@
 //! Nothing is repeated here. A call whose connection fails or is too slow ends with [`UNAVAILABLE`].
 
 use ringfence_protocol::native::Api;
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, VecDeque};
 
 use ringfence_engine::io::buf::BufSlice;
@@ -115,7 +116,7 @@ impl Kind {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Route {
-    node: u32,
+    node: NodeId,
     shard: ShardId,
     lane: Lane,
     stripe: u8,
@@ -124,7 +125,7 @@ struct Route {
 impl Route {
     fn tag(self) -> u64 {
         let link = u64::from(self.stripe) << 8 | self.lane as u64;
-        TAG | link << 48 | u64::from(self.node) << 16 | u64::from(self.shard.0)
+        TAG | link << 48 | u64::from(self.node.0) << 16 | u64::from(self.shard.0)
     }
 }
 
@@ -202,7 +203,7 @@ impl Peers {
     /// A partition's calls stay in order, and avoid a connection that waits for another partition.
     fn route_for(&self, now: Now, to: &BrokerInfo, call: &PeerCall) -> Route {
         let route = |stripe| Route {
-            node: to.node.0,
+            node: to.node,
             shard: call.partition().shard(to.shards.max(1)),
             lane: call.lane(),
             stripe,
@@ -228,11 +229,11 @@ impl Peers {
     }
 
     /// Whether [`Self::on_dialed`] wants a connection to this shard.
-    pub(crate) fn is_dialing(&self, node: u32, shard: ShardId) -> bool {
+    pub(crate) fn is_dialing(&self, node: NodeId, shard: ShardId) -> bool {
         self.dialing(node, shard).is_some()
     }
 
-    fn dialing(&self, node: u32, shard: ShardId) -> Option<Route> {
+    fn dialing(&self, node: NodeId, shard: ShardId) -> Option<Route> {
         let mut dialing = self.links.iter().filter(|(_, link)| link.state == State::Dialing);
         dialing.find_map(|(route, _)| ((route.node, route.shard) == (node, shard)).then_some(*route))
     }
@@ -240,7 +241,7 @@ impl Peers {
     pub(crate) fn on_dialed(
         &mut self,
         now: Now,
-        (node, shard): (u32, ShardId),
+        (node, shard): (NodeId, ShardId),
         socket: Option<Socket>,
         out: &mut Outbox,
     ) {
@@ -376,7 +377,7 @@ impl Peers {
     }
 
     /// Sends the calls of this loop turn, and fails those that are overdue or whose broker has left the cluster.
-    pub(crate) fn turn_end(&mut self, now: Now, is_live: impl Fn(u32) -> bool, out: &mut Outbox) {
+    pub(crate) fn turn_end(&mut self, now: Now, is_live: impl Fn(NodeId) -> bool, out: &mut Outbox) {
         let mut overdue = Vec::new();
         for (route, link) in &mut self.links {
             if (link.calls.front()).is_some_and(|call| call.deadline() <= now.mono || !is_live(route.node)) {

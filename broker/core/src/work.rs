@@ -4,6 +4,7 @@
 //! one [`Work`] per shard that owns some of its partitions, and each *owner* responds with [`WorkDone`]. The home
 //! shard's own partitions use the same structures without a mailbox.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -115,7 +116,7 @@ pub(crate) struct Reader {
     /// Up to the last stable offset.
     pub(crate) is_committed: bool,
     /// The brokers in its rack, which serve it even as followers (KIP-392).
-    pub(crate) nearby: Option<Arc<[u32]>>,
+    pub(crate) nearby: Option<Arc<[NodeId]>>,
 }
 
 /// The response to [`Work`].
@@ -193,7 +194,7 @@ pub(crate) struct Stability {
     /// The reader is a replica, which needs the stored bytes.
     pub(crate) is_for_repair: bool,
     /// The follower that the consumer shall fetch from instead.
-    pub(crate) preferred_replica: Option<u32>,
+    pub(crate) preferred_replica: Option<NodeId>,
 }
 
 impl Stability {

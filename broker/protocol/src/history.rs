@@ -273,11 +273,17 @@ fn change_event(change: &Change) -> Event {
         }
         Some(leader) => format!("Broker {leader} became leader in epoch {epoch}"),
     });
-    let isr = (before.isr != after.isr).then(|| format!("ISR {} -> {}", list(&before.isr), list(&after.isr)));
+    let isr = (before.isr != after.isr).then(|| {
+        format!(
+            "ISR {} -> {}",
+            list(&Vec::from_iter(before.isr.iter().copied().map(|it| it.0))),
+            list(&Vec::from_iter(after.isr.iter().copied().map(|it| it.0)))
+        )
+    });
     let outcome = Outcome {
-        leader: after.leader,
+        leader: after.leader.map(|it| it.0),
         leader_epoch: epoch,
-        isr: after.isr.clone(),
+        isr: after.isr.clone().into_iter().map(|it| it.0).collect(),
         unclean: change.unclean && change.is_election(),
     };
     Event {

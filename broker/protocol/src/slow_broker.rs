@@ -1,5 +1,6 @@
 //! The controller's verdict that a broker is slow.
 
+use crate::native::NodeId;
 use ringfence_engine::types::PartitionId;
 
 use super::drives::Drives;
@@ -25,7 +26,7 @@ impl SlowPart {
 /// The controller's verdict. There is at most one at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SlowBroker {
-    pub node: u32,
+    pub node: NodeId,
     pub part: SlowPart,
     /// Only the replicas on these drives give way.
     pub drives: Drives,
@@ -47,7 +48,7 @@ impl SlowBroker {
         u64::from(count - 1) << 32 | u64::from(mask)
     }
 
-    pub fn covers(self, node: u32, at: PartitionId) -> bool {
+    pub fn covers(self, node: NodeId, at: PartitionId) -> bool {
         self.node == node && self.drives.holds(at)
     }
 

@@ -1,5 +1,6 @@
 //! A broker's report on a partition: its log and its recent events. It travels as JSON ([`super::native::report`]).
 
+use crate::native::NodeId;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,10 +32,10 @@ pub struct EpochRange {
 /// The part of a partition's record that the timeline follows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leadership {
-    pub leader: Option<u32>,
+    pub leader: Option<NodeId>,
     pub leader_epoch: u32,
     /// Sorted.
-    pub isr: Vec<u32>,
+    pub isr: Vec<NodeId>,
 }
 
 /// An election, an ISR change, or both.

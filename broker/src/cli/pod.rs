@@ -100,7 +100,7 @@ async fn idle(config: &Config) -> io::Result<()> {
     let gateway = Arc::new(Gateway::new(config).map_err(io::Error::other)?);
     let listener = TcpListener::bind(config.admin)?;
     eprintln!("idle: {DECOMMISSIONED}");
-    Standby::new(&config, gateway, DECOMMISSIONED)
+    Standby::new(config, gateway, DECOMMISSIONED)
         .serve_until(listener, stop)
         .await
 }

@@ -193,14 +193,14 @@ async fn confirm(endpoint: &Endpoint, held: &Held) -> Result<(), CliError> {
             Ok(endpoint.client.delete_topic_with_id(name, id).await?)
         }
         Target::Topic { name, id } => request(endpoint, name, CONFIRM, id).await,
-        Target::Broker(node) => decide(endpoint, *node, HeldDefaults::Confirm).await,
+        Target::Broker(node) => decide(endpoint, node.0, HeldDefaults::Confirm).await,
     }
 }
 
 async fn discard(endpoint: &Endpoint, held: &Held) -> Result<(), CliError> {
     match &held.target {
         Target::Topic { name, id } => request(endpoint, name, DISCARD, id).await,
-        Target::Broker(node) => decide(endpoint, *node, HeldDefaults::Discard).await,
+        Target::Broker(node) => decide(endpoint, node.0, HeldDefaults::Discard).await,
     }
 }
 

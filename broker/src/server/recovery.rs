@@ -3,6 +3,7 @@
 //! The controller merges the brokers' [copies](ringfence_core::metadata::copy), as after a restore. If the directory has no
 //! copy, this module builds one: from the local topics of a single node, or else from the logs.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -70,7 +71,7 @@ pub(crate) fn prepare(
     };
     let transaction = match stamp.epoch {
         0 => import_single_node(catalog, stamp, boot.epoch)?,
-        _ => import_logs(&data.join(LOGS), config.node_id, stamp)?,
+        _ => import_logs(&data.join(LOGS), config.node_id.0, stamp)?,
     };
     if !transaction.writes.is_empty() {
         let _applied = catalog.store_mut().commit(transaction)?;
@@ -121,7 +122,7 @@ fn import_logs(logs: &Path, node: u32, stamp: Stamp) -> Result<Transaction, Serv
         topic
             .partitions
             .resize(count, PartitionRecord::without_leader(Vec::new()));
-        topic.partitions[at.index as usize] = PartitionRecord::single(node, last_epoch(at, &epochs));
+        topic.partitions[at.index as usize] = PartitionRecord::single(NodeId(node), last_epoch(at, &epochs));
     }
     tracing::warn!(
         topics = topics.len(),

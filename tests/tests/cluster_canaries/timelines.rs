@@ -1,5 +1,6 @@
 //! Bugs that need so many things to meet that a timeline is told to one leader, follower or election.
 
+use ringfence_protocol::native::NodeId;
 use std::sync::Arc;
 
 use ringfence_core::canary::Canary;
@@ -22,22 +23,22 @@ const LAG: u64 = 1_000_000_000;
 /// Node 1 leads epoch 6; nodes 1 and 2 of three are in sync.
 fn leader(log_end: u64, high_watermark: u64) -> Leader {
     let record = PartitionRecord {
-        replicas: vec![1, 2, 3],
-        isr: vec![1, 2],
-        ..PartitionRecord::single(1, LeaderEpoch(6))
+        replicas: vec![NodeId(1), NodeId(2), NodeId(3)],
+        isr: vec![NodeId(1), NodeId(2)],
+        ..PartitionRecord::single(NodeId(1), LeaderEpoch(6))
     };
     let settings = TopicSettings {
         min_insync_replicas: 2,
         ..TopicSettings::default()
     };
     let leader = Leader::new(LeaderEpoch(6), Offset(log_end), Offset(log_end), &settings);
-    leader.with_replicas(0, 1, &record, Offset(high_watermark))
+    leader.with_replicas(0, NodeId(1), &record, Offset(high_watermark))
 }
 
 /// A follower has everything below `end` on its disk.
 fn has(leader: &mut Leader, now: u64, node: u32, end: u64) {
     let asker = FollowerIdentity {
-        node,
+        node: NodeId(node),
         generation: 1,
         session: u64::from(node),
     };
@@ -49,7 +50,7 @@ fn joins_below_epoch_start() -> Result<(), String> {
     let mut leader = leader(110, 100);
     has(&mut leader, 1, 3, 100);
     match leader.propose_isr(2, LAG) {
-        Some(isr) if isr.contains(&3) => Err("node 3 joins without 100..110".to_owned()),
+        Some(isr) if isr.contains(&NodeId(3)) => Err("node 3 joins without 100..110".to_owned()),
         _ => Ok(()),
     }
 }
@@ -61,11 +62,19 @@ fn forgotten_proposal() -> Result<(), String> {
     has(&mut leader, 1, 2, 100);
     has(&mut leader, 1, 3, 100);
     let asked = leader.propose_isr(2, LAG);
-    assert_eq!(asked, Some(vec![1, 2, 3]), "it asks for node 3");
+    assert_eq!(
+        asked,
+        Some(vec![NodeId(1), NodeId(2), NodeId(3)]),
+        "it asks for node 3"
+    );
     leader.durable(Offset(120));
     has(&mut leader, 2 * LAG, 2, 120);
     let asked = leader.propose_isr(2 * LAG, LAG);
-    assert_eq!(asked, Some(vec![1, 2]), "it asks to leave it out again");
+    assert_eq!(
+        asked,
+        Some(vec![NodeId(1), NodeId(2)]),
+        "it asks to leave it out again"
+    );
     has(&mut leader, 2 * LAG + 1, 2, 120);
     match leader.high_watermark() {
         Offset(100) => Ok(()),
@@ -80,7 +89,7 @@ fn unmatched_ack() -> Result<(), String> {
     let mut leader = leader(120, 100);
     has(&mut leader, 1, 2, 100);
     let late = FollowerIdentity {
-        node: 2,
+        node: NodeId(2),
         generation: 1,
         session: 2,
     };
@@ -96,14 +105,14 @@ fn unmatched_ack() -> Result<(), String> {
 /// Node 4 was being added and is the only one in sync when the move is taken back.
 fn drops_needed_copy() -> Result<(), String> {
     let mut record = PartitionRecord {
-        replicas: vec![4, 2, 3, 1],
-        isr: vec![4],
-        adding: vec![4],
-        removing: vec![1],
-        ..PartitionRecord::single(4, LeaderEpoch(6))
+        replicas: vec![NodeId(4), NodeId(2), NodeId(3), NodeId(1)],
+        isr: vec![NodeId(4)],
+        adding: vec![NodeId(4)],
+        removing: vec![NodeId(1)],
+        ..PartitionRecord::single(NodeId(4), LeaderEpoch(6))
     };
     begin_reassignment(&mut record, &[]);
-    match record.dropping.contains(&4) {
+    match record.dropping.contains(&NodeId(4)) {
         true => Err("node 4 is told to delete the last copy that has everything".to_owned()),
         false => Ok(()),
     }
@@ -115,7 +124,7 @@ fn dropped_copy_counts() -> Result<(), String> {
     has(&mut leader, 1, 3, 100);
     has(&mut leader, 2, 3, 0);
     match leader.propose_isr(3, LAG) {
-        Some(isr) if isr.contains(&3) => Err("node 3 joins with an empty copy".to_owned()),
+        Some(isr) if isr.contains(&NodeId(3)) => Err("node 3 joins with an empty copy".to_owned()),
         _ => Ok(()),
     }
 }
@@ -123,11 +132,11 @@ fn dropped_copy_counts() -> Result<(), String> {
 /// Node 2 knew everything below 300 to be committed; an unclean election left 200 of it, and others are written from there on.
 fn watermark_outlives_cut() -> Result<(), String> {
     let record = PartitionRecord {
-        replicas: vec![1, 2],
+        replicas: vec![NodeId(1), NodeId(2)],
         unclean: true,
-        ..PartitionRecord::single(1, LeaderEpoch(7))
+        ..PartitionRecord::single(NodeId(1), LeaderEpoch(7))
     };
-    let mut follower = Follower::new(2, &record, Offset(300), false);
+    let mut follower = Follower::new(NodeId(2), &record, Offset(300), false);
     follower.enter(Stage::Asking(Offset(300)));
     follower.begin_truncation(Offset(200));
     follower.on_appended(Offset(250));
@@ -158,7 +167,12 @@ fn strangers_at_once() -> Result<(), String> {
 /// Node 2 asked the leader of epoch 5 for what follows 100. Its answer comes when node 2 has followed the leader of epoch 6 for a while, and
 /// asked it for the same: what the old leader wrote from there on was never committed.
 fn late_answer() -> Result<(), String> {
-    let mut follower = Follower::new(2, &PartitionRecord::single(1, LeaderEpoch(6)), Offset(100), false);
+    let mut follower = Follower::new(
+        NodeId(2),
+        &PartitionRecord::single(NodeId(1), LeaderEpoch(6)),
+        Offset(100),
+        false,
+    );
     follower.enter(Stage::Asking(Offset(100)));
     let answer = FetchedPartition::<Vec<u8>> {
         error: None,
@@ -183,9 +197,9 @@ fn late_answer() -> Result<(), String> {
 fn gap_below_start() -> Result<(), String> {
     let record = PartitionRecord {
         unclean: true,
-        ..PartitionRecord::single(1, LeaderEpoch(6))
+        ..PartitionRecord::single(NodeId(1), LeaderEpoch(6))
     };
-    let mut follower = Follower::new(2, &record, Offset(300), false);
+    let mut follower = Follower::new(NodeId(2), &record, Offset(300), false);
     follower.enter(Stage::Asking(Offset(300)));
     let answer = FetchedPartition::<Vec<u8>> {
         error: None,
@@ -217,11 +231,11 @@ fn deep_cut_in_sync() -> Result<(), String> {
         (vec![1], vec![], true),
     ] {
         let record = PartitionRecord {
-            isr,
-            eligible,
-            ..PartitionRecord::single(1, LeaderEpoch(6))
+            isr: isr.into_iter().map(NodeId).collect(),
+            eligible: eligible.into_iter().map(NodeId).collect(),
+            ..PartitionRecord::single(NodeId(1), LeaderEpoch(6))
         };
-        let follower = Follower::new(2, &record, Offset(300), false);
+        let follower = Follower::new(NodeId(2), &record, Offset(300), false);
         if follower.may_truncate_further() != may {
             return Err(format!("{record:?}: committed records will be missing"));
         }
@@ -233,8 +247,8 @@ fn deep_cut_in_sync() -> Result<(), String> {
 fn anew_where_it_spoke() -> Result<(), String> {
     let at = PartitionId::default();
     let record = PartitionRecord {
-        replicas: vec![1, 2],
-        ..PartitionRecord::single(1, LeaderEpoch(5))
+        replicas: vec![NodeId(1), NodeId(2)],
+        ..PartitionRecord::single(NodeId(1), LeaderEpoch(5))
     };
     let topic = Topic {
         id: at.topic,
@@ -245,7 +259,7 @@ fn anew_where_it_spoke() -> Result<(), String> {
     };
     let mut suspects = FailedReplicas::default();
     suspects.mark_failed(at, 5);
-    match suspects.begin_resyncs(2, &[Arc::new(topic)]).is_empty() {
+    match suspects.begin_resyncs(NodeId(2), &[Arc::new(topic)]).is_empty() {
         true => Ok(()),
         false => Err("node 2 is taken for in sync with an empty copy".to_owned()),
     }

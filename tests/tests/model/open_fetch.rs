@@ -1,5 +1,6 @@
 //! The replication rules with a fetch that stays open.
 
+use ringfence_protocol::native::NodeId;
 use ringfence_tests::model::open_fetch::{
     Flaw, Limits, NEVER_STRANDED, OpenFetch, PUSHED, RECORDS_IN_PLACE, REPLACED, RULES_HOLD, Step, TRUNCATED,
 };
@@ -23,10 +24,10 @@ const MORE: Limits = Limits {
 /// The fetch of node 2 is open, and a record is on its way there.
 const IN_FLIGHT: [Step; 5] = [
     Step::Fetch,
-    Step::Serve(1),
-    Step::Receive(1),
-    Step::Other(Action::Write(1)),
-    Step::Push(1),
+    Step::Serve(NodeId(1)),
+    Step::Receive(NodeId(1)),
+    Step::Other(Action::Write(NodeId(1))),
+    Step::Push(NodeId(1)),
 ];
 
 /// No invariant may break, and the `expected` states must be reached.
@@ -81,7 +82,7 @@ fn in_flight_during(actions: &[Action]) -> Vec<Step> {
 
 #[test]
 fn a_follower_may_leave_and_join_the_isr() {
-    let before = in_flight_during(&[Action::Expire(2, 2)]);
+    let before = in_flight_during(&[Action::Expire(NodeId(2), NodeId(2))]);
     holds(
         OpenFetch::new(
             Bounds::SMALL.with_epochs(1).with_versions(3),
@@ -106,13 +107,13 @@ fn parts_may_outlast_their_epoch() {
 #[test]
 fn a_leader_may_return() {
     let before = in_flight_during(&[
-        Action::Elect(3),
-        Action::Obey(3),
-        Action::Write(3),
-        Action::Obey(1),
-        Action::Fetch(1, Pace::Prompt),
-        Action::Fetch(1, Pace::Prompt),
-        Action::Elect(1),
+        Action::Elect(NodeId(3)),
+        Action::Obey(NodeId(3)),
+        Action::Write(NodeId(3)),
+        Action::Obey(NodeId(1)),
+        Action::Fetch(NodeId(1), Pace::Prompt),
+        Action::Fetch(NodeId(1), Pace::Prompt),
+        Action::Elect(NodeId(1)),
     ]);
     for flaws in [&[][..], &[Flaw::ReplacedPartIsAppended]] {
         holds(

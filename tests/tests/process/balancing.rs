@@ -2,6 +2,7 @@
 
 use ringfence_harness::members::Members;
 use ringfence_harness::process::{Broker, program, scratch, wait_until};
+use ringfence_protocol::native::NodeId;
 use serde_json::Value;
 
 use super::log_start::patient;
@@ -98,7 +99,7 @@ fn a_throttled_decommission_survives_a_failover_and_can_be_cancelled() {
             .record(partition(later, index))
             .expect("a record")
             .replicas
-            .contains(&3)
+            .contains(&NodeId(3))
     }));
     cluster.node(1).run("topics delete later", "");
 

@@ -1,5 +1,6 @@
 //! Three real brokers and an etcd: they keep the same logs, whoever of them dies.
 
+use ringfence_protocol::native::NodeId;
 use std::io::Write;
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
@@ -100,7 +101,7 @@ fn a_replica_that_was_offline_too_long_resyncs() {
     wait_until("the others go on without it", || {
         cluster
             .record(p)
-            .is_some_and(|record| !record.isr.contains(&away))
+            .is_some_and(|record| !record.isr.contains(&NodeId(away)))
     });
     cluster.produce(leader, "short", 100..500);
     let address = cluster.node(leader).setup.native;
@@ -231,9 +232,9 @@ fn kafka_clients_move_replicas_and_choose_leaders() {
     cluster.produce(1, "moved", 0..100);
     let old = cluster.record(p).expect("it is there").replicas;
     let new = (1..=3)
-        .find(|node| !old.contains(node))
+        .find(|node| !old.contains(&NodeId(*node)))
         .expect("one has no replica");
-    let wanted = [new, old[0]];
+    let wanted = [new, old[0].0];
     let mut connections = cluster.brokers.iter().map(|broker| {
         let stream = TcpStream::connect(broker.setup.kafka);
         stream.expect("each broker serves Kafka clients")
@@ -255,7 +256,7 @@ fn kafka_clients_move_replicas_and_choose_leaders() {
     assert_eq!(answer.topics[0].partitions[0].error, 0, "{answer:?}");
     wait_until("the move", || {
         let record = cluster.record(p).expect("it is there");
-        record.replicas == wanted && record.adding.is_empty() && record.isr.len() == 2
+        record.replicas.iter().map(|it| it.0).eq(wanted) && record.adding.is_empty() && record.isr.len() == 2
     });
     let mut asked = connection();
     let mut moving = || -> ListReassignmentsResponse {
@@ -334,36 +335,40 @@ fn an_unclean_election_is_a_persons_choice() {
     cluster.produce(1, "risky", 0..100);
     let record = cluster.record(p).expect("it is there");
     let (leader, follower) = (record.replicas[0], record.replicas[1]);
-    cluster.node(follower).kill();
+    cluster.node(follower.0).kill();
     wait_until("one in sync", || {
         cluster.record(p).is_some_and(|record| record.isr == [leader])
     });
-    cluster.produce(leader, "risky", 100..200);
-    cluster.node(leader).kill();
+    cluster.produce(leader.0, "risky", 100..200);
+    cluster.node(leader.0).kill();
     wait_until("nobody leads", || cluster.leader(p).is_none());
-    cluster.restart(follower);
+    cluster.restart(follower.0);
     let elect = ["elect", "--type", "unclean", "--topic", "risky"];
     for command in [
         "elect --type unclean --topic risky --confirm",
         "topics alter risky --config unclean.leader.election.enable=true",
     ] {
-        super::setting_effects::assert_asks(cluster.node(follower), command, "An unknown number of records");
+        super::setting_effects::assert_asks(
+            cluster.node(follower.0),
+            command,
+            "An unknown number of records",
+        );
     }
-    let asked = cluster.brokers[follower as usize - 1].cli(&elect, b"");
+    let asked = cluster.brokers[follower.0 as usize - 1].cli(&elect, b"");
     assert!(
         cluster.leader(p).is_none(),
         "without a yes nothing is lost: {}",
         asked.stderr
     );
     let confirmed: Vec<&str> = elect.into_iter().chain(["--confirm"]).collect();
-    let output = cluster.brokers[follower as usize - 1].cli(&confirmed, b"");
+    let output = cluster.brokers[follower.0 as usize - 1].cli(&confirmed, b"");
     assert_eq!(output.code, 0, "{}", output.stderr);
-    assert_eq!(cluster.wait_other_leader(p, 0), follower);
-    cluster.restart(leader);
+    assert_eq!(cluster.wait_other_leader(p, 0), follower.0);
+    cluster.restart(leader.0);
     wait_until("both in sync", || {
         cluster.record(p).is_some_and(|record| record.isr.len() == 2)
     });
-    cluster.produce(leader, "risky", 200..300);
+    cluster.produce(leader.0, "risky", 200..300);
 }
 
 /// Its sockets live on, so nothing but its cluster's word tells that it is gone.

@@ -1,5 +1,6 @@
 //! A controller that reaches etcd, but not the other brokers.
 
+use ringfence_protocol::native::NodeId;
 use ringfence_tests::members::{Members, in_namespace};
 use ringfence_tests::process::wait_until;
 
@@ -25,14 +26,16 @@ fn brokers_that_return_replace_it() {
         assert!(cluster.node(*node).stop().success());
     }
     wait_until("an ISR of one", || {
-        cluster.record(at).is_some_and(|record| record.isr == [isolated])
+        cluster
+            .record(at)
+            .is_some_and(|record| record.isr == [NodeId(isolated)])
     });
     others.iter().for_each(|node| cluster.cut(isolated, *node));
     cluster.restart_together(&others);
     wait_until("an ISR without it", || {
         cluster
             .record(at)
-            .is_some_and(|record| record.isr.len() == 2 && !record.isr.contains(&isolated))
+            .is_some_and(|record| record.isr.len() == 2 && !record.isr.contains(&NodeId(isolated)))
     });
     cluster.produce(others[0], "t", 0..10);
 }

@@ -42,9 +42,9 @@ pub(super) fn reassign(cluster: &Members, topic: &str, replicas: &[u32]) {
         matches!(response, Ok(Response::Reassign))
     });
     wait_until("the move is complete", || {
-        cluster
-            .record(at)
-            .is_some_and(|record| record.replicas == replicas && record.isr.len() == replicas.len())
+        cluster.record(at).is_some_and(|record| {
+            record.replicas.iter().map(|it| &it.0).eq(replicas) && record.isr.len() == replicas.len()
+        })
     });
 }
 

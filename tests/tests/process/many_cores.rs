@@ -1,5 +1,6 @@
 //! Brokers with the defaults of large hosts, whose cores are pretended.
 
+use ringfence_protocol::native::NodeId;
 use std::time::Instant;
 
 use kafka_protocol::messages::ListGroupsRequest;
@@ -138,7 +139,9 @@ fn restart_two_of_three(test: &str, commit_rule: &str) {
     for node in [3, 2] {
         assert!(cluster.node(node).stop().success());
         wait_until("an ISR without it", || {
-            cluster.record(at).is_some_and(|it| !it.isr.contains(&node))
+            cluster
+                .record(at)
+                .is_some_and(|it| !it.isr.contains(&NodeId(node)))
         });
     }
     assert!(cluster.node(1).stop().success());
@@ -190,8 +193,8 @@ fn assert_even_totals(test: &str, racks: &[Option<&str>], partitions: u32) {
                 .record(partition(topic, index))
                 .expect("a record")
                 .replicas;
-            leaders[nodes[0] as usize - 1] += 1;
-            nodes.iter().for_each(|node| replicas[*node as usize - 1] += 1);
+            leaders[nodes[0].0 as usize - 1] += 1;
+            nodes.iter().for_each(|node| replicas[node.0 as usize - 1] += 1);
         }
     }
     let is_even = |counts: &[u32]| counts.iter().all(|a| counts.iter().all(|b| 4 * a < 5 * b));

@@ -1,5 +1,6 @@
 //! Brokers that are reached by name or not at all, and a controller that is slow to respond.
 
+use ringfence_protocol::native::NodeId;
 use std::net::TcpListener;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ fn a_broker_is_in_sync_only_once_its_peer_reaches_it() {
     let setup = cluster.node(node).setup.clone();
     cluster.node(node).kill();
     wait_until("it has left", || {
-        cluster.record(at).is_some_and(|it| it.isr == [3 - node])
+        cluster.record(at).is_some_and(|it| it.isr == [NodeId(3 - node)])
     });
 
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -33,7 +34,7 @@ fn a_broker_is_in_sync_only_once_its_peer_reaches_it() {
     });
     let (status, reason) = http_get(setup.admin, "/readyz/in-sync").unwrap();
     assert!(status == 503 && reason.contains("DNS"), "{status} {reason}");
-    assert_eq!(cluster.record(at).unwrap().isr, [3 - node]);
+    assert_eq!(cluster.record(at).unwrap().isr, [NodeId(3 - node)]);
 
     cluster.node(node).kill();
     drop(silent);

@@ -1,6 +1,7 @@
 //! A partition on two of three brokers. The third is the controller, and survives whatever happens to the replicas.
 
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 use ringfence_tests::members::Members;
 use ringfence_tests::process::wait_until;
 
@@ -47,7 +48,8 @@ impl Pair {
     pub(super) fn wait_isr(&self, nodes: &[u32]) {
         wait_until(&format!("an ISR of {nodes:?}"), || {
             self.cluster.record(self.at).is_some_and(|record| {
-                record.isr.len() == nodes.len() && nodes.iter().all(|node| record.isr.contains(node))
+                record.isr.len() == nodes.len()
+                    && nodes.iter().all(|node| record.isr.contains(&NodeId(*node)))
             })
         });
     }

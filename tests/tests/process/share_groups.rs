@@ -259,7 +259,13 @@ fn join_cluster(cluster: &Members, replicas: u16) -> Vec<u32> {
     configure(&cluster.brokers[0], "share.auto.offset.reset", "earliest");
     assert_eq!(heartbeat(&cluster.brokers, "m", 0, "t").error_code, 0);
     cluster.produce(1, "t", 0..10);
-    cluster.record(at).expect("it exists").replicas
+    cluster
+        .record(at)
+        .expect("it exists")
+        .replicas
+        .into_iter()
+        .map(|it| it.0)
+        .collect()
 }
 
 fn reassign(broker: &Broker, replicas: &[u32]) {

@@ -3,6 +3,7 @@
 use ringfence_harness::kafka::{Client, PRODUCE_VERSION, produce_request};
 use ringfence_harness::members::Members;
 use ringfence_harness::process::wait_until;
+use ringfence_protocol::native::NodeId;
 use serde_json::Value;
 
 use super::dev::Sandbox;
@@ -42,7 +43,9 @@ fn a_sick_leader_is_replaced_and_named_and_returns() {
         let metric = format!("ringfence_broker_slow{{node=\"{sick}\",part=\"{part}\"}} 1");
         wait_until(scenario, || {
             produce(&cluster)
-                && cluster.record(at).is_some_and(|it| !it.isr.contains(&sick))
+                && cluster
+                    .record(at)
+                    .is_some_and(|it| !it.isr.contains(&NodeId(sick)))
                 && observer.admin("/metrics").contains(&metric)
         });
         let said = format!("roker {sick} has a slow {part}");

@@ -156,7 +156,9 @@ fn a_snapshot_of_the_last_isr_member_truncates_no_replica() {
         .filter(|node| *node != last)
         .for_each(|node| cluster.node(node).kill());
     wait_until("an ISR of one", || {
-        cluster.record(at).is_some_and(|record| record.isr == [last])
+        cluster
+            .record(at)
+            .is_some_and(|record| record.isr == [NodeId(last)])
     });
     backup.restore(cluster.node(last));
     cluster.restart_together(&[1, 2, 3]);
@@ -194,7 +196,7 @@ fn a_clone_beside_the_running_original_exits() {
 /// A test cannot roll a process back. A fourth broker reports instead that it has seen later heartbeats of `node`.
 fn report_later_heartbeats(cluster: &mut Members, node: u32) {
     let store = Blocking::connect(&cluster.etcd.config()).expect("etcd serves");
-    let record = fetch::<BrokerRecord>(&store, &broker_key(node)).expect("etcd serves");
+    let record = fetch::<BrokerRecord>(&store, &broker_key(NodeId(node))).expect("etcd serves");
     let id = [
         *b"hb-count",
         record.expect("it is registered").0.life.to_be_bytes(),

@@ -28,7 +28,6 @@ use ringfence_protocol::native::{
     Refusal, Response, ShardStatus,
 };
 use ringfence_protocol::ordered::CollectTree;
-use ringfence_protocol::topic_name::TRANSACTIONS_TOPIC;
 
 use crate::canary::Canary;
 use crate::command::{ControlCommand, ShardEvent};
@@ -368,7 +367,7 @@ impl<S: MetadataStore> AdminService<S> {
         let topics = self.records.iter().flat_map(|records| records.topics());
         !topics
             .flat_map(|topic| &topic.partitions)
-            .any(|it| it.must_rejoin(self.node.node.0))
+            .any(|it| it.must_rejoin(self.node.node))
     }
 
     /// Records that every shard has stopped.
@@ -442,7 +441,7 @@ impl<S: MetadataStore> AdminService<S> {
         self.held.retain(|id| records.topic(id).is_some());
         self.thin.on_changed(&update.topics);
         self.thin.retain(|id| records.topic(id).is_some());
-        if !self.is_verified && records.are_replicas_verified(self.node.node.0) {
+        if !self.is_verified && records.are_replicas_verified(self.node.node) {
             self.catalog.mark_verified()?;
             self.is_verified = true;
         }
@@ -471,7 +470,7 @@ impl<S: MetadataStore> AdminService<S> {
 
     /// Deletes the replicas that have moved away, and those that are resynced.
     fn drop_replicas(&mut self, update: &crate::metadata::view::Update, commands: &mut Commands) {
-        let me = self.node.node.0;
+        let me = self.node.node;
         let resyncs = self.suspects.begin_resyncs(me, &update.topics);
         for PartitionsDropped { topic, partitions } in &resyncs {
             tracing::warn!(%topic, ?partitions, "resyncing failed replicas from their leaders");
@@ -563,7 +562,7 @@ impl<S: MetadataStore> AdminService<S> {
         let is_whole = dropped.partitions.is_empty();
         if let Some(topic) = topic.cloned() {
             // Its files return, and the controller could take this report for that of a later deletion.
-            let is_assigned = |record: &PartitionRecord| record.replicas.contains(&self.node.node.0);
+            let is_assigned = |record: &PartitionRecord| record.replicas.contains(&self.node.node);
             (dropped.partitions)
                 .retain(|index| !topic.partitions.get(*index as usize).is_some_and(is_assigned));
             self.send_metadata(vec![topic], commands);
@@ -640,7 +639,7 @@ impl<S: MetadataStore> AdminService<S> {
         }
     }
 
-    fn shards_of(&self, leader: Option<u32>) -> u16 {
+    fn shards_of(&self, leader: Option<NodeId>) -> u16 {
         let leader = self.records.as_ref().and_then(|records| records.broker(leader));
         leader.map_or(self.node.shards, |broker| broker.shards)
     }
@@ -653,7 +652,7 @@ impl<S: MetadataStore> AdminService<S> {
     /// Whether this node has handed over all that it can for a controlled shutdown.
     pub fn is_handover_complete(&self) -> bool {
         let records = self.records.as_ref();
-        records.is_none_or(|records| records.is_shutdown_complete(self.node.node.0))
+        records.is_none_or(|records| records.is_shutdown_complete(self.node.node))
     }
 
     /// Shards that take no writes until the process restarts.

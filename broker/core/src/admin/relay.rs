@@ -70,7 +70,7 @@ impl HeldResponse {
             (TopicChange::Elect { name }, Response::Elect(results)) => named(name).is_some_and(|topic| {
                 results.iter().filter(|it| it.error.is_none()).all(|elected| {
                     let record = topic.partitions.get(elected.partition as usize);
-                    record.is_some_and(|record| record.leader.map(NodeId) == elected.leader)
+                    record.is_some_and(|record| record.leader == elected.leader)
                 })
             }),
             (TopicChange::Create | TopicChange::Elect { .. }, _) => true,
@@ -104,7 +104,7 @@ fn has_target(record: &PartitionRecord, wanted: &[NodeId]) -> bool {
         .filter(|node| !record.removing.contains(node));
     match wanted {
         [] => (record.adding.is_empty() && record.removing.is_empty()) || target.eq(&record.before),
-        _ => target.eq(wanted.iter().map(|node| &node.0)),
+        _ => target.eq(wanted.iter()),
     }
 }
 

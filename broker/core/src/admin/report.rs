@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::native::{
-    ClusterInfo, MetricValue, NodeId, PartitionInfo, PartitionStatus, Response, ShardStatus, TopicName,
+    ClusterInfo, MetricValue, PartitionInfo, PartitionStatus, Response, ShardStatus, TopicName,
 };
 use ringfence_protocol::ordered::CollectTree;
 
@@ -60,7 +60,6 @@ impl<S: MetadataStore> AdminService<S> {
                 .zip(&topic.partitions)
                 .map(|(info, record)| (topic.id, info, record))
         });
-        let nodes = |ids: &[u32]| ids.iter().map(|id| NodeId(*id)).collect();
         let standing = |(topic, info, record): (TopicId, PartitionInfo, &PartitionRecord)| PartitionStatus {
             partition: PartitionId {
                 topic,
@@ -72,10 +71,10 @@ impl<S: MetadataStore> AdminService<S> {
             shard: info.shard,
             replicas: info.replicas,
             isr: info.isr,
-            eligible: record.eligible.iter().copied().map(NodeId).collect(),
+            eligible: record.eligible.to_vec(),
             unclean: record.unclean,
-            adding: nodes(&record.adding),
-            removing: nodes(&record.removing),
+            adding: record.adding.clone(),
+            removing: record.removing.clone(),
             log_start: None,
             high_watermark: None,
             durable_end: None,

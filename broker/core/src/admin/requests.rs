@@ -11,7 +11,6 @@ use ringfence_protocol::native::{
     TopicCreated, TopicDeletion, TopicDescription, TopicListed, TopicSetting,
 };
 use ringfence_protocol::ordered::{CollectTree, SharedSort};
-use ringfence_protocol::topic_name::TRANSACTIONS_TOPIC;
 
 use super::{AdminService, Commands, Job, RequestOrigin, refused, respond};
 use crate::metadata::MetadataStore;
@@ -106,7 +105,7 @@ impl<S: MetadataStore> AdminService<S> {
     }
 
     fn shard_load(&mut self) -> Result<&mut ShardLoad, TopicError> {
-        let mut load = ShardLoad::new([(self.node.node.0, self.node.shards)]);
+        let mut load = ShardLoad::new([(self.node.node, self.node.shards)]);
         if self.shard_load.is_none() {
             self.catalog
                 .topics()?
@@ -124,7 +123,7 @@ impl<S: MetadataStore> AdminService<S> {
         now_ms: i64,
         commands: &mut Commands,
     ) -> Result<(), TopicError> {
-        let me = self.node.node.0;
+        let me = self.node.node;
         let id = self.shard_load()?.topic_id(random, me);
         let settings = request
             .settings

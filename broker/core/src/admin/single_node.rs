@@ -79,7 +79,7 @@ impl<S: MetadataStore> AdminService<S> {
             if wanted.replicas.is_empty() {
                 return Err(Refusal::of(WireError::NoReassignmentInProgress));
             }
-            check_brokers(&wanted.replicas, &[self.node.node.0]).map_err(|error| error.refusal())?;
+            check_brokers(&wanted.replicas, &[self.node.node]).map_err(|error| error.refusal())?;
         }
         Ok(Response::Reassign)
     }
@@ -90,7 +90,7 @@ impl<S: MetadataStore> AdminService<S> {
                 WireError::InvalidRequest,
                 format!("broker {node} is a single node; there is no cluster to remove it from"),
             ),
-            false => RefusalCause::UnknownBroker.refusal(node.0),
+            false => RefusalCause::UnknownBroker.refusal(node),
         }
     }
 }

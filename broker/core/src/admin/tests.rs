@@ -1,5 +1,6 @@
 //! Admin requests on a metadata store in memory, with shards that only acknowledge commands.
 
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::{
     AddPartitions, AlterTopic, ClusterId, ControllerEpoch, CreateTopic, DeleteTopic, DescribeTopic,
     ElectRequest, ElectionKind, ElectionResult, Move, PartitionState, ReassignRequest, Request,
@@ -32,7 +33,13 @@ fn bench() -> Bench {
         shards: 2,
         ..NodeInfo::default()
     };
-    let catalog = Catalog::new(store, 1, epoch, TopicSettings::default(), TopicLimits::default());
+    let catalog = Catalog::new(
+        store,
+        NodeId(1),
+        epoch,
+        TopicSettings::default(),
+        TopicLimits::default(),
+    );
     Bench {
         service: AdminService::new(catalog, node, epoch, 3),
     }

@@ -27,11 +27,7 @@ pub(super) fn refuse(error: &TopicError) -> Refusal {
     error.refusal()
 }
 
-pub(super) fn numbers(nodes: &[NodeId]) -> Vec<u32> {
-    nodes.iter().map(|node| node.0).collect()
-}
-
-pub(super) fn nodes(usable_brokers: &[(u32, &str)]) -> Vec<u32> {
+pub(super) fn nodes(usable_brokers: &[(NodeId, &str)]) -> Vec<NodeId> {
     usable_brokers.iter().map(|broker| broker.0).collect()
 }
 
@@ -63,7 +59,7 @@ impl Controller {
                 let left = self.deletions_left();
                 Ok(Outcome::Ready(Response::ListDeletions(left)))
             }
-            Request::ForgetBroker(request) => self.forget(call, request.node.0, out),
+            Request::ForgetBroker(request) => self.forget(call, request.node, out),
             Request::Throttle(request) => Ok(self.set_throttle(call, request.bytes_per_second, out)),
             other => Err(Refusal::because(
                 WireError::InvalidRequest,
@@ -87,21 +83,21 @@ impl Controller {
         id.and_then(|id| self.topics.get(id)).ok_or_else(unknown)
     }
 
-    fn stays(&self, node: u32) -> bool {
+    fn stays(&self, node: NodeId) -> bool {
         self.brokers.availability(node) != Availability::Leaving
     }
 
     /// Brokers that can get replicas, with their racks.
-    pub(super) fn usable_brokers(&self) -> Vec<(u32, &str)> {
+    pub(super) fn usable_brokers(&self) -> Vec<(NodeId, &str)> {
         let live = self.brokers.live();
-        let live = live.filter(|broker| self.brokers.availability(broker.info.node.0).takes_replicas());
-        live.map(|broker| (broker.info.node.0, broker.info.rack.as_str()))
+        let live = live.filter(|broker| self.brokers.availability(broker.info.node).takes_replicas());
+        live.map(|broker| (broker.info.node, broker.info.rack.as_str()))
             .collect()
     }
 
     /// The brokers that an explicit assignment may name. It may choose one that refuses writes for now.
     pub(super) fn assignable(&self) -> Assignable {
-        let running = self.brokers.live().map(|broker| broker.info.node.0);
+        let running = self.brokers.live().map(|broker| broker.info.node);
         let live =
             Vec::from_iter(running.filter(|node| !self.brokers.is_shutting_down(*node) && self.stays(*node)));
         let absent = self
@@ -114,9 +110,9 @@ impl Controller {
 
     /// Brokers that are unavailable but expected back. Without them, a topic created during a restart would lack a
     /// replica for good. A broker without replicas, while others have some, is taken to be decommissioned.
-    pub(super) fn absent_brokers(&self) -> Vec<u32> {
+    pub(super) fn absent_brokers(&self) -> Vec<NodeId> {
         let usable_brokers = nodes(&self.usable_brokers());
-        let mut absent_brokers: Vec<u32> = self
+        let mut absent_brokers: Vec<NodeId> = self
             .brokers
             .nodes()
             .filter(|node| !usable_brokers.contains(node) && self.stays(*node))

@@ -1,5 +1,6 @@
 //! Connects the [balancer](super::balancer) to requests, the store and the driver.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::VecDeque;
 
 use ringfence_engine::types::PartitionId;
@@ -118,7 +119,7 @@ impl Controller {
         }
     }
 
-    fn store_goals(&mut self, call: Option<u64>, goals: Goals, removed: Option<u32>, out: &mut Outbox) {
+    fn store_goals(&mut self, call: Option<u64>, goals: Goals, removed: Option<NodeId>, out: &mut Outbox) {
         let mut transaction = Transaction::default();
         transaction.put(GOALS, encode(&goals));
         if let Some(node) = removed {
@@ -141,7 +142,7 @@ impl Controller {
         &mut self,
         call: Option<u64>,
         goals: Goals,
-        removed: Option<u32>,
+        removed: Option<NodeId>,
         out: &mut Outbox,
     ) {
         self.is_storing_goals = false;

@@ -191,30 +191,35 @@ pub(super) enum HeartbeatOutcome {
 /// All registered brokers.
 #[derive(Debug, Default)]
 pub(super) struct Brokers {
-    all: BTreeMap<u32, Broker>,
+    all: BTreeMap<NodeId, Broker>,
     /// A process was refused in this term because its node id was taken.
     contested: bool,
     /// Brokers that lead only what no other can.
-    drained: BTreeSet<u32>,
-    decommissioning: BTreeSet<u32>,
+    drained: BTreeSet<NodeId>,
+    decommissioning: BTreeSet<NodeId>,
     slow: Option<SlowBroker>,
     newcomers: Newcomers,
 }
 
 impl Brokers {
     /// A registered broker, live or not, that lacks a feature level.
-    pub(super) fn first_below(&self, level: FeatureLevel) -> Option<u32> {
+    pub(super) fn first_below(&self, level: FeatureLevel) -> Option<NodeId> {
         let mut all = self.all.iter();
         all.find(|(_, broker)| FeatureLevel::of(broker.incarnation) < level)
             .map(|(node, _)| *node)
     }
 
     /// Adds a broker from its stored record.
-    pub(super) fn load(&mut self, node: u32, (record, drives): (BrokerRecord, DriveIds), version: Version) {
+    pub(super) fn load(
+        &mut self,
+        node: NodeId,
+        (record, drives): (BrokerRecord, DriveIds),
+        version: Version,
+    ) {
         let disk = u128::from_str_radix(&record.disk, 16).unwrap_or_default();
         let broker = Broker {
             info: BrokerInfo {
-                node: NodeId(node),
+                node,
                 generation: record.generation,
                 host: record.host,
                 port: record.port,
@@ -243,7 +248,7 @@ impl Brokers {
 
     /// Refuses a second process beside one that has been heard in this term.
     pub(super) fn check_duplicate(&self, now: u64, session: u64, request: &Heartbeat) -> Result<(), Refusal> {
-        match self.get(request.broker.node.0) {
+        match self.get(request.broker.node) {
             Some(known) if known.first_heartbeat_at.is_some() && known.excludes(now, session, request) => {
                 Err(Refusal::because(
                     WireError::DuplicateBrokerRegistration,
@@ -256,7 +261,7 @@ impl Brokers {
 
     /// Handles a heartbeat. `now` and the timeout `session` are in monotonic nanoseconds.
     pub(super) fn on_heartbeat(&mut self, now: u64, session: u64, request: &Heartbeat) -> HeartbeatOutcome {
-        let node = request.broker.node.0;
+        let node = request.broker.node;
         if let Some(known) = self.all.get_mut(&node) {
             if known.state == BrokerState::Forgotten {
                 let message = format!(
@@ -292,7 +297,7 @@ impl Brokers {
 
     /// Replaces whatever incarnation was known with the one that sent `request`.
     fn register(&mut self, now: u64, request: &Heartbeat) {
-        let node = request.broker.node.0;
+        let node = request.broker.node;
         let earlier = self.all.remove(&node);
         let version = earlier.as_ref().map_or(Version(0), |earlier| earlier.version);
         let mut lost = PendingAdmission {
@@ -321,7 +326,7 @@ impl Brokers {
         }
         if lost.wiped {
             tracing::warn!(
-                node,
+                node = node.0,
                 "the broker has started with another data directory, and copies its replicas again. If its drives are not mounted, \
                  mount them and restart it"
             );
@@ -349,7 +354,7 @@ impl Brokers {
 
     /// Whether a later heartbeat of the same incarnation is known: this one was delayed, or its sender was rolled back.
     pub(super) fn is_superseded(&self, request: &Heartbeat) -> bool {
-        self.get(request.broker.node.0).is_some_and(|known| {
+        self.get(request.broker.node).is_some_and(|known| {
             let count = request.counts.get(known.incarnation);
             request.incarnations.last() == Some(&known.incarnation)
                 && count.is_some()
@@ -358,7 +363,7 @@ impl Brokers {
     }
 
     /// Adopts the higher counts of a heartbeat. Returns the brokers whose count rose.
-    pub(super) fn raise_counts(&mut self, counts: &HeartbeatCounts) -> Vec<u32> {
+    pub(super) fn raise_counts(&mut self, counts: &HeartbeatCounts) -> Vec<NodeId> {
         let mut raised = Vec::new();
         for (node, broker) in &mut self.all {
             let count = counts.get(broker.incarnation);
@@ -376,7 +381,7 @@ impl Brokers {
     }
 
     /// Notes that the session connection of an incarnation closed. Returns the broker if that is its current one.
-    pub(super) fn disconnect(&mut self, node: u32, generation: u64) -> Option<&BrokerInfo> {
+    pub(super) fn disconnect(&mut self, node: NodeId, generation: u64) -> Option<&BrokerInfo> {
         let broker = self.all.get_mut(&node);
         let broker = broker.filter(|broker| broker.info.generation == generation)?;
         broker.disconnected = true;
@@ -385,7 +390,7 @@ impl Brokers {
 
     /// Whether the incarnation that sent `request` had been declared dead.
     pub(super) fn was_declared_dead(&self, request: &Heartbeat) -> bool {
-        let known = self.all.get(&request.broker.node.0);
+        let known = self.all.get(&request.broker.node);
         known.is_some_and(|known| {
             known.state == BrokerState::Gone
                 && known.info.generation == request.broker.generation
@@ -394,14 +399,14 @@ impl Brokers {
     }
 
     /// These partitions need a new leader epoch before the broker is admitted.
-    pub(super) fn require_new_epochs(&mut self, node: u32, led: impl Iterator<Item = PartitionId>) {
+    pub(super) fn require_new_epochs(&mut self, node: NodeId, led: impl Iterator<Item = PartitionId>) {
         if let Some(broker) = self.all.get_mut(&node) {
             broker.pending.needs_epoch = led.collect_tree();
         }
     }
 
     /// Marks replicas as unverified.
-    pub(super) fn mark_unverified(&mut self, node: u32, partitions: impl Iterator<Item = PartitionId>) {
+    pub(super) fn mark_unverified(&mut self, node: NodeId, partitions: impl Iterator<Item = PartitionId>) {
         if let Some(broker) = self.all.get_mut(&node) {
             broker.unverified.extend(partitions);
         }
@@ -415,14 +420,14 @@ impl Brokers {
     }
 
     /// Marks a replica as verified. A write that completes before admission may have been decided for the previous incarnation.
-    pub(super) fn mark_verified(&mut self, node: u32, at: PartitionId) {
+    pub(super) fn mark_verified(&mut self, node: NodeId, at: PartitionId) {
         if let Some(broker) = self.all.get_mut(&node).filter(|broker| broker.admitted) {
             broker.unverified.remove(&at);
         }
     }
 
     /// Admits a broker, now that its partitions' records and its registration are committed.
-    pub(super) fn admit(&mut self, node: u32, version: Version) {
+    pub(super) fn admit(&mut self, node: NodeId, version: Version) {
         let Some(broker) = self.all.get_mut(&node) else {
             return;
         };
@@ -436,14 +441,14 @@ impl Brokers {
     }
 
     /// Notes that a previous incarnation's record was committed.
-    pub(super) fn set_version(&mut self, node: u32, version: Version) {
+    pub(super) fn set_version(&mut self, node: NodeId, version: Version) {
         if let Some(broker) = self.all.get_mut(&node) {
             broker.version = version;
         }
     }
 
     /// Declares an incarnation dead. Returns whether it was alive.
-    pub(super) fn mark_dead(&mut self, node: u32, generation: u64) -> bool {
+    pub(super) fn mark_dead(&mut self, node: NodeId, generation: u64) -> bool {
         let broker = self.all.get_mut(&node);
         let alive = |broker: &&mut Broker| broker.info.generation == generation && broker.is_alive();
         broker.filter(alive).is_some_and(|broker| {
@@ -453,7 +458,7 @@ impl Brokers {
     }
 
     /// Brokers without a heartbeat since `before`, in monotonic nanoseconds.
-    pub(super) fn expired(&self, before: u64) -> Vec<(u32, u64)> {
+    pub(super) fn expired(&self, before: u64) -> Vec<(NodeId, u64)> {
         let expired = self.all.iter().filter(|(_, broker)| {
             broker.is_alive() && broker.state != BrokerState::Known && broker.last_heartbeat_at < before
         });
@@ -470,7 +475,7 @@ impl Brokers {
     }
 
     /// Whether fewer than half of the brokers were heard since `since`, in monotonic nanoseconds. Lost ones count if they are `expected` back.
-    pub(super) fn hears_minority(&self, since: u64, expected: &[u32]) -> bool {
+    pub(super) fn hears_minority(&self, since: u64, expected: &[NodeId]) -> bool {
         let alive = || self.all.values().filter(|broker| broker.is_alive());
         let heard = alive().filter(|broker| broker.last_heartbeat_at >= since);
         let lost = expected.iter().filter(|node| !self.is_alive(**node));
@@ -497,18 +502,18 @@ impl Brokers {
     }
 
     /// All registered brokers, except those that are being removed.
-    pub(super) fn nodes(&self) -> impl Iterator<Item = u32> {
-        let known = |(_, broker): &(&u32, &Broker)| broker.state != BrokerState::Forgotten;
+    pub(super) fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        let known = |(_, broker): &(&NodeId, &Broker)| broker.state != BrokerState::Forgotten;
         self.all.iter().filter(known).map(|(node, _)| *node)
     }
 
     /// Whether a broker is registered.
-    pub(super) fn is_registered(&self, node: u32) -> bool {
+    pub(super) fn is_registered(&self, node: NodeId) -> bool {
         self.all.contains_key(&node)
     }
 
     /// Marks a broker as being removed. After `false` it counts as dead until its next heartbeat.
-    pub(super) fn set_removing(&mut self, node: u32, forget: bool) {
+    pub(super) fn set_removing(&mut self, node: NodeId, forget: bool) {
         if let Some(broker) = self.all.get_mut(&node) {
             broker.enter(if forget {
                 BrokerState::Forgotten
@@ -519,11 +524,11 @@ impl Brokers {
     }
 
     /// Removes a broker whose record is deleted. If it returns, it registers as a new one.
-    pub(super) fn forget(&mut self, node: u32) {
+    pub(super) fn forget(&mut self, node: NodeId) {
         self.all.remove(&node);
     }
 
-    pub(super) fn get(&self, node: u32) -> Option<&Broker> {
+    pub(super) fn get(&self, node: NodeId) -> Option<&Broker> {
         self.all.get(&node)
     }
 
@@ -539,26 +544,26 @@ impl Brokers {
         (self.all.values()).filter(|broker| matches!(broker.state, Known | Arriving | Gone))
     }
 
-    fn online_replica(&self, node: u32, at: PartitionId) -> Option<&Broker> {
+    fn online_replica(&self, node: NodeId, at: PartitionId) -> Option<&Broker> {
         self.alive(node).filter(|broker| broker.accepts_writes(at))
     }
 
-    fn alive(&self, node: u32) -> Option<&Broker> {
+    fn alive(&self, node: NodeId) -> Option<&Broker> {
         self.all.get(&node).filter(|broker| broker.is_alive())
     }
 
     /// Whether a broker is registered and not considered dead.
-    pub(super) fn is_alive(&self, node: u32) -> bool {
+    pub(super) fn is_alive(&self, node: NodeId) -> bool {
         self.alive(node).is_some()
     }
 
     /// Whether a replica can be in the ISR: its broker is alive and it accepts writes.
-    pub(super) fn is_replica_online(&self, node: u32, at: PartitionId) -> bool {
+    pub(super) fn is_replica_online(&self, node: NodeId, at: PartitionId) -> bool {
         self.online_replica(node, at).is_some()
     }
 
     /// When this controller first heard the broker's current incarnation.
-    pub(super) fn first_heartbeat_at(&self, node: u32) -> Option<u64> {
+    pub(super) fn first_heartbeat_at(&self, node: NodeId) -> Option<u64> {
         self.get(node)?.first_heartbeat_at
     }
 
@@ -568,46 +573,46 @@ impl Brokers {
     }
 
     /// Whether an arriving broker reuses a boot generation.
-    pub(super) fn is_rewound(&self, node: u32) -> bool {
+    pub(super) fn is_rewound(&self, node: NodeId) -> bool {
         self.get(node).is_some_and(|broker| broker.pending.rewound)
     }
 
     /// Whether an arriving broker needs a new leader epoch of the partition.
-    pub(super) fn awaits_epoch(&self, node: u32, at: PartitionId) -> bool {
+    pub(super) fn awaits_epoch(&self, node: NodeId, at: PartitionId) -> bool {
         self.alive(node)
             .is_some_and(|broker| broker.pending.needs_epoch.contains(&at))
     }
 
     /// Whether a replica may lack records that it had acknowledged.
-    pub(super) fn is_unverified(&self, node: u32, at: PartitionId) -> bool {
+    pub(super) fn is_unverified(&self, node: NodeId, at: PartitionId) -> bool {
         self.get(node)
             .is_some_and(|broker| broker.unverified.contains(&at))
     }
 
     /// Whether a broker has any unverified replica.
-    pub(super) fn has_unverified_replicas(&self, node: u32) -> bool {
+    pub(super) fn has_unverified_replicas(&self, node: NodeId) -> bool {
         self.get(node).is_some_and(|broker| !broker.unverified.is_empty())
     }
 
     /// The latest epoch in which a failed replica may have reported its offset to a leader.
-    pub(super) fn last_reported_epoch(&self, node: u32, at: PartitionId) -> Option<LeaderEpoch> {
+    pub(super) fn last_reported_epoch(&self, node: NodeId, at: PartitionId) -> Option<LeaderEpoch> {
         self.get(node)?.suspect.get(&at).copied()
     }
 
     /// Whether a replica can be in the ISR and its broker has this boot generation; 0 matches any.
-    pub(super) fn is_online_in_generation(&self, node: u32, generation: u64, at: PartitionId) -> bool {
+    pub(super) fn is_online_in_generation(&self, node: NodeId, generation: u64, at: PartitionId) -> bool {
         let broker = self.online_replica(node, at);
         broker.is_some_and(|broker| [0, broker.info.generation].contains(&generation))
     }
 
     /// Whether a replica can be made leader.
-    pub(super) fn may_lead(&self, node: u32, at: PartitionId) -> bool {
+    pub(super) fn may_lead(&self, node: NodeId, at: PartitionId) -> bool {
         self.online_replica(node, at)
             .is_some_and(|broker| broker.state == BrokerState::Live)
     }
 
     /// Whether a replica's shard lacks a resource for new records: see [`ShardHealth`].
-    pub(super) fn is_exhausted(&self, node: u32, at: PartitionId) -> bool {
+    pub(super) fn is_exhausted(&self, node: NodeId, at: PartitionId) -> bool {
         let reports = self
             .get(node)
             .filter(|broker| !broker.shards.exhausted.is_empty());
@@ -615,14 +620,14 @@ impl Brokers {
     }
 
     /// Whether a broker is in session, stays so, and accepts writes on all its shards.
-    pub(super) fn can_write(&self, node: u32) -> bool {
+    pub(super) fn can_write(&self, node: NodeId) -> bool {
         self.get(node).is_some_and(|broker| {
             broker.state == BrokerState::Live && broker.shards.impaired().next().is_none()
         })
     }
 
     /// What a broker may be given. Everything that picks brokers for replicas goes by this.
-    pub(super) fn availability(&self, node: u32) -> Availability {
+    pub(super) fn availability(&self, node: NodeId) -> Availability {
         let live = self.get(node).filter(|broker| broker.state == BrokerState::Live);
         let impaired = live.map_or(Drives::ALL, |broker| {
             Drives::of_shards(broker.drives.count(), broker.shards.impaired())
@@ -631,7 +636,7 @@ impl Brokers {
     }
 
     pub(super) fn failed_drives(&self) -> FailedDrives {
-        let failed = |broker: &Broker| (broker.info.node.0, broker.failed_drives());
+        let failed = |broker: &Broker| (broker.info.node, broker.failed_drives());
         FailedDrives(
             self.live()
                 .filter(|it| it.drives.are_several())
@@ -641,7 +646,7 @@ impl Brokers {
     }
 
     /// Whether an arriving broker has replaced the partition's drive.
-    pub(super) fn has_new_drive(&self, node: u32, at: PartitionId) -> bool {
+    pub(super) fn has_new_drive(&self, node: NodeId, at: PartitionId) -> bool {
         self.get(node).is_some_and(|broker| broker.has_new_drive(at))
     }
 
@@ -650,7 +655,7 @@ impl Brokers {
         self.decommissioning.clone_from(&goals.decommissioning);
     }
 
-    pub(super) fn is_drained(&self, node: u32) -> bool {
+    pub(super) fn is_drained(&self, node: NodeId) -> bool {
         self.drained.contains(&node)
     }
 
@@ -658,7 +663,7 @@ impl Brokers {
         self.slow
     }
 
-    pub(super) fn is_slow(&self, node: u32, at: PartitionId) -> bool {
+    pub(super) fn is_slow(&self, node: NodeId, at: PartitionId) -> bool {
         self.slow.is_some_and(|slow| slow.covers(node, at))
     }
 
@@ -672,7 +677,7 @@ impl Brokers {
 
     pub(super) fn on_reach(&mut self, now: u64, request: &mut Heartbeat) {
         let sender = Incarnation {
-            node: request.broker.node.0,
+            node: request.broker.node,
             id: request.incarnation(),
         };
         self.newcomers
@@ -680,75 +685,75 @@ impl Brokers {
     }
 
     /// See [`Newcomers::review`].
-    pub(super) fn review_newcomers(&mut self, now: u64) -> BTreeSet<u32> {
+    pub(super) fn review_newcomers(&mut self, now: u64) -> BTreeSet<NodeId> {
         let is_alive = |node| self.all.get(&node).is_some_and(Broker::is_alive);
         let is_witness = |node| is_alive(node) && self.slow.is_none_or(|it| it.node != node);
         self.newcomers.review(now, is_alive, is_witness)
     }
 
-    pub(super) fn is_unreached(&self, node: u32) -> bool {
+    pub(super) fn is_unreached(&self, node: NodeId) -> bool {
         self.newcomers.unreached().contains(node)
     }
 
     /// Whether a candidate would be a sound leader.
-    pub(super) fn may_take_over(&self, node: u32, at: PartitionId) -> bool {
+    pub(super) fn may_take_over(&self, node: NodeId, at: PartitionId) -> bool {
         self.may_lead(node, at)
             && !self.is_unreached(node)
             && !(self.is_slow(node, at) || self.is_exhausted(node, at) || self.is_unverified(node, at))
     }
 
     /// Whether it would, and no operator objects.
-    pub(super) fn may_relieve(&self, node: u32, at: PartitionId) -> bool {
+    pub(super) fn may_relieve(&self, node: NodeId, at: PartitionId) -> bool {
         self.may_take_over(node, at) && !self.is_drained(node)
     }
 
     /// Whether a replica can at least serve reads.
-    pub(super) fn may_serve(&self, node: u32, at: PartitionId) -> bool {
+    pub(super) fn may_serve(&self, node: NodeId, at: PartitionId) -> bool {
         self.alive(node)
             .is_some_and(|broker| broker.state == BrokerState::Live && !broker.is_fenced(at))
     }
 
     /// Whether a leader can keep its leader epoch. One with a failed replica keeps leading until it has a successor.
-    pub(super) fn may_keep_epoch(&self, node: u32, at: PartitionId) -> bool {
+    pub(super) fn may_keep_epoch(&self, node: NodeId, at: PartitionId) -> bool {
         self.alive(node)
             .is_some_and(|broker| !broker.pending.needs_epoch.contains(&at))
     }
 
     /// Whether a new incarnation awaits admission.
-    pub(super) fn is_arriving(&self, node: u32) -> bool {
+    pub(super) fn is_arriving(&self, node: NodeId) -> bool {
         self.arriving(node).is_some()
     }
 
     /// Whether a broker is in a controlled shutdown.
-    pub(super) fn is_shutting_down(&self, node: u32) -> bool {
+    pub(super) fn is_shutting_down(&self, node: NodeId) -> bool {
         self.get(node)
             .is_some_and(|broker| broker.state == BrokerState::Leaving)
     }
 
     /// Whether a broker awaits admission with an empty or different disk.
-    pub(super) fn is_wiped(&self, node: u32, at: PartitionId) -> bool {
+    pub(super) fn is_wiped(&self, node: NodeId, at: PartitionId) -> bool {
         self.get(node)
             .is_some_and(|broker| broker.pending.wiped || broker.has_new_drive(at))
     }
 
     /// Whether a broker that awaits admission has lost records of the partition that an ISR member must have.
-    pub(super) fn has_lost_records(&self, node: u32, at: PartitionId) -> bool {
+    pub(super) fn has_lost_records(&self, node: NodeId, at: PartitionId) -> bool {
         (self.is_arriving(node) && self.is_wiped(node, at)) || self.arrives_damaged(node, at)
     }
 
-    fn arriving(&self, node: u32) -> Option<&Broker> {
+    fn arriving(&self, node: NodeId) -> Option<&Broker> {
         self.get(node)
             .filter(|broker| broker.state == BrokerState::Arriving)
     }
 
     /// Whether a broker awaits admission with a replica that may have lost its last records.
-    pub(super) fn arrives_damaged(&self, node: u32, at: PartitionId) -> bool {
+    pub(super) fn arrives_damaged(&self, node: NodeId, at: PartitionId) -> bool {
         self.arriving(node)
             .is_some_and(|broker| broker.pending.suspect.contains(&at))
     }
 
     /// Whether a broker awaits admission with the replica in this directory.
-    pub(super) fn arrives_with(&self, node: u32, at: PartitionId, directory: Directory) -> bool {
+    pub(super) fn arrives_with(&self, node: NodeId, at: PartitionId, directory: Directory) -> bool {
         self.arriving(node).is_some_and(|broker| {
             let has_run = |incarnation| broker.pending.incarnations.contains(&incarnation);
             // A broker that is no backup gives a replaced drive its id back only if that drive is unchanged.
@@ -759,7 +764,7 @@ impl Brokers {
     }
 
     /// The directory that held the replica, if its broker awaits admission with another one.
-    pub(super) fn displaced_directory(&self, node: u32, at: PartitionId) -> Option<Directory> {
+    pub(super) fn displaced_directory(&self, node: NodeId, at: PartitionId) -> Option<Directory> {
         let pending = &self.arriving(node)?.pending;
         (self.is_wiped(node, at) && pending.admitted_incarnation != 0).then(|| Directory {
             incarnation: pending.admitted_incarnation,

@@ -4,6 +4,7 @@
 //! removes its record in one transaction, and with it its pending deletions. It must hold no replica, so no data is
 //! given up. If it returns, it is a new broker, and its files of unassigned topics are neither served nor deleted.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::VecDeque;
 
 use ringfence_protocol::error::WireError;
@@ -24,7 +25,7 @@ fn refuse<T>(message: String) -> Result<T, Refusal> {
 }
 
 impl Controller {
-    pub(super) fn forget(&mut self, call: u64, node: u32, out: &mut Outbox) -> Result<Outcome, Refusal> {
+    pub(super) fn forget(&mut self, call: u64, node: NodeId, out: &mut Outbox) -> Result<Outcome, Refusal> {
         // A pending write may assign it a replica.
         if !self.is_quiet() {
             return Ok(Outcome::Busy);
@@ -51,7 +52,7 @@ impl Controller {
     }
 
     /// The transaction that removes a broker's record.
-    fn forget_transaction(&self, node: u32) -> Result<Transaction, Refusal> {
+    fn forget_transaction(&self, node: NodeId) -> Result<Transaction, Refusal> {
         let broker = self.brokers.get(node);
         if broker.is_none() && !self.restore.awaited().contains(&node) {
             return Err(RefusalCause::UnknownBroker.refusal(node));
@@ -78,7 +79,7 @@ impl Controller {
     }
 
     /// How many partitions have a replica on a broker, and the name of the first.
-    fn replicas_on(&self, node: u32) -> Option<(usize, String)> {
+    fn replicas_on(&self, node: NodeId) -> Option<(usize, String)> {
         let has = |record: &PartitionRecord| record.replicas.contains(&node);
         let held = self.topics.values().flat_map(|held| {
             let partitions = (0u32..).zip(&held.topic.partitions);
@@ -91,8 +92,8 @@ impl Controller {
     }
 
     /// Applies the committed removal of a broker.
-    pub(super) fn on_forgotten(&mut self, node: u32, out: &mut Outbox) {
-        tracing::info!(node, "broker forgotten");
+    pub(super) fn on_forgotten(&mut self, node: NodeId, out: &mut Outbox) {
+        tracing::info!(node = node.0, "broker forgotten");
         self.brokers.forget(node);
         self.changes.note(Item::Brokers);
         if self.defaults.remove(node) {

@@ -9,6 +9,7 @@
 //!
 //! Brokers of an early release report no profile, and keep their own defaults.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::formats::batch::TimestampType;
@@ -70,7 +71,7 @@ pub(super) struct ClusterDefaults {
     /// The defaults of the controller's own broker.
     own: TopicSettings,
     agreed: TopicSettings,
-    profiles: BTreeMap<u32, Profile>,
+    profiles: BTreeMap<NodeId, Profile>,
     /// Defaults that were set at run time. They replace what a broker reported, which is outdated while it is down.
     stored: BTreeMap<(Scope, &'static str), u64>,
     kept: KeptDefaults,
@@ -110,7 +111,7 @@ impl ClusterDefaults {
     }
 
     /// Sets the profile of a broker with this data directory. Returns whether the settings of topics may have changed.
-    pub(super) fn set(&mut self, node: u32, disk: &str, profile: Profile) -> bool {
+    pub(super) fn set(&mut self, node: NodeId, disk: &str, profile: Profile) -> bool {
         if Canary::BrokersKeepOwnDefaults.is_on() {
             return false;
         }
@@ -129,7 +130,7 @@ impl ClusterDefaults {
     }
 
     /// Removes a broker, and keeps its retention and durability. Returns whether the settings of topics may have changed.
-    pub(super) fn remove(&mut self, node: u32) -> bool {
+    pub(super) fn remove(&mut self, node: NodeId) -> bool {
         for key in kept_keys() {
             let own = self.ranks(key).filter(|(other, _)| *other == node);
             if let Some(rank) = combine(key, own.map(|(_, rank)| rank)) {
@@ -181,7 +182,7 @@ impl ClusterDefaults {
     }
 
     /// What a broker's copy needs for [`ClusterDefaults::recover`].
-    pub(super) fn prevailing_over(&self, node: u32) -> PrevailingDefaults {
+    pub(super) fn prevailing_over(&self, node: NodeId) -> PrevailingDefaults {
         let profile = self.profiles.get(&node);
         let ranks = kept_keys().filter_map(|key| {
             let own = profile?.get(key)?;
@@ -195,7 +196,7 @@ impl ClusterDefaults {
 
     /// Removes the members that an earlier controller has unregistered, and the kept values that have no effect.
     /// Returns whether the settings of topics may have changed.
-    pub(super) fn settle(&mut self, is_registered: impl Fn(u32) -> bool) -> bool {
+    pub(super) fn settle(&mut self, is_registered: impl Fn(NodeId) -> bool) -> bool {
         if self.is_settled {
             return false;
         }
@@ -210,7 +211,7 @@ impl ClusterDefaults {
                 tracing::warn!(
                     setting = key,
                     value = rule.show_rank(kept.rank),
-                    node = kept.holder.node,
+                    node = kept.holder.node.0,
                     "keeping the topic default of a broker that was removed or rebuilt; choose one with `ringfence config set`"
                 );
             }
@@ -273,7 +274,7 @@ impl ClusterDefaults {
     }
 
     /// The members' defaults. One that has not reported in this term may have two.
-    fn ranks(&self, key: &'static str) -> impl Iterator<Item = (u32, u64)> {
+    fn ranks(&self, key: &'static str) -> impl Iterator<Item = (NodeId, u64)> {
         let reported = self
             .profiles
             .iter()
@@ -362,7 +363,7 @@ impl ClusterDefaults {
     pub(super) fn warn_of_differences(&self) {
         if let ValueSource::Disputed(holder) = self.source(POLICY, self.prevailing(POLICY)) {
             tracing::warn!(
-                compact_on = holder.node,
+                compact_on = holder.node.0,
                 "brokers differ in log.cleanup.policy, so topics without a policy of their own neither expire nor are compacted; choose one with `ringfence config set`"
             );
         }
@@ -372,7 +373,7 @@ impl ClusterDefaults {
                 .filter(|extra| extra.key != CHOSEN_RETENTION)
                 .filter_map(|extra| Some((extra.key, self.overruling(profile, extra)?)))
             {
-                tracing::warn!(setting, value, overruled = node, "{DIFFERENT}");
+                tracing::warn!(setting, value, overruled = node.0, "{DIFFERENT}");
             }
         }
         for rule in RULES.iter() {
@@ -390,7 +391,7 @@ impl ClusterDefaults {
     }
 
     /// A broker's record as it is stored.
-    pub(super) fn stored_with<T: Serialize>(&self, node: u32, record: T) -> impl Serialize + use<T> {
+    pub(super) fn stored_with<T: Serialize>(&self, node: NodeId, record: T) -> impl Serialize + use<T> {
         WithProfile {
             record,
             profile: self.profiles.get(&node).cloned().unwrap_or_default(),
@@ -398,7 +399,7 @@ impl ClusterDefaults {
     }
 
     /// A topic without its partitions, and with what `node` would otherwise get wrong.
-    pub(super) fn topic_for(&self, node: u32, topic: &Topic) -> TopicUpdate {
+    pub(super) fn topic_for(&self, node: NodeId, topic: &Topic) -> TopicUpdate {
         let mut update = TopicUpdate::of(topic);
         let Some(profile) = self.profiles.get(&node) else {
             return update;
@@ -470,7 +471,7 @@ impl ClusterDefaults {
         let accepted = leader
             .get(Profile::MAX_BATCH_BYTES)?
             .min(topic.settings.max_message_bytes as u64);
-        let limit = |(node, profile): (&u32, &Profile)| {
+        let limit = |(node, profile): (&NodeId, &Profile)| {
             let limit = profile
                 .get(Profile::MAX_BATCH_BYTES)
                 .filter(|limit| *limit < accepted)?;
@@ -520,8 +521,8 @@ mod tests {
 
     fn cluster(batch_limit_of_2: usize) -> ClusterDefaults {
         let mut cluster = ClusterDefaults::new(careless());
-        cluster.set(1, "disk", Profile::new(&careless(), LARGE));
-        assert!(cluster.set(2, "disk", Profile::new(&careful(), batch_limit_of_2)));
+        cluster.set(NodeId(1), "disk", Profile::new(&careless(), LARGE));
+        assert!(cluster.set(NodeId(2), "disk", Profile::new(&careful(), batch_limit_of_2)));
         cluster
     }
 
@@ -533,10 +534,12 @@ mod tests {
             name: "t".to_owned(),
             settings: config.over(cluster.agreed()),
             config,
-            partitions: vec![PartitionRecord::without_leader(replicas.to_vec())],
+            partitions: vec![PartitionRecord::without_leader(
+                replicas.iter().copied().map(NodeId).collect(),
+            )],
         };
         cluster
-            .topic_for(1, &topic)
+            .topic_for(NodeId(1), &topic)
             .into_topic(None, &careless())
             .settings
     }
@@ -549,7 +552,7 @@ mod tests {
             applied(&cluster, &[("retention.ms", "5")], &[1]).retention_ms,
             Some(5)
         );
-        assert!(cluster.set(2, "disk", Profile::new(&careless(), LARGE)));
+        assert!(cluster.set(NodeId(2), "disk", Profile::new(&careless(), LARGE)));
         assert_eq!(applied(&cluster, &[], &[1]), careless());
     }
 
@@ -565,12 +568,12 @@ mod tests {
     fn topic_defaults_and_factors_are_agreed() {
         let mut cluster = cluster(LARGE);
         cluster.set(
-            3,
+            NodeId(3),
             "disk",
             with_extras(&[("log.cleaner.delete.retention.ms", "5"), (DEFAULT_FACTOR, "4")]),
         );
         assert!(cluster.set(
-            4,
+            NodeId(4),
             "disk",
             with_extras(&[("log.cleaner.min.cleanable.ratio", "0.75"), (PARTITIONS, "6")])
         ));
@@ -584,7 +587,10 @@ mod tests {
             config,
             partitions: Vec::new(),
         };
-        let reported = cluster.topic_for(3, &topic).into_topic(None, &careful()).config;
+        let reported = cluster
+            .topic_for(NodeId(3), &topic)
+            .into_topic(None, &careful())
+            .config;
         let own = Config::of(&[("log.cleaner.delete.retention.ms".to_owned(), "5".to_owned())].into());
         let policy = reported.over(&own.topic_defaults).compaction(None).unwrap();
         assert_eq!(
@@ -604,9 +610,12 @@ mod tests {
     #[test]
     fn a_profile_shares_a_record_with_fields_that_older_versions_read() {
         let (cluster, record) = (cluster(LARGE), || ThrottleRecord { bytes_per_second: 7 });
-        let bytes = encode(cluster.stored_with(2, record()));
+        let bytes = encode(cluster.stored_with(NodeId(2), record()));
         assert_eq!(decode::<ThrottleRecord>("k", &bytes).unwrap().bytes_per_second, 7);
-        assert_eq!(decode::<Profile>("k", &bytes).unwrap(), cluster.profiles[&2]);
+        assert_eq!(
+            decode::<Profile>("k", &bytes).unwrap(),
+            cluster.profiles[&NodeId(2)]
+        );
         assert_eq!(
             decode::<Profile>("k", &encode(record())).unwrap(),
             Profile::default()

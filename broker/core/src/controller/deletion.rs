@@ -27,7 +27,7 @@ pub(super) struct Deletion {
     name: String,
     /// Milliseconds since 1970.
     deleted_ms: i64,
-    replicas: BTreeMap<u32, ReplicaStage>,
+    replicas: BTreeMap<NodeId, ReplicaStage>,
     /// The number of illegal transitions, which would be controller bugs.
     refused: u64,
     /// Its tombstone is being removed.
@@ -51,24 +51,24 @@ impl Deletion {
     }
 
     /// Changes the state of a broker's replicas, if the transition is legal.
-    fn enter(&mut self, node: u32, stage: ReplicaStage) {
+    fn enter(&mut self, node: NodeId, stage: ReplicaStage) {
         let Some(present) = self.replicas.get_mut(&node) else {
             return;
         };
         if present.may_become(stage) {
             *present = stage;
         } else {
-            tracing::error!(node, from = ?present, to = ?stage, "illegal state transition for a replica of a deleted topic");
+            tracing::error!(node = node.0, from = ?present, to = ?stage, "illegal state transition for a replica of a deleted topic");
             self.refused += 1;
         }
     }
 
-    fn stage(&self, node: u32) -> Option<ReplicaStage> {
+    fn stage(&self, node: NodeId) -> Option<ReplicaStage> {
         self.replicas.get(&node).copied()
     }
 
     /// Notes that the deletion was sent to a broker. It is sent again whenever it may have been lost.
-    pub(super) fn mark_sent(&mut self, node: u32) {
+    pub(super) fn mark_sent(&mut self, node: NodeId) {
         use ReplicaStage::{DeletionStarted, DeletionSuccessful};
         if !matches!(self.stage(node), Some(DeletionStarted | DeletionSuccessful)) {
             self.enter(node, DeletionStarted);
@@ -77,14 +77,14 @@ impl Deletion {
 
     /// Notes that a broker has deleted its replicas. This counts only after this controller has sent the deletion; an
     /// earlier controller's is repeated.
-    fn dropped(&mut self, node: u32) {
+    fn dropped(&mut self, node: NodeId) {
         if self.stage(node) == Some(ReplicaStage::DeletionStarted) {
             self.enter(node, ReplicaStage::DeletionSuccessful);
         }
     }
 
     /// Suspends the deletion on a dead broker.
-    pub(super) fn on_broker_lost(&mut self, node: u32) {
+    pub(super) fn on_broker_lost(&mut self, node: NodeId) {
         use ReplicaStage::{DeletionIneligible, DeletionSuccessful};
         if !matches!(self.stage(node), Some(DeletionIneligible | DeletionSuccessful)) {
             self.enter(node, DeletionIneligible);
@@ -92,7 +92,7 @@ impl Deletion {
     }
 
     /// Resumes the deletion on a broker that is back. Returns whether it must be sent again.
-    pub(super) fn on_broker_returned(&mut self, node: u32) -> bool {
+    pub(super) fn on_broker_returned(&mut self, node: NodeId) -> bool {
         let away = self.stage(node) == Some(ReplicaStage::DeletionIneligible);
         if away {
             self.enter(node, ReplicaStage::Offline);
@@ -106,7 +106,7 @@ impl Deletion {
     }
 
     /// Stops waiting for brokers that are not known.
-    pub(super) fn keep(&mut self, is_known: impl Fn(u32) -> bool) {
+    pub(super) fn keep(&mut self, is_known: impl Fn(NodeId) -> bool) {
         self.replicas.retain(|node, _| is_known(*node));
     }
 
@@ -159,7 +159,7 @@ impl Controller {
             let stages = deletion.replicas.iter();
             let left = stages.filter(|(_, stage)| **stage != ReplicaStage::DeletionSuccessful);
             let lives = |node: &NodeId| self.brokers.live().any(|broker| broker.info.node == *node);
-            let (deleting, away) = left.map(|(node, _)| NodeId(*node)).partition(lives);
+            let (deleting, away) = left.map(|(node, _)| *node).partition(lives);
             TopicDeletion {
                 name: deletion.name.clone(),
                 id: *id,
@@ -180,7 +180,7 @@ impl Controller {
     }
 
     /// Handles a broker's report that it has deleted a topic, or replicas that were reassigned away.
-    pub(super) fn on_dropped(&mut self, node: u32, dropped: &PartitionsDropped) {
+    pub(super) fn on_dropped(&mut self, node: NodeId, dropped: &PartitionsDropped) {
         // A report on single replicas can cross the topic's deletion, and says nothing of the others.
         let is_whole = dropped.partitions.is_empty();
         if let Some(deletion) = self.deletions.get_mut(&dropped.topic).filter(|_| is_whole) {
@@ -194,7 +194,7 @@ impl Controller {
                 topic: dropped.topic,
                 index: *index,
             };
-            self.elections.on_replica_deleted(at, NodeId(node));
+            self.elections.on_replica_deleted(at, node);
         }
     }
 
@@ -225,10 +225,10 @@ mod tests {
             name: "t".into(),
             partitions: 1,
             deleted_ms: 0,
-            replicas: vec![NODE],
+            replicas: vec![NodeId(NODE)],
         };
         let mut deletion = Deletion::of(tombstone);
-        deletion.replicas.insert(NODE, stage);
+        deletion.replicas.insert(NodeId(NODE), stage);
         deletion
     }
 
@@ -237,10 +237,10 @@ mod tests {
     fn every_event_leads_from_every_stage_to_an_allowed_one() {
         use ReplicaStage::{DeletionIneligible, DeletionStarted, DeletionSuccessful, Offline};
         type Event = fn(&mut Deletion);
-        let left: Event = |deletion| deletion.on_broker_lost(NODE);
-        let came: Event = |deletion| _ = deletion.on_broker_returned(NODE);
-        let reported: Event = |deletion| deletion.mark_sent(NODE);
-        let dropped: Event = |deletion| deletion.dropped(NODE);
+        let left: Event = |deletion| deletion.on_broker_lost(NodeId(NODE));
+        let came: Event = |deletion| _ = deletion.on_broker_returned(NodeId(NODE));
+        let reported: Event = |deletion| deletion.mark_sent(NodeId(NODE));
+        let dropped: Event = |deletion| deletion.dropped(NodeId(NODE));
         let table = [
             (Offline, [DeletionIneligible, Offline, DeletionStarted, Offline]),
             (
@@ -259,7 +259,7 @@ mod tests {
                 let mut deletion = deletion(from);
                 event(&mut deletion);
                 assert_eq!(
-                    (deletion.stage(NODE), deletion.refused),
+                    (deletion.stage(NodeId(NODE)), deletion.refused),
                     (Some(to), 0),
                     "{from:?}"
                 );
@@ -272,7 +272,7 @@ mod tests {
         ] {
             let mut deletion = deletion(DeletionIneligible);
             event(&mut deletion);
-            assert_eq!((deletion.stage(NODE), deletion.refused), (Some(to), 0));
+            assert_eq!((deletion.stage(NodeId(NODE)), deletion.refused), (Some(to), 0));
         }
     }
 
@@ -280,10 +280,13 @@ mod tests {
     #[test]
     fn a_transition_that_is_not_allowed_is_refused_and_counted() {
         let mut deletion = deletion(ReplicaStage::DeletionIneligible);
-        deletion.mark_sent(NODE);
-        assert_eq!(deletion.stage(NODE), Some(ReplicaStage::DeletionIneligible));
+        deletion.mark_sent(NodeId(NODE));
+        assert_eq!(
+            deletion.stage(NodeId(NODE)),
+            Some(ReplicaStage::DeletionIneligible)
+        );
         assert_eq!(deletion.refused(), 1);
-        deletion.mark_sent(NODE + 1);
+        deletion.mark_sent(NodeId(NODE + 1));
         assert_eq!(deletion.refused(), 1, "it has no part in it");
     }
 }

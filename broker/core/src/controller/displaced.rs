@@ -4,6 +4,7 @@
 //! committed record, and is eligible again if it returns in the same leader epoch. The entries are stored in the chunks of
 //! partitions, and so change atomically with the candidates.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
@@ -29,7 +30,7 @@ pub(super) struct Directory {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DisplacedReplica {
     index: u32,
-    node: u32,
+    node: NodeId,
     /// The entry is void in any other epoch.
     leader_epoch: u32,
     directory: Directory,

@@ -47,33 +47,33 @@ struct SentPage {
 /// Parked heartbeats, and what each broker has been sent.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
-    parked: BTreeMap<u32, ParkedHeartbeat>,
+    parked: BTreeMap<NodeId, ParkedHeartbeat>,
     /// What is on its way to each broker. Sending it again would use up the spares.
-    sent: BTreeMap<u32, SentPage>,
+    sent: BTreeMap<NodeId, SentPage>,
     /// Replicas that brokers shall report on, when they were asked, and the log start to adopt first.
-    asked: BTreeMap<(u32, PartitionId), (u64, Option<Offset>)>,
+    asked: BTreeMap<(NodeId, PartitionId), (u64, Option<Offset>)>,
     /// The revision at which each broker's last full update of this term began.
-    full_update_at: BTreeMap<u32, u64>,
+    full_update_at: BTreeMap<NodeId, u64>,
     /// Per broker, the last reported revision that could not be updated incrementally. If the full update is lost, the
     /// broker reports that revision again and needs another.
-    outdated: BTreeMap<u32, u64>,
+    outdated: BTreeMap<NodeId, u64>,
     /// The revision that each broker has acknowledged.
-    acknowledged: BTreeMap<u32, u64>,
+    acknowledged: BTreeMap<NodeId, u64>,
     clocks: ClockVotes,
 }
 
 impl Sessions {
     /// Drops the report requests for a dead broker. Its parked heartbeat expires by itself.
-    pub(super) fn forget(&mut self, node: u32) {
+    pub(super) fn forget(&mut self, node: NodeId) {
         self.asked.retain(|(other, _), _| *other != node);
     }
 
     /// Whether a broker has been sent metadata in this term.
-    pub(super) fn has_sent_metadata(&self, node: u32) -> bool {
+    pub(super) fn has_sent_metadata(&self, node: NodeId) -> bool {
         self.full_update_at.contains_key(&node)
     }
 
-    pub(super) fn has_acknowledged(&self, node: u32, revision: u64) -> bool {
+    pub(super) fn has_acknowledged(&self, node: NodeId, revision: u64) -> bool {
         self.acknowledged
             .get(&node)
             .is_some_and(|known| *known >= revision)
@@ -85,36 +85,36 @@ impl Sessions {
     }
 
     /// Ends the wait of a broker's parked heartbeat, so that it sends the next one.
-    pub(super) fn request_heartbeat(&mut self, node: u32) {
+    pub(super) fn request_heartbeat(&mut self, node: NodeId) {
         if let Some(heartbeat) = self.parked.get_mut(&node) {
             heartbeat.calls.iter_mut().for_each(|(_, until)| *until = 0);
         }
     }
 
     /// Requests a report on a replica's log.
-    pub(super) fn request_report(&mut self, node: u32, at: PartitionId) {
+    pub(super) fn request_report(&mut self, node: NodeId, at: PartitionId) {
         self.asked.entry((node, at)).or_default().1 = None;
     }
 
     /// Requests that a broker raise a replica's log start and report again.
-    pub(super) fn demand_start(&mut self, node: u32, at: PartitionId, start: Offset) {
+    pub(super) fn demand_start(&mut self, node: NodeId, at: PartitionId, start: Offset) {
         self.asked.insert((node, at), (0, Some(start)));
     }
 
     /// Removes the request for a report that has arrived.
-    pub(super) fn on_report(&mut self, node: u32, at: PartitionId) {
+    pub(super) fn on_report(&mut self, node: NodeId, at: PartitionId) {
         self.asked.remove(&(node, at));
     }
 
     /// Makes these requests due again.
-    fn mark_unsent(&mut self, node: u32, requests: &[LogRequest]) {
+    fn mark_unsent(&mut self, node: NodeId, requests: &[LogRequest]) {
         for request in requests {
             self.asked.insert((node, request.partition), (0, request.start));
         }
     }
 
     /// The report requests that are due for a broker.
-    fn due_report_requests(&mut self, node: u32, now: u64) -> Vec<LogRequest> {
+    fn due_report_requests(&mut self, node: NodeId, now: u64) -> Vec<LogRequest> {
         let first = PartitionId {
             topic: TopicId([0; 16]),
             index: 0,
@@ -143,10 +143,10 @@ impl Controller {
     /// stay unknown until the next controller takes over. A new leader may also just have proposed this broker for the
     /// ISR, and acknowledgements wait for it until a controller refuses that.
     #[must_use]
-    pub fn has_propagated_decisions(&self, me: u32) -> bool {
+    pub fn has_propagated_decisions(&self, me: NodeId) -> bool {
         let last = self.changes.last();
-        let has = |node: u32| self.sessions.has_acknowledged(node, last);
-        let mut others = self.brokers.live().map(|broker| broker.info.node.0);
+        let has = |node: NodeId| self.sessions.has_acknowledged(node, last);
+        let mut others = self.brokers.live().map(|broker| broker.info.node);
         self.stepped_at >= self.changed.1 + QUIET_PERIOD_NS && others.all(|node| node == me || has(node))
     }
 
@@ -167,23 +167,23 @@ impl Controller {
         };
         if let Some(vote) = request.clock {
             let now_ms = (now / MS).cast_signed();
-            self.sessions.clocks.on_vote(now_ms, request.broker.node.0, vote);
+            self.sessions.clocks.on_vote(now_ms, request.broker.node, vote);
         }
-        self.registrar.on_report(request.broker.node.0, request.registry);
+        self.registrar.on_report(request.broker.node, request.registry);
         if let Some(known) = heartbeat.known {
-            self.sessions.acknowledged.insert(request.broker.node.0, known);
+            self.sessions.acknowledged.insert(request.broker.node, known);
         }
         let is_unseen = |page: &SentPage| heartbeat.known.is_some_and(|known| known < page.revision);
         if !(request.keeps_spares
             && self
                 .sessions
                 .sent
-                .get(&request.broker.node.0)
+                .get(&request.broker.node)
                 .is_some_and(is_unseen))
         {
-            self.sessions.sent.remove(&request.broker.node.0);
+            self.sessions.sent.remove(&request.broker.node);
         }
-        if let Some(mut old) = self.sessions.parked.remove(&request.broker.node.0) {
+        if let Some(mut old) = self.sessions.parked.remove(&request.broker.node) {
             while old.calls.len() > if request.keeps_spares { SPARE_HEARTBEATS } else { 0 } {
                 let response = self.empty_response(old.known);
                 self.complete(&mut old, response, out);
@@ -193,7 +193,7 @@ impl Controller {
         heartbeat
             .calls
             .push_back((call, now + u64::from(request.max_wait_ms) * MS));
-        self.sessions.parked.insert(request.broker.node.0, heartbeat);
+        self.sessions.parked.insert(request.broker.node, heartbeat);
     }
 
     /// Counts are confirmed only after the takeover, by which the other brokers have reported theirs.
@@ -235,7 +235,7 @@ impl Controller {
 
     /// Completes the parked heartbeats that have something to carry or have expired.
     pub(super) fn complete_heartbeats(&mut self, now: u64, out: &mut Outbox) {
-        let nodes: Vec<u32> = self.sessions.parked.keys().copied().collect();
+        let nodes: Vec<NodeId> = self.sessions.parked.keys().copied().collect();
         for node in nodes {
             let state = self.brokers.get(node).map(|broker| broker.state);
             let admitted = self.has_taken_over()
@@ -285,7 +285,7 @@ impl Controller {
     }
 
     /// What every page repeats.
-    fn cluster_state_for(&self, node: u32) -> MetadataPage {
+    fn cluster_state_for(&self, node: NodeId) -> MetadataPage {
         MetadataPage {
             controller_epoch: self.epoch,
             store_revision: self.latest_revision.0,
@@ -299,13 +299,13 @@ impl Controller {
             failed_drives: self.brokers.failed_drives(),
             unreached: self.brokers.newcomers().unreached().clone(),
             prevailing: self.defaults.prevailing_over(node),
-            handovers: self.elections.handovers_for(NodeId(node), |at| self.record(at)),
+            handovers: self.elections.handovers_for(node, |at| self.record(at)),
             ..MetadataPage::default()
         }
     }
 
     /// Only the last page carries log requests. Until then the broker keeps its old roles, and a log could outgrow its report.
-    fn next_update(&mut self, node: u32, known: Option<u64>, asked: Vec<LogRequest>) -> Update {
+    fn next_update(&mut self, node: NodeId, known: Option<u64>, asked: Vec<LogRequest>) -> Update {
         let mut update = self.next_page(node, known);
         match update.metadata.is_last || Canary::EarlyPageReportsLogs.is_on() {
             true => update.log_requests = asked,
@@ -315,7 +315,7 @@ impl Controller {
     }
 
     /// One page of the changes since `known`.
-    fn next_page(&mut self, node: u32, known: Option<u64>) -> Update {
+    fn next_page(&mut self, node: NodeId, known: Option<u64>) -> Update {
         let mut metadata = self.cluster_state_for(node);
         if known.is_none() {
             self.sessions.full_update_at.insert(node, self.changes.last());
@@ -335,7 +335,7 @@ impl Controller {
     }
 
     /// Adds the topics that have changed since `known`. Returns the last revision in the page if there are more.
-    fn add_changes(&mut self, node: u32, known: u64, page: &mut MetadataPage) -> Option<u64> {
+    fn add_changes(&mut self, node: NodeId, known: u64, page: &mut MetadataPage) -> Option<u64> {
         let mut topics: BTreeMap<TopicId, TopicUpdate> = BTreeMap::new();
         let (mut revision, mut cut_at) = (known, None);
         let outdated = self.sessions.outdated.get(&node).copied();

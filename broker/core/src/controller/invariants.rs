@@ -1,6 +1,7 @@
 //! The invariants of a controller.
 
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::elections::unprompted_record;
 use super::{Controller, StoredTopic, chunk_of};
@@ -125,7 +126,7 @@ fn check_record(record: &PartitionRecord) -> Checked {
             "candidates and moving nodes are replicas",
         )?;
     }
-    let is_disjoint = |some: &[u32], others: &[u32]| !some.iter().any(|node| others.contains(node));
+    let is_disjoint = |some: &[NodeId], others: &[NodeId]| !some.iter().any(|node| others.contains(node));
     ensure(
         record.leader.is_none_or(|leader| isr.contains(&leader)),
         "the leader is in the ISR",

@@ -3,6 +3,7 @@
 //! An operation of several transactions writes the topic's record last. An interrupted one leaves only orphaned chunks,
 //! which the next controller removes.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, VecDeque};
 
 use ringfence_engine::types::{PartitionId, TopicId};
@@ -67,11 +68,11 @@ pub(super) enum Finish {
         tombstone: Tombstone,
     },
     /// Removes a broker.
-    Forget(u32),
+    Forget(NodeId),
     /// Sets the cluster's replication throttle.
     Throttle(u64),
     /// Sets the balancer's goals, and removes the broker whose decommission is complete.
-    Goals(Goals, Option<u32>),
+    Goals(Goals, Option<NodeId>),
 }
 
 impl Finish {
@@ -296,7 +297,7 @@ impl Controller {
         self.discard_pending(id);
         let absent_brokers = tombstone.replicas.clone().into_iter();
         let absent_brokers =
-            absent_brokers.filter(|node| self.brokers.live().all(|broker| broker.info.node.0 != *node));
+            absent_brokers.filter(|node| self.brokers.live().all(|broker| broker.info.node != *node));
         let mut deletion = Deletion::of(tombstone);
         absent_brokers.for_each(|node| deletion.on_broker_lost(node));
         self.deletions.insert(id, deletion);

@@ -7,6 +7,7 @@
 //! The record lists the members too. So a removal need not share a transaction with it: the next controller finds a
 //! member that is no longer registered.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_protocol::ordered::CollectTree;
@@ -53,7 +54,7 @@ pub(super) struct Kept {
 #[serde(default)]
 pub(super) struct KeptDefaults {
     /// What each broker reported last. Its own record has only what it reported when it started.
-    members: BTreeMap<u32, Member>,
+    members: BTreeMap<NodeId, Member>,
     kept: BTreeMap<String, Kept>,
     /// Topics follow a default of `LogAppendTime`. It stays while any member has it, because by their producers' clocks
     /// new records might expire at once.
@@ -69,23 +70,23 @@ impl KeptDefaults {
         self.uses_append_time = stored.uses_append_time;
     }
 
-    pub(super) fn members(&self) -> impl Iterator<Item = u32> {
+    pub(super) fn members(&self) -> impl Iterator<Item = NodeId> {
         self.members.keys().copied()
     }
 
-    pub(super) fn ranks(&self, key: &str) -> impl Iterator<Item = (u32, u64)> {
+    pub(super) fn ranks(&self, key: &str) -> impl Iterator<Item = (NodeId, u64)> {
         let members = self.members.iter();
         members.filter_map(move |(node, member)| Some((*node, *member.ranks.get(key)?)))
     }
 
-    pub(super) fn is_rebuilt(&self, node: u32, disk: &str) -> bool {
+    pub(super) fn is_rebuilt(&self, node: NodeId, disk: &str) -> bool {
         self.members.get(&node).is_some_and(|member| member.disk != disk)
     }
 
     /// Returns whether anything changed.
     pub(super) fn set_member(
         &mut self,
-        node: u32,
+        node: NodeId,
         disk: &str,
         rank_of: impl Fn(&str) -> Option<u64>,
     ) -> bool {
@@ -100,7 +101,7 @@ impl KeptDefaults {
         true
     }
 
-    pub(super) fn remove_member(&mut self, node: u32) {
+    pub(super) fn remove_member(&mut self, node: NodeId) {
         self.members.remove(&node);
     }
 

@@ -69,11 +69,8 @@ impl Controller {
         }
         let partitions = self.topics.values().flat_map(|stored| &stored.topic.partitions);
         self.restore.on_records_loaded(partitions.clone());
-        self.takeover.set_candidates(
-            partitions
-                .flat_map(super::elections::comparison::candidates)
-                .map(NodeId),
-        );
+        self.takeover
+            .set_candidates(partitions.flat_map(super::elections::comparison::candidates));
         self.changes.note(Item::Brokers);
         let gone: Vec<TopicId> = self.deletions.keys().copied().collect();
         gone.into_iter()
@@ -139,8 +136,8 @@ impl Controller {
     }
 
     /// Names the previous controller's broker. It is probably dead, so the takeover waits only briefly for it.
-    pub fn set_previous_controller(&mut self, node: u32) {
-        self.takeover.set_previous_controller(NodeId(node));
+    pub fn set_previous_controller(&mut self, node: NodeId) {
+        self.takeover.set_previous_controller(node);
     }
 
     /// Sets the store's revision at the start of this term. A broker that saw a later one before this term reveals a

@@ -22,7 +22,7 @@ use crate::wire::{Heartbeat, Profile};
 
 impl Controller {
     pub(super) fn on_heartbeat(&mut self, now: u64, call: u64, mut request: Heartbeat, out: &mut Outbox) {
-        let node = request.broker.node.0;
+        let node = request.broker.node;
         if self.brokers.is_superseded(&request) {
             return self.respond_with_counts(call, out);
         }
@@ -54,7 +54,7 @@ impl Controller {
                 self.on_new_incarnation(node);
                 if request.is_unverified {
                     tracing::info!(
-                        node,
+                        node = node.0,
                         "no clean shutdown: its replicas lead only after catching up, or after a comparison with the other eligible ones"
                     );
                     self.mark_replicas_unverified(node, |record| record.replicas.contains(&node));
@@ -68,13 +68,13 @@ impl Controller {
             .into_iter()
             .filter(|it| *it != node)
         {
-            self.elections.discard_isr_changes(NodeId(other));
+            self.elections.discard_isr_changes(other);
         }
         self.apply_profile(node, request.disk, take(&mut request.profile));
         self.elections
-            .on_heartbeat(now, NodeId(node), take(&mut request.isr_changes));
+            .on_heartbeat(now, node, take(&mut request.isr_changes));
         self.elections
-            .on_ready_handovers(now, NodeId(node), &request.ready_handovers);
+            .on_ready_handovers(now, node, &request.ready_handovers);
         for dropped in &request.dropped {
             self.on_dropped(node, dropped);
         }
@@ -89,7 +89,7 @@ impl Controller {
 
     /// Checks that the sender of a heartbeat may belong to this cluster.
     fn check_sender(&mut self, now: u64, request: &Heartbeat) -> Result<(), Refusal> {
-        let node = request.broker.node.0;
+        let node = request.broker.node;
         self.check_level(node, FeatureLevel::of(request.incarnation()))?;
         self.check_history(now, request)?;
         match self.balancer.is_removed(node, request.disk) {
@@ -99,7 +99,7 @@ impl Controller {
     }
 
     /// Refuses a broker whose release is too old, or lacks a feature in use.
-    fn check_level(&self, node: u32, level: FeatureLevel) -> Result<(), Refusal> {
+    fn check_level(&self, node: NodeId, level: FeatureLevel) -> Result<(), Refusal> {
         let message = if level < FeatureLevel::OLDEST {
             features::too_old(&format!("broker {node}"))
         } else if level < FeatureLevel::GRACE_SETTING && self.topics().any(|it| it.config.has_own_grace()) {
@@ -135,7 +135,7 @@ impl Controller {
             return;
         }
         if let Some(before) = before.filter(|before| slow.is_none_or(|it| it.node != before.node)) {
-            tracing::info!(node = before.node, "the broker no longer counts as slow");
+            tracing::info!(node = before.node.0, "the broker no longer counts as slow");
             self.mark_broker_dirty(before.node);
         }
         self.brokers.set_slow(slow);
@@ -147,7 +147,7 @@ impl Controller {
     }
 
     /// Applies a broker's defaults and limits to all topics, if they change anything.
-    fn apply_profile(&mut self, node: u32, disk: DiskId, profile: Profile) {
+    fn apply_profile(&mut self, node: NodeId, disk: DiskId, profile: Profile) {
         if self.defaults.set(node, &disk_name(disk), profile) {
             self.refresh_topic_settings();
         }
@@ -166,7 +166,7 @@ impl Controller {
 
     /// Handles a new incarnation. It is admitted only after the partitions that it led have new leader epochs and it
     /// has left every ISR for which it may lack data.
-    fn on_new_incarnation(&mut self, node: u32) {
+    fn on_new_incarnation(&mut self, node: NodeId) {
         let hosted = self.partitions_where(|record| record.replicas.contains(&node));
         self.elections.discard_comparisons(&hosted);
         let mut needs_epoch = hosted;
@@ -179,7 +179,7 @@ impl Controller {
     }
 
     /// Marks a broker's replicas of these partitions as unverified, where there are others to verify them against.
-    fn mark_replicas_unverified(&mut self, node: u32, concerned: impl Fn(&PartitionRecord) -> bool) {
+    fn mark_replicas_unverified(&mut self, node: NodeId, concerned: impl Fn(&PartitionRecord) -> bool) {
         if !Canary::CutReplicaLeads.is_on() && !Canary::LastBackLeads.is_on() {
             let partitions = self.partitions_where(|record| record.replicas.len() > 1 && concerned(record));
             self.brokers.mark_unverified(node, partitions.into_iter());
@@ -200,7 +200,7 @@ impl Controller {
     }
 
     /// Handles a broker that is in session again or has reported a new state.
-    pub(super) fn on_broker_changed(&mut self, node: u32) {
+    pub(super) fn on_broker_changed(&mut self, node: NodeId) {
         self.changes.note(Item::Brokers);
         self.mark_broker_dirty(node);
         for (id, deletion) in &mut self.deletions {
@@ -211,7 +211,7 @@ impl Controller {
     }
 
     /// Marks the chunks that involve a broker as dirty, and returns them.
-    pub(super) fn mark_broker_dirty(&mut self, node: u32) -> BTreeSet<ChunkId> {
+    pub(super) fn mark_broker_dirty(&mut self, node: NodeId) -> BTreeSet<ChunkId> {
         let mut chunks = BTreeSet::new();
         for stored in self.topics.values() {
             for (chunk, records) in (0u32..).zip(stored.topic.partitions.chunks(CHUNK as usize)) {
@@ -229,7 +229,7 @@ impl Controller {
         chunks
     }
 
-    pub(super) fn probe(&mut self, node: u32, generation: u64, out: &mut Outbox) {
+    pub(super) fn probe(&mut self, node: NodeId, generation: u64, out: &mut Outbox) {
         if let Some(broker) = self.brokers.disconnect(node, generation) {
             out.push(Effect::Probe {
                 broker: broker.clone(),
@@ -237,13 +237,13 @@ impl Controller {
         }
     }
 
-    pub(super) fn mark_dead(&mut self, node: u32, generation: u64) {
+    pub(super) fn mark_dead(&mut self, node: NodeId, generation: u64) {
         if !self.brokers.mark_dead(node, generation) {
             return;
         }
         self.metrics.lost_brokers += 1;
         self.sessions.forget(node);
-        self.elections.on_broker_lost(NodeId(node));
+        self.elections.on_broker_lost(node);
         self.waiters.retain(|waiter| !waiter.admits(node));
         self.changes.note(Item::Brokers);
         self.mark_broker_dirty(node);
@@ -265,7 +265,7 @@ impl Controller {
         for (node, generation) in Vec::from_iter(
             self.brokers
                 .unheard()
-                .map(|it| (it.info.node.0, it.info.generation)),
+                .map(|it| (it.info.node, it.info.generation)),
         ) {
             self.mark_dead(node, generation);
         }

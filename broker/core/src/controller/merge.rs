@@ -5,6 +5,7 @@
 //!
 //! Unless the replicas have [followed](super::provenance) the copy, it passes a [`Gate`].
 
+use ringfence_protocol::native::NodeId;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -313,19 +314,23 @@ impl<'a> Merge<'a> {
     }
 
     /// Whether a broker had left the cluster according to a late copy, and has not been heard since.
-    fn has_left(&self, node: u32, copy: &MetadataCopy) -> bool {
+    fn has_left(&self, node: NodeId, copy: &MetadataCopy) -> bool {
         let is_missing = self.late.is_some() && self.controller.restore.awaited().contains(&node);
         is_missing && !copy.brokers().is_empty() && !copy.brokers().contains(&node)
     }
 }
 
-fn union(first: &[u32], second: &[u32]) -> Vec<u32> {
+fn union(first: &[NodeId], second: &[NodeId]) -> Vec<NodeId> {
     first.iter().copied().chain(without(second, first)).collect()
 }
 
 /// A move from the `copied` replicas to the target of `record`. A replica of either may have the only complete log, so
 /// all take part in the election, and leave once the target has caught up.
-fn moved_from(copied: &Assignment, record: &PartitionRecord, has_left: impl Fn(u32) -> bool) -> Assignment {
+fn moved_from(
+    copied: &Assignment,
+    record: &PartitionRecord,
+    has_left: impl Fn(NodeId) -> bool,
+) -> Assignment {
     let target = target_of(record);
     let mut sources = record.removing.clone();
     sources.retain(|node| !has_left(*node));
@@ -340,7 +345,7 @@ fn moved_from(copied: &Assignment, record: &PartitionRecord, has_left: impl Fn(u
 }
 
 /// The replicas to which a cancellation of the `merged` move returns.
-fn origin(copied: &Assignment, merged: &Assignment) -> Vec<u32> {
+fn origin(copied: &Assignment, merged: &Assignment) -> Vec<NodeId> {
     match merged.adding.is_empty() && merged.removing.is_empty() {
         true => Vec::new(),
         false if copied.before.is_empty() => without(&copied.replicas, &copied.adding),
@@ -376,7 +381,7 @@ fn reassigned(record: &PartitionRecord, assignment: &Assignment) -> PartitionRec
 
 /// Adds the broker of a partial copy to the replicas if it has the partition. A partition without any known replica
 /// gets that broker as a placeholder, marked in `before`.
-fn add_holder(record: &mut PartitionRecord, assignment: &Assignment, broker: Option<u32>) {
+fn add_holder(record: &mut PartitionRecord, assignment: &Assignment, broker: Option<NodeId>) {
     if record.replicas.is_empty() && assignment.replicas.is_empty() {
         (record.replicas, record.before) = (Vec::from_iter(broker), Vec::from_iter(broker));
     }

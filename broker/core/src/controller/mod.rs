@@ -53,6 +53,7 @@ mod topics;
 mod writes;
 
 use crate::settings::Config;
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -154,9 +155,9 @@ pub enum Event {
         fresh: TopicId,
     },
     /// The connection of a broker's session closed.
-    Hung { node: u32, generation: u64 },
+    Hung { node: NodeId, generation: u64 },
     /// The result of [`Effect::Probe`]: the port of this broker incarnation refuses connections.
-    Refused { node: u32, generation: u64 },
+    Refused { node: NodeId, generation: u64 },
     /// The store has lost writes of this term: it was restored from a backup. The driver checks `LAST_WRITE`
     /// before each commit, and from now on discards the transactions that write it.
     Restored,
@@ -477,7 +478,7 @@ impl Controller {
     }
 
     #[cfg(feature = "sim")]
-    pub fn slow_broker(&self) -> Option<u32> {
+    pub fn slow_broker(&self) -> Option<NodeId> {
         self.brokers.slow().map(|it| it.node)
     }
 

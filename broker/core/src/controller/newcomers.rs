@@ -1,5 +1,6 @@
 //! Decides when a broker that has started is no longer [unreached](crate::metadata::unreached).
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_protocol::ordered::Tree;
@@ -34,7 +35,7 @@ struct Reporter {
 
 #[derive(Debug, Default)]
 pub(super) struct Newcomers {
-    reporters: BTreeMap<u32, Reporter>,
+    reporters: BTreeMap<NodeId, Reporter>,
     unreached: UnreachedBrokers,
 }
 
@@ -57,9 +58,9 @@ impl Newcomers {
     pub(super) fn review(
         &mut self,
         now: u64,
-        is_alive: impl Fn(u32) -> bool,
-        is_witness: impl Fn(u32) -> bool,
-    ) -> BTreeSet<u32> {
+        is_alive: impl Fn(NodeId) -> bool,
+        is_witness: impl Fn(NodeId) -> bool,
+    ) -> BTreeSet<NodeId> {
         let mut changed = BTreeSet::new();
         for broker in Vec::from_iter(self.waiting().filter(|it| is_alive(it.node))) {
             let witnesses = self.reporters.iter().filter(|(node, it)| {
@@ -75,7 +76,7 @@ impl Newcomers {
             let waited = wait.as_mut().map_or(0, |it| now - *it.since.get_or_insert(now));
             wait.take_if(|_| missing.is_empty() || (waited >= MAJORITY_NS && 2 * missing.len() <= count));
             if let Some(wait) = wait.as_mut().filter(|it| !it.is_overdue && waited >= OVERDUE_NS) {
-                tracing::warn!(node = broker.node, ?missing, "{}", UnreachedBrokers::ADVICE);
+                tracing::warn!(node = broker.node.0, ?missing, "{}", UnreachedBrokers::ADVICE);
                 wait.is_overdue = true;
                 changed.insert(broker.node);
             }
@@ -98,7 +99,7 @@ impl Newcomers {
         &self.unreached
     }
 
-    pub(super) fn is_overdue(&self, node: u32) -> bool {
+    pub(super) fn is_overdue(&self, node: NodeId) -> bool {
         self.reporters
             .get(&node)
             .and_then(|it| it.wait.as_ref())
@@ -110,7 +111,10 @@ impl Newcomers {
 mod tests {
     use super::*;
 
-    const NEW: Incarnation = Incarnation { node: 1, id: 7 };
+    const NEW: Incarnation = Incarnation {
+        node: NodeId(1),
+        id: 7,
+    };
 
     /// Whether broker 1 still waits. Each peer has connected to this incarnation of it.
     fn waits(now: u64, peers: &[u64]) -> bool {
@@ -121,7 +125,14 @@ mod tests {
                 is_reached: true,
                 connected: [Incarnation { id: *id, ..NEW }].into(),
             };
-            newcomers.on_heartbeat(now, Incarnation { node, id: 1 }, reach);
+            newcomers.on_heartbeat(
+                now,
+                Incarnation {
+                    node: NodeId(node),
+                    id: 1,
+                },
+                reach,
+            );
         }
         newcomers.review(0, |_| true, |_| true);
         newcomers.review(now, |_| true, |_| true);

@@ -1,5 +1,6 @@
 //! Tells load from sickness by what evictions achieve. A sick broker stays slow, while load moves on with the leadership.
 
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::slow_broker::{SlowBroker, SlowPart};
 
 use super::MS;
@@ -12,7 +13,7 @@ const MEMORY_NS: u64 = 600_000 * MS;
 
 #[derive(Debug, Clone, Copy)]
 struct Eviction {
-    node: u32,
+    node: NodeId,
     at: u64,
     last_slow_at: u64,
 }
@@ -37,7 +38,7 @@ impl Overload {
         self.is_active
     }
 
-    pub(super) fn on_eviction(&mut self, now: u64, node: u32) {
+    pub(super) fn on_eviction(&mut self, now: u64, node: NodeId) {
         self.evictions = [
             Some(Eviction {
                 node,
@@ -55,7 +56,7 @@ impl Overload {
     }
 
     /// `slow` is a lasting outlier, and `evicted` the broker under the present verdict.
-    pub(super) fn review(&mut self, now: u64, slow: Option<SlowBroker>, evicted: Option<u32>) {
+    pub(super) fn review(&mut self, now: u64, slow: Option<SlowBroker>, evicted: Option<NodeId>) {
         if now > self.last_slow_at + MEMORY_NS {
             *self = Overload::default();
         }

@@ -2,9 +2,10 @@
 
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::{ElectRequest, ReassignRequest, Refusal};
 
-use super::admin::{Outcome, Result, numbers, refuse};
+use super::admin::{Outcome, Result, refuse};
 use super::elections::rules::without;
 use super::writes::Waiter;
 use super::{Controller, Outbox, shortfall};
@@ -69,7 +70,7 @@ impl Controller {
         let (live, failed) = (self.assignable().live, self.brokers.failed_drives());
         let mut moves = Vec::new();
         for wanted in &request.moves {
-            let target = numbers(&wanted.replicas);
+            let target = wanted.replicas.clone();
             let record = &topic.partitions[wanted.partition as usize];
             if target.is_empty() && record.adding.is_empty() && record.removing.is_empty() {
                 return Err(Refusal::of(WireError::NoReassignmentInProgress));
@@ -90,7 +91,7 @@ impl Controller {
             check_drives(&without(&target, &record.replicas), at, &failed)?;
             moves.push((at, target));
         }
-        let reduces = |(at, target): &(PartitionId, Vec<u32>)| {
+        let reduces = |(at, target): &(PartitionId, Vec<NodeId>)| {
             target.len() < topic.partitions[at.index as usize].target_replica_count().into()
         };
         let (mut config, mut least) = (topic.config.clone(), topic.settings.min_insync_replicas);
@@ -122,7 +123,7 @@ impl Controller {
 }
 
 /// A move to a failed drive would never end.
-fn check_drives(added: &[u32], at: PartitionId, failed: &FailedDrives) -> Result<()> {
+fn check_drives(added: &[NodeId], at: PartitionId, failed: &FailedDrives) -> Result<()> {
     added
         .iter()
         .find(|node| failed.holds(**node, at))
@@ -136,12 +137,12 @@ fn check_drives(added: &[u32], at: PartitionId, failed: &FailedDrives) -> Result
 }
 
 /// With fewer replicas than `min.insync.replicas`, every `acks=all` write would be refused.
-fn check_count(replicas: u32, least: u32) -> Result<()> {
-    if replicas >= least {
+fn check_count(count: u32, least: u32) -> Result<()> {
+    if count >= least {
         return Ok(());
     }
     let message = format!(
-        "{replicas} replicas would be fewer than the topic's min.insync.replicas ({least}), which is 2 by default with \
+        "{count} replicas would be fewer than the topic's min.insync.replicas ({least}), which is 2 by default with \
          three replicas: lower it first"
     );
     Err(Refusal::because(WireError::InvalidReplicaAssignment, message))

@@ -3,6 +3,7 @@
 //! Both reach the controller as a broker with a stamp that the lineage does not cover. After a restore, the cluster's own brokers
 //! have such stamps. A clone of the cluster, or one broker that ran under another etcd, is alone with its stamp.
 
+use ringfence_protocol::native::NodeId;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
@@ -21,12 +22,12 @@ pub(super) enum Provenance {
 /// Which history each registered broker has followed, by its heartbeats in this term.
 #[derive(Debug, Default)]
 pub(super) struct Witnesses {
-    of_store: BTreeSet<u32>,
-    of_lost_history: BTreeSet<u32>,
+    of_store: BTreeSet<NodeId>,
+    of_lost_history: BTreeSet<NodeId>,
 }
 
 impl Witnesses {
-    pub(super) fn note(&mut self, node: u32, is_covered: bool) {
+    pub(super) fn note(&mut self, node: NodeId, is_covered: bool) {
         let (own, other) = match is_covered {
             true => (&mut self.of_store, &mut self.of_lost_history),
             false => (&mut self.of_lost_history, &mut self.of_store),
@@ -36,7 +37,7 @@ impl Witnesses {
     }
 
     /// Whether etcd is evidently current, so that a stranger with this id must be a clone.
-    pub(super) fn refute(&self, stranger: u32, registered: usize) -> bool {
+    pub(super) fn refute(&self, stranger: NodeId, registered: usize) -> bool {
         self.of_store.contains(&stranger) || 2 * self.of_store.len() > registered
     }
 

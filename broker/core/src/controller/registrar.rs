@@ -1,6 +1,7 @@
 //! The controller's side of the [registry](crate::security::registry): it commits changes one transaction at a time,
 //! sends them to the brokers with the topics, and responds once every live broker has applied them.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_engine::io::buf::BufSlice;
@@ -33,7 +34,7 @@ struct RemovedRecord {}
 enum Origin {
     Call(u64),
     /// This broker has left the cluster.
-    Removal(u32),
+    Removal(NodeId),
 }
 
 #[derive(Debug)]
@@ -70,7 +71,7 @@ pub(super) struct Registrar {
     index: Index<String>,
     /// Earlier positions are from before the index was rebuilt.
     first_sequence: u64,
-    reports: BTreeMap<u32, Report>,
+    reports: BTreeMap<NodeId, Report>,
     queue: VecDeque<Queued>,
     in_flight: Option<InFlight>,
     /// It waits for the write in flight.
@@ -79,7 +80,7 @@ pub(super) struct Registrar {
     /// See [`Registrar::set_rewriting_topics`].
     is_rewriting_topics: bool,
     /// Brokers that have left the cluster, and whose settings are still stored.
-    removed: Vec<u32>,
+    removed: Vec<NodeId>,
     /// What the record [`DRAINED`] shall be.
     drained: Option<Vec<u8>>,
     paused_until: u64,
@@ -151,11 +152,11 @@ impl Registrar {
     }
 
     /// Notes in the transaction that unregisters a broker that its settings must follow, whoever is the controller then.
-    pub(super) fn mark_removed(node: u32, transaction: &mut Transaction) {
+    pub(super) fn mark_removed(node: NodeId, transaction: &mut Transaction) {
         transaction.put(format!("{REMOVED}{node}"), encode(RemovedRecord {}));
     }
 
-    pub(super) fn on_broker_removed(&mut self, node: u32) {
+    pub(super) fn on_broker_removed(&mut self, node: NodeId) {
         self.reports.remove(&node);
         self.removed.push(node);
     }
@@ -194,16 +195,16 @@ impl Registrar {
         });
     }
 
-    pub(super) fn on_report(&mut self, node: u32, report: Report) {
+    pub(super) fn on_report(&mut self, node: NodeId, report: Report) {
         self.reports.insert(node, report);
     }
 
-    fn report(&self, node: u32) -> Option<&Report> {
+    fn report(&self, node: NodeId) -> Option<&Report> {
         self.reports.get(&node)
     }
 
     /// Whether a broker that has sent a heartbeat may still know changes that the registry lacks.
-    pub(super) fn awaits_copy(&self, node: u32) -> bool {
+    pub(super) fn awaits_copy(&self, node: NodeId) -> bool {
         self.report(node).is_some_and(|report| {
             report.offer.is_some() || report.merged.is_none_or(|merged| merged.term != self.term)
         })
@@ -320,7 +321,7 @@ impl Registrar {
         }
     }
 
-    pub(super) fn set_drained(&mut self, brokers: BTreeSet<u32>) {
+    pub(super) fn set_drained(&mut self, brokers: BTreeSet<NodeId>) {
         self.drained = (!brokers.is_empty()).then(|| encode(DrainedRecord { brokers }));
     }
 
@@ -383,7 +384,7 @@ impl Registrar {
     }
 
     /// Responds to the proposals that all live brokers have applied, and fails those committed before `overdue`.
-    pub(super) fn respond(&mut self, overdue: u64, is_live: impl Fn(u32) -> bool, out: &mut Outbox) {
+    pub(super) fn respond(&mut self, overdue: u64, is_live: impl Fn(NodeId) -> bool, out: &mut Outbox) {
         self.committed.retain(|committed| {
             let lags = |report: &Report| {
                 report
@@ -405,13 +406,13 @@ impl Registrar {
         });
     }
 
-    pub(super) fn has_changes_for(&self, node: u32) -> bool {
+    pub(super) fn has_changes_for(&self, node: NodeId) -> bool {
         self.report(node)
             .is_some_and(|report| report.received != Some(self.position()))
     }
 
     /// The next page for a broker that has sent a heartbeat.
-    pub(super) fn page(&self, node: u32) -> Option<Page> {
+    pub(super) fn page(&self, node: NodeId) -> Option<Page> {
         let report = self.report(node)?;
         let (start, after) = match report.received.filter(|received| self.is_indexed(*received)) {
             Some(received) => (Start::After(received), received.sequence),

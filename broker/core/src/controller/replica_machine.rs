@@ -4,6 +4,7 @@
 //! The replicas of a deleted topic have no record; [`super::deletion`] tracks their states.
 
 use crate::metadata::records::PartitionRecord;
+use ringfence_protocol::native::NodeId;
 
 /// A replica's state in the controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -39,7 +40,7 @@ impl ReplicaStage {
 
     /// The state of a node's replica according to a record.
     #[must_use]
-    pub(crate) fn of(record: &PartitionRecord, node: u32) -> ReplicaStage {
+    pub(crate) fn of(record: &PartitionRecord, node: NodeId) -> ReplicaStage {
         match record.replicas.contains(&node) {
             true if record.isr.contains(&node) => ReplicaStage::Online,
             true => ReplicaStage::Offline,

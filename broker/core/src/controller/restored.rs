@@ -6,6 +6,7 @@
 //! compaction wait until every broker has been heard, because a missing one may know newer settings.
 
 use crate::metadata::quorum::Quorum;
+use ringfence_protocol::native::NodeId;
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, VecDeque};
 
@@ -48,7 +49,7 @@ pub(super) struct Recovery {
     /// Brokers that followed no later controller have not been heard since.
     epoch: u32,
     /// Brokers that may have a newer copy. They are members until they are forgotten, although etcd may have lost their records.
-    pending: BTreeSet<u32>,
+    pending: BTreeSet<NodeId>,
     /// Topic records of a later revision were changed by an operator; 0 stands for the revision of this record.
     merged_at: u64,
     /// Ids of topics that an operator changed before that.
@@ -58,7 +59,7 @@ pub(super) struct Recovery {
     deleted: VecDeque<String>,
     /// Brokers that an operator has removed since. A late copy still lists them.
     #[serde(default)]
-    removed: BTreeSet<u32>,
+    removed: BTreeSet<NodeId>,
     /// Only partial copies were merged. The number of missing replicas is unknown, so the operator starts the
     /// elections.
     is_manual: bool,
@@ -83,7 +84,7 @@ impl Recovery {
 #[derive(Debug, Default)]
 struct SentCopy {
     copy: MetadataCopy,
-    node: u32,
+    node: NodeId,
     profile: Profile,
     is_stranger: bool,
 }
@@ -117,7 +118,7 @@ pub(super) struct RestoreState {
     /// Records from the backup still name leaders.
     has_restored_records: bool,
     /// Brokers whose drain was requested in this term, and so is not from a backup.
-    requested_drains: BTreeSet<u32>,
+    requested_drains: BTreeSet<NodeId>,
 }
 
 impl RestoreState {
@@ -163,7 +164,7 @@ impl RestoreState {
     }
 
     /// The brokers that have not reported since the restore, registered or not.
-    pub(super) fn awaited(&self) -> &BTreeSet<u32> {
+    pub(super) fn awaited(&self) -> &BTreeSet<NodeId> {
         &self.recovery.pending
     }
 
@@ -203,7 +204,7 @@ impl RestoreState {
         }
     }
 
-    pub(super) fn note_drain(&mut self, node: u32) {
+    pub(super) fn note_drain(&mut self, node: NodeId) {
         self.requested_drains.insert(node);
     }
 
@@ -246,7 +247,7 @@ fn floor_above(epoch: u32) -> u32 {
 impl Controller {
     /// Refuses a heartbeat while restored metadata is reconciled, or because it shows that this is necessary.
     pub(super) fn check_history(&mut self, now: u64, request: &Heartbeat) -> Result<(), Refusal> {
-        let (node, stamp) = (request.broker.node.0, request.stamp);
+        let (node, stamp) = (request.broker.node, request.stamp);
         let is_behind = self.is_store_behind(request) && !Canary::BackupUnnoticed.is_on();
         let is_stranger = self.is_stranger(request);
         if is_behind && !Canary::RefusedCloneIsMerged.is_on() {
@@ -271,7 +272,7 @@ impl Controller {
 
     /// Whether the store knows this id at another address, or knows only other brokers.
     fn is_stranger(&self, request: &Heartbeat) -> bool {
-        let (sender, node) = (&request.broker, request.broker.node.0);
+        let (sender, node) = (&request.broker, request.broker.node);
         let is_known = match self.brokers.get(node) {
             Some(known) => (&known.info.host, known.info.port) == (&sender.host, sender.port),
             None => self.topics.is_empty() || !self.restore.awaited().is_empty(),
@@ -280,7 +281,7 @@ impl Controller {
     }
 
     /// Whether a stranger must be a clone. During a recovery, the brokers in session may be the outdated ones.
-    fn is_refuted(&self, node: u32) -> bool {
+    fn is_refuted(&self, node: NodeId) -> bool {
         self.restore.awaited().is_empty()
             && self.restore.witnesses.refute(node, self.brokers.nodes().count())
             && !Canary::RefusedCloneIsMerged.is_on()
@@ -288,7 +289,7 @@ impl Controller {
 
     /// Refuses the copy of a broker that would be refused itself, or that belongs to a clone of the cluster.
     fn check_clone(&mut self, now: u64, request: &Heartbeat, is_stranger: bool) -> Result<(), Refusal> {
-        let node = request.broker.node.0;
+        let node = request.broker.node;
         self.brokers.check_duplicate(now, self.session_ns(), request)?;
         if !is_stranger || !self.is_refuted(node) {
             return Ok(());
@@ -323,7 +324,7 @@ impl Controller {
 
     /// Whether a broker has seen metadata that the store lacks.
     fn is_store_behind(&self, request: &Heartbeat) -> bool {
-        let (node, stamp, recovery) = (request.broker.node.0, request.stamp, &self.restore.recovery);
+        let (node, stamp, recovery) = (request.broker.node, request.stamp, &self.restore.recovery);
         if stamp.is_import() {
             // A single node has epoch 0. The logs of a former member add nothing to intact metadata.
             let is_needed = stamp.epoch == 0
@@ -359,7 +360,7 @@ impl Controller {
                 copy.drop_inherited();
                 Box::new(SentCopy {
                     copy,
-                    node: request.broker.node.0,
+                    node: request.broker.node,
                     profile: request.profile.clone(),
                     is_stranger,
                 })
@@ -548,10 +549,10 @@ impl Controller {
         if self.restore.recovery.pending.is_empty() || !self.has_taken_over() {
             return;
         }
-        let is_missing = |node: &u32| {
+        let is_missing = |node: &NodeId| {
             self.brokers.first_heartbeat_at(*node).is_none() || self.registrar.awaits_copy(*node)
         };
-        let missing: BTreeSet<u32> = self
+        let missing: BTreeSet<NodeId> = self
             .restore
             .recovery
             .pending
@@ -565,7 +566,7 @@ impl Controller {
     }
 
     /// Stops waiting for a broker that the operator has removed.
-    pub(super) fn stop_awaiting(&mut self, node: u32, out: &mut Outbox) {
+    pub(super) fn stop_awaiting(&mut self, node: NodeId, out: &mut Outbox) {
         let recovery = &mut self.restore.recovery;
         if !recovery.pending.is_empty() {
             recovery.removed.insert(node);
@@ -575,7 +576,7 @@ impl Controller {
         }
     }
 
-    fn await_only(&mut self, missing: BTreeSet<u32>, out: &mut Outbox) {
+    fn await_only(&mut self, missing: BTreeSet<NodeId>, out: &mut Outbox) {
         match missing.is_empty() {
             true => tracing::info!("the metadata is reconciled with all brokers"),
             false => tracing::warn!(

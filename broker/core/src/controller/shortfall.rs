@@ -3,6 +3,7 @@
 //! It starts ordinary reassignments, and keeps no state but the [`ReplicaGoal`] in the topic's record.
 
 use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::topic_name::is_internal_topic;
 
 use super::placement::Load;
@@ -20,11 +21,11 @@ const CHECK_INTERVAL_NS: u64 = 1_000 * MS;
 #[derive(Debug, Default)]
 pub(super) struct Shortfalls {
     next_check_at: u64,
-    live: Vec<u32>,
+    live: Vec<NodeId>,
 }
 
 impl Shortfalls {
-    fn is_due(&mut self, now: u64, live: impl FnOnce() -> Vec<u32>) -> bool {
+    fn is_due(&mut self, now: u64, live: impl FnOnce() -> Vec<NodeId>) -> bool {
         if now < self.next_check_at {
             return false;
         }
@@ -50,7 +51,7 @@ pub(super) fn overruled(topic: &Topic) -> Option<ReplicaGoal> {
 
 impl Controller {
     pub(super) fn make_up_shortfalls(&mut self, now: u64, out: &mut Outbox) {
-        let live = || self.brokers.live().map(|broker| broker.info.node.0).collect();
+        let live = || self.brokers.live().map(|broker| broker.info.node).collect();
         if !self.has_taken_over() || !self.shortfalls.is_due(now, live) {
             return;
         }
@@ -118,7 +119,7 @@ impl Controller {
             let has_room = || {
                 self.brokers
                     .live()
-                    .any(|it| !record.replicas.contains(&it.info.node.0))
+                    .any(|it| !record.replicas.contains(&it.info.node))
             };
             !is_changing && record.leader.is_some() && record.replicas.len() < factor && has_room()
         };

@@ -3,6 +3,7 @@
 //! Only an outlier against *all* other brokers is slow, so load that slows several moves nothing. The verdict only triggers
 //! ordinary elections and ISR changes, and is not stored.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::PartitionId;
@@ -44,10 +45,10 @@ struct Offense {
 #[derive(Debug, Default)]
 pub(super) struct SlowBrokers {
     /// By broker, with the time of arrival.
-    reports: BTreeMap<u32, (u64, Latencies)>,
+    reports: BTreeMap<NodeId, (u64, Latencies)>,
     /// The outliers, and since when.
     suspects: Vec<(SlowBroker, u64)>,
-    offenses: BTreeMap<u32, Offense>,
+    offenses: BTreeMap<NodeId, Offense>,
     verdict: Option<SlowBroker>,
     /// Since when the slow broker's link has been worse than a full one.
     sick_since: Option<u64>,
@@ -55,12 +56,12 @@ pub(super) struct SlowBrokers {
     overloads: [Overload; 2],
     ignores_losses_until: u64,
     /// It outlasts their reports, because a starved broker sends none.
-    spared: BTreeSet<u32>,
+    spared: BTreeSet<NodeId>,
 }
 
 impl SlowBrokers {
     /// `is_takeover` means that the previous controller's verdict still stands.
-    pub(super) fn on_report(&mut self, now: u64, node: u32, mut latencies: Latencies, is_takeover: bool) {
+    pub(super) fn on_report(&mut self, now: u64, node: NodeId, mut latencies: Latencies, is_takeover: bool) {
         if let Some(slow) = latencies
             .verdict
             .filter(|_| is_takeover && self.verdict.is_none())
@@ -84,7 +85,7 @@ impl SlowBrokers {
     }
 
     /// Returns the verdict. `may_be_slow` selects the brokers that it can apply to.
-    pub(super) fn review(&mut self, now: u64, may_be_slow: impl Fn(u32) -> bool) -> Option<SlowBroker> {
+    pub(super) fn review(&mut self, now: u64, may_be_slow: impl Fn(NodeId) -> bool) -> Option<SlowBroker> {
         self.reports.retain(|_, (at, _)| now < *at + REPORT_LIFETIME_NS);
         let spared = self.spared.clone();
         let may_be_slow = |node| may_be_slow(node) && !spared.contains(&node);
@@ -194,7 +195,7 @@ impl SlowBrokers {
     }
 
     fn convict(&mut self, now: u64, slow: SlowBroker) {
-        tracing::debug!(node = slow.node, reports = ?self.reports, "the evidence against a slow broker");
+        tracing::debug!(node = slow.node.0, reports = ?self.reports, "the evidence against a slow broker");
         self.offenses
             .retain(|_, it| now < it.last_slow_at + RELAPSE_WINDOW_NS);
         let relapses = self.offenses.get(&slow.node).map_or(0, |it| it.relapses + 1);
@@ -238,8 +239,8 @@ impl SlowBrokers {
     }
 
     /// The brokers whose links enough witnesses blame, not counting these.
-    fn blamed_without(&self, ignored: &[u32]) -> Vec<u32> {
-        let mut blamed: BTreeMap<u32, usize> = BTreeMap::new();
+    fn blamed_without(&self, ignored: &[NodeId]) -> Vec<NodeId> {
+        let mut blamed: BTreeMap<NodeId, usize> = BTreeMap::new();
         let reports = self.reports.iter().filter(|(node, _)| !ignored.contains(node));
         for node in reports.flat_map(|(_, (_, it))| it.slow_peers.union(&it.lossy_peers)) {
             *blamed.entry(*node).or_default() += 1;
@@ -249,14 +250,14 @@ impl SlowBrokers {
     }
 
     /// Whether a broker fills its link or its CPUs by catching up. One that has fallen behind since its eviction has no such excuse.
-    fn is_excused(&self, node: u32) -> bool {
+    fn is_excused(&self, node: NodeId) -> bool {
         self.verdict.is_none_or(|it| it.node != node)
             && self.reports.get(&node).is_some_and(|(_, it)| it.is_catching_up)
             && !Canary::CatchingUpIsSlowness.is_on()
     }
 
     /// One of the only two brokers that blame each other. Without either, no commit crosses their link.
-    fn end_of_slow_link(&self) -> Option<u32> {
+    fn end_of_slow_link(&self) -> Option<NodeId> {
         let reports = self.reports.iter();
         let blames = reports.flat_map(|(node, (_, it))| it.slow_peers.iter().map(|peer| (*node, *peer)));
         let mut pairs = blames.filter(|(node, peer)| {
@@ -267,7 +268,7 @@ impl SlowBrokers {
         Some(if is_convicted { lower } else { higher })
     }
 
-    fn slow_disk(&self) -> Option<u32> {
+    fn slow_disk(&self) -> Option<NodeId> {
         let disks = || (self.reports.iter()).filter_map(|(node, (_, it))| Some((it.disk?, *node)));
         let (slowest, node) = disks().max()?;
         let others = || {
@@ -323,10 +324,10 @@ mod tests {
             let mut verdict = None;
             for _ in 0..ms / 100 {
                 self.now += 100 * MS;
-                (1..=3).for_each(|node| self.slow.on_report(self.now, node, report(node), false));
+                (1..=3).for_each(|node| self.slow.on_report(self.now, NodeId(node), report(node), false));
                 verdict = self.slow.review(self.now, |_| true);
             }
-            verdict.map(|it| (it.node, it.part))
+            verdict.map(|it| (it.node.0, it.part))
         }
 
         fn disks(&mut self, ms: u64, latencies_ms: [u64; 3]) -> Option<u32> {
@@ -397,7 +398,11 @@ mod tests {
     fn a_link_needs_two_witnesses() {
         let blamed_by = |witnesses: &'static [u32]| {
             move |node| Latencies {
-                slow_peers: witnesses.contains(&node).then_some(3).into_iter().collect(),
+                slow_peers: witnesses
+                    .contains(&node)
+                    .then_some(NodeId(3))
+                    .into_iter()
+                    .collect(),
                 ..Latencies::default()
             }
         };
@@ -411,7 +416,7 @@ mod tests {
     #[test]
     fn a_single_slow_link_takes_out_one_of_its_ends() {
         let report = |node| Latencies {
-            slow_peers: (node < 3).then_some(3 - node).into_iter().collect(),
+            slow_peers: (node < 3).then(|| NodeId(3 - node)).into_iter().collect(),
             ..Latencies::default()
         };
         assert_eq!(Rig::default().run(1_000, report), Some((2, SlowPart::Link)));
@@ -457,7 +462,7 @@ mod tests {
     /// All others blame the link of `blamed`.
     fn blame(blamed: u32, disks_ms: [u64; 3]) -> impl Fn(u32) -> Latencies {
         move |node| Latencies {
-            slow_peers: (node != blamed).then_some(blamed).into_iter().collect(),
+            slow_peers: (node != blamed).then_some(NodeId(blamed)).into_iter().collect(),
             disk: Some(disks_ms[node as usize - 1] * MS),
             ..Latencies::default()
         }
@@ -488,7 +493,7 @@ mod tests {
     fn a_new_controller_keeps_the_verdict() {
         let verdict = Some(SlowBroker {
             keeps_rack: false,
-            node: 2,
+            node: NodeId(2),
             part: SlowPart::Disk,
             drives: Drives::ALL,
         });
@@ -498,7 +503,7 @@ mod tests {
                 verdict,
                 ..Latencies::default()
             };
-            slow.on_report(1, 1, latencies, is_takeover);
+            slow.on_report(1, NodeId(1), latencies, is_takeover);
             assert_eq!(slow.review(2, |_| true), expected);
         }
     }

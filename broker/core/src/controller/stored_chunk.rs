@@ -66,6 +66,7 @@ impl StoredChunk {
 #[cfg(test)]
 mod tests {
     use ringfence_engine::types::{LeaderEpoch, TopicId};
+    use ringfence_protocol::native::NodeId;
 
     use super::*;
     use crate::metadata::records::{decode, partitions_key};
@@ -73,8 +74,8 @@ mod tests {
     #[test]
     fn only_a_chunk_with_voters_has_the_format_that_earlier_controllers_refuse() {
         for (quorum, format) in [(Quorum::Off, 1), (Quorum::On, 2), (Quorum::Ending, 2)] {
-            let mut records = vec![PartitionRecord::single(1, LeaderEpoch(1)); 2];
-            records[1].eligible.push(2);
+            let mut records = vec![PartitionRecord::single(NodeId(1), LeaderEpoch(1)); 2];
+            records[1].eligible.push(NodeId(2));
             records[1].quorum = quorum;
             let bytes = StoredChunk::encode(&records, &MoveHistory::default(), Vec::new());
             let json: serde_json::Value = serde_json::from_slice(&bytes).unwrap();

@@ -93,7 +93,7 @@ fn a_new_partition_may_lose_its_only_broker_before_it_is_led() {
     assert_eq!(rig.controller.metrics().illegal_transitions, 0);
     rig.start(1, 1);
     rig.run(3);
-    assert_eq!(rig.record(id, 0).leader, Some(1));
+    assert_eq!(rig.record(id, 0).leader, Some(NodeId(1)));
     rig.check_metadata_propagated();
 }
 
@@ -103,15 +103,15 @@ fn a_killed_leader_is_replaced_at_once() {
     let id = rig.create("t", 1, &[]);
     let before = rig.record(id, 0);
     let leader = before.leader.unwrap();
-    rig.kill(leader);
+    rig.kill(leader.0);
     rig.run(1);
     let after = rig.record(id, 0);
     assert!(after.leader.is_some_and(|node| node != leader));
     assert_eq!(after.leader_epoch, before.leader_epoch + 1);
     assert_eq!(after.isr.len(), 2);
-    rig.start(leader, leader as u8);
+    rig.start(leader.0, leader.0 as u8);
     rig.run(3);
-    let with_all: Vec<(u32, u64)> = after.replicas.iter().map(|node| (*node, 0)).collect();
+    let with_all: Vec<(u32, u64)> = after.replicas.iter().map(|node| (node.0, 0)).collect();
     rig.request_isr(id, &with_all);
     assert_eq!(rig.record(id, 0).isr.len(), 3);
     rig.check_metadata_propagated();
@@ -128,7 +128,7 @@ fn a_broker_on_another_disk_leaves_the_sets_before_it_hears_anything() {
     assert!(rig.brokers[&2].topics.is_empty());
     rig.run(3);
     let record = rig.record(id, 0);
-    assert!(!record.isr.contains(&2) && !record.eligible.contains(&2));
+    assert!(!record.isr.contains(&NodeId(2)) && !record.eligible.contains(&NodeId(2)));
     rig.check_metadata_propagated();
 }
 
@@ -137,17 +137,17 @@ fn an_isr_change_that_names_an_earlier_incarnation_is_refused() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 1, &[]);
     let leader = rig.record(id, 0).leader.unwrap();
-    let other = if leader == 2 { 3 } else { 2 };
+    let other = if leader == NodeId(2) { 3 } else { 2 };
     rig.kill(other);
     rig.start(other, 77);
     rig.run(3);
     assert_eq!(rig.record(id, 0).isr.len(), 2);
     rig.request_isr(id, &[(1, 0), (2, 1), (3, 1)]);
     assert_eq!(rig.record(id, 0).isr.len(), 2);
-    rig.request_isr(id, &[(1, 0), (other, 2), (leader, 0)]);
+    rig.request_isr(id, &[(1, 0), (other, 2), (leader.0, 0)]);
     assert_eq!(
         rig.record(id, 0).isr.len(),
-        if leader == 1 || other == 1 { 2 } else { 3 }
+        if leader == NodeId(1) || other == 1 { 2 } else { 3 }
     );
 }
 
@@ -168,7 +168,10 @@ fn a_restart_costs_the_place_where_memory_was_enough() {
             rig.run(3);
         }
         let record = rig.record(id, 0);
-        assert_eq!((record.leader, &record.isr[..]), (Some(2), &[2][..]));
+        assert_eq!(
+            (record.leader, &record.isr[..]),
+            (Some(NodeId(2)), &[NodeId(2)][..])
+        );
         assert!(record.eligible.is_empty(), "the others lost what they had");
         assert!(record.unclean, "logs may be cut below what was committed");
     }
@@ -200,7 +203,7 @@ fn an_old_store_is_noticed_and_the_longest_log_leads() {
     let record = rig.record(id, 0);
     assert_eq!(
         (record.leader, &record.isr[..]),
-        (Some(2), &[2][..]),
+        (Some(NodeId(2)), &[NodeId(2)][..]),
         "{record:?}"
     );
     assert!(record.leader_epoch > 1_000_000 && !record.unclean);
@@ -223,7 +226,7 @@ fn a_tail_that_is_lost_everywhere_is_waited_for() {
     let record = rig.record(id, 0);
     assert_eq!(
         (record.leader, &record.eligible[..]),
-        (None, &[3][..]),
+        (None, &[NodeId(3)][..]),
         "node 3 may live on, unheard"
     );
     rig.start(3, 77);
@@ -250,7 +253,7 @@ fn an_incarnations_loss_is_remembered_until_it_is_admitted() {
     rig.run(3);
     let record = rig.record(id, 0);
     assert!(
-        !record.isr.contains(&2) && !record.eligible.contains(&2),
+        !record.isr.contains(&NodeId(2)) && !record.eligible.contains(&NodeId(2)),
         "{record:?}"
     );
     // The same holds when an incarnation returns after a timeout.
@@ -258,11 +261,14 @@ fn an_incarnations_loss_is_remembered_until_it_is_admitted() {
     rig.start(3, 78);
     rig.send_heartbeat(3);
     let generation = rig.brokers[&3].generation;
-    rig.step(Event::Refused { node: 3, generation });
+    rig.step(Event::Refused {
+        node: NodeId(3),
+        generation,
+    });
     rig.run(3);
     let record = rig.record(id, 0);
     assert!(
-        !record.isr.contains(&3) && !record.eligible.contains(&3),
+        !record.isr.contains(&NodeId(3)) && !record.eligible.contains(&NodeId(3)),
         "{record:?}"
     );
     rig.check_metadata_propagated();
@@ -292,12 +298,16 @@ fn an_offline_broker_gets_replicas_too() {
     let id = rig.create("t", 12, &[]);
     for index in 0..12 {
         let record = rig.record(id, index);
-        assert_eq!((record.replicas.len(), record.replicas[2]), (3, 2), "{record:?}");
-        assert!(record.leader.is_some_and(|leader| leader != 2) && record.isr.len() == 2);
+        assert_eq!(
+            (record.replicas.len(), record.replicas[2]),
+            (3, NodeId(2)),
+            "{record:?}"
+        );
+        assert!(record.leader.is_some_and(|leader| leader != NodeId(2)) && record.isr.len() == 2);
     }
     rig.start(2, 2);
     rig.run(3);
-    assert_eq!(rig.record(id, 0).replicas[2], 2);
+    assert_eq!(rig.record(id, 0).replicas[2], NodeId(2));
     // A broker that was drained before it stopped is not expected back.
     for index in 0..12 {
         rig.response(reassign(index, &[1, 3]));
@@ -345,7 +355,10 @@ fn new_partitions_are_where_their_maker_wants_them() {
         let record = rig.record(id, index as u32);
         assert_eq!(
             (&*record.replicas, record.leader),
-            (&replicas[..], Some(replicas[0]))
+            (
+                &Vec::from_iter(replicas.iter().copied().map(NodeId))[..],
+                Some(NodeId(replicas[0]))
+            )
         );
     }
 }
@@ -356,7 +369,7 @@ fn a_controlled_shutdown_moves_all_leaders_away() {
     let id = rig.create("t", 30, &[]);
     rig.brokers.get_mut(&2).unwrap().leaving = true;
     rig.run(2);
-    assert!((0..30).all(|index| rig.record(id, index).leader != Some(2)));
+    assert!((0..30).all(|index| rig.record(id, index).leader != Some(NodeId(2))));
     assert!(
         (0..30).all(|index| rig.record(id, index).isr.len() == 2),
         "nobody has to wait for it"
@@ -381,16 +394,16 @@ fn a_stopping_controller_waits_until_all_brokers_have_its_metadata() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 30, &[]);
     rig.run(4);
-    assert!(rig.controller.has_propagated_decisions(2));
+    assert!(rig.controller.has_propagated_decisions(NodeId(2)));
     rig.brokers.get_mut(&2).unwrap().leaving = true;
     rig.run(1);
-    assert!((0..30).all(|index| rig.record(id, index).leader != Some(2)));
+    assert!((0..30).all(|index| rig.record(id, index).leader != Some(NodeId(2))));
     assert!(
-        !rig.controller.has_propagated_decisions(2),
+        !rig.controller.has_propagated_decisions(NodeId(2)),
         "the news are on their way"
     );
     rig.run(4);
-    assert!(rig.controller.has_propagated_decisions(2));
+    assert!(rig.controller.has_propagated_decisions(NodeId(2)));
 }
 
 /// A leader counts the proposed ISR members until it sees a newer record, so one must be written.
@@ -399,11 +412,11 @@ fn a_refused_isr_change_gets_a_response_too() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 1, &[]);
     let leader = rig.record(id, 0).leader.unwrap();
-    let other = (1..=3).find(|node| *node != leader).unwrap();
+    let other = (1..=3).find(|node| *node != leader.0).unwrap();
     rig.brokers.get_mut(&other).unwrap().leaving = true;
     rig.run(2);
     let before = rig.record(id, 0);
-    assert!(!before.isr.contains(&other));
+    assert!(!before.isr.contains(&NodeId(other)));
     rig.request_isr(id, &[(1, 0), (2, 0), (3, 0)]);
     let refused = rig.record(id, 0);
     assert_eq!(
@@ -412,7 +425,7 @@ fn a_refused_isr_change_gets_a_response_too() {
     );
     assert_eq!(refused.partition_epoch, before.partition_epoch + 1);
     // So is a request that only retracts an earlier one.
-    let present: Vec<(u32, u64)> = before.isr.iter().map(|node| (*node, 0)).collect();
+    let present: Vec<(u32, u64)> = before.isr.iter().map(|node| (node.0, 0)).collect();
     rig.request_isr(id, &present);
     assert_eq!(rig.record(id, 0).partition_epoch, before.partition_epoch + 2);
     rig.check_metadata_propagated();
@@ -496,15 +509,18 @@ fn a_partition_moves_when_the_new_replicas_are_in_sync() {
     let mut rig = Rig::new(4);
     let id = rig.create("t", 1, &[]);
     let before = rig.record(id, 0);
-    let new = (1..=4).find(|node| !before.replicas.contains(node)).unwrap();
+    let new = (1..=4)
+        .find(|node| !before.replicas.contains(&NodeId(*node)))
+        .unwrap();
     let old = before.leader.unwrap();
-    let target: Vec<u32> = before.replicas[1..].iter().copied().chain([new]).collect();
+    let target: Vec<u32> = before.replicas[1..].iter().map(|it| it.0).chain([new]).collect();
     assert!(matches!(rig.response(reassign(0, &target)), Response::Reassign));
     let moving = rig.record(id, 0);
     assert_eq!((moving.replicas.len(), moving.leader), (4, Some(old)));
     rig.request_isr(id, &[(1, 0), (2, 0), (3, 0), (4, 0)]);
     rig.run(3);
     let after = rig.record(id, 0);
+    let target = Vec::from_iter(target.into_iter().map(NodeId));
     assert_eq!(after.replicas, target);
     assert!(after.leader.is_some_and(|leader| target.contains(&leader)));
     assert!(
@@ -516,7 +532,10 @@ fn a_partition_moves_when_the_new_replicas_are_in_sync() {
         if refusal.error == Some(WireError::NoReassignmentInProgress))
     );
     // A cancelled reassignment.
-    rig.response(reassign(0, &before.replicas));
+    rig.response(reassign(
+        0,
+        &Vec::from_iter(before.replicas.iter().copied().map(|it| it.0)),
+    ));
     rig.response(reassign(0, &[]));
     rig.run(3);
     let back = rig.record(id, 0);
@@ -532,11 +551,11 @@ fn an_unclean_election_takes_the_longest_log() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 1, &[("min.insync.replicas", "1")]);
     let leader = rig.record(id, 0).leader.unwrap();
-    rig.request_isr(id, &[(leader, 0)]);
-    rig.kill(leader);
+    rig.request_isr(id, &[(leader.0, 0)]);
+    rig.kill(leader.0);
     rig.run(3);
     assert_eq!(rig.record(id, 0).leader, None, "nobody who lives has everything");
-    let others: Vec<u32> = (1..=3).filter(|node| *node != leader).collect();
+    let others: Vec<u32> = (1..=3).filter(|node| *node != leader.0).collect();
     rig.brokers.get_mut(&others[1]).unwrap().end = 50;
     rig.brokers.get_mut(&others[0]).unwrap().end = 49;
     let Response::Elect(results) = rig.response(elect(ElectionKind::Unclean)) else {
@@ -544,7 +563,7 @@ fn an_unclean_election_takes_the_longest_log() {
     };
     assert_eq!(results[0].leader, Some(NodeId(others[1])));
     let record = rig.record(id, 0);
-    assert!(record.unclean && record.isr == [others[1]]);
+    assert!(record.unclean && record.isr == [NodeId(others[1])]);
     assert_eq!(rig.controller.metrics().elections_for(ElectionCause::Unclean), 1);
 }
 
@@ -558,8 +577,8 @@ fn where_the_topic_says_so_an_unclean_election_comes_by_itself_but_not_at_once()
     let session = 3000 / 50;
     let id = rig.create("t", 1, &settings);
     let leader = rig.record(id, 0).leader.unwrap();
-    rig.request_isr(id, &[(leader, 0)]);
-    rig.kill(leader);
+    rig.request_isr(id, &[(leader.0, 0)]);
+    rig.kill(leader.0);
     rig.run(session - 5);
     assert_eq!(rig.record(id, 0).leader, None, "it may come back");
     rig.run(10);
@@ -570,24 +589,24 @@ fn where_the_topic_says_so_an_unclean_election_comes_by_itself_but_not_at_once()
     );
     assert_eq!(rig.controller.metrics().elections_for(ElectionCause::Unclean), 1);
     // A complete replica wins if it returns in time.
-    rig.start(leader, leader as u8);
+    rig.start(leader.0, leader.0 as u8);
     rig.run(3);
     let id = rig.create("u", 1, &settings);
     let leader = rig.record(id, 0).leader.unwrap();
-    rig.request_isr(id, &[(leader, 0)]);
-    rig.kill(leader);
+    rig.request_isr(id, &[(leader.0, 0)]);
+    rig.kill(leader.0);
     rig.run(session / 2);
-    rig.start(leader, leader as u8);
+    rig.start(leader.0, leader.0 as u8);
     rig.run(2 * session);
     let record = rig.record(id, 0);
     assert!(!record.unclean && record.leader == Some(leader), "{record:?}");
     // The next loss of the leader starts a new wait.
-    rig.request_isr(id, &[(leader, 0)]);
-    rig.kill(leader);
+    rig.request_isr(id, &[(leader.0, 0)]);
+    rig.kill(leader.0);
     rig.run(session / 2);
-    rig.start(leader, leader as u8);
+    rig.start(leader.0, leader.0 as u8);
     rig.run(session / 3);
-    rig.kill(leader);
+    rig.kill(leader.0);
     rig.run(session / 2);
     assert_eq!(rig.record(id, 0).leader, None, "it may come back again");
 }
@@ -629,17 +648,21 @@ fn preferred_leaders_lead_again_by_themselves_when_they_were_in_sync_for_a_while
         rig.run(2);
         rig.start(1, 1);
         rig.run(WHILE * 2);
-        assert_eq!(rig.record(id, 0).leader, Some(2), "it lives, and is not in sync");
+        assert_eq!(
+            rig.record(id, 0).leader,
+            Some(NodeId(2)),
+            "it lives, and is not in sync"
+        );
         rig.catch_up(id);
         rig.run(WHILE - 10);
         assert_eq!(
             rig.record(id, 0).leader,
-            Some(2),
+            Some(NodeId(2)),
             "it has not been in sync for long"
         );
     }
     rig.run(10 + WHILE / 8);
-    assert_eq!(rig.record(id, 0).leader, Some(1));
+    assert_eq!(rig.record(id, 0).leader, Some(NodeId(1)));
     assert_eq!(
         rig.controller.metrics().elections_for(ElectionCause::Preferred),
         1
@@ -700,11 +723,18 @@ fn a_controller_that_was_replaced_gives_up() {
     let id = rig.create("t", 1, &[]);
     let mut old = rig.take_over();
     rig.run(3);
-    rig.request_isr(id, &[(rig.record(id, 0).leader.unwrap(), 0)]);
+    rig.request_isr(id, &[(rig.record(id, 0).leader.unwrap().0, 0)]);
     let mut out = Vec::new();
     let leader = rig.record(id, 0).leader.unwrap();
     for node in 1..=3 {
-        old.handle(rig.now, Event::Refused { node, generation: 1 }, &mut out);
+        old.handle(
+            rig.now,
+            Event::Refused {
+                node: NodeId(node),
+                generation: 1,
+            },
+            &mut out,
+        );
     }
     let commit = out.into_iter().find_map(|effect| match effect {
         Effect::Commit { write, transaction } => Some((write, transaction)),
@@ -748,9 +778,9 @@ fn a_damaged_copy_loses_its_place_unless_it_is_the_only_one() {
     let id = rig.create("t", 1, &[]);
     let at = PartitionId { topic: id, index: 0 };
     let leader = rig.record(id, 0).leader.unwrap();
-    rig.kill(leader);
-    rig.start(leader, leader as u8);
-    rig.brokers.get_mut(&leader).unwrap().suspect = vec![damaged(at)];
+    rig.kill(leader.0);
+    rig.start(leader.0, leader.0 as u8);
+    rig.brokers.get_mut(&leader.0).unwrap().suspect = vec![damaged(at)];
     rig.run(3);
     let record = rig.record(id, 0);
     assert!(!record.isr.contains(&leader) && record.leader.is_some_and(|node| node != leader));
@@ -762,10 +792,10 @@ fn a_damaged_copy_loses_its_place_unless_it_is_the_only_one() {
         panic!()
     };
     let home = rig.record(made.id, 0).replicas[0];
-    rig.kill(home);
+    rig.kill(home.0);
     rig.run(1);
-    rig.start(home, home as u8);
-    rig.brokers.get_mut(&home).unwrap().suspect = vec![damaged(PartitionId {
+    rig.start(home.0, home.0 as u8);
+    rig.brokers.get_mut(&home.0).unwrap().suspect = vec![damaged(PartitionId {
         topic: made.id,
         index: 0,
     })];
@@ -792,7 +822,7 @@ fn a_copy_that_takes_no_records_is_replaced() {
     let leader = before.leader.unwrap();
     let epoch = LeaderEpoch(before.leader_epoch);
     let follower = before.replicas[1];
-    rig.brokers.get_mut(&follower).unwrap().suspect = vec![FailedReplica { partition, epoch }];
+    rig.brokers.get_mut(&follower.0).unwrap().suspect = vec![FailedReplica { partition, epoch }];
     rig.run(2);
     let without = rig.record(id, 0);
     assert_eq!((without.leader, without.isr.len()), (Some(leader), 2));
@@ -805,12 +835,12 @@ fn a_copy_that_takes_no_records_is_replaced() {
     assert_eq!(rig.record(id, 0), without, "once is enough");
     rig.request_isr(id, &[(1, 0), (2, 0), (3, 0)]);
     assert!(!rig.record(id, 0).isr.contains(&follower), "it is not whole yet");
-    rig.brokers.get_mut(&follower).unwrap().suspect.clear();
+    rig.brokers.get_mut(&follower.0).unwrap().suspect.clear();
     rig.run(1);
     rig.request_isr(id, &[(1, 0), (2, 0), (3, 0)]);
     assert_eq!(rig.record(id, 0).isr.len(), 3);
     let epoch = LeaderEpoch(rig.record(id, 0).leader_epoch);
-    rig.brokers.get_mut(&leader).unwrap().suspect = vec![FailedReplica { partition, epoch }];
+    rig.brokers.get_mut(&leader.0).unwrap().suspect = vec![FailedReplica { partition, epoch }];
     rig.run(2);
     let after = rig.record(id, 0);
     assert!(after.leader.is_some_and(|node| node != leader) && !after.isr.contains(&leader));
@@ -823,20 +853,23 @@ fn the_last_leader_goes_on_though_its_copy_takes_no_records() {
     let id = rig.create("t", 1, &[("min.insync.replicas", "1")]);
     let partition = PartitionId { topic: id, index: 0 };
     let leader = rig.record(id, 0).leader.unwrap();
-    let others: Vec<u32> = (1..=3).filter(|node| *node != leader).collect();
+    let others: Vec<u32> = (1..=3).filter(|node| *node != leader.0).collect();
     others.iter().for_each(|node| rig.kill(*node));
     rig.run(2);
     let alone = rig.record(id, 0);
     let epoch = LeaderEpoch(alone.leader_epoch);
-    rig.brokers.get_mut(&leader).unwrap().suspect = vec![FailedReplica { partition, epoch }];
+    rig.brokers.get_mut(&leader.0).unwrap().suspect = vec![FailedReplica { partition, epoch }];
     rig.run(3);
     assert_eq!(rig.record(id, 0), alone);
     rig.start(others[0], others[0] as u8);
     rig.run(3);
-    rig.request_isr(id, &[(leader, 0), (others[0], 0)]);
+    rig.request_isr(id, &[(leader.0, 0), (others[0], 0)]);
     rig.run(1);
     let record = rig.record(id, 0);
-    assert_eq!((record.leader, &record.isr[..]), (Some(others[0]), &others[..1]));
+    assert_eq!(
+        (record.leader, &record.isr[..]),
+        (Some(NodeId(others[0])), &[NodeId(others[0])][..])
+    );
 }
 
 /// Every disk acknowledged record 10, but node 1's lost it.
@@ -859,9 +892,9 @@ fn after_a_power_cut_everywhere_the_longest_log_leads() {
     rig.run(10);
     for index in 0..3 {
         let record = rig.record(id, index);
-        assert!(matches!(record.leader, Some(2 | 3)), "{record:?}");
+        assert!(matches!(record.leader, Some(NodeId(2) | NodeId(3))), "{record:?}");
         assert!(
-            !record.isr.contains(&1) && record.isr.len() == 2 && !record.unclean,
+            !record.isr.contains(&NodeId(1)) && record.isr.len() == 2 && !record.unclean,
             "{record:?}"
         );
         assert!(record.eligible.is_empty());
@@ -874,9 +907,9 @@ fn a_broker_that_lost_power_alone_catches_up_first() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 1, &[]);
     let leader = rig.record(id, 0).leader.unwrap();
-    rig.kill(leader);
-    rig.start(leader, leader as u8);
-    rig.brokers.get_mut(&leader).unwrap().rebooted = true;
+    rig.kill(leader.0);
+    rig.start(leader.0, leader.0 as u8);
+    rig.brokers.get_mut(&leader.0).unwrap().rebooted = true;
     rig.run(3);
     let record = rig.record(id, 0);
     assert!(record.leader.is_some_and(|node| node != leader) && !record.isr.contains(&leader));
@@ -884,7 +917,7 @@ fn a_broker_that_lost_power_alone_catches_up_first() {
     assert_eq!(rig.record(id, 0).isr.len(), 3);
     // The replicas do not stay unverified for ever.
     (1..=3)
-        .filter(|node| *node != leader)
+        .filter(|node| *node != leader.0)
         .for_each(|node| rig.kill(node));
     rig.run(2);
     assert_eq!(rig.record(id, 0).leader, Some(leader));
@@ -908,7 +941,7 @@ fn a_disk_put_back_to_an_earlier_state_counts_as_another() {
     rig.run(3);
     let record = rig.record(id, 0);
     assert!(
-        !record.isr.contains(&2) && !record.eligible.contains(&2),
+        !record.isr.contains(&NodeId(2)) && !record.eligible.contains(&NodeId(2)),
         "{record:?}"
     );
     assert_eq!(rig.controller.live().count(), 3);
@@ -922,7 +955,7 @@ fn a_shard_that_takes_no_writes_leads_nothing() {
     rig.run(2);
     assert!((0..3).all(|index| {
         let record = rig.record(id, index);
-        record.leader != Some(2) && !record.isr.contains(&2)
+        record.leader != Some(NodeId(2)) && !record.isr.contains(&NodeId(2))
     }));
     rig.brokers.get_mut(&2).unwrap().fenced = false;
     rig.run(2);
@@ -939,7 +972,7 @@ fn a_full_store_refuses_people_and_keeps_the_controller() {
         if refusal.error == Some(WireError::StorageError))
     );
     let leader = rig.record(id, 0).leader.unwrap();
-    rig.kill(leader);
+    rig.kill(leader.0);
     rig.run(5);
     assert_eq!(rig.record(id, 0).leader, Some(leader), "nothing can be decided");
     assert_eq!(rig.resigned, None);
@@ -957,30 +990,32 @@ fn a_move_taken_back_keeps_a_copy_that_others_need() {
     let mut rig = Rig::new(4);
     let id = rig.create("t", 1, &[("min.insync.replicas", "1")]);
     let before = rig.record(id, 0);
-    let new = (1..=4).find(|node| !before.replicas.contains(node)).unwrap();
-    let target = [new, before.replicas[1], before.replicas[2]];
+    let new = (1..=4)
+        .find(|node| !before.replicas.contains(&NodeId(*node)))
+        .unwrap();
+    let target = [new, before.replicas[1].0, before.replicas[2].0];
     rig.response(reassign(0, &target));
     let leader = before.leader.unwrap();
-    rig.request_isr(id, &[(leader, 0), (new, 0)]);
-    rig.kill(leader);
+    rig.request_isr(id, &[(leader.0, 0), (new, 0)]);
+    rig.kill(leader.0);
     rig.run(2);
-    assert_eq!(rig.record(id, 0).isr, [new]);
+    assert_eq!(rig.record(id, 0).isr, [NodeId(new)]);
     rig.response(reassign(0, &[]));
     rig.run(3);
     let record = rig.record(id, 0);
     assert_eq!(
         (record.leader, &record.isr[..]),
-        (Some(new), &[new][..]),
+        (Some(NodeId(new)), &[NodeId(new)][..]),
         "{record:?}"
     );
     assert!(record.dropping.is_empty());
-    rig.start(leader, leader as u8);
+    rig.start(leader.0, leader.0 as u8);
     rig.run(3);
     rig.request_isr(id, &[(1, 0), (2, 0), (3, 0), (4, 0)]);
     rig.run(3);
     let record = rig.record(id, 0);
     assert!(
-        !record.replicas.contains(&new) && record.isr.len() == 3 && record.dropping.is_empty(),
+        !record.replicas.contains(&NodeId(new)) && record.isr.len() == 3 && record.dropping.is_empty(),
         "{record:?}"
     );
 }
@@ -991,7 +1026,7 @@ fn a_lower_minimum_ends_what_was_eligible() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 1, &[]);
     let leader = rig.record(id, 0).leader.unwrap();
-    rig.request_isr(id, &[(leader, 0)]);
+    rig.request_isr(id, &[(leader.0, 0)]);
     assert_eq!(rig.record(id, 0).eligible.len(), 2);
     let alter = Request::AlterTopic(ringfence_protocol::native::AlterTopic {
         name: "t".into(),
@@ -1002,7 +1037,7 @@ fn a_lower_minimum_ends_what_was_eligible() {
         unset: Vec::new(),
     });
     assert!(matches!(rig.response(alter), Response::AlterTopic));
-    rig.kill(leader);
+    rig.kill(leader.0);
     rig.run(3);
     let record = rig.record(id, 0);
     assert_eq!(

@@ -9,7 +9,7 @@ use ringfence_protocol::native::{
 };
 use ringfence_protocol::ordered::CollectTree;
 
-use super::admin::{Outcome, Result, nodes, numbers, refuse};
+use super::admin::{Outcome, Result, nodes, refuse};
 use super::elections::unprompted_record;
 use super::jobs::{Finish, put_topic, steps_of};
 use super::move_history::MoveHistory;
@@ -54,7 +54,7 @@ impl Controller {
 
     /// Recounts all partitions if the brokers have changed. Otherwise the load has followed each change.
     pub(super) fn refresh_load(&mut self) {
-        let shape = |node: u32| {
+        let shape = |node: NodeId| {
             let broker = self.brokers.get(node)?;
             Some(BrokerShape {
                 node,
@@ -76,7 +76,7 @@ impl Controller {
         self.load = load;
     }
 
-    fn candidates(&self, nodes: Vec<u32>) -> Vec<Candidate<'_>> {
+    fn candidates(&self, nodes: Vec<NodeId>) -> Vec<Candidate<'_>> {
         let candidate = |node| {
             let info = &self.brokers.get(node)?.info;
             let (rack, shards) = (info.rack.as_str(), info.shards);
@@ -237,7 +237,7 @@ impl Controller {
     fn drive_test(&self, first: u32, assignment: &[Vec<NodeId>]) -> impl Fn(PartitionId) -> bool {
         let (failed, usable) = (self.brokers.failed_drives(), nodes(&self.usable_brokers()));
         move |at| match assignment.get((at.index - first) as usize) {
-            Some(chosen) => chosen.iter().any(|node| !failed.holds(node.0, at)),
+            Some(chosen) => chosen.iter().any(|node| !failed.holds(*node, at)),
             None => usable.iter().any(|node| !failed.holds(*node, at)),
         }
     }
@@ -320,14 +320,14 @@ impl Controller {
     /// brokers.
     fn extend(&mut self, topic: &mut Topic, total: u32, factor: u16, assignment: &[Vec<NodeId>]) {
         let first = topic.partitions.len() as u32;
-        let places: Vec<Vec<u32>> = match assignment {
+        let places: Vec<Vec<NodeId>> = match assignment {
             [] => {
                 self.refresh_load();
                 let new = Vec::from_iter(first..total);
                 self.placement(topic)
                     .assign(&self.load, &replica_lists(topic), &new, factor.into())
             }
-            chosen => chosen.iter().map(|replicas| numbers(replicas)).collect(),
+            chosen => chosen.to_vec(),
         };
         let leader_epoch = match first > 0 && !self.brokers.has_heard_all() {
             true => distinct_epoch(self.lineage.term()),
@@ -539,7 +539,7 @@ impl Controller {
     }
 }
 
-pub(super) fn replica_lists(topic: &Topic) -> Vec<&[u32]> {
+pub(super) fn replica_lists(topic: &Topic) -> Vec<&[NodeId]> {
     topic.partitions.iter().map(|it| it.replicas.as_slice()).collect()
 }
 
@@ -562,7 +562,7 @@ pub(super) fn tombstone_of(topic: &Topic, deleted_ms: i64) -> Tombstone {
         deleted_ms,
         replicas: nodes
             .copied()
-            .collect_tree::<BTreeSet<u32>>()
+            .collect_tree::<BTreeSet<NodeId>>()
             .into_iter()
             .collect(),
     }

@@ -36,7 +36,7 @@ pub(super) enum Write {
     /// Partitions have new records.
     Chunks(Vec<Decision>),
     /// A broker is registered.
-    Broker { node: u32, generation: u64 },
+    Broker { node: NodeId, generation: u64 },
     /// One transaction of an admin operation.
     Step(Box<Job>),
     /// The tombstone of a completed deletion is removed.
@@ -265,7 +265,7 @@ pub(super) struct Waiter {
 #[derive(Debug)]
 enum WaiterAction {
     /// Register and admit a new incarnation.
-    Admit { node: u32 },
+    Admit { node: NodeId },
     /// Respond to an election request.
     Elected {
         call: u64,
@@ -277,7 +277,7 @@ enum WaiterAction {
 }
 
 impl Waiter {
-    pub(super) fn admission(node: u32, chunks: BTreeSet<ChunkId>) -> Waiter {
+    pub(super) fn admission(node: NodeId, chunks: BTreeSet<ChunkId>) -> Waiter {
         Waiter {
             chunks,
             then: WaiterAction::Admit { node },
@@ -310,7 +310,7 @@ impl Waiter {
         }
     }
 
-    pub(super) fn admits(&self, node: u32) -> bool {
+    pub(super) fn admits(&self, node: NodeId) -> bool {
         matches!(self.then, WaiterAction::Admit { node: other } if other == node)
     }
 }
@@ -429,11 +429,11 @@ impl Controller {
         ElectionResult {
             partition: at.index,
             error,
-            leader: leader.map(NodeId),
+            leader,
         }
     }
 
-    fn write_broker(&mut self, node: u32, out: &mut Outbox) {
+    fn write_broker(&mut self, node: NodeId, out: &mut Outbox) {
         let Some(broker) = self.brokers.get(node) else {
             return;
         };
@@ -541,7 +541,7 @@ impl Controller {
         }
     }
 
-    fn admit(&mut self, node: u32, generation: u64, version: Version) {
+    fn admit(&mut self, node: NodeId, generation: u64, version: Version) {
         // A restored directory can repeat the generation.
         let is_superseded = self.waiters.iter().any(|waiter| waiter.admits(node));
         if !is_superseded
@@ -636,12 +636,18 @@ fn log_election(topic: &str, index: u32, record: &PartitionRecord, is_unclean: b
             tracing::warn!(
                 topic,
                 index,
-                leader,
+                leader = leader.0,
                 epoch = record.leader_epoch,
                 "unclean election"
             );
         }
-        Some(leader) => tracing::debug!(topic, index, leader, epoch = record.leader_epoch, "election"),
+        Some(leader) => tracing::debug!(
+            topic,
+            index,
+            leader = leader.0,
+            epoch = record.leader_epoch,
+            "election"
+        ),
         None if record.has_voters() => tracing::debug!(
             topic,
             index,

@@ -4,6 +4,7 @@
 //! the labels a new token, so that a copy from another run is noticed. The order survives a crash: the record accepts the
 //! token beside the old one, the labels get it, and the record drops the old one. Only then does the broker serve.
 
+use ringfence_protocol::native::NodeId;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -15,7 +16,7 @@ use crate::canary::Canary;
 pub struct DriveSet {
     /// Random; ties the labels to this record.
     id: u64,
-    node: u32,
+    node: NodeId,
     drives: Vec<Member>,
 }
 
@@ -43,7 +44,7 @@ struct Replaced {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Label {
     set: u64,
-    node: u32,
+    node: NodeId,
     pub(crate) drive: u16,
     pub drives: u16,
     id: DriveId,
@@ -95,9 +96,9 @@ pub enum Mismatch {
     )]
     NoRecord(String),
     #[error("the drives belong to node {found}, this is node {node}; check --node-id and --data-dir")]
-    OtherNode { node: u32, found: u32 },
+    OtherNode { node: NodeId, found: NodeId },
     #[error("{path} is a drive of another broker, with node id {node}; check log.dirs and the mounts")]
-    Foreign { path: String, node: u32 },
+    Foreign { path: String, node: NodeId },
     #[error("{0} and {1} are the same drive, or copies of it; check log.dirs and the mounts")]
     Repeated(String, String),
     #[error("several drives are missing, so {0} could replace any of them; mount it where the old drive was")]
@@ -136,7 +137,7 @@ pub struct Assignment {
 
 impl DriveSet {
     /// The record of a first start.
-    pub fn new(node: u32, dirs: &[Directory], random: u64) -> Result<DriveSet, Mismatch> {
+    pub fn new(node: NodeId, dirs: &[Directory], random: u64) -> Result<DriveSet, Mismatch> {
         let member = |dir: &Directory| {
             let path = dir.path.clone();
             match &dir.content {
@@ -172,7 +173,7 @@ impl DriveSet {
         self.drives.len()
     }
 
-    pub fn node(&self) -> u32 {
+    pub fn node(&self) -> NodeId {
         self.node
     }
 
@@ -193,7 +194,12 @@ impl DriveSet {
     }
 
     /// Assigns the directories, in the order of the drives. The record must be durable before any label is written.
-    pub fn assign(&mut self, node: u32, dirs: &[Directory], token: u64) -> Result<Vec<Assignment>, Mismatch> {
+    pub fn assign(
+        &mut self,
+        node: NodeId,
+        dirs: &[Directory],
+        token: u64,
+    ) -> Result<Vec<Assignment>, Mismatch> {
         let (stored, given) = (self.drives.len(), dirs.len());
         if self.node != node {
             return Err(Mismatch::OtherNode {

@@ -2,6 +2,7 @@
 
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::drives::Drives;
+use ringfence_protocol::native::NodeId;
 
 use super::identity::{Assignment, Content, Directory, DriveSet, Mismatch, Outage};
 use super::*;
@@ -21,7 +22,7 @@ impl Host {
             replaces: false,
         });
         let mut host = Host {
-            set: DriveSet::new(1, &dirs, random).unwrap(),
+            set: DriveSet::new(NodeId(1), &dirs, random).unwrap(),
             dirs: dirs.into(),
             starts: 0,
         };
@@ -31,7 +32,7 @@ impl Host {
 
     fn start(&mut self) -> Result<Vec<Assignment>, Mismatch> {
         self.starts += 100;
-        let assignments = self.set.assign(1, &self.dirs, self.starts)?;
+        let assignments = self.set.assign(NodeId(1), &self.dirs, self.starts)?;
         for (at, label) in assignments
             .iter()
             .filter_map(|it| Some((it.directory, it.label.clone().ok()?)))
@@ -98,7 +99,7 @@ fn a_failed_replacement_changes_nothing() {
     let mut host = Host::new(1);
     let (old, id) = (host.dirs[1].content.clone(), host.set.id_of(1));
     (host.dirs[1].content, host.dirs[1].replaces) = (Content::Empty, true);
-    assert!(host.set.assign(1, &host.dirs, 7).unwrap()[1].is_new);
+    assert!(host.set.assign(NodeId(1), &host.dirs, 7).unwrap()[1].is_new);
     assert!(host.clone().second(Content::Empty, true).is_ok());
     assert_eq!(host.second(Content::Empty, false), Err(Outage::Empty));
     assert_eq!(host.second(old, false), Ok(id));
@@ -140,7 +141,7 @@ fn wrong_directories_refuse_the_start() {
         Mismatch::Ambiguous(_)
     ));
     assert!(matches!(
-        DriveSet::new(1, &Host::new(1).dirs, 3),
+        DriveSet::new(NodeId(1), &Host::new(1).dirs, 3),
         Err(Mismatch::NoRecord(_))
     ));
 }

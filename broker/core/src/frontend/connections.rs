@@ -3,6 +3,7 @@
 //! The old shard stops receiving, releases the descriptor and sends it with the Hello and every byte received after it.
 //! The new shard responds to the Hello and goes on with those bytes.
 
+use ringfence_protocol::native::NodeId;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -143,7 +144,7 @@ impl Connections {
         }
     }
 
-    pub(super) fn may_act_as_broker(&self, listener: &Listener, conn: ConnId, node: u32) -> bool {
+    pub(super) fn may_act_as_broker(&self, listener: &Listener, conn: ConnId, node: NodeId) -> bool {
         listener
             .state(conn)
             .is_some_and(|state| state.session.may_act_as_broker(&self.policies, node))
@@ -201,7 +202,7 @@ impl Connections {
             self.sessions += 1;
             let session = u64::from(self.id.0) << 48 | self.sessions;
             state.replica = Some(Replica {
-                node: node.0,
+                node,
                 generation: hello.generation,
                 session,
             });

@@ -8,6 +8,7 @@
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{Offset, ShardId};
 use ringfence_protocol::native::FetchPartition;
+use ringfence_protocol::native::NodeId;
 use smallvec::SmallVec;
 
 use super::by_shard::ByShard;
@@ -38,7 +39,7 @@ pub(super) struct FetchLimits {
 #[derive(Debug)]
 pub(super) struct FetchPlan {
     limits: FetchLimits,
-    nearby: Option<std::sync::Arc<[u32]>>,
+    nearby: Option<std::sync::Arc<[NodeId]>>,
     /// In the order in which they may spend `max_bytes`.
     requests: Vec<FetchPartition>,
     /// One for each request.
@@ -104,7 +105,7 @@ impl FetchPlan {
 
     /// Names the brokers in the consumer's rack.
     #[inline]
-    pub(super) fn near(self, nearby: Option<std::sync::Arc<[u32]>>) -> FetchPlan {
+    pub(super) fn near(self, nearby: Option<std::sync::Arc<[NodeId]>>) -> FetchPlan {
         FetchPlan { nearby, ..self }
     }
 

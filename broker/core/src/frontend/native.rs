@@ -50,7 +50,7 @@ pub(super) fn dispatch(
         }
         Request::Fetch(request) => return fetch(peer, request),
         Request::FetchAck(acks) => {
-            let peer = peer.filter(|peer| peer.node == acks.replica.0 && peer.generation == acks.generation);
+            let peer = peer.filter(|peer| peer.node == acks.replica && peer.generation == acks.generation);
             return Ok(Dispatch::FollowerAck(
                 peer.ok_or_else(|| invalid(NOT_A_BROKER))?,
                 acks.partitions,
@@ -79,7 +79,7 @@ pub(super) fn dispatch(
 }
 
 fn fetch(peer: Option<Replica>, request: FetchRequest) -> Result<Dispatch, Refusal> {
-    if request.replica.map(|node| node.0) != peer.map(|peer| peer.node) {
+    if request.replica != peer.map(|peer| peer.node) {
         return Err(invalid(NOT_A_BROKER));
     }
     match (request.isolation, peer) {

@@ -74,7 +74,7 @@ impl Frontend {
                     && hello.node.is_some_and(|node| {
                         !self
                             .connections
-                            .may_act_as_broker(&self.listener, call.conn, node.0)
+                            .may_act_as_broker(&self.listener, call.conn, node)
                     }) =>
             {
                 Err(Refusal::because(DENIED, crate::security::UNPROVEN_BROKER))

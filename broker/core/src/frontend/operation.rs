@@ -5,6 +5,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::group_error::GroupError;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::{
     self, Acks, Api, EpochEnd, EpochLookup, FetchPartition, Inspected, Inspection, Isolation, OffsetFound,
     OffsetLookup, ProduceBatch, ProducerAssigned, RecordDeletion, RecordsDeleted, Refusal, RepairCommand,
@@ -83,7 +84,7 @@ pub(crate) struct Fetch {
     /// Whether the consumer accepts batches in which compaction has left gaps.
     pub(super) reads_sparse_batches: bool,
     /// The brokers in the consumer's rack.
-    pub(super) nearby: Option<std::sync::Arc<[u32]>>,
+    pub(super) nearby: Option<std::sync::Arc<[NodeId]>>,
     pub(super) isolation: Isolation,
     pub(super) partitions: Vec<FetchPartition>,
 }

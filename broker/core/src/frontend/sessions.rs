@@ -1,5 +1,6 @@
 //! The identity of a connection's peer: its certificate and its SASL login.
 
+use ringfence_protocol::native::NodeId;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -126,10 +127,10 @@ impl Session {
     }
 
     /// Whether the peer may act as broker `node`. Without TLS or an authorizer, its claim is trusted.
-    pub(super) fn may_act_as_broker(&self, policies: &Policies, node: u32) -> bool {
+    pub(super) fn may_act_as_broker(&self, policies: &Policies, node: NodeId) -> bool {
         self.authenticated().is_some_and(|Peer { identity, .. }| {
             match identity.is_encrypted || policies.has_authorizer {
-                true => identity.broker == Some(node),
+                true => identity.broker == Some(node.0),
                 false => true,
             }
         })

@@ -3,6 +3,7 @@
 use ringfence_engine::types::TopicId;
 use ringfence_protocol::health::{Impact, Problem, Subject};
 use ringfence_protocol::native::MetricValue;
+use ringfence_protocol::native::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::settings::held::HeldChange;
@@ -13,7 +14,7 @@ const FIGURE: &str = "held/";
 #[serde(rename_all = "snake_case")]
 pub enum Target {
     Topic { name: String, id: String },
-    Broker(u32),
+    Broker(NodeId),
 }
 
 impl Target {

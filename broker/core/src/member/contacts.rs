@@ -16,8 +16,8 @@ pub(super) struct Contacts {
 
 impl Contacts {
     pub(super) fn on_update(&mut self, me: NodeId, unreached: &UnreachedBrokers) {
-        self.listed = unreached.iter().filter(|it| it.node != me.0).collect_tree();
-        self.report.is_reached |= !unreached.contains(me.0);
+        self.listed = unreached.iter().filter(|it| it.node != me).collect_tree();
+        self.report.is_reached |= !unreached.contains(me);
         self.report.connected.retain(|it| self.listed.contains(it));
     }
 

@@ -25,13 +25,13 @@ fn refuse<T>(message: String) -> Result<T, TopicError> {
 #[derive(Debug)]
 pub(crate) struct Assignable {
     /// Those that can lead a new partition.
-    pub(crate) live: Vec<u32>,
+    pub(crate) live: Vec<NodeId>,
     /// Those that are registered, but down or shutting down.
-    pub(crate) absent: Vec<u32>,
+    pub(crate) absent: Vec<NodeId>,
 }
 
 impl Assignable {
-    pub(crate) fn only(node: u32) -> Assignable {
+    pub(crate) fn only(node: NodeId) -> Assignable {
         Assignable {
             live: vec![node],
             absent: Vec::new(),
@@ -74,8 +74,8 @@ pub(crate) fn id_on_working_drives(
 }
 
 /// Checks that `replicas` are distinct and all among `available`.
-pub(crate) fn check_brokers(replicas: &[NodeId], available: &[u32]) -> Result<(), TopicError> {
-    let distinct: BTreeSet<u32> = replicas.iter().map(|node| node.0).collect_tree();
+pub(crate) fn check_brokers(replicas: &[NodeId], available: &[NodeId]) -> Result<(), TopicError> {
+    let distinct: BTreeSet<NodeId> = replicas.iter().copied().collect_tree();
     let named = || {
         let named: Vec<String> = replicas.iter().map(NodeId::to_string).collect();
         named.join(", ")
@@ -102,7 +102,7 @@ fn check(assignment: &[Vec<NodeId>], factor: usize, brokers: &Assignable) -> Res
     let registered = [&brokers.live[..], &brokers.absent].concat();
     for (index, replicas) in assignment.iter().enumerate() {
         check_brokers(replicas, &registered)?;
-        if !replicas.iter().any(|node| brokers.live.contains(&node.0)) {
+        if !replicas.iter().any(|node| brokers.live.contains(node)) {
             return refuse(format!(
                 "all brokers of entry {index} of the assignment are offline; start one, or name a live broker"
             ));

@@ -3,6 +3,7 @@
 //! Absence from the metadata deletes nothing: only a tombstone with the topic's id does. The tombstone is removed once
 //! every shard has made the deletion durable. A topic is identified by its id, so its name can be reused at once.
 
+use ringfence_protocol::native::NodeId;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -53,7 +54,7 @@ pub struct Catalog<S> {
     /// The `cluster` record has at least this format.
     marked_format: u32,
     store: S,
-    node: u32,
+    node: NodeId,
     epoch: LeaderEpoch,
     defaults: TopicSettings,
     limits: TopicLimits,
@@ -66,7 +67,7 @@ impl<S: MetadataStore> Catalog<S> {
     /// Creates a catalog over `store` for `node`, whose boot counter is `epoch`.
     pub fn new(
         store: S,
-        node: u32,
+        node: NodeId,
         epoch: LeaderEpoch,
         defaults: TopicSettings,
         limits: TopicLimits,
@@ -592,7 +593,7 @@ mod tests {
         };
         (
             boot,
-            Catalog::new(store, 1, epoch, TopicSettings::default(), limits),
+            Catalog::new(store, NodeId(1), epoch, TopicSettings::default(), limits),
         )
     }
 
@@ -634,7 +635,7 @@ mod tests {
             orders
                 .partitions
                 .iter()
-                .all(|state| state.leader_epoch == 2 && state.isr == [1])
+                .all(|state| state.leader_epoch == 2 && state.isr == [NodeId(1)])
         );
         assert_eq!(orders.settings.retention_ms, Some(9));
         assert_eq!(deletions(&catalog), [(TopicId([2; 16]), 3)]);

@@ -3,6 +3,7 @@
 //! The copy is written before the broker applies an update. It omits leaders and ISRs, because logs are compared after
 //! a restore. A failover therefore rewrites only the stamp.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_engine::types::TopicId;
@@ -31,16 +32,16 @@ pub(crate) const MAX_DELETED: usize = 1_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Assignment {
-    pub(crate) replicas: Vec<u32>,
+    pub(crate) replicas: Vec<NodeId>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) adding: Vec<u32>,
+    pub(crate) adding: Vec<NodeId>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) removing: Vec<u32>,
+    pub(crate) removing: Vec<NodeId>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) dropping: Vec<u32>,
+    pub(crate) dropping: Vec<NodeId>,
     /// Where the move began; empty if an earlier release did not tell.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) before: Vec<u32>,
+    pub(crate) before: Vec<NodeId>,
 }
 
 impl Assignment {
@@ -113,7 +114,7 @@ struct Deleted {
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct Brokers {
-    nodes: BTreeSet<u32>,
+    nodes: BTreeSet<NodeId>,
     /// The highest id of a term in which one of them was the controller.
     latest_term: u64,
 }
@@ -201,7 +202,7 @@ impl MetadataCopy {
         let nodes = records
             .registered_brokers()
             .iter()
-            .map(|broker| broker.node.0)
+            .map(|broker| broker.node)
             .collect_tree();
         let latest_term = self.brokers.latest_term.max(records.stamp().term);
         if (&self.brokers.nodes, self.brokers.latest_term) != (&nodes, latest_term) {
@@ -285,7 +286,7 @@ impl MetadataCopy {
     }
 
     /// The registered brokers. Even one without replicas may have a newer copy.
-    pub(crate) fn brokers(&self) -> &BTreeSet<u32> {
+    pub(crate) fn brokers(&self) -> &BTreeSet<NodeId> {
         &self.brokers.nodes
     }
 

@@ -1,5 +1,6 @@
 //! What brokers and the controller exchange about [drives](crate::drives).
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
@@ -73,10 +74,10 @@ impl FromIterator<DriveId> for DriveIds {
 
 /// Each live broker with several drives, and those of them that are offline, fenced or stalled.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct FailedDrives(pub(crate) BTreeMap<u32, Drives>);
+pub struct FailedDrives(pub(crate) BTreeMap<NodeId, Drives>);
 
 impl FailedDrives {
-    pub(crate) fn holds(&self, node: u32, at: PartitionId) -> bool {
+    pub(crate) fn holds(&self, node: NodeId, at: PartitionId) -> bool {
         self.0.get(&node).is_some_and(|drives| drives.holds(at))
     }
 }

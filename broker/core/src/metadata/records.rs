@@ -5,6 +5,7 @@
 
 use super::quorum::Quorum;
 use ringfence_engine::types::{LeaderEpoch, TopicId};
+use ringfence_protocol::native::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -48,7 +49,7 @@ pub const PARTITIONS: &str = "partitions/";
 
 /// Key of a broker's record.
 #[must_use]
-pub fn broker_key(node: u32) -> String {
+pub fn broker_key(node: NodeId) -> String {
     format!("{BROKERS}{node}")
 }
 
@@ -207,19 +208,19 @@ pub struct TopicRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PartitionRecord {
     /// The leader; `None` while there is none.
-    pub leader: Option<u32>,
+    pub leader: Option<NodeId>,
     /// The leader epoch. A single node uses its boot counter instead if that is higher.
     pub leader_epoch: u32,
     /// The version of the leader and ISR.
     pub partition_epoch: u32,
     /// Assigned nodes, preferred leader first.
-    pub replicas: Vec<u32>,
+    pub replicas: Vec<NodeId>,
     /// The in-sync replicas.
-    pub isr: Vec<u32>,
+    pub isr: Vec<NodeId>,
     /// Replicas whose removal took the ISR below `min.insync.replicas`. The high watermark has not advanced since, so
     /// they have every committed record.
     #[serde(default)]
-    pub eligible: Vec<u32>,
+    pub eligible: Vec<NodeId>,
     /// A chunk stores it beside its records.
     #[serde(skip)]
     pub quorum: Quorum,
@@ -229,16 +230,16 @@ pub struct PartitionRecord {
     pub unclean: bool,
     /// Replicas that a reassignment adds; they are among `replicas`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub adding: Vec<u32>,
+    pub adding: Vec<NodeId>,
     /// Replicas that the reassignment removes once `adding` are in the ISR. They stay in `replicas` until then.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub removing: Vec<u32>,
+    pub removing: Vec<NodeId>,
     /// The replicas before the ongoing reassignment, in order. They are not sent to brokers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub before: Vec<u32>,
+    pub before: Vec<NodeId>,
     /// Former replicas that have not deleted their copy yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub dropping: Vec<u32>,
+    pub dropping: Vec<NodeId>,
 }
 
 /// The replicas that a leaderless partition waits for: its missing candidates. If all of those run and none leads, their logs have to be
@@ -253,7 +254,7 @@ pub fn awaited_replicas<N: Copy>(candidates: &[N], replicas: &[N], is_running: i
 }
 
 /// Whether the lists of each pair are equal. `==` calls `memcmp`, which on some CPUs takes 100 ns for an empty vector's dangling pointer.
-pub(crate) fn same_nodes<const N: usize>(pairs: [(&[u32], &[u32]); N]) -> bool {
+pub(crate) fn same_nodes<const N: usize>(pairs: [(&[NodeId], &[NodeId]); N]) -> bool {
     pairs
         .iter()
         .all(|(a, b)| a.len() == b.len() && (a.is_empty() || a == b))
@@ -298,7 +299,7 @@ impl PartitionRecord {
     ///
     /// A partition without a leader may need a broker that is started only once this one is ready. A replica that a move
     /// adds was never in the ISR, so no write depends on it.
-    pub fn must_rejoin(&self, node: u32) -> bool {
+    pub fn must_rejoin(&self, node: NodeId) -> bool {
         self.leader.is_some()
             && self.replicas.contains(&node)
             && !self.isr.contains(&node)
@@ -342,7 +343,7 @@ impl PartitionRecord {
 
     /// A partition whose only replica is `node`, which leads it from `epoch` on.
     #[must_use]
-    pub fn single(node: u32, epoch: LeaderEpoch) -> PartitionRecord {
+    pub fn single(node: NodeId, epoch: LeaderEpoch) -> PartitionRecord {
         PartitionRecord {
             leader: Some(node),
             leader_epoch: epoch.0,
@@ -361,12 +362,12 @@ impl PartitionRecord {
 
     /// A partition that has never had a leader. All its replicas are empty, so all are in the ISR.
     #[must_use]
-    pub fn without_leader(replicas: Vec<u32>) -> PartitionRecord {
+    pub fn without_leader(replicas: Vec<NodeId>) -> PartitionRecord {
         PartitionRecord {
             leader: None,
             isr: replicas.clone(),
             replicas,
-            ..PartitionRecord::single(0, LeaderEpoch(0))
+            ..PartitionRecord::single(NodeId(0), LeaderEpoch(0))
         }
     }
 }
@@ -389,7 +390,7 @@ pub struct Tombstone {
     pub deleted_ms: i64,
     /// Nodes that may still have its files; empty on a single node.
     #[serde(default)]
-    pub replicas: Vec<u32>,
+    pub replicas: Vec<NodeId>,
 }
 
 /// A broker's registration, as of the last incarnation that the controller admitted. The node id is in the key.

@@ -3,6 +3,7 @@
 //! A partition's shard follows from its topic id and index, and stored data depends on that. What can be chosen is the
 //! broker, and the id of a new topic.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::{PartitionId, ShardId, TopicId};
@@ -58,7 +59,7 @@ impl BrokerLoad {
     }
 }
 
-fn preferred_leaders(topic: &Topic) -> impl Iterator<Item = (u32, PartitionId)> {
+fn preferred_leaders(topic: &Topic) -> impl Iterator<Item = (NodeId, PartitionId)> {
     let id = topic.id;
     let records = (0u32..).zip(&topic.partitions);
     records.filter_map(move |(index, record)| {
@@ -69,13 +70,13 @@ fn preferred_leaders(topic: &Topic) -> impl Iterator<Item = (u32, PartitionId)> 
 /// Partitions per shard of each broker. Other brokers than those it was created with are ignored.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ShardLoad {
-    brokers: BTreeMap<u32, BrokerLoad>,
+    brokers: BTreeMap<NodeId, BrokerLoad>,
 }
 
 impl ShardLoad {
     /// No load, on brokers with these ids and shard counts.
-    pub(crate) fn new(brokers: impl IntoIterator<Item = (u32, u16)>) -> ShardLoad {
-        let empty = |(node, shards): (u32, u16)| {
+    pub(crate) fn new(brokers: impl IntoIterator<Item = (NodeId, u16)>) -> ShardLoad {
+        let empty = |(node, shards): (NodeId, u16)| {
             let by_shard = vec![0; shards.max(1).into()];
             (
                 node,
@@ -92,13 +93,13 @@ impl ShardLoad {
         }
     }
 
-    pub(crate) fn add(&mut self, node: u32, partition: PartitionId) {
+    pub(crate) fn add(&mut self, node: NodeId, partition: PartitionId) {
         if let Some(broker) = self.brokers.get_mut(&node) {
             broker.add(partition);
         }
     }
 
-    fn remove(&mut self, node: u32, partition: PartitionId) {
+    fn remove(&mut self, node: NodeId, partition: PartitionId) {
         if let Some(broker) = self.brokers.get_mut(&node) {
             broker.remove(partition);
         }
@@ -114,8 +115,8 @@ impl ShardLoad {
     }
 
     /// The candidate on which the partition keeps the load most even; the first of equals.
-    pub(crate) fn best_broker(&self, candidates: &[u32], partition: PartitionId) -> Option<u32> {
-        let load = |node: &u32| Some((*node, self.brokers.get(node)?));
+    pub(crate) fn best_broker(&self, candidates: &[NodeId], partition: PartitionId) -> Option<NodeId> {
+        let load = |node: &NodeId| Some((*node, self.brokers.get(node)?));
         let known: Vec<_> = candidates.iter().filter_map(load).collect();
         let limit = known.iter().map(|(_, load)| load.total).min()? + BROKER_SLACK;
         known
@@ -126,7 +127,7 @@ impl ShardLoad {
     }
 
     /// Varies a random id until the topic's first partition falls on the least loaded shard of a single node.
-    pub(crate) fn topic_id(&self, random: TopicId, node: u32) -> TopicId {
+    pub(crate) fn topic_id(&self, random: TopicId, node: NodeId) -> TopicId {
         let Some(load) = self.brokers.get(&node) else {
             return random;
         };
@@ -139,14 +140,18 @@ impl ShardLoad {
 /// Where a new topic's first partition is to be: on this one of a broker's `shards`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Start {
-    pub(crate) node: u32,
+    pub(crate) node: NodeId,
     pub(crate) shard: ShardId,
     pub(crate) shards: u16,
 }
 
 impl Start {
     /// Varies a random id until the topic begins here. `first_broker` gives the first partition's broker for an id.
-    pub(crate) fn topic_id(self, random: TopicId, first_broker: impl Fn(TopicId) -> Option<u32>) -> TopicId {
+    pub(crate) fn topic_id(
+        self,
+        random: TopicId,
+        first_broker: impl Fn(TopicId) -> Option<NodeId>,
+    ) -> TopicId {
         let vary = |suffix: u16| TopicId((u128::from_be_bytes(random.0) ^ u128::from(suffix)).to_be_bytes());
         let fits = |&topic: &TopicId| {
             PartitionId { topic, index: 0 }.shard(self.shards) == self.shard

@@ -2,6 +2,7 @@
 //!
 //! Both figures are *minima* over a short window. Only a queue that never empties shows in them.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 
 use ringfence_engine::types::ShardId;
@@ -27,7 +28,7 @@ pub(crate) fn is_kept_out<R: PartialEq>(
     slow: SlowBroker,
     record: &PartitionRecord,
     min_isr: u32,
-    rack: impl Fn(u32) -> R,
+    rack: impl Fn(NodeId) -> R,
 ) -> bool {
     let others = || record.isr.iter().copied().filter(|node| *node != slow.node);
     let is_target = record.is_moving() && !record.removing.contains(&slow.node);
@@ -53,11 +54,11 @@ pub struct Latencies {
     /// The drives that are about that slow.
     pub(crate) slowest: Drives,
     /// The brokers that respond much later than usual, unlike its other peers.
-    pub(crate) slow_peers: BTreeSet<u32>,
+    pub(crate) slow_peers: BTreeSet<NodeId>,
     /// Those of them whose delay the queue of a full link can explain.
-    pub(crate) congested_peers: BTreeSet<u32>,
+    pub(crate) congested_peers: BTreeSet<NodeId>,
     /// The brokers whose links lose packets.
-    pub(crate) lossy_peers: BTreeSet<u32>,
+    pub(crate) lossy_peers: BTreeSet<NodeId>,
     /// It copies a backlog, which may fill its link.
     pub(crate) is_catching_up: bool,
     /// The verdict that it knows, so that this outlasts the controller.
@@ -114,7 +115,7 @@ mod tests {
 
     const SLOW: SlowBroker = SlowBroker {
         keeps_rack: false,
-        node: 3,
+        node: NodeId(3),
         part: SlowPart::Link,
         drives: Drives::ALL,
     };
@@ -130,11 +131,11 @@ mod tests {
     #[test]
     fn a_slow_replica_stays_where_it_is_needed() {
         let record = |isr: &[u32], adding: &[u32], removing: &[u32]| PartitionRecord {
-            replicas: vec![1, 2, 3, 4],
-            isr: isr.to_vec(),
-            adding: adding.to_vec(),
-            removing: removing.to_vec(),
-            ..PartitionRecord::single(1, LeaderEpoch(1))
+            replicas: vec![NodeId(1), NodeId(2), NodeId(3), NodeId(4)],
+            isr: isr.iter().copied().map(NodeId).collect(),
+            adding: adding.iter().copied().map(NodeId).collect(),
+            removing: removing.iter().copied().map(NodeId).collect(),
+            ..PartitionRecord::single(NodeId(1), LeaderEpoch(1))
         };
         assert!(is_kept_out(SLOW, &record(&[1, 2, 3], &[], &[]), 1, |_| ()));
         assert!(is_kept_out(SLOW, &record(&[1, 2, 3], &[4], &[3]), 2, |_| ()));
@@ -144,7 +145,7 @@ mod tests {
         for (racks, is_out) in [(b"aab", false), (b"abb", true), (b"abc", true)] {
             assert_eq!(
                 is_kept_out(SLOW, &record(&[1, 2, 3], &[], &[]), 2, |node| racks
-                    [node as usize - 1]),
+                    [node.0 as usize - 1]),
                 is_out
             );
         }

@@ -7,14 +7,16 @@ use ringfence_protocol::native::{NodeId, PartitionInfo};
 use crate::metadata::topic::Topic;
 
 /// A topic's partitions in wire form.
-pub(crate) fn partition_infos(topic: &Topic, shards_of: impl Fn(Option<u32>) -> u16) -> Vec<PartitionInfo> {
-    let nodes = |ids: &[u32]| ids.iter().map(|id| NodeId(*id)).collect();
+pub(crate) fn partition_infos(
+    topic: &Topic,
+    shards_of: impl Fn(Option<NodeId>) -> u16,
+) -> Vec<PartitionInfo> {
     (0u32..)
         .zip(&topic.partitions)
         .map(|(index, state)| PartitionInfo {
             error: state.leader.is_none().then_some(WireError::LeaderNotAvailable),
             index,
-            leader: state.leader.map(NodeId),
+            leader: state.leader,
             leader_epoch: LeaderEpoch(state.leader_epoch),
             partition_epoch: state.partition_epoch,
             shard: PartitionId {
@@ -22,8 +24,8 @@ pub(crate) fn partition_infos(topic: &Topic, shards_of: impl Fn(Option<u32>) -> 
                 index,
             }
             .shard(shards_of(state.leader)),
-            replicas: nodes(&state.replicas),
-            isr: nodes(&state.isr),
+            replicas: state.replicas.clone(),
+            isr: state.isr.clone(),
         })
         .collect()
 }

@@ -2,6 +2,7 @@
 //!
 //! A restarted broker dials out at once, while its name may still lead to its old address. Followers could not fetch from it.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_protocol::ordered::CollectTree;
@@ -12,13 +13,13 @@ use super::records::PartitionRecord;
 /// One run of a broker's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Incarnation {
-    pub node: u32,
+    pub node: NodeId,
     pub(crate) id: u64,
 }
 
 /// The id of each one's incarnation, by node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UnreachedBrokers(BTreeMap<u32, u64>);
+pub struct UnreachedBrokers(BTreeMap<NodeId, u64>);
 
 impl UnreachedBrokers {
     /// Why such a broker does not count as in sync, and the next step.
@@ -29,7 +30,7 @@ impl UnreachedBrokers {
         self.0.is_empty()
     }
 
-    pub(crate) fn contains(&self, node: u32) -> bool {
+    pub(crate) fn contains(&self, node: NodeId) -> bool {
         self.0.contains_key(&node)
     }
 
@@ -38,7 +39,7 @@ impl UnreachedBrokers {
     }
 
     /// Those that may not join this ISR. They can follow, so one that is too short for writes takes them.
-    pub(crate) fn kept_out(&self, record: &PartitionRecord, min_isr: u32) -> impl Iterator<Item = u32> {
+    pub(crate) fn kept_out(&self, record: &PartitionRecord, min_isr: u32) -> impl Iterator<Item = NodeId> {
         let takes_writes = record.isr.len() as u32 >= min_isr;
         self.0.keys().copied().filter(move |_| takes_writes)
     }

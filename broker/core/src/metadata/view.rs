@@ -2,6 +2,7 @@
 //!
 //! An update arrives in pages, with each record in its latest form. The shards receive it after the last page.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -68,7 +69,7 @@ pub(crate) struct Update {
 impl Update {
     /// The replicas that a node must delete because they were reassigned away.
     #[must_use]
-    pub(crate) fn reassigned_away(&self, node: u32) -> Vec<PartitionsDropped> {
+    pub(crate) fn reassigned_away(&self, node: NodeId) -> Vec<PartitionsDropped> {
         let moved = self.topics.iter().map(|topic| {
             let partitions = (0u32..).zip(&topic.partitions);
             let moved = partitions.filter(|(_, record)| record.dropping.contains(&node));
@@ -213,7 +214,7 @@ impl Records {
     /// Whether all of a node's replicas are verified: each is in the ISR of a partition with a leader, or cannot be
     /// elected. The controller sends a broker no records until they reflect its restart.
     #[must_use]
-    pub(crate) fn are_replicas_verified(&self, node: u32) -> bool {
+    pub(crate) fn are_replicas_verified(&self, node: NodeId) -> bool {
         let mut records = self.topics.values().flat_map(|topic| &topic.partitions);
         records.all(|record| {
             !record.eligible.contains(&node) && (record.leader.is_some() || !record.isr.contains(&node))
@@ -223,7 +224,7 @@ impl Records {
     /// Whether a node's controlled shutdown is complete: it leads nothing that another ISR member could lead, and
     /// follows in an ISR only where the others are too few.
     #[must_use]
-    pub(crate) fn is_shutdown_complete(&self, node: u32) -> bool {
+    pub(crate) fn is_shutdown_complete(&self, node: NodeId) -> bool {
         !self.topics().any(|topic| {
             topic.partitions.iter().any(|record| match record.leader {
                 Some(leader) if leader == node => record.isr.iter().any(|other| *other != node),
@@ -265,7 +266,7 @@ impl Records {
 
     /// A live broker.
     #[must_use]
-    pub(crate) fn broker(&self, node: Option<u32>) -> Option<&BrokerInfo> {
-        self.brokers().iter().find(|broker| Some(broker.node.0) == node)
+    pub(crate) fn broker(&self, node: Option<NodeId>) -> Option<&BrokerInfo> {
+        self.brokers().iter().find(|broker| Some(broker.node) == node)
     }
 }

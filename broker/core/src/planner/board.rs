@@ -1,5 +1,6 @@
 //! A plan in the making. Brokers, topics and partitions are named by their position.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_protocol::drives::Drives;
@@ -22,7 +23,7 @@ pub(super) enum Copying {
 
 #[derive(Debug)]
 pub(super) struct Load {
-    node: u32,
+    node: NodeId,
     rack: usize,
     shards: u16,
     pub(super) availability: Availability,
@@ -83,7 +84,12 @@ impl<'a> Board<'a> {
         board
     }
 
-    fn add_broker(&mut self, (node, shards): (u32, u16), rack: usize, availability: Availability) -> usize {
+    fn add_broker(
+        &mut self,
+        (node, shards): (NodeId, u16),
+        rack: usize,
+        availability: Availability,
+    ) -> usize {
         self.brokers.push(Load {
             node,
             rack,

@@ -16,6 +16,7 @@ mod tests;
 
 use ringfence_engine::types::{PartitionId, ShardId};
 use ringfence_protocol::drives::Drives;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::balance::BrokerStatus;
 use ringfence_protocol::ordered::CollectTree;
 
@@ -81,7 +82,7 @@ impl Availability {
 
 #[derive(Debug, Clone)]
 pub struct Broker {
-    pub node: u32,
+    pub node: NodeId,
     pub rack: String,
     pub shards: u16,
     pub availability: Availability,
@@ -108,7 +109,7 @@ impl Broker {
 pub struct Partition {
     pub id: PartitionId,
     /// The preferred leader first. Brokers that the layout does not list are leaving.
-    pub replicas: Vec<u32>,
+    pub replicas: Vec<NodeId>,
     /// The number of replicas that it shall have.
     pub factor: usize,
     pub bytes: u64,
@@ -135,8 +136,8 @@ pub struct Layout {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Move {
     pub partition: PartitionId,
-    pub from: Vec<u32>,
-    pub to: Vec<u32>,
+    pub from: Vec<NodeId>,
+    pub to: Vec<NodeId>,
     /// The size of one replica.
     pub bytes: u64,
 }

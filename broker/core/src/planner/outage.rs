@@ -2,6 +2,7 @@
 
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::drives::Drives;
+use ringfence_protocol::native::NodeId;
 
 use super::Broker;
 
@@ -31,7 +32,7 @@ pub enum Healing {
 }
 
 impl Healing {
-    pub fn of(brokers: &[Broker], at: PartitionId, replicas: &[u32], has_working_leader: bool) -> Healing {
+    pub fn of(brokers: &[Broker], at: PartitionId, replicas: &[NodeId], has_working_leader: bool) -> Healing {
         let holders = || {
             brokers
                 .iter()

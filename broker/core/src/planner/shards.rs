@@ -4,6 +4,7 @@
 //! keeps the replicas and leaders per broker, and the racks that partitions span. If all brokers have the same number of
 //! shards, some exchange helps for as long as two shards of a broker differ by more than one.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
@@ -13,19 +14,19 @@ use ringfence_protocol::ordered::CollectTree;
 const CANDIDATES: usize = 64;
 
 /// Shard counts by broker.
-pub type Shards = BTreeMap<u32, u16>;
+pub type Shards = BTreeMap<NodeId, u16>;
 
 /// A partition with its replicas now and in the plan, the preferred leader first.
 #[derive(Debug, Clone)]
 pub struct Planned {
     pub partition: PartitionId,
-    pub current: Vec<u32>,
-    pub replicas: Vec<u32>,
+    pub current: Vec<NodeId>,
+    pub replicas: Vec<NodeId>,
 }
 
 impl Planned {
     /// How many of `replicas` would have to be copied.
-    pub fn copies(&self, replicas: &[u32]) -> usize {
+    pub fn copies(&self, replicas: &[NodeId]) -> usize {
         replicas
             .iter()
             .filter(|node| !self.current.contains(node))
@@ -34,11 +35,11 @@ impl Planned {
 }
 
 /// A topic's leaders by broker and shard.
-struct Leaders(BTreeMap<u32, Vec<isize>>);
+struct Leaders(BTreeMap<NodeId, Vec<isize>>);
 
 impl Leaders {
     fn of(topic: &[Planned], shards: &Shards) -> Leaders {
-        let empty = |(node, count): (&u32, &u16)| (*node, vec![0; usize::from(*count).max(1)]);
+        let empty = |(node, count): (&NodeId, &u16)| (*node, vec![0; usize::from(*count).max(1)]);
         let mut leaders = Leaders(shards.iter().map(empty).collect_tree());
         topic.iter().for_each(|planned| leaders.add(planned, 1));
         leaders
@@ -52,7 +53,7 @@ impl Leaders {
     }
 
     /// The counts of a broker, and the index of the partition's shard among them.
-    fn at(&self, node: u32, partition: PartitionId) -> (&[isize], usize) {
+    fn at(&self, node: NodeId, partition: PartitionId) -> (&[isize], usize) {
         let counts = self.0.get(&node).map_or(&[0][..], Vec::as_slice);
         (counts, partition.shard(counts.len() as u16).0.into())
     }
@@ -74,8 +75,8 @@ fn gain((counts, from): (&[isize], usize), new: &Planned) -> isize {
 }
 
 /// The replicas of two partitions after they exchange leaders: by reordering if that is possible, else with all replicas.
-fn exchanged(a: &[u32], b: &[u32]) -> (Vec<u32>, Vec<u32>) {
-    let led_by = |replicas: &[u32], leader: u32| {
+fn exchanged(a: &[NodeId], b: &[NodeId]) -> (Vec<NodeId>, Vec<NodeId>) {
+    let led_by = |replicas: &[NodeId], leader: NodeId| {
         let mut replicas = replicas.to_vec();
         let position = replicas.iter().position(|node| *node == leader)?;
         replicas.swap(0, position);
@@ -154,7 +155,7 @@ pub fn balance_leaders(topic: &mut [Planned], shards: &Shards) {
 }
 
 /// A broker whose shards would lead more unevenly than they need to, and the leaders of each shard.
-pub fn avoidable_imbalance(topic: &[Planned], shards: &Shards) -> Option<(u32, Vec<isize>)> {
+pub fn avoidable_imbalance(topic: &[Planned], shards: &Shards) -> Option<(NodeId, Vec<isize>)> {
     let leaders = Leaders::of(topic, shards);
     let mut crowded = (0..topic.len()).filter(|at| leaders.is_crowded(&topic[*at]));
     let node = topic[crowded.find(|at| partner(topic, &leaders, *at).is_some())?].replicas[0];
@@ -177,15 +178,15 @@ mod tests {
             let topic = TopicId([7; 16]);
             Planned {
                 partition: PartitionId { topic, index },
-                current: replicas.clone(),
-                replicas,
+                current: replicas.clone().into_iter().map(NodeId).collect(),
+                replicas: replicas.into_iter().map(NodeId).collect(),
             }
         };
         (0..partitions).map(planned).collect()
     }
 
     fn equal(brokers: u32, shards: u16) -> Shards {
-        (0..brokers).map(|node| (node, shards)).collect()
+        (0..brokers).map(|node| (NodeId(node), shards)).collect()
     }
 
     fn copies(topic: &[Planned]) -> usize {
@@ -196,7 +197,7 @@ mod tests {
     fn per_broker(topic: &[Planned]) -> BTreeMap<u32, (usize, usize)> {
         let mut counts: BTreeMap<u32, (usize, usize)> = BTreeMap::new();
         for (position, node) in topic.iter().flat_map(|it| it.replicas.iter().enumerate()) {
-            let (replicas, leaders) = counts.entry(*node).or_default();
+            let (replicas, leaders) = counts.entry(node.0).or_default();
             *replicas += 1;
             *leaders += usize::from(position == 0);
         }
@@ -242,7 +243,7 @@ mod tests {
                 is_movable: true,
             };
             let layout = Layout {
-                brokers: (0..new).map(broker).collect(),
+                brokers: (0..new).map(NodeId).map(broker).collect(),
                 partitions: topic.iter().map(partition).collect(),
                 scope: Scope::Rebalance,
             };

@@ -1,5 +1,6 @@
 //! Plans for growing, shrinking and lopsided clusters.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
@@ -11,9 +12,9 @@ const GIB: u64 = 1 << 30;
 
 /// Partitions in turn on the first `used` of `brokers`, which are in turn on `racks`.
 fn layout(partitions: u32, factor: u32, (used, brokers): (u32, u32), racks: u32) -> Layout {
-    let broker = |node| Broker {
+    let broker = |node: NodeId| Broker {
         node,
-        rack: (node % racks).to_string(),
+        rack: (node.0 % racks).to_string(),
         shards: 1,
         availability: Availability::Open,
         outage: Outage::NONE,
@@ -23,13 +24,13 @@ fn layout(partitions: u32, factor: u32, (used, brokers): (u32, u32), racks: u32)
             topic: TopicId::default(),
             index,
         },
-        replicas: (index..index + factor).map(|turn| turn % used).collect(),
+        replicas: (index..index + factor).map(|turn| NodeId(turn % used)).collect(),
         factor: factor as usize,
         bytes: 0,
         is_movable: true,
     };
     Layout {
-        brokers: (0..brokers).map(broker).collect(),
+        brokers: (0..brokers).map(NodeId).map(broker).collect(),
         partitions: (0..partitions).map(partition).collect(),
         scope: Scope::Rebalance,
     }
@@ -53,17 +54,17 @@ fn gap(layout: &Layout, weigh: impl Fn(&Partition, u32) -> u64) -> u64 {
         .iter()
         .filter(|it| it.availability == Availability::Open);
     let sums: BTreeSet<u64> = open
-        .map(|broker| layout.partitions.iter().map(|it| weigh(it, broker.node)).sum())
+        .map(|broker| layout.partitions.iter().map(|it| weigh(it, broker.node.0)).sum())
         .collect();
     sums.last().unwrap() - sums.first().unwrap()
 }
 
 fn replicas(partition: &Partition, node: u32) -> u64 {
-    partition.replicas.contains(&node).into()
+    partition.replicas.contains(&NodeId(node)).into()
 }
 
 fn leaders(partition: &Partition, node: u32) -> u64 {
-    (partition.replicas[0] == node).into()
+    (partition.replicas[0] == NodeId(node)).into()
 }
 
 fn bytes(partition: &Partition, node: u32) -> u64 {
@@ -123,9 +124,9 @@ fn an_evacuation_touches_only_the_leaving_broker_and_spares_closed_ones() {
     let moves = plan(&shrunk);
     assert_eq!(moves.len(), 19);
     for step in moves {
-        assert!(step.from.contains(&0) && step.copies() == 1, "{step:?}");
+        assert!(step.from.contains(&NodeId(0)) && step.copies() == 1, "{step:?}");
         assert!(
-            step.to.len() == 2 && !step.to.contains(&0) && !step.to.contains(&5),
+            step.to.len() == 2 && !step.to.contains(&NodeId(0)) && !step.to.contains(&NodeId(5)),
             "{step:?}"
         );
     }
@@ -196,7 +197,7 @@ proptest! {
             let alone = Layout { partitions: topic.to_vec(), ..cluster.clone() };
             prop_assert!(gap(&alone, replicas) <= 1 && gap(&alone, leaders) <= 1, "{:?}", topic);
             for node in 0..used + added {
-                let led = |shard| topic.iter().filter(|it| it.replicas[0] == node && it.id.shard(shards).0 == shard).count();
+                let led = |shard| topic.iter().filter(|it| it.replicas[0] == NodeId(node) && it.id.shard(shards).0 == shard).count();
                 let counts = BTreeSet::from_iter((0..shards).map(led));
                 prop_assert!(counts.last().unwrap() - counts.first().unwrap() <= 1, "{:?}", topic);
             }
@@ -217,8 +218,8 @@ proptest! {
         execute(&mut cluster);
         for Partition { replicas, .. } in &cluster.partitions {
             prop_assert_eq!(BTreeSet::from_iter(replicas).len(), factor as usize);
-            prop_assert_eq!(BTreeSet::from_iter(replicas.iter().map(|it| it % racks)).len() as u32, factor.min(racks));
-            prop_assert!(!(leaves && replicas.contains(&0)));
+            prop_assert_eq!(BTreeSet::from_iter(replicas.iter().map(|it| it.0 % racks)).len() as u32, factor.min(racks));
+            prop_assert!(!(leaves && replicas.contains(&NodeId(0))));
         }
         prop_assert!(racks > 1 || gap(&cluster, replicas) <= 1);
         prop_assert!((0..5).any(|_| execute(&mut cluster) == 0));
@@ -235,7 +236,12 @@ fn a_dead_drive_is_emptied_and_its_neighbour_keeps_its_share() {
     assert_eq!(execute(&mut cluster), 20);
     cluster.scope = Scope::Rebalance;
     execute(&mut cluster);
-    let kept = Vec::from_iter(cluster.partitions.iter().filter(|it| it.replicas.contains(&0)));
+    let kept = Vec::from_iter(
+        cluster
+            .partitions
+            .iter()
+            .filter(|it| it.replicas.contains(&NodeId(0))),
+    );
     assert!(kept.iter().all(|it| !dead.holds(it.id)));
     // It has one of five working drives.
     assert!(kept.len() <= 120 / 5, "{}", kept.len());

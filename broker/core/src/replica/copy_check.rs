@@ -6,6 +6,7 @@
 
 mod round;
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::formats::batch::BatchHeader;
@@ -42,7 +43,7 @@ struct InFlight {
 #[derive(Debug, Default)]
 struct Check {
     /// Those that were live at any time since the latest request. One that crashes while it waits still has its copy.
-    followers: BTreeSet<u32>,
+    followers: BTreeSet<NodeId>,
     round: Option<Round>,
     in_flight: Option<InFlight>,
     /// Monotonic times at which the latest round began, and at which it ended.
@@ -120,7 +121,7 @@ impl CopyChecks {
 
     /// The repair's first I/O error starts the clock of an outage. If a read that had failed succeeds, there was an outage,
     /// which may explain the follower's other failures too.
-    pub(crate) fn on_repair_response(&mut self, node: u32, part: &FetchedPartition<BufSlice>) {
+    pub(crate) fn on_repair_response(&mut self, node: NodeId, part: &FetchedPartition<BufSlice>) {
         if part.error == Some(WireError::StorageError) {
             self.checks.entry(part.partition).or_default();
         }
@@ -139,7 +140,7 @@ impl CopyChecks {
     }
 
     /// The follower may have restarted. It then needs time again to tell its bad sectors from the batches around them.
-    pub(crate) fn on_disconnected(&mut self, node: u32) {
+    pub(crate) fn on_disconnected(&mut self, node: NodeId) {
         for check in self.checks.values_mut() {
             check.failing.retain(|probe, _| probe.node != node);
         }
@@ -200,7 +201,7 @@ impl CopyChecks {
     }
 
     /// What has been found since the latest request, unless one of `followers` was not asked.
-    pub(crate) fn findings(&self, id: PartitionId, followers: &[u32]) -> Option<&Findings> {
+    pub(crate) fn findings(&self, id: PartitionId, followers: &[NodeId]) -> Option<&Findings> {
         let check = self.checks.get(&id)?;
         let findings = check
             .findings

@@ -8,6 +8,7 @@
 //! lead with no records. The leader's knowledge ends with its epoch, so the controller starts a new epoch for each
 //! replica that awaits a resync.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -57,7 +58,7 @@ impl FailedReplicas {
     }
 
     /// Returns the replicas that node `me` must delete for a resync, given the new records of `topics`.
-    pub fn begin_resyncs(&mut self, me: u32, topics: &[Arc<Topic>]) -> Vec<PartitionsDropped> {
+    pub fn begin_resyncs(&mut self, me: NodeId, topics: &[Arc<Topic>]) -> Vec<PartitionsDropped> {
         if self.failed.is_empty() {
             return Vec::new();
         }
@@ -106,7 +107,7 @@ impl FailedReplicas {
 
 /// Whether a node's replica can be discarded: another broker leads, and this replica is neither in the ISR nor
 /// eligible.
-pub(crate) fn is_replaceable(record: &PartitionRecord, me: u32) -> bool {
+pub(crate) fn is_replaceable(record: &PartitionRecord, me: NodeId) -> bool {
     let others = record.leader.is_some_and(|leader| leader != me);
     others && record.replicas.contains(&me) && !record.isr.contains(&me) && !record.eligible.contains(&me)
 }
@@ -123,11 +124,11 @@ mod tests {
 
     fn topic(leader: Option<u32>, leader_epoch: u32, isr: &[u32], eligible: &[u32]) -> Vec<Arc<Topic>> {
         let record = PartitionRecord {
-            leader,
-            replicas: vec![1, 2, 3],
-            isr: isr.to_vec(),
-            eligible: eligible.to_vec(),
-            ..PartitionRecord::single(1, LeaderEpoch(leader_epoch))
+            leader: leader.map(NodeId),
+            replicas: vec![NodeId(1), NodeId(2), NodeId(3)],
+            isr: isr.iter().copied().map(NodeId).collect(),
+            eligible: eligible.iter().copied().map(NodeId).collect(),
+            ..PartitionRecord::single(NodeId(1), LeaderEpoch(leader_epoch))
         };
         vec![Arc::new(Topic {
             id: AT.topic,
@@ -151,14 +152,14 @@ mod tests {
                 "the leader of this epoch may know how far it got",
             ),
         ] {
-            assert!(suspects.begin_resyncs(2, &records).is_empty(), "{why}");
+            assert!(suspects.begin_resyncs(NodeId(2), &records).is_empty(), "{why}");
         }
         assert_eq!(
             suspects.report()[0].epoch,
             LeaderEpoch(7),
             "it waits for the next one"
         );
-        let dropped = suspects.begin_resyncs(2, &topic(Some(1), 8, &[1], &[]));
+        let dropped = suspects.begin_resyncs(NodeId(2), &topic(Some(1), 8, &[1], &[]));
         assert_eq!(dropped[0].partitions, [0]);
         assert_eq!(suspects.report().len(), 1, "until it is gone");
         suspects.dropped(&dropped[0]);
@@ -171,7 +172,7 @@ mod tests {
         let mut begun = 0;
         for epoch in 1..20 {
             suspects.mark_failed(AT, epoch);
-            let dropped = suspects.begin_resyncs(2, &topic(Some(1), epoch + 1, &[1], &[]));
+            let dropped = suspects.begin_resyncs(NodeId(2), &topic(Some(1), epoch + 1, &[1], &[]));
             begun += dropped.len();
             dropped.iter().for_each(|dropped| suspects.dropped(dropped));
         }

@@ -9,6 +9,7 @@
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 
+use ringfence_protocol::native::NodeId;
 use std::ops::Range;
 
 use ringfence_engine::store::PartitionView;
@@ -66,7 +67,7 @@ pub enum Step {
 /// A replica's state as a follower in one leader epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Follower {
-    leader: Option<u32>,
+    leader: Option<NodeId>,
     epoch: LeaderEpoch,
     partition_epoch: u32,
     in_sync: bool,
@@ -93,7 +94,7 @@ impl Follower {
     /// `busy` means that writes of an earlier epoch are still pending in the store. The follower does not fetch until
     /// they finish. Otherwise they would be appended after the log comparison and pass for the new leader's records.
     #[must_use]
-    pub fn new(me: u32, record: &PartitionRecord, high_watermark: Offset, busy: bool) -> Follower {
+    pub fn new(me: NodeId, record: &PartitionRecord, high_watermark: Offset, busy: bool) -> Follower {
         Follower {
             leader: record.leader,
             epoch: LeaderEpoch(record.leader_epoch),
@@ -113,7 +114,7 @@ impl Follower {
 
     /// The leader's node id, if the partition has a leader.
     #[must_use]
-    pub fn leader(&self) -> Option<u32> {
+    pub fn leader(&self) -> Option<NodeId> {
         self.leader
     }
 
@@ -169,7 +170,7 @@ impl Follower {
     }
 
     /// Applies a newer partition record of the same leader epoch.
-    pub fn update(&mut self, me: u32, record: &PartitionRecord) {
+    pub fn update(&mut self, me: NodeId, record: &PartitionRecord) {
         self.partition_epoch = record.partition_epoch;
         self.in_sync = record.isr.contains(&me);
         self.eligible = record.eligible.contains(&me);
@@ -387,12 +388,12 @@ mod tests {
 
     fn following(isr: &[u32], high_watermark: u64) -> Follower {
         let record = PartitionRecord {
-            leader: Some(1),
-            replicas: vec![1, 2],
-            isr: isr.to_vec(),
-            ..PartitionRecord::single(1, LeaderEpoch(7))
+            leader: Some(NodeId(1)),
+            replicas: vec![NodeId(1), NodeId(2)],
+            isr: isr.iter().copied().map(NodeId).collect(),
+            ..PartitionRecord::single(NodeId(1), LeaderEpoch(7))
         };
-        let mut follower = Follower::new(2, &record, Offset(high_watermark), false);
+        let mut follower = Follower::new(NodeId(2), &record, Offset(high_watermark), false);
         follower.enter(Stage::Asking(Offset(300)));
         follower
     }

@@ -19,6 +19,7 @@ mod joining;
 mod progress;
 mod quorum;
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 
@@ -37,7 +38,7 @@ use progress::Progress;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct FollowerIdentity {
     /// The node id.
-    pub node: u32,
+    pub node: NodeId,
     /// The node's incarnation (boot generation).
     pub generation: u64,
     /// The fetch session, which is one connection.
@@ -48,7 +49,7 @@ pub struct FollowerIdentity {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ReplicaLag {
     /// The follower's node id.
-    pub(crate) node: u32,
+    pub(crate) node: NodeId,
     /// The follower's counted end offset.
     pub(crate) end: Offset,
     /// Nanoseconds since the follower was last caught up.
@@ -61,13 +62,13 @@ pub(crate) struct ReplicaLag {
 /// lag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
-    me: u32,
+    me: NodeId,
     epoch: LeaderEpoch,
     partition_epoch: u32,
-    replicas: Vec<u32>,
-    isr: Vec<u32>,
+    replicas: Vec<NodeId>,
+    isr: Vec<NodeId>,
     /// The ISRs proposed since the last partition record. The controller may already have committed any of them.
-    proposals: Vec<Vec<u32>>,
+    proposals: Vec<Vec<NodeId>>,
     proposed_at: u64,
     durability: Durability,
     min_insync: u32,
@@ -79,16 +80,16 @@ pub struct Leader {
     /// The log end offset and the monotonic time at the start of the epoch.
     epoch_start: Offset,
     since: u64,
-    followers: BTreeMap<u32, Progress>,
+    followers: BTreeMap<NodeId, Progress>,
     pub(crate) log_starts: LogStarts,
     /// When a failed replica requested the scrub that its resync waits for.
     pub(crate) scrub_since_ms: Option<i64>,
     /// When each node recently left the ISR.
-    isr_removals: BTreeMap<u32, Vec<u64>>,
+    isr_removals: BTreeMap<NodeId, Vec<u64>>,
     /// For lag metrics: each removed follower's counted end at its removal, and when it was last caught up.
-    at_removal: BTreeMap<u32, (Offset, u64)>,
+    at_removal: BTreeMap<NodeId, (Offset, u64)>,
     /// [Slow](crate::metadata::slowness) and [unreached](crate::metadata::unreached) followers, which may not join the ISR.
-    pub(crate) kept_out: Vec<u32>,
+    pub(crate) kept_out: Vec<NodeId>,
     joiner: Option<joining::Joiner>,
     quorum: quorum::QuorumState,
     confirmations: confirmation::Confirmations,
@@ -100,11 +101,11 @@ impl Leader {
     #[must_use]
     pub fn new(epoch: LeaderEpoch, log_end: Offset, durable_end: Offset, settings: &TopicSettings) -> Leader {
         let mut leader = Leader {
-            me: 0,
+            me: NodeId(0),
             epoch,
             partition_epoch: 0,
-            replicas: vec![0],
-            isr: vec![0],
+            replicas: vec![NodeId(0)],
+            isr: vec![NodeId(0)],
             proposals: Vec::new(),
             proposed_at: 0,
             durability: settings.durability,
@@ -136,7 +137,7 @@ impl Leader {
     pub fn with_replicas(
         mut self,
         now: u64,
-        me: u32,
+        me: NodeId,
         record: &PartitionRecord,
         high_watermark: Offset,
     ) -> Leader {
@@ -168,7 +169,7 @@ impl Leader {
 
     /// The ISR of the last applied partition record.
     #[must_use]
-    pub fn isr(&self) -> &[u32] {
+    pub fn isr(&self) -> &[NodeId] {
         &self.isr
     }
 
@@ -187,7 +188,7 @@ impl Leader {
 
     /// Whether acknowledgements wait for `node`, because it is in the ISR or in a proposed ISR.
     #[must_use]
-    pub(crate) fn waits_for(&self, node: u32) -> bool {
+    pub(crate) fn waits_for(&self, node: NodeId) -> bool {
         self.isr.contains(&node) || self.proposals.iter().flatten().any(|member| *member == node)
     }
 
@@ -267,7 +268,7 @@ impl Leader {
     }
 
     /// Whether a follower cannot raise its log start. One that has to clear its log first, but lacks the space, does not even fetch.
-    pub(crate) fn is_start_stuck(&self, now: u64, node: u32, lag: u64) -> bool {
+    pub(crate) fn is_start_stuck(&self, now: u64, node: NodeId, lag: u64) -> bool {
         self.log_starts.is_stuck(node)
             || (!self.log_starts.knows(node) && now.saturating_sub(self.since) > lag)
     }
@@ -317,7 +318,7 @@ impl Leader {
         }
     }
 
-    fn counted(&self, node: u32) -> Offset {
+    fn counted(&self, node: NodeId) -> Offset {
         if node == self.me {
             return self.counted_end();
         }
@@ -347,8 +348,8 @@ impl Leader {
         if !self.quorum.is_off() {
             return Some(self.voted_end()).filter(|end| *end > self.high_watermark && self.has_min_isr());
         }
-        let ahead = |node: &u32| Some(self.counted(*node)).filter(|end| *end > self.high_watermark);
-        let lowest = |end: Offset, nodes: &[u32]| {
+        let ahead = |node: &NodeId| Some(self.counted(*node)).filter(|end| *end > self.high_watermark);
+        let lowest = |end: Offset, nodes: &[NodeId]| {
             nodes
                 .iter()
                 .try_fold(end, |end, node| Some(end.min(ahead(node)?)))

@@ -3,6 +3,7 @@
 //! Followers learn the leader's log start from fetch responses, and report their own once it is durable. The leader
 //! needs the reports to acknowledge DeleteRecords, and to keep a replica that still has deleted records out of the ISR.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::formats::batch::BatchHeader;
@@ -62,7 +63,7 @@ struct FollowerStart {
 pub(crate) struct LogStarts {
     /// The minimum log start for joining the ISR.
     required: Offset,
-    followers: BTreeMap<u32, FollowerStart>,
+    followers: BTreeMap<NodeId, FollowerStart>,
 }
 
 impl LogStarts {
@@ -90,7 +91,7 @@ impl LogStarts {
         }
     }
 
-    pub(crate) fn lacks_span(&self, node: u32, span: RemoteSpan) -> bool {
+    pub(crate) fn lacks_span(&self, node: NodeId, span: RemoteSpan) -> bool {
         self.followers
             .get(&node)
             .is_none_or(|known| known.span.as_deref() != Some(&span) || known.remote_start < span.start)
@@ -103,7 +104,7 @@ impl LogStarts {
     }
 
     /// The start of a follower's tiered log.
-    pub(crate) fn remote_of(&self, node: u32) -> Option<Offset> {
+    pub(crate) fn remote_of(&self, node: NodeId) -> Option<Offset> {
         self.followers.get(&node).map(|known| known.remote_start)
     }
 
@@ -120,14 +121,14 @@ impl LogStarts {
     }
 
     /// Whether a follower cannot truncate its log, as with a full disk. It does not raise its start until it has.
-    pub(super) fn is_stuck(&self, node: u32) -> bool {
+    pub(super) fn is_stuck(&self, node: NodeId) -> bool {
         self.followers
             .get(&node)
             .is_some_and(|known| known.refusals >= STUCK_REFUSALS)
     }
 
     /// Whether the follower has fetched or reported anything in this epoch.
-    pub(super) fn knows(&self, node: u32) -> bool {
+    pub(super) fn knows(&self, node: NodeId) -> bool {
         self.followers.contains_key(&node)
     }
 
@@ -140,14 +141,14 @@ impl LogStarts {
     }
 
     /// A lower bound on the follower's log start.
-    pub(crate) fn of(&self, node: u32) -> Offset {
+    pub(crate) fn of(&self, node: NodeId) -> Offset {
         self.followers.get(&node).map_or(Offset(0), |known| known.start)
     }
 
     /// The offset below which the follower has deleted its records at some point in this session. It may since have
     /// restarted at a batch's base offset, and must then raise its start again before it joins the ISR. With a full
     /// disk it repeats both steps indefinitely.
-    pub(crate) fn deleted_by(&self, node: u32) -> Offset {
+    pub(crate) fn deleted_by(&self, node: NodeId) -> Offset {
         let known = self.followers.get(&node);
         known.map_or(Offset(0), |known| known.start.max(known.highest))
     }
@@ -156,7 +157,7 @@ impl LogStarts {
         self.required = start;
     }
 
-    pub(super) fn may_join(&self, node: u32) -> bool {
+    pub(super) fn may_join(&self, node: NodeId) -> bool {
         self.of(node) >= self.required
     }
 }
@@ -167,7 +168,7 @@ mod tests {
 
     fn session(session: u64) -> FollowerIdentity {
         FollowerIdentity {
-            node: 2,
+            node: NodeId(2),
             generation: 1,
             session,
         }
@@ -179,7 +180,7 @@ mod tests {
         starts.reported(session(1), Offset(50));
         starts.fetched(session(2), Offset(100), true);
         starts.reported(session(1), Offset(60));
-        assert_eq!(starts.of(2), Offset(0));
+        assert_eq!(starts.of(NodeId(2)), Offset(0));
     }
 
     #[test]
@@ -187,7 +188,7 @@ mod tests {
         let mut starts = LogStarts::default();
         for (is_valid, count, expected) in [(false, 5, false), (false, 300, true), (true, 1, false)] {
             (0..count).for_each(|_| starts.fetched(session(1), Offset(1), is_valid));
-            assert_eq!(starts.is_stuck(2), expected);
+            assert_eq!(starts.is_stuck(NodeId(2)), expected);
         }
     }
 
@@ -197,9 +198,13 @@ mod tests {
         starts.require(Offset(50));
         starts.reported(session(1), Offset(50));
         starts.shipped(session(1), Offset(40));
-        assert!(!starts.may_join(2));
-        assert_eq!(starts.deleted_by(2), Offset(50), "it holds up no deletion");
+        assert!(!starts.may_join(NodeId(2)));
+        assert_eq!(
+            starts.deleted_by(NodeId(2)),
+            Offset(50),
+            "it holds up no deletion"
+        );
         starts.reported(session(1), Offset(50));
-        assert!(starts.may_join(2));
+        assert!(starts.may_join(NodeId(2)));
     }
 }

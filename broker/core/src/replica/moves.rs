@@ -1,6 +1,7 @@
 //! The leader's view of reassignments: which copies may be throttled, and whether they make progress.
 
 use ringfence_engine::types::Now;
+use ringfence_protocol::native::NodeId;
 
 use super::leader::Leader;
 use crate::metadata::records::PartitionRecord;
@@ -14,14 +15,14 @@ const STALL_NS: u64 = 30_000_000_000;
 pub(crate) fn is_optional_copy(
     now: Now,
     (leader, record): (&Leader, &PartitionRecord),
-    node: u32,
-    is_live: impl Fn(u32) -> bool,
+    node: NodeId,
+    is_live: impl Fn(NodeId) -> bool,
 ) -> bool {
     // A live broker may have a failed disk.
     let recovers =
         |other| is_live(other) && leader.has_progressed_since(other, now.mono.saturating_sub(RESTART_NS));
     let is_lost =
-        |other: u32| !record.adding.contains(&other) && !leader.isr().contains(&other) && !recovers(other);
+        |other: NodeId| !record.adding.contains(&other) && !leader.isr().contains(&other) && !recovers(other);
     // A new replica may learn of its move before the leader does.
     let is_new = record.adding.contains(&node) || !record.replicas.contains(&node);
     is_new
@@ -75,16 +76,16 @@ mod tests {
     #[test]
     fn a_copy_is_optional_unless_it_restores_redundancy() {
         let record = PartitionRecord {
-            replicas: vec![1, 3, 2],
-            isr: vec![1],
-            adding: vec![3],
-            removing: vec![2],
-            ..PartitionRecord::single(1, LeaderEpoch(1))
+            replicas: vec![NodeId(1), NodeId(3), NodeId(2)],
+            isr: vec![NodeId(1)],
+            adding: vec![NodeId(3)],
+            removing: vec![NodeId(2)],
+            ..PartitionRecord::single(NodeId(1), LeaderEpoch(1))
         };
         let leader = Leader::new(LeaderEpoch(1), Offset(9), Offset(9), &TopicSettings::default());
-        let mut leader = leader.with_replicas(0, 1, &record, Offset(9));
+        let mut leader = leader.with_replicas(0, NodeId(1), &record, Offset(9));
         let follower = FollowerIdentity {
-            node: 2,
+            node: NodeId(2),
             generation: 1,
             session: 1,
         };
@@ -97,7 +98,9 @@ mod tests {
             ("for a dead broker", 3, 60, 2, false),
             ("for a live one that copies nothing", 3, 70, 0, false),
         ] {
-            let found = is_optional_copy(second(seconds), (&leader, &record), node, |it| it != down);
+            let found = is_optional_copy(second(seconds), (&leader, &record), NodeId(node), |it| {
+                it != NodeId(down)
+            });
             assert_eq!(found, is_optional, "{what}");
         }
     }

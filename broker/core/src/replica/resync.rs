@@ -9,6 +9,7 @@
 //!
 //! A failed replica does not fetch, so no leader learns its offset while it waits.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::formats::batch;
@@ -33,7 +34,7 @@ pub(crate) enum ResyncStep {
     Wait,
     /// Send a repair read to the leader.
     Read {
-        leader: u32,
+        leader: NodeId,
         offset: Offset,
         /// The epoch of the failed replica, in the read that the leader must scrub for.
         scrub_for: Option<LeaderEpoch>,
@@ -47,7 +48,7 @@ pub(crate) enum ResyncStep {
 /// How far a leader has been read.
 #[derive(Debug)]
 struct Verification {
-    leader: u32,
+    leader: NodeId,
     next: Offset,
     /// Monotonic time of the next read; never while one is awaited.
     due: u64,
@@ -107,7 +108,7 @@ impl ResyncGuard {
     pub(crate) fn poll(
         &mut self,
         now: Now,
-        (id, me): (PartitionId, u32),
+        (id, me): (PartitionId, NodeId),
         record: Option<&PartitionRecord>,
         view: Option<PartitionView>,
     ) -> ResyncStep {
@@ -125,7 +126,7 @@ impl ResyncGuard {
     pub(crate) fn on_response(
         &mut self,
         now: Now,
-        from: u32,
+        from: NodeId,
         part: &FetchedPartition<BufSlice>,
     ) -> Option<Evidence> {
         let deferred = self.deferred.get_mut(&part.partition)?;
@@ -152,7 +153,7 @@ impl ResyncGuard {
             && !std::mem::replace(&mut verification.has_failed, true)
         {
             tracing::warn!(
-                partition = %part.partition, leader = from, offset = verification.next.0,
+                partition = %part.partition, leader = from.0, offset = verification.next.0,
                 "keeping a failed replica until its leader has repaired damaged records"
             );
         }
@@ -164,7 +165,7 @@ impl Deferred {
     fn next_step(
         &mut self,
         now: Now,
-        me: u32,
+        me: NodeId,
         record: Option<&PartitionRecord>,
         view: Option<PartitionView>,
     ) -> ResyncStep {
@@ -256,10 +257,10 @@ mod tests {
 
     fn record(isr: &[u32]) -> PartitionRecord {
         PartitionRecord {
-            leader: isr.first().copied(),
-            replicas: vec![1, 2, 3],
-            isr: isr.to_vec(),
-            ..PartitionRecord::single(1, LeaderEpoch(2))
+            leader: isr.first().copied().map(NodeId),
+            replicas: vec![NodeId(1), NodeId(2), NodeId(3)],
+            isr: isr.iter().copied().map(NodeId).collect(),
+            ..PartitionRecord::single(NodeId(1), LeaderEpoch(2))
         }
     }
 
@@ -272,12 +273,12 @@ mod tests {
     }
 
     fn poll(guard: &mut ResyncGuard, ms: u64, isr: &[u32]) -> ResyncStep {
-        guard.poll(at(ms), (ID, 3), Some(&record(isr)), Some(FAILED))
+        guard.poll(at(ms), (ID, NodeId(3)), Some(&record(isr)), Some(FAILED))
     }
 
     fn read(leader: u32, offset: u64) -> ResyncStep {
         ResyncStep::Read {
-            leader,
+            leader: NodeId(leader),
             offset: Offset(offset),
             scrub_for: (offset == FAILED.log_start.0).then_some(FAILED.epoch),
         }
@@ -302,12 +303,16 @@ mod tests {
     fn a_lone_leader_is_read_until_no_committed_record_is_left() {
         let mut guard = guard();
         assert_eq!(poll(&mut guard, 0, &[1]), read(1, 10));
-        guard.on_response(at(1), 1, &FetchedPartition::failed(ID, WireError::DamagedRange));
+        guard.on_response(
+            at(1),
+            NodeId(1),
+            &FetchedPartition::failed(ID, WireError::DamagedRange),
+        );
         assert_eq!(poll(&mut guard, 1, &[1]), ResyncStep::Wait);
         assert_eq!(poll(&mut guard, 1 + BACKOFF_MS, &[1]), read(1, 10));
-        guard.on_response(at(600), 1, &out_of_range(30, 30));
+        guard.on_response(at(600), NodeId(1), &out_of_range(30, 30));
         assert_eq!(poll(&mut guard, 600, &[1]), read(1, 30));
-        guard.on_response(at(601), 1, &out_of_range(30, 30));
+        guard.on_response(at(601), NodeId(1), &out_of_range(30, 30));
         assert_eq!(poll(&mut guard, 601, &[1]), ResyncStep::Delete(vec![9]));
     }
 
@@ -315,10 +320,10 @@ mod tests {
     fn a_new_leader_is_read_from_the_start() {
         let mut guard = guard();
         assert_eq!(poll(&mut guard, 0, &[1]), read(1, 10));
-        guard.on_response(at(1), 1, &out_of_range(30, 40));
+        guard.on_response(at(1), NodeId(1), &out_of_range(30, 40));
         assert_eq!(poll(&mut guard, 1, &[]), ResyncStep::Wait);
         assert_eq!(poll(&mut guard, 2, &[2]), read(2, 10));
-        guard.on_response(at(3), 1, &out_of_range(0, 0));
+        guard.on_response(at(3), NodeId(1), &out_of_range(0, 0));
         assert_eq!(poll(&mut guard, 3, &[2]), ResyncStep::Wait);
     }
 
@@ -329,7 +334,7 @@ mod tests {
             ..FAILED
         };
         for (record, view) in [(Some(record(&[1, 2])), repaired), (None, FAILED)] {
-            let step = guard().poll(at(0), (ID, 3), record.as_ref(), Some(view));
+            let step = guard().poll(at(0), (ID, NodeId(3)), record.as_ref(), Some(view));
             assert_eq!(step, ResyncStep::Cancel(vec![9]));
         }
     }

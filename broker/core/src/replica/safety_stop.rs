@@ -12,6 +12,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, Offset};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::FetchedPartition;
+use ringfence_protocol::native::NodeId;
 
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::topic::Topic;
@@ -31,7 +32,7 @@ pub(crate) fn stays_unclean(before: &PartitionRecord, topic: &Topic) -> bool {
 
 /// Whether the records show that `after` only inherits its mark. In doubt, the election counts as unclean.
 pub(crate) fn inherits_unclean(before: &PartitionRecord, after: &PartitionRecord) -> bool {
-    let is_clean = |node: u32| match before.leader {
+    let is_clean = |node: NodeId| match before.leader {
         Some(_) => before.isr.contains(&node) || before.eligible.contains(&node),
         // An unclean election can choose an unverified candidate, but it leaves no other.
         None => {
@@ -95,12 +96,12 @@ mod tests {
     #[test]
     fn an_inherited_mark_does_not_hide_a_second_unclean_election() {
         let record = |epoch: u32, isr: &[u32], eligible: &[u32]| PartitionRecord {
-            leader: isr.first().copied(),
+            leader: isr.first().copied().map(NodeId),
             partition_epoch: epoch,
-            isr: isr.to_vec(),
-            eligible: eligible.to_vec(),
+            isr: isr.iter().copied().map(NodeId).collect(),
+            eligible: eligible.iter().copied().map(NodeId).collect(),
             unclean: true,
-            ..PartitionRecord::single(1, LeaderEpoch(epoch))
+            ..PartitionRecord::single(NodeId(1), LeaderEpoch(epoch))
         };
         let offline = record(5, &[], &[1, 2]);
         assert!(!inherits_unclean(&offline, &record(6, &[1], &[])));

@@ -1,5 +1,6 @@
 //! Changes of the settings of brokers.
 
+use ringfence_protocol::native::NodeId;
 use std::sync::Arc;
 
 use ringfence_protocol::error::WireError;
@@ -20,7 +21,7 @@ use crate::settings::memory::StateKind;
 #[derive(Serialize, Deserialize)]
 pub(super) struct SettingsRecord {
     /// `None` for all brokers.
-    pub(super) node: Option<u32>,
+    pub(super) node: Option<NodeId>,
     pub(super) settings: Overrides,
 }
 
@@ -60,11 +61,11 @@ impl SettingsChange {
 }
 
 /// The key of a broker's settings, or with `None` of the cluster's.
-pub(crate) fn settings_key(node: Option<u32>) -> String {
+pub(crate) fn settings_key(node: Option<NodeId>) -> String {
     node.map_or(format!("{SETTINGS}cluster"), |node| format!("{SETTINGS}{node}"))
 }
 
-pub fn write_settings(node: Option<u32>, settings: Overrides) -> Write {
+pub fn write_settings(node: Option<NodeId>, settings: Overrides) -> Write {
     (
         settings_key(node),
         (!settings.is_empty()).then(|| encode(SettingsRecord { node, settings })),
@@ -74,7 +75,7 @@ pub fn write_settings(node: Option<u32>, settings: Overrides) -> Write {
 #[derive(Debug)]
 pub struct BrokerChange {
     /// `None` for all brokers.
-    pub node: Option<u32>,
+    pub node: Option<NodeId>,
     pub set: Vec<Setting>,
     /// `None` removes all other settings.
     pub unset: Option<Vec<String>>,

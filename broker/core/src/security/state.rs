@@ -43,7 +43,7 @@ pub(crate) type Write = (String, Option<Vec<u8>>);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct DrainedRecord {
-    pub(crate) brokers: BTreeSet<u32>,
+    pub(crate) brokers: BTreeSet<NodeId>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -58,7 +58,7 @@ struct UserRecord {
 /// Advertised host and port of a broker's Kafka listeners after the first, by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListenersRecord {
-    pub node: u32,
+    pub node: NodeId,
     pub addresses: BTreeMap<String, (String, u16)>,
     /// The advertised port of each shard, for the shard-aware ones among them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -149,11 +149,11 @@ pub struct SecurityState {
     patterns: BTreeMap<i8, Patterns>,
     users: RedBlackTreeMapSync<String, Credentials>,
     superseded: RedBlackTreeSetSync<(String, Hash)>,
-    listeners: RedBlackTreeMapSync<u32, ListenersRecord>,
+    listeners: RedBlackTreeMapSync<NodeId, ListenersRecord>,
     groups: RedBlackTreeMapSync<String, GroupOverrides>,
     settings: Arc<StoredSettings>,
     quotas: Quotas,
-    drained: BTreeSet<u32>,
+    drained: BTreeSet<NodeId>,
     /// Of all records.
     weight: usize,
 }
@@ -207,7 +207,7 @@ impl SecurityState {
     }
 
     pub(crate) fn is_drained(&self, node: NodeId) -> bool {
-        self.drained.contains(&node.0)
+        self.drained.contains(&node)
     }
 
     fn set_acl(&mut self, acl: Arc<Acl>, exists: bool) {
@@ -311,7 +311,7 @@ impl SecurityState {
         }
     }
 
-    pub(crate) fn listeners(&self, node: u32) -> Option<&ListenersRecord> {
+    pub(crate) fn listeners(&self, node: NodeId) -> Option<&ListenersRecord> {
         self.listeners.get(&node)
     }
 

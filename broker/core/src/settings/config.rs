@@ -1,5 +1,6 @@
 //! A broker's settings, parsed once.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -97,7 +98,7 @@ pub struct Limits {
 #[derive(Debug, Clone)]
 pub struct Config {
     /// `node.id`.
-    pub node_id: u32,
+    pub node_id: NodeId,
     /// `log.dirs`: the data directory, or the first of several.
     pub data_dir: PathBuf,
     /// `shard.cores`.
@@ -245,7 +246,7 @@ impl Config {
     pub(super) fn blank() -> Config {
         let local = |port| SocketAddr::from(([127, 0, 0, 1], port));
         Config {
-            node_id: 0,
+            node_id: NodeId(0),
             data_dir: PathBuf::new(),
             cores: Cores::All,
             native: local(9192),

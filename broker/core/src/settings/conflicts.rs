@@ -40,7 +40,7 @@ fn among_groups(config: &Config) -> Vec<String> {
     let classic = ["min", "max"].map(|end| format!("group.{end}.session.timeout.ms"));
     let ranges = super::group::GROUP_KEYS
         .iter()
-        .filter_map(|key| key.bounds(&groups));
+        .filter_map(|key| key.bounds(groups));
     for (Bounds { min, max }, [least, most]) in ranges.chain([(groups.session_timeout_ms, classic)]) {
         if min > max {
             found.push(format!(

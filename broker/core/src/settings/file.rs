@@ -101,7 +101,7 @@ mod tests {
                     log.retention.ms=5 \nlog.retention.hours=1\nnum.io.threads=8\nlistener.security.protocol.map=PLAINTEXT:PLAINTEXT,SSL:SSL\n";
         for text in [text.to_owned(), text.replace('\n', "\r\n")] {
             let config = read("server.properties", &text).unwrap();
-            assert_eq!((config.node_id, config.data_dir.to_str()), (4, Some("/dätä")));
+            assert_eq!((config.node_id.0, config.data_dir.to_str()), (4, Some("/dätä")));
             assert_eq!(config.kafka, "0.0.0.0:9092".parse().ok());
             assert_eq!(config.cluster.control.port(), 9093);
             assert_eq!(config.topic_defaults.retention_ms, Some(5));

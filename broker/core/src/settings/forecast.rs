@@ -1,5 +1,6 @@
 //! What a change of settings would do, worked out from what the brokers describe.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::limits::MAX_BATCH_BYTES;
@@ -45,7 +46,7 @@ impl Edit {
 /// The explicit settings of a running broker.
 #[derive(Debug, Clone, Default)]
 pub struct BrokerLayers {
-    pub node: u32,
+    pub node: NodeId,
     pub own: Overrides,
     pub cluster: Overrides,
     pub file: Overrides,
@@ -73,7 +74,7 @@ impl BrokerLayers {
         given.or_else(|| Key::find(name)?.default_value())
     }
 
-    fn after(&self, node: Option<u32>, edit: &Edit) -> Result<BrokerLayers, String> {
+    fn after(&self, node: Option<NodeId>, edit: &Edit) -> Result<BrokerLayers, String> {
         let mut after = self.clone();
         let layer = match node {
             None => &mut after.cluster,
@@ -172,7 +173,7 @@ impl Forecast {
     /// For a change of the settings that are stored for `node`, or for the cluster.
     pub fn of_brokers(
         edit: &Edit,
-        node: Option<u32>,
+        node: Option<NodeId>,
         before: &[BrokerLayers],
         topics: &[TopicView],
     ) -> Result<Forecast, String> {
@@ -289,7 +290,7 @@ impl Forecast {
         ));
     }
 
-    fn note_set(&mut self, key: &str, value: &str, node: Option<u32>, brokers: &[BrokerLayers]) {
+    fn note_set(&mut self, key: &str, value: &str, node: Option<NodeId>, brokers: &[BrokerLayers]) {
         if key == DEFAULT_FACTOR && value.parse().is_ok_and(|factor: usize| factor > brokers.len()) {
             self.notes.push(format!(
                 "{key}={value} needs as many brokers, and {} responded",
@@ -381,7 +382,7 @@ mod tests {
 
     fn brokers(cluster: &str, own_of_2: &str) -> [BrokerLayers; 2] {
         [(1, ""), (2, own_of_2)].map(|(node, own)| BrokerLayers {
-            node,
+            node: NodeId(node),
             own: pairs(own),
             cluster: pairs(cluster),
             file: pairs("log.retention.minutes=1"),
@@ -443,8 +444,13 @@ mod tests {
             ),
         ] {
             let topics = [topic("retention.ms=-1", "retention.bytes=9")];
-            let found =
-                Forecast::of_brokers(&edit(change), node, &brokers(cluster, own_of_2), &topics).unwrap();
+            let found = Forecast::of_brokers(
+                &edit(change),
+                node.map(NodeId),
+                &brokers(cluster, own_of_2),
+                &topics,
+            )
+            .unwrap();
             assert_eq!(
                 found.tightenings.get("t").map(|it| it.retention_ms),
                 retention_ms.map(Some),
@@ -470,7 +476,9 @@ mod tests {
             ("", "", "log.cleanup.policy=delete", None, Some((Some(5), false))),
         ] {
             let topics = [topic(&format!("cleanup.policy={followed}"), "retention.ms=5")];
-            let found = Forecast::of_brokers(&edit(change), node, &brokers("", own_of_2), &topics).unwrap();
+            let found =
+                Forecast::of_brokers(&edit(change), node.map(NodeId), &brokers("", own_of_2), &topics)
+                    .unwrap();
             assert_eq!(
                 found
                     .tightenings

@@ -145,6 +145,7 @@ mod tests {
     use super::*;
     use crate::settings::Layer;
     use crate::settings::live::Scope;
+    use ringfence_protocol::native::NodeId;
 
     fn settings(text: &str) -> Overrides {
         let pairs = text.split(' ').filter_map(|pair| pair.split_once('='));
@@ -252,7 +253,7 @@ mod tests {
         );
         let [mut confirmed, mut replaced] = [holding(), holding()];
         confirmed.confirm(&read);
-        stored.set(Scope::Broker(2), settings("log.retention.ms=5"));
+        stored.set(Scope::Broker(NodeId(2)), settings("log.retention.ms=5"));
         assert!(!replaced.yield_to(&stored, &read));
         stored.set(Scope::Cluster, settings("log.retention.ms=5"));
         assert!(replaced.yield_to(&stored, &read));

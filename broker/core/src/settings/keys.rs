@@ -24,7 +24,7 @@ use super::{Draft, RECORD_LIMIT, security};
 pub const KEYS: &[Key] = &[
     key("node.id", Int, Some("1"),
         "Id of this broker, unique in its cluster.",
-        Field(|s, v| put_number(&mut s.node_id, v, 0, INT_MAX))),
+        Field(|s, v| put_number(&mut s.node_id.0, v, 0, INT_MAX))),
     key("log.dirs", List, None,
         "The data directory, or one directory per drive, separated by commas. Required.",
         Field(|s, v| put(&mut s.data_dirs, directories(v)?))),

@@ -1,5 +1,6 @@
 //! Settings that change at run time. A broker's stored ones override the cluster's, and both override its file.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::limits::MAX_BATCH_BYTES;
@@ -22,7 +23,7 @@ pub type Overrides = BTreeMap<String, String>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
     Cluster,
-    Broker(u32),
+    Broker(NodeId),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -35,7 +36,7 @@ impl StoredSettings {
     }
 
     /// The layers that apply to a broker.
-    pub(super) fn of_broker(&self, node: u32) -> impl Iterator<Item = &Overrides> {
+    pub(super) fn of_broker(&self, node: NodeId) -> impl Iterator<Item = &Overrides> {
         [Scope::Broker(node), Scope::Cluster]
             .into_iter()
             .map(|scope| self.of(scope))
@@ -353,8 +354,8 @@ mod tests {
     fn live(base: &str, cluster: &str, own: &str) -> LiveSettings {
         let scopes = [
             (Scope::Cluster, cluster),
-            (Scope::Broker(1), own),
-            (Scope::Broker(2), "log.retention.ms=9"),
+            (Scope::Broker(NodeId(1)), own),
+            (Scope::Broker(NodeId(2)), "log.retention.ms=9"),
         ];
         LiveSettings::new(
             file(base),

@@ -42,7 +42,7 @@ impl Config {
                          listeners, such as SHARDS://:9100"
                     ));
                 }
-                Some(_) if self.node_id >= SHARD_ID_STEP => {
+                Some(_) if self.node_id.0 >= SHARD_ID_STEP => {
                     return Err(format!(
                         "{KEY} needs a node.id below {SHARD_ID_STEP}, because higher ids name shards"
                     ));

@@ -2,6 +2,7 @@
 
 mod security;
 
+use ringfence_protocol::native::NodeId;
 use std::path::PathBuf;
 
 use super::*;
@@ -32,7 +33,7 @@ fn later_layers_win() {
         .into_iter(),
     );
     let config = Config::from_layers(&[file, env, flags(&[("node.id", "5")])]).unwrap();
-    assert_eq!(config.node_id, 5);
+    assert_eq!(config.node_id, NodeId(5));
     assert_eq!(config.data_dir, PathBuf::from("from-env"));
     assert_eq!(config.topic_defaults.segment_bytes, 1 << 20);
     assert_eq!(config.topic_defaults.retention_ms, Some(2 * 3_600_000));

@@ -110,7 +110,7 @@ impl Shard {
             ControlCommand::Unreached(brokers) => {
                 self.stats
                     .unreached
-                    .set(brokers.contains(self.metadata.node().node.0).into());
+                    .set(brokers.contains(self.metadata.node().node).into());
                 self.metadata.set_unreached(brokers);
             }
             ControlCommand::InSession { until } => {

@@ -7,6 +7,7 @@
 use ringfence_engine::error::CommandError;
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::{PartitionProducers, ProducerStatus, RecordDeletion, RecordsDeleted};
 use ringfence_protocol::ordered::CollectTree;
 
@@ -272,7 +273,7 @@ impl Shard {
             return Ok(own);
         }
         let lag = self.limits.replica_lag_ms.saturating_mul(1_000_000);
-        let start_of = |node: &u32| match leader.waits_for(*node) || record.eligible.contains(node) {
+        let start_of = |node: &NodeId| match leader.waits_for(*node) || record.eligible.contains(node) {
             true => Some(leader.log_starts.of(*node)),
             false => self
                 .metadata
@@ -284,7 +285,7 @@ impl Shard {
         let followers = record
             .replicas
             .iter()
-            .filter(|node| **node != self.metadata.node().node.0);
+            .filter(|node| **node != self.metadata.node().node);
         let local = followers.clone().filter_map(start_of).fold(own, Offset::min);
         // The manifest must have it too: a restore knows nothing else.
         let Some(stored) = self

@@ -8,6 +8,7 @@ use ringfence_engine::formats::epochs::EpochOf;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{Now, PartitionId};
 use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::{EpochLookup, FetchPartition, FetchedPartition};
 
 use super::fetch::FetchTask;
@@ -27,7 +28,7 @@ pub(super) enum EpochLookupWaiter {
     },
     /// A follower that got a divergence and needs the local end of the diverging epoch.
     Diverged {
-        from: u32,
+        from: NodeId,
         response: Box<FetchedPartition<BufSlice>>,
     },
     /// A follower that needs the epoch of its last record for its next fetch.

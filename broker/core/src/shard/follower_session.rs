@@ -21,6 +21,7 @@ mod shipment;
 mod unclean_copies;
 mod window;
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 
 use ringfence_engine::error::ReadError;
@@ -276,8 +277,9 @@ impl Shard {
         let mut shards = BTreeSet::from_items([self.id]);
         for topic in self.metadata.topics() {
             for (index, record) in (0..).zip(&topic.partitions) {
-                let is_limited = |node: &u32| self.metadata.throttle() == 0 || record.adding.contains(node);
-                let catches_up = |node: &u32| {
+                let is_limited =
+                    |node: &NodeId| self.metadata.throttle() == 0 || record.adding.contains(node);
+                let catches_up = |node: &NodeId| {
                     is_limited(node)
                         && !record.isr.contains(node)
                         && self.metadata.is_replica_online(
@@ -288,8 +290,7 @@ impl Shard {
                             },
                         )
                 };
-                if record.leader == Some(self.metadata.node().node.0)
-                    && record.replicas.iter().any(catches_up)
+                if record.leader == Some(self.metadata.node().node) && record.replicas.iter().any(catches_up)
                 {
                     shards.insert(
                         PartitionId {

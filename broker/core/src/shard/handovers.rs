@@ -175,7 +175,7 @@ impl Handovers {
                 handover.phase == Phase::Ready
                     && handover.epoch == state.assigned_epoch()
                     && (record.leader, record.leader_epoch)
-                        == (Some(handover.successor.0), handover.epoch.0 + 1)
+                        == (Some(handover.successor), handover.epoch.0 + 1)
             })
     }
 }

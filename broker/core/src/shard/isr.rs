@@ -1,6 +1,7 @@
 //! The leader's periodic check that shrinks and expands ISRs. The other periodic replication work shares its timer.
 
 use ringfence_engine::types::{Now, PartitionId};
+use ringfence_protocol::native::NodeId;
 
 use super::link_id::LinkId;
 use super::partition::{Partition, Role};
@@ -103,7 +104,7 @@ impl Shard {
 
     /// The leader epoch of a partition that is led here, and whether another replica is in sync.
     pub fn leadership(&self, at: PartitionId) -> Option<(u32, bool)> {
-        let me = self.metadata.node().node.0;
+        let me = self.metadata.node().node;
         let record = self.metadata.partition(at).filter(|it| it.leader == Some(me))?;
         Some((record.leader_epoch, record.isr.len() > 1))
     }
@@ -128,7 +129,7 @@ impl Shard {
         let is_on = self.metadata.settings().evicts_slow_brokers && self.run_state == RunState::Running;
         let (journal, files) = (self.store.commit_stats(), self.store.stats());
         let written = journal.bytes + files.extent_bytes + files.written_back_bytes;
-        let (me, oldest_write) = (self.metadata.node().node.0, self.store.oldest_journal_write());
+        let (me, oldest_write) = (self.metadata.node().node, self.store.oldest_journal_write());
         let disk = probe.disk(now.mono, written, oldest_write);
         let is_evicted = self.metadata.slow_broker().is_some_and(|it| it.node == me);
         self.stats
@@ -149,7 +150,7 @@ impl Shard {
         let brokers = self.metadata.brokers();
         let live = Vec::from_iter(brokers.values().filter(|_| is_on));
         let peers = probe.pings.begin_round(now.mono, me, &live);
-        let link = |node: u32| LinkId::for_ping(self.id, node, brokers[&node].shards);
+        let link = |node: NodeId| LinkId::for_ping(self.id, node, brokers[&node].shards);
         self.fetcher.ping(&Vec::from_iter(peers.into_iter().map(link)));
     }
 
@@ -165,7 +166,7 @@ impl Shard {
         let (Some(state), Some(topic), Some(record)) = (state, topic, record) else {
             return;
         };
-        let is_up = |node: u32| self.metadata.is_replica_online(node, id);
+        let is_up = |node: NodeId| self.metadata.is_replica_online(node, id);
         // Such consumers stay with the follower until the leader changes.
         let strands_consumers = state.has_sent_consumers_to(|node| !is_up(node) && !record.has_voters());
         let slot = state.slot();
@@ -214,7 +215,12 @@ impl Shard {
 }
 
 /// The brokers that may not join a partition's ISR, even if they have caught up.
-fn kept_out(metadata: &MetadataCache, at: PartitionId, record: &PartitionRecord, min_isr: u32) -> Vec<u32> {
+fn kept_out(
+    metadata: &MetadataCache,
+    at: PartitionId,
+    record: &PartitionRecord,
+    min_isr: u32,
+) -> Vec<NodeId> {
     let rack = |node| metadata.brokers().get(&node).map(|it| it.rack.as_str());
     let slow = metadata
         .slow_broker()
@@ -227,7 +233,7 @@ fn kept_out(metadata: &MetadataCache, at: PartitionId, record: &PartitionRecord,
 }
 
 /// How long a leader waits for a candidate to confirm its log. Writes may be waiting too.
-fn patience(metadata: &MetadataCache, node: u32, at: PartitionId, lag: u64) -> u64 {
+fn patience(metadata: &MetadataCache, node: NodeId, at: PartitionId, lag: u64) -> u64 {
     match metadata.slow_broker() {
         _ if !metadata.is_replica_online(node, at) => 0,
         Some(slow) if slow.covers(node, at) => lag / 5,

@@ -3,6 +3,7 @@
 //! Lag is aggregated by follower node, so the number of metrics does not grow with the partitions. Byte counts are
 //! looked up only for lagging replicas.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::store::Store;
@@ -17,7 +18,7 @@ use crate::stats::{FollowerLag, ShardStats};
 
 #[derive(Debug, Default)]
 pub(super) struct PartitionCounts {
-    nodes: BTreeMap<u32, FollowerLag>,
+    nodes: BTreeMap<NodeId, FollowerLag>,
     leading: u64,
     memory: u64,
     under_replicated: u64,
@@ -84,7 +85,7 @@ impl PartitionCounts {
         for node in metadata
             .brokers()
             .keys()
-            .filter(|node| **node != metadata.node().node.0)
+            .filter(|node| **node != metadata.node().node)
         {
             self.nodes.entry(*node).or_default();
         }

@@ -1,11 +1,12 @@
 //! Assigns partitions to the connections to their leaders.
 
 use ringfence_engine::types::{PartitionId, ShardId};
+use ringfence_protocol::native::NodeId;
 
 /// Identifies a link: a shard of another node, and one of the connections (lanes) to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct LinkId {
-    pub(super) node: u32,
+    pub(super) node: NodeId,
     pub(super) shard: ShardId,
     pub(super) lane: u16,
 }
@@ -24,7 +25,7 @@ impl LinkId {
     }
 
     /// The link on which the shard `own` pings `node`, which has `shards` shards.
-    pub(super) fn for_ping(own: ShardId, node: u32, shards: u16) -> LinkId {
+    pub(super) fn for_ping(own: ShardId, node: NodeId, shards: u16) -> LinkId {
         LinkId {
             node,
             shard: ShardId(own.0 % shards.max(1)),
@@ -33,14 +34,14 @@ impl LinkId {
     }
 
     /// The link on which a replica reads its leader's log, for a [resync](crate::replica::resync) or a fork check.
-    pub(super) fn for_verification(id: PartitionId, node: u32, shards: u16) -> LinkId {
+    pub(super) fn for_verification(id: PartitionId, node: NodeId, shards: u16) -> LinkId {
         LinkId {
             lane: LinkId::VERIFICATION_LANE,
             ..LinkId::for_repair(id, node, shards)
         }
     }
 
-    pub(super) fn for_copy_check(id: PartitionId, node: u32, shards: u16) -> LinkId {
+    pub(super) fn for_copy_check(id: PartitionId, node: NodeId, shards: u16) -> LinkId {
         LinkId {
             lane: LinkId::COPY_CHECK_LANE,
             ..LinkId::for_repair(id, node, shards)
@@ -48,7 +49,7 @@ impl LinkId {
     }
 
     /// The link for a partition's repair reads from `node`, which has `shards` shards.
-    pub(super) fn for_repair(id: PartitionId, node: u32, shards: u16) -> LinkId {
+    pub(super) fn for_repair(id: PartitionId, node: NodeId, shards: u16) -> LinkId {
         LinkId {
             node,
             shard: id.shard(shards),
@@ -61,7 +62,7 @@ impl LinkId {
 
     /// The link for a partition's fetches from `node`, which has `shards` shards with `lanes` connections each. The
     /// rule is the one that assigns partitions to shards, so consecutive partitions use different links.
-    pub(super) fn of(id: PartitionId, node: u32, shards: u16, lanes: u16) -> LinkId {
+    pub(super) fn of(id: PartitionId, node: NodeId, shards: u16, lanes: u16) -> LinkId {
         let index_of_link = id.shard(shards * lanes.clamp(1, u16::MAX / shards)).0;
         LinkId {
             node,
@@ -72,13 +73,13 @@ impl LinkId {
 
     pub(super) fn tag(self) -> u64 {
         let lane = u64::from(self.lane) << 48;
-        LinkId::MARK | lane | u64::from(self.node) << 16 | u64::from(self.shard.0)
+        LinkId::MARK | lane | u64::from(self.node.0) << 16 | u64::from(self.shard.0)
     }
 
     /// Decodes a tag of `NetOp::Adopt`. Returns `None` if the tag is not a link's.
     pub(super) fn of_tag(tag: u64) -> Option<LinkId> {
         (tag & LinkId::MARK != 0).then_some(LinkId {
-            node: (tag >> 16) as u32,
+            node: NodeId((tag >> 16) as u32),
             shard: ShardId(tag as u16),
             lane: (tag >> 48) as u16 & 0x7fff,
         })
@@ -102,10 +103,10 @@ mod tests {
                     topic: TopicId([9; 16]),
                     index,
                 };
-                let link_id = LinkId::of(id, 7, shards, lanes);
+                let link_id = LinkId::of(id, NodeId(7), shards, lanes);
                 assert_eq!(link_id.shard, id.shard(shards));
                 assert_eq!(LinkId::of_tag(link_id.tag()), Some(link_id));
-                assert_ne!(link_id, LinkId::for_repair(id, 7, shards));
+                assert_ne!(link_id, LinkId::for_repair(id, NodeId(7), shards));
                 used.insert(link_id);
             }
             let most = lanes.min(u16::MAX / shards);

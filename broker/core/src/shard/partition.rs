@@ -3,6 +3,7 @@
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 
+use ringfence_protocol::native::NodeId;
 use std::cell::{Cell, RefCell};
 
 use ringfence_engine::formats::remote_span::RemoteSpan;
@@ -88,7 +89,7 @@ pub(super) struct Partition {
     backoff_ms: u64,
     pub(super) parked: Parked,
     /// The followers to which this leader has sent consumers. Fetches only read the partitions.
-    serving_followers: RefCell<Vec<u32>>,
+    serving_followers: RefCell<Vec<NodeId>>,
     /// Bytes produced and fetched since they were last taken.
     traffic: Cell<u64>,
 }
@@ -248,20 +249,20 @@ impl Partition {
         self.serving_followers.take();
     }
 
-    pub(super) fn send_consumer_to(&self, node: u32) {
+    pub(super) fn send_consumer_to(&self, node: NodeId) {
         if !self.has_sent_consumers_to(|other| other == node) {
             self.serving_followers.borrow_mut().push(node);
         }
     }
 
     /// A follower that a move has removed has sent its consumers back.
-    pub(super) fn keep_consumers_on(&mut self, replicas: &[u32]) {
+    pub(super) fn keep_consumers_on(&mut self, replicas: &[NodeId]) {
         self.serving_followers
             .get_mut()
             .retain(|node| replicas.contains(node));
     }
 
-    pub(super) fn has_sent_consumers_to(&self, matches: impl Fn(u32) -> bool) -> bool {
+    pub(super) fn has_sent_consumers_to(&self, matches: impl Fn(NodeId) -> bool) -> bool {
         self.serving_followers.borrow().iter().any(|node| matches(*node))
     }
 

@@ -127,7 +127,7 @@ impl Partitions {
 /// The error for a partition that has no replica on this shard.
 #[cold]
 pub(super) fn not_hosted(metadata: &MetadataCache, id: PartitionId) -> WireError {
-    let me = metadata.node().node.0;
+    let me = metadata.node().node;
     let is_assigned = || metadata.partition(id).is_some_and(|it| it.replicas.contains(&me));
     match metadata.topic(id.topic) {
         Some(_) if metadata.is_on_failed_drive(me, id) && is_assigned() => WireError::StorageError,

@@ -54,8 +54,8 @@ impl PeerRead {
         };
         Some(link(
             self.partition,
-            self.node.0,
-            metadata.brokers().get(&self.node.0)?.shards.max(1),
+            self.node,
+            metadata.brokers().get(&self.node)?.shards.max(1),
         ))
     }
 }

@@ -1,5 +1,6 @@
 //! The round trips from a shard to some other brokers. Each link is judged against its own usual round trip, so distance is no fault.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_protocol::native::BrokerInfo;
@@ -58,14 +59,14 @@ impl Peer {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Pings(BTreeMap<u32, Peer>);
+pub(super) struct Pings(BTreeMap<NodeId, Peer>);
 
 impl Pings {
     /// Returns whom to ping among the `live` brokers. Fewer than three cannot tell which is slow.
-    pub(super) fn begin_round(&mut self, now: u64, me: u32, live: &[&BrokerInfo]) -> Vec<u32> {
+    pub(super) fn begin_round(&mut self, now: u64, me: NodeId, live: &[&BrokerInfo]) -> Vec<NodeId> {
         let own = live
             .iter()
-            .position(|it| it.node.0 == me)
+            .position(|it| it.node == me)
             .filter(|_| live.len() > 2);
         let is_near = |at: usize| {
             own.is_some_and(|own| {
@@ -76,14 +77,14 @@ impl Pings {
         for (node, peer) in &mut self.0 {
             if !near
                 .iter()
-                .any(|it| (it.node.0, it.generation) == (*node, peer.generation))
+                .any(|it| (it.node, it.generation) == (*node, peer.generation))
             {
                 (peer.pinged_at, peer.late) = (None, 0);
                 peer.round_trips.clear();
             }
         }
         for broker in &near {
-            let peer = self.0.entry(broker.node.0).or_default();
+            let peer = self.0.entry(broker.node).or_default();
             if peer.rack != broker.rack {
                 *peer = Peer {
                     rack: broker.rack.clone(),
@@ -93,10 +94,10 @@ impl Pings {
             peer.generation = broker.generation;
             peer.pinged_at.get_or_insert(now);
         }
-        near.into_iter().map(|it| it.node.0).collect()
+        near.into_iter().map(|it| it.node).collect()
     }
 
-    pub(super) fn on_pong(&mut self, now: u64, node: u32, sent_at: u64) {
+    pub(super) fn on_pong(&mut self, now: u64, node: NodeId, sent_at: u64) {
         if let Some(peer) = self.0.get_mut(&node)
             && let Some(at) = peer.pinged_at.take()
         {
@@ -122,7 +123,7 @@ impl Pings {
     }
 
     /// The peers that take more than twice as long as usual, while another is not delayed like that.
-    pub(super) fn slow_peers(&self, now: u64) -> BTreeSet<u32> {
+    pub(super) fn slow_peers(&self, now: u64) -> BTreeSet<NodeId> {
         let delays = || {
             self.0
                 .iter()
@@ -134,14 +135,14 @@ impl Pings {
         slow.map(|(node, _)| node).collect_tree()
     }
 
-    pub(super) fn congested_peers(&self, now: u64) -> BTreeSet<u32> {
+    pub(super) fn congested_peers(&self, now: u64) -> BTreeSet<NodeId> {
         let mut peers = self.slow_peers(now);
         peers.retain(|node| self.0[node].delay(now) <= Some(MAX_QUEUE_NS));
         peers
     }
 
     /// The peers whose links lose far more packets than the best one.
-    pub(super) fn lossy_peers(&self) -> BTreeSet<u32> {
+    pub(super) fn lossy_peers(&self) -> BTreeSet<NodeId> {
         let pinged = || self.0.iter().filter(|(_, peer)| !peer.round_trips.is_empty());
         let least = pinged().map(|(_, peer)| peer.losses()).min().unwrap_or(0);
         pinged()
@@ -169,7 +170,11 @@ mod tests {
                 ..NodeInfo::default()
             })
         }));
-        pings.begin_round(now, 1, &Vec::from_iter(&live))
+        pings
+            .begin_round(now, NodeId(1), &Vec::from_iter(&live))
+            .into_iter()
+            .map(|it| it.0)
+            .collect()
     }
 
     /// Each round has the milliseconds to brokers 2 and 3. `None` is a peer that does not respond.
@@ -177,14 +182,17 @@ mod tests {
         let mut pings = Pings::default();
         for (now, round) in (0..).map(|round| round * INTERVAL_NS).zip(rounds) {
             for (node, ms) in begin(&mut pings, now, 3).into_iter().zip(round) {
-                ms.inspect(|ms| pings.on_pong(now + ms * MS, node, now));
+                ms.inspect(|ms| pings.on_pong(now + ms * MS, NodeId(node), now));
             }
         }
         pings
     }
 
     fn slow_peers(usual: [u64; 2], now: [Option<u64>; 2]) -> Vec<u32> {
-        Vec::from_iter(after(&[usual.map(Some), now, now, now]).slow_peers(4 * INTERVAL_NS))
+        (Vec::from_iter(after(&[usual.map(Some), now, now, now]).slow_peers(4 * INTERVAL_NS)))
+            .into_iter()
+            .map(|it| it.0)
+            .collect()
     }
 
     #[test]
@@ -208,14 +216,14 @@ mod tests {
     fn a_ping_that_crosses_a_restart_does_not_shorten_the_usual_round_trip() {
         let mut pings = Pings::default();
         begin(&mut pings, 29 * MS, 3);
-        pings.on_pong(30 * MS, 2, 0);
-        assert_eq!(pings.0[&2].usual, Some(30 * MS));
+        pings.on_pong(30 * MS, NodeId(2), 0);
+        assert_eq!(pings.0[&NodeId(2)].usual, Some(30 * MS));
     }
 
     #[test]
     fn only_repeated_losses_on_one_link_count() {
         let (fine, one, both) = ([Some(0); 2], [Some(0), Some(210)], [Some(210); 2]);
-        assert_eq!(after(&[fine, one].repeat(9)).lossy_peers(), [3].into());
+        assert_eq!(after(&[fine, one].repeat(9)).lossy_peers(), [NodeId(3)].into());
         assert!(after(&[fine, both].repeat(9)).lossy_peers().is_empty());
         assert!(after(&[[fine; 9], [one; 9]].concat()).lossy_peers().is_empty());
     }

@@ -1,6 +1,7 @@
 //! Applies topic metadata: makes each local replica a leader or a follower.
 
 use crate::settings::compaction::DeletionHold;
+use ringfence_protocol::native::NodeId;
 use std::sync::Arc;
 
 use ringfence_engine::error::{CommandError, FenceReason};
@@ -29,7 +30,7 @@ use crate::tuning::Threshold;
 const NO_COMMAND: u64 = u64::MAX;
 
 /// Whether a node lost its replica without an order to delete it, as when a copy of the metadata is merged.
-fn is_displaced(node: u32, old: &PartitionRecord, new: &PartitionRecord) -> bool {
+fn is_displaced(node: NodeId, old: &PartitionRecord, new: &PartitionRecord) -> bool {
     old.leader_epoch < new.leader_epoch
         && old.replicas.contains(&node)
         && !new.replicas.contains(&node)
@@ -158,7 +159,7 @@ impl Shard {
         if self.kind != ShardKind::Owner {
             return;
         }
-        if old.is_some_and(|old| is_displaced(self.metadata.node().node.0, old, new)) {
+        if old.is_some_and(|old| is_displaced(self.metadata.node().node, old, new)) {
             self.set_aside(now, id, topic, out);
         }
         self.apply_leader_and_isr(now, token, epoch, id, topic, out);
@@ -168,7 +169,7 @@ impl Shard {
     /// change one partition. Without this check, a broker that rejoins 10,000 ISRs one by one keeps all shards busy for
     /// seconds.
     fn is_up_to_date(&self, id: PartitionId, epoch: LeaderEpoch, record: &PartitionRecord) -> bool {
-        let me = self.metadata.node().node.0;
+        let me = self.metadata.node().node;
         if !record.replicas.contains(&me) {
             return true;
         }
@@ -188,7 +189,7 @@ impl Shard {
         topic: &Topic,
         out: &mut Outbox,
     ) {
-        let me = self.metadata.node().node.0;
+        let me = self.metadata.node().node;
         let record = topic.partitions.get(id.index as usize);
         let Some(record) = record.filter(|record| record.replicas.contains(&me)) else {
             return;
@@ -326,7 +327,7 @@ impl Shard {
     ) {
         let brokers = brokers
             .into_iter()
-            .map(|broker| (broker.node.0, broker))
+            .map(|broker| (broker.node, broker))
             .collect_tree();
         if brokers == *self.metadata.brokers() {
             return;
@@ -385,7 +386,7 @@ impl Shard {
     fn shares_log_with_leader(&self, id: PartitionId, record: &PartitionRecord) -> bool {
         self.partitions.get(&id).is_some_and(|state| {
             self.handovers.is_completed_by(state, record)
-                && record.isr.contains(&self.metadata.node().node.0)
+                && record.isr.contains(&self.metadata.node().node)
                 && (state.role() == Role::Leading || state.attachment.is_fetching())
         })
     }
@@ -462,7 +463,7 @@ impl Shard {
 
     /// The same for all of a topic's replicas on this shard.
     pub(super) fn reapply_retention(&mut self, topic: TopicId) {
-        let (Some(topic), me) = (self.metadata.topic(topic).cloned(), self.metadata.node().node.0) else {
+        let (Some(topic), me) = (self.metadata.topic(topic).cloned(), self.metadata.node().node) else {
             return;
         };
         for id in Vec::from_iter(self.owned(topic.id, 0..topic.partitions.len() as u32)) {
@@ -550,7 +551,7 @@ impl Shard {
             self.epochs_to_retry.push((command, epoch, id));
             return;
         }
-        let me = self.metadata.node().node.0;
+        let me = self.metadata.node().node;
         let view = self.store.view(id);
         let topic = self.metadata.topic(id.topic);
         let record = topic.and_then(|topic| topic.partitions.get(id.index as usize));

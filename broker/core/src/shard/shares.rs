@@ -127,7 +127,7 @@ impl Shard {
         if let ShareIo::State(request) = &mut io
             && let target = target_of(request, &self.metadata)
             && let Some(leader) = self.metadata.partition(target).and_then(|record| record.leader)
-            && leader != self.metadata.node().node.0
+            && leader != self.metadata.node().node
             && let Some(broker) = self.metadata.brokers().get(&leader)
         {
             return self.peers.call(

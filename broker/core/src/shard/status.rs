@@ -218,14 +218,13 @@ impl Shard {
         let maybe_deposed = leader.is_some_and(|leader| self.may_be_deposed(now, id, leader));
         let topic = self.metadata.topic(id.topic);
         let record = topic.and_then(|topic| topic.partitions.get(id.index as usize));
-        let nodes = |ids: &[u32]| ids.iter().map(|id| NodeId(*id)).collect();
         let of_record =
-            |ids: fn(&PartitionRecord) -> &[u32]| record.map_or_else(Vec::new, |it| nodes(ids(it)));
+            |ids: fn(&PartitionRecord) -> &[NodeId]| record.map_or_else(Vec::new, |it| ids(it).to_vec());
         PartitionStatus {
             partition: id,
             leader: match (state.role(), state.follower()) {
                 (Role::Leading, _) => Some(self.metadata.node().node),
-                (Role::Following, Some(follower)) => follower.leader().map(NodeId),
+                (Role::Following, Some(follower)) => follower.leader(),
                 _ => None,
             },
             leader_epoch: state.assigned_epoch(),
@@ -236,17 +235,13 @@ impl Shard {
             shard: self.id,
             replicas: record.map_or_else(
                 || vec![self.metadata.node().node],
-                |record| nodes(&record.replicas),
+                |record| record.replicas.clone(),
             ),
             isr: match leader {
-                Some(leader) => nodes(leader.isr()),
+                Some(leader) => leader.isr().to_vec(),
                 None => of_record(|record| &record.isr),
             },
-            eligible: record
-                .iter()
-                .flat_map(|it| it.eligible.iter().copied())
-                .map(NodeId)
-                .collect(),
+            eligible: record.iter().flat_map(|it| it.eligible.iter().copied()).collect(),
             unclean: record.is_some_and(|record| record.unclean),
             adding: of_record(|record| &record.adding),
             removing: of_record(|record| &record.removing),

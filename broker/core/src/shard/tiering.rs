@@ -44,7 +44,7 @@ impl Replicas for ShardReplicas<'_> {
         let followers = record
             .replicas
             .iter()
-            .filter(|it| **it != self.metadata.node().node.0);
+            .filter(|it| **it != self.metadata.node().node);
         let candidates = followers.filter(|it| leader.waits_for(**it) || record.eligible.contains(it));
         candidates
             .map(|it| leader.log_starts.remote_of(*it).unwrap_or_default())

@@ -21,7 +21,7 @@ impl Shard {
         id: PartitionId,
         [old, new]: [&PartitionRecord; 2],
     ) {
-        let me = self.metadata.node().node.0;
+        let me = self.metadata.node().node;
         if let Some(mut change) = change_between(old, new, now.wall_ms).filter(|_| new.replicas.contains(&me))
         {
             change.unclean &= !inherits_unclean(old, new);

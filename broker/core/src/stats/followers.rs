@@ -1,12 +1,13 @@
 //! The lag of the followers of the partitions that a shard leads.
 
+use ringfence_protocol::native::NodeId;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// One follower's lag on the partitions that a shard leads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FollowerLag {
     /// The follower's node id.
-    pub node: u32,
+    pub node: NodeId,
     /// The number of partitions on which the follower lags or is not fetching.
     pub partitions: u64,
     /// The largest lag on one partition, in records.

@@ -127,7 +127,7 @@ pub enum TierError {
     #[error(
         "brokers {0:?} have not written to this broker's bucket; give all brokers the same remote.storage.url and release, and check that a directory is shared and mounted"
     )]
-    Unshared(Vec<u32>),
+    Unshared(Vec<NodeId>),
     #[error(
         "the brokers' default is durability=memory, so records could change after their upload; set durability=sync on the topic"
     )]
@@ -182,7 +182,7 @@ impl ClusterPrefix {
     }
 
     pub(super) fn broker(self, node: NodeId) -> String {
-        format!("{}/broker-{}", self.directory(), node.0)
+        format!("{}/broker-{}", self.directory(), node)
     }
 }
 

@@ -4,6 +4,7 @@
 //! it runs. A broker may renew it if it follows the same controller as the holders, if it continues the recorded incarnation, or if it
 //! was restored in its place. Any other only reads.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -110,7 +111,7 @@ struct Holder {
 pub struct Claim {
     /// The incarnation that wrote its first version. A claim with another id is in another bucket.
     id: u64,
-    brokers: BTreeMap<u32, Holder>,
+    brokers: BTreeMap<NodeId, Holder>,
     /// The latest that a holder has followed. Members share it however they name their etcd, and a copy has its own controller.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     term: Option<Term>,
@@ -130,7 +131,7 @@ impl Claim {
     }
 
     /// The next version, which only these incarnations hold.
-    pub fn granted_to(&self, incarnations: &BTreeMap<u32, u64>) -> Claim {
+    pub fn granted_to(&self, incarnations: &BTreeMap<NodeId, u64>) -> Claim {
         let mut next = Claim {
             id: self.id,
             former: self.places(),
@@ -142,7 +143,7 @@ impl Claim {
         next
     }
 
-    pub fn is_held_by(&self, node: u32, incarnation: u64) -> bool {
+    pub fn is_held_by(&self, node: NodeId, incarnation: u64) -> bool {
         self.brokers
             .get(&node)
             .is_some_and(|it| it.incarnation == incarnation)
@@ -157,7 +158,7 @@ impl Claim {
     }
 
     /// Whether a broker at this site belongs to the holder, or was restored in its place.
-    fn is_home(&self, node: u32, site: &Site, term: Option<Term>) -> bool {
+    fn is_home(&self, node: NodeId, site: &Site, term: Option<Term>) -> bool {
         if term.is_some() && term == self.term {
             return true;
         }
@@ -181,7 +182,7 @@ impl Claim {
     }
 
     /// Where the holders run, apart from these incarnations.
-    pub fn sites_without(&self, own: &BTreeMap<u32, u64>) -> Vec<&Site> {
+    pub fn sites_without(&self, own: &BTreeMap<NodeId, u64>) -> Vec<&Site> {
         let others = self
             .brokers
             .iter()
@@ -224,7 +225,7 @@ struct Progress {
 /// A broker's process. Its shards share it.
 #[derive(Debug, Default)]
 pub struct Claimant {
-    node: u32,
+    node: NodeId,
     /// The data directory's latest incarnations, the present one last.
     incarnations: Vec<u64>,
     directory: Directory,
@@ -233,7 +234,7 @@ pub struct Claimant {
 }
 
 impl Claimant {
-    pub fn new(node: u32, incarnations: Vec<u64>, directory: Directory, site: Site) -> Claimant {
+    pub fn new(node: NodeId, incarnations: Vec<u64>, directory: Directory, site: Site) -> Claimant {
         Claimant {
             node,
             incarnations,
@@ -378,7 +379,7 @@ mod tests {
 
     fn claimant(start: &Start) -> Claimant {
         let claimant = Claimant::new(
-            start.node,
+            NodeId(start.node),
             start.incarnations.clone(),
             start.directory,
             start.site.clone(),

@@ -4,6 +4,7 @@
 //! The bucket has an object that is named after its identity, and each tiered topic records that identity in the metadata. Until one
 //! does, the cluster's bucket is the one in which most of its brokers have left their marks.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
 use std::sync::Arc;
@@ -30,7 +31,7 @@ const OBSOLETE_CLAIMS: usize = 16;
 pub struct Marks {
     /// Two topics that are tiered at the same moment can each add one.
     pub identities: BTreeSet<BucketId>,
-    pub brokers: BTreeSet<u32>,
+    pub brokers: BTreeSet<NodeId>,
     /// The number of the latest claim; 0 if there is none.
     pub(crate) claim: u64,
 }
@@ -46,7 +47,7 @@ impl Marks {
         for key in keys {
             match key.rsplit('/').next().and_then(|it| it.split_once('-')) {
                 Some(("identity", id)) => self.identities.extend(BucketId::parse(id)),
-                Some(("broker", node)) => self.brokers.extend(node.parse::<u32>().ok()),
+                Some(("broker", node)) => self.brokers.extend(node.parse::<NodeId>().ok()),
                 _ => {}
             }
         }
@@ -212,7 +213,7 @@ impl Identity {
             return self.check(*id);
         }
         let (me, replicas) = (
-            env.metadata.node().node.0,
+            env.metadata.node().node,
             topic.partitions.iter().flat_map(|it| &it.replicas),
         );
         let brokers = BTreeSet::from_items(env.metadata.brokers().keys().chain(replicas).copied());
@@ -335,7 +336,7 @@ impl Identity {
     fn judge(&mut self, env: &Env<'_>, tuning: TierTuning, found: Marks) -> Next {
         self.absent = &self.sought - &found.identities;
         self.to_create.take_if(|it| found.identities.contains(it));
-        let lacks_mark = !found.brokers.contains(&env.metadata.node().node.0);
+        let lacks_mark = !found.brokers.contains(&env.metadata.node().node);
         self.found = Some(found);
         if self.held.is_some() && self.claim.is_none() {
             self.to_create = None;

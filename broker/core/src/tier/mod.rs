@@ -598,7 +598,7 @@ impl Tier {
         self.queue_dependents();
         let first_broker = env.metadata.brokers().keys().next();
         self.is_searcher =
-            self.is_first_shard && first_broker.is_none_or(|it| *it == env.metadata.node().node.0);
+            self.is_first_shard && first_broker.is_none_or(|it| *it == env.metadata.node().node);
         if self.search_at <= env.now.mono {
             self.search_at = env.now.after_ms(self.tuning.purge_ms);
             if self.is_searcher {

@@ -11,9 +11,9 @@ use super::*;
 
 fn election(epoch: u32, unclean: bool) -> Change {
     let led = |leader_epoch, isr: &[u32]| Leadership {
-        leader: Some(isr[0]),
+        leader: Some(NodeId(isr[0])),
         leader_epoch,
-        isr: isr.to_vec(),
+        isr: isr.iter().copied().map(NodeId).collect(),
     };
     Change {
         time_ms: epoch.into(),

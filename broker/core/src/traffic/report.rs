@@ -74,7 +74,7 @@ impl Accounting {
         });
         let disk = node.space.capacity().map(|(total_bytes, free_bytes)| {
             (
-                node.node.0,
+                node.node,
                 Disk {
                     total_bytes,
                     free_bytes,
@@ -95,7 +95,7 @@ impl Accounting {
                 ..account.map(|it| of_client(&it.client)).unwrap_or_default()
             }),
             open_connections: connections.len(),
-            disks: disk.into_iter().collect_tree(),
+            disks: disk.into_iter().map(|(node, disk)| (node.0, disk)).collect_tree(),
         }
     }
 }

@@ -20,9 +20,9 @@ use crate::settings::tier::ClosingId;
 #[serde(default)]
 pub(super) struct HeartbeatExtension {
     reach: Reach,
-    lossy_peers: BTreeSet<u32>,
+    lossy_peers: BTreeSet<NodeId>,
     is_catching_up: bool,
-    congested_peers: BTreeSet<u32>,
+    congested_peers: BTreeSet<NodeId>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     lacks_cpu: bool,
     ready_handovers: BTreeSet<HandoverId>,
@@ -87,13 +87,13 @@ pub(super) struct UpdateExtension {
 struct TopicHandovers {
     topic: [u8; 16],
     /// Id, partition number, leader epoch, successor and phase.
-    partitions: Vec<(HandoverId, u32, u32, u32, Phase)>,
+    partitions: Vec<(HandoverId, u32, u32, NodeId, Phase)>,
 }
 
 impl TopicHandovers {
     /// They all belong to one topic.
     fn of(handovers: &[PlannedHandover]) -> TopicHandovers {
-        let row = |it: &PlannedHandover| (it.id, it.partition.index, it.epoch.0, it.successor.0, it.phase);
+        let row = |it: &PlannedHandover| (it.id, it.partition.index, it.epoch.0, it.successor, it.phase);
         TopicHandovers {
             topic: handovers[0].partition.topic.0,
             partitions: handovers.iter().map(row).collect(),
@@ -106,7 +106,7 @@ impl TopicHandovers {
             id,
             partition: PartitionId { topic, index },
             epoch: LeaderEpoch(epoch),
-            successor: NodeId(successor),
+            successor,
             phase,
         };
         self.partitions.into_iter().map(handover)
@@ -178,7 +178,7 @@ mod tests {
             serde_json::from_str(&format!(r#"{{{known},"later":1}}"#)).unwrap();
         assert_eq!(serde_json::to_string(&heartbeat).unwrap(), format!("{{{known}}}"));
         let update: UpdateExtension = serde_json::from_str(r#"{"later":1,"unreached":{"2":9}}"#).unwrap();
-        assert!(update.unreached.contains(2));
+        assert!(update.unreached.contains(NodeId(2)));
         assert_eq!(
             serde_json::from_str::<HeartbeatExtension>("{}").unwrap(),
             HeartbeatExtension::default()

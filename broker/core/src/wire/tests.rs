@@ -25,7 +25,7 @@ const VERDICT: &[u8; 16] = b"slownode\x80\0\0\0\0\0\0\x03";
 fn verdict() -> Option<SlowBroker> {
     Some(SlowBroker {
         keeps_rack: false,
-        node: 3,
+        node: NodeId(3),
         part: SlowPart::Link,
         drives: Drives::from_bits(32, 1 << 31),
     })
@@ -112,7 +112,7 @@ fn a_heartbeat_keeps_its_reserved_values() {
     let latencies = Latencies {
         disk: Some(256),
         slowest: Drives::from_bits(4, 2),
-        slow_peers: [7].into(),
+        slow_peers: [NodeId(7)].into(),
         lossy_peers: [].into(),
         congested_peers: [].into(),
         is_catching_up: false,
@@ -218,7 +218,7 @@ fn response() -> SessionResponse {
     );
     ordinary.partitions.push(v1::encode_partition(
         4,
-        &PartitionRecord::single(1, LeaderEpoch(1)),
+        &PartitionRecord::single(NodeId(1), LeaderEpoch(1)),
     ));
     let page = r#"{"start":"Empty","end":{"term":5,"sequence":1},"is_last":true,"batch":{"entries":{},"head":{"serial":2,"baseline":1}}}"#;
     let gone = [
@@ -272,7 +272,10 @@ fn an_update_keeps_its_reserved_values() {
             verdict()
         )
     );
-    assert_eq!(page.failed_drives.0, [(1, Drives::from_bits(4, 2))].into());
+    assert_eq!(
+        page.failed_drives.0,
+        [(NodeId(1), Drives::from_bits(4, 2))].into()
+    );
     assert_eq!(page.deleted, response().gone[3..4]);
     assert_eq!(page.brokers.fenced, [broker(2, 0)]);
     assert_eq!(page.prevailing.ranks["retention.ms"].0, 7);
@@ -284,7 +287,7 @@ fn an_update_keeps_its_reserved_values() {
         [&topic.inherited[0].0, &topic.fallbacks[0].0],
         ["segment.ms", "retention.ms"]
     );
-    assert_eq!(topic.partitions[0].1.before, [2, 1]);
+    assert_eq!(topic.partitions[0].1.before, [NodeId(2), NodeId(1)]);
     assert!(matches!(&update.registry, Some(Ok(page)) if page.is_last));
     assert_eq!(
         update.log_requests,
@@ -307,8 +310,8 @@ fn the_quorum_crosses_the_wire_beside_any_node() {
     ] {
         for eligible in [&[][..], &[0], &[MAX], &[MAX, 0], &[0, MAX]] {
             let mut record = PartitionRecord {
-                eligible: eligible.to_vec(),
-                ..PartitionRecord::single(1, LeaderEpoch(1))
+                eligible: eligible.iter().copied().map(NodeId).collect(),
+                ..PartitionRecord::single(NodeId(1), LeaderEpoch(1))
             };
             record.quorum = quorum;
             let sent = v1::encode_partition(0, &record);

@@ -224,7 +224,7 @@ fn decode_ends(ends: Vec<ReplicaEnd>, heartbeat: &mut Heartbeat) {
             ),
             (DISK_LATENCY, nanos) => latencies.disk = Some(nanos),
             (SLOWEST_DRIVES, mask) => latencies.slowest = Drives::from_bits(index as u16, mask as u32),
-            (SLOW_PEER, node) => _ = latencies.slow_peers.insert(node as u32),
+            (SLOW_PEER, node) => _ = latencies.slow_peers.insert(NodeId(node as u32)),
             (VERDICT, number) => latencies.verdict = Some(decode_verdict(number, index)),
             (FAULT_CLEARED, _) => latencies.is_cleared = true,
             (SPARED, _) => latencies.is_spared = true,
@@ -273,7 +273,7 @@ fn encode_latencies(latencies: &Latencies) -> impl Iterator<Item = (TopicId, u32
         latencies
             .slow_peers
             .iter()
-            .map(|node| (reserved(SLOW_PEER, (*node).into()), 0)),
+            .map(|node| (reserved(SLOW_PEER, node.0.into()), 0)),
     )
     .chain(latencies.verdict.map(encode_verdict))
     .chain(latencies.is_cleared.then(|| (reserved(FAULT_CLEARED, 0), 0)))
@@ -282,14 +282,14 @@ fn encode_latencies(latencies: &Latencies) -> impl Iterator<Item = (TopicId, u32
 
 fn encode_verdict(slow: SlowBroker) -> (TopicId, u32) {
     let (count, mask) = slow.drives.bits();
-    let id = reserved(VERDICT, u64::from(mask) << 32 | u64::from(slow.node));
+    let id = reserved(VERDICT, u64::from(mask) << 32 | u64::from(slow.node.0));
     (id, u32::from(count) << 8 | slow.part as u32)
 }
 
 fn decode_verdict(number: u64, value: u32) -> SlowBroker {
     SlowBroker {
         keeps_rack: false,
-        node: number as u32,
+        node: NodeId(number as u32),
         drives: Drives::from_bits((value >> 8) as u16, (number >> 32) as u32),
         // A later release may add a part.
         part: *SlowPart::ALL
@@ -494,7 +494,7 @@ fn encode_gone(
     let failed_drives = page.failed_drives.0.iter().map(|(node, drives)| {
         let (count, mask) = drives.bits();
         (
-            reserved(FAILED_DRIVES, u64::from(mask) << 32 | u64::from(*node)),
+            reserved(FAILED_DRIVES, u64::from(mask) << 32 | u64::from(node.0)),
             count.into(),
         )
     });
@@ -528,7 +528,7 @@ fn decode_gone(
             ((VERDICT, number), value) => page.slow = Some(decode_verdict(number, value)),
             ((FAILED_DRIVES, number), count) => {
                 let drives = Drives::from_bits(count as u16, (number >> 32) as u32);
-                page.failed_drives.0.insert(number as u32, drives);
+                page.failed_drives.0.insert(NodeId(number as u32), drives);
             }
             ((COUNT, incarnation), count) => counts.insert(incarnation, count),
             _ => page.deleted.push(entry),
@@ -663,8 +663,8 @@ impl From<TopicUpdate> for TopicState {
 
 impl From<TopicState> for TopicUpdate {
     fn from(mut topic: TopicState) -> TopicUpdate {
-        let origins = take_json::<Vec<u32>>(&mut topic.settings, ORIGIN).into_iter();
-        let mut origins: std::collections::BTreeMap<u32, Vec<u32>> = origins
+        let origins = take_json::<Vec<NodeId>>(&mut topic.settings, ORIGIN).into_iter();
+        let mut origins: std::collections::BTreeMap<u32, Vec<NodeId>> = origins
             .filter_map(|(index, replicas)| Some((index.parse().ok()?, replicas)))
             .collect_tree();
         let partitions = topic.partitions.into_iter().map(|state| {
@@ -693,48 +693,44 @@ impl From<TopicState> for TopicUpdate {
 }
 
 pub(crate) fn encode_partition(index: u32, record: &PartitionRecord) -> PartitionState {
-    let nodes = |list: &[u32]| list.iter().copied().map(NodeId).collect();
     let prefix = QUORUM_PREFIXES
         .iter()
         .filter(|(quorum, _)| *quorum == record.quorum);
     let prefix = prefix.flat_map(|(_, prefix)| *prefix).copied();
     PartitionState {
         index,
-        leader: record.leader.map(NodeId),
+        leader: record.leader,
         leader_epoch: LeaderEpoch(record.leader_epoch),
         partition_epoch: record.partition_epoch,
-        replicas: nodes(&record.replicas),
-        isr: nodes(&record.isr),
-        eligible: prefix
-            .chain(record.eligible.iter().copied().map(NodeId))
-            .collect(),
+        replicas: record.replicas.clone(),
+        isr: record.isr.clone(),
+        eligible: prefix.chain(record.eligible.iter().copied()).collect(),
         unclean: record.unclean,
-        adding: nodes(&record.adding),
-        removing: nodes(&record.removing),
-        dropping: nodes(&record.dropping),
+        adding: record.adding.clone(),
+        removing: record.removing.clone(),
+        dropping: record.dropping.clone(),
     }
 }
 
 impl From<PartitionState> for PartitionRecord {
     fn from(state: PartitionState) -> PartitionRecord {
-        let nodes = |list: Vec<NodeId>| list.into_iter().map(|node| node.0).collect();
         let found = QUORUM_PREFIXES
             .iter()
             .find_map(|(quorum, prefix)| Some((*quorum, state.eligible.strip_prefix(*prefix)?)));
         let (quorum, eligible) = found.unwrap_or((Quorum::Off, &state.eligible));
         PartitionRecord {
             quorum,
-            leader: state.leader.map(|node| node.0),
+            leader: state.leader,
             leader_epoch: state.leader_epoch.0,
             partition_epoch: state.partition_epoch,
-            replicas: nodes(state.replicas),
-            isr: nodes(state.isr),
-            eligible: nodes(eligible.to_vec()),
+            replicas: state.replicas,
+            isr: state.isr,
+            eligible: eligible.to_vec(),
             unclean: state.unclean,
-            adding: nodes(state.adding),
-            removing: nodes(state.removing),
+            adding: state.adding,
+            removing: state.removing,
             before: Vec::new(),
-            dropping: nodes(state.dropping),
+            dropping: state.dropping,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Balance: an operator's commands to the controller's balancer, and its status.
 
+use crate::native::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::Api;
@@ -12,20 +13,20 @@ pub enum BalanceRequest {
     Status,
     /// With `force`, replicas may come to share a rack.
     Decommission {
-        node: u32,
+        node: NodeId,
         force: bool,
         throttle: Option<u64>,
     },
     CancelDecommission {
-        node: u32,
+        node: NodeId,
     },
     /// With `force`, partitions that nobody else can lead stay.
     Drain {
-        node: u32,
+        node: NodeId,
         force: bool,
     },
     CancelDrain {
-        node: u32,
+        node: NodeId,
     },
     Rebalance {
         throttle: Option<u64>,
@@ -44,7 +45,7 @@ pub struct BalanceStatus {
     /// All registered brokers.
     pub brokers: Vec<BrokerStatus>,
     /// Decommissioned brokers, whose data directories may not join again.
-    pub removed: Vec<u32>,
+    pub removed: Vec<NodeId>,
     pub rebalancing: bool,
     pub moves_running: usize,
     pub moves_waiting: usize,
@@ -59,7 +60,7 @@ pub struct BalanceStatus {
 }
 
 impl BalanceStatus {
-    pub fn broker(&self, node: u32) -> Option<&BrokerStatus> {
+    pub fn broker(&self, node: NodeId) -> Option<&BrokerStatus> {
         self.brokers.iter().find(|broker| broker.node == node)
     }
 }
@@ -67,7 +68,7 @@ impl BalanceStatus {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BrokerStatus {
-    pub node: u32,
+    pub node: NodeId,
     pub rack: String,
     pub live: bool,
     pub takes_replicas: bool,

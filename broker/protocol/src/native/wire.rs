@@ -331,12 +331,30 @@ impl Wire for Option<WireError> {
 }
 
 /// A node id; at most `i32::MAX`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, serde::Serialize, serde::Deserialize,
+)]
+#[serde(transparent)]
 pub struct NodeId(pub u32);
 
 impl NodeId {
     /// The highest that the wire can carry.
     pub const MAX: NodeId = NodeId(i32::MAX as u32);
+}
+
+impl std::str::FromStr for NodeId {
+    type Err = std::num::ParseIntError;
+
+    fn from_str(text: &str) -> Result<NodeId, Self::Err> {
+        text.parse().map(NodeId)
+    }
+}
+
+/// Messages list brokers by their numbers.
+impl std::fmt::Debug for NodeId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
 }
 
 impl std::fmt::Display for NodeId {

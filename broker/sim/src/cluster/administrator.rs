@@ -5,6 +5,7 @@
 pub(super) mod scenarios;
 mod subject;
 
+use ringfence_protocol::native::NodeId;
 use std::cell::Ref;
 
 use ringfence_core::quota::Resource;
@@ -80,7 +81,7 @@ impl Administrator {
 }
 
 impl Cluster {
-    pub(super) fn mirror(&self, node: u32) -> Option<Ref<'_, Mirror>> {
+    pub(super) fn mirror(&self, node: NodeId) -> Option<Ref<'_, Mirror>> {
         Some(self.hosts[&node].session.as_ref()?.publisher.mirror().borrow())
     }
 
@@ -115,7 +116,7 @@ impl Cluster {
 
     /// Sends a request through a random broker, unless that broker or the controller is unavailable.
     fn request_change(&mut self, subject: Subject, value: Value) {
-        let (nodes, retention, now) = (self.nodes(), self.administrator.retention, self.now_at(0));
+        let (nodes, retention, now) = (self.nodes(), self.administrator.retention, self.now_at(NodeId(0)));
         let node = *self.administrator.rng.pick(&nodes);
         let Some(mirror) = self
             .mirror(node)
@@ -128,7 +129,7 @@ impl Cluster {
         if matches!((subject, value), (Subject::Acl, None)) && mirror.position() != newest {
             return tracing::debug!(
                 us = self.now / 1000,
-                node,
+                node = node.0,
                 "no ACL is deleted through a broker that lags"
             );
         }
@@ -157,8 +158,8 @@ impl Cluster {
         self.administrator.acknowledged += 1;
         let running = live
             .iter()
-            .filter(|broker| self.is_running(broker.node.0, broker.generation));
-        let holders: Vec<u32> = running.map(|broker| broker.node.0).collect();
+            .filter(|broker| self.is_running(broker.node, broker.generation));
+        let holders: Vec<NodeId> = running.map(|broker| broker.node).collect();
         self.judge
             .requests
             .on_acknowledged(subject, holders.iter().copied().collect());
@@ -171,7 +172,7 @@ impl Cluster {
         }
     }
 
-    fn unrequested_value(&self, node: u32, subject: Subject) -> Option<String> {
+    fn unrequested_value(&self, node: NodeId, subject: Subject) -> Option<String> {
         let mirror = self.mirror(node)?;
         let state = mirror.state().expect("valid records");
         let (found, possible) = (
@@ -193,7 +194,8 @@ impl Cluster {
                 .subjects()
                 .find_map(|subject| self.unrequested_value(node, subject));
             unrequested.or_else(|| {
-                (digest(node) != digest(1)).then(|| format!("the registries of nodes 1 and {node} differ"))
+                (digest(node) != digest(NodeId(1)))
+                    .then(|| format!("the registries of nodes 1 and {node} differ"))
             })
         })
     }

@@ -4,6 +4,7 @@
 use ringfence_core::settings::BalanceConfig;
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::sim::Crash;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::balance::{BalanceRequest, BalanceStatus, BrokerStatus};
 
 use super::environment::Workload;
@@ -85,7 +86,9 @@ impl BalancingOperator<'_> {
 
     fn submit(&mut self, request: BalanceRequest) {
         tracing::debug!(us = self.cluster.now / 1000, ?request, "balance");
-        self.cluster.control.balance(self.cluster.now_at(0), request);
+        self.cluster
+            .control
+            .balance(self.cluster.now_at(NodeId(0)), request);
     }
 
     fn act_amid_faults(&mut self) -> Result<(), Violation> {
@@ -164,7 +167,7 @@ impl BalancingOperator<'_> {
         })
     }
 
-    fn drain(&mut self, node: u32) -> Result<(), Violation> {
+    fn drain(&mut self, node: NodeId) -> Result<(), Violation> {
         // The controller refuses to drain onto a slow broker during its probation.
         let probation = self.cluster.sickness.max_probation();
         self.cluster
@@ -181,7 +184,7 @@ impl BalancingOperator<'_> {
         })
     }
 
-    fn decommission(&mut self, node: u32) -> Result<(), Violation> {
+    fn decommission(&mut self, node: NodeId) -> Result<(), Violation> {
         self.cluster.count("broker decommissioned");
         self.submit(BalanceRequest::Decommission {
             node,
@@ -200,7 +203,7 @@ impl BalancingOperator<'_> {
         Ok(())
     }
 
-    fn leave_dead(&mut self, node: u32) -> Result<(), Violation> {
+    fn leave_dead(&mut self, node: NodeId) -> Result<(), Violation> {
         // After a lost store, nothing moves until every broker has reported or is forgotten.
         self.expect("the metadata is reconciled", |it| {
             it.control.controller().is_some_and(|it| it.unreconciled() == 0)

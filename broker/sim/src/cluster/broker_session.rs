@@ -1,5 +1,6 @@
 //! Carries a [`Member`]'s messages. Unlike on the server's connection, heartbeats and responses may be lost or reordered.
 
+use ringfence_protocol::native::NodeId;
 use std::sync::Arc;
 
 use ringfence_core::clock::NodeClock;
@@ -26,7 +27,7 @@ const TIMING: Timing = Timing {
 /// Where the response to a heartbeat goes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sender {
-    pub(super) node: u32,
+    pub(super) node: NodeId,
     pub(super) generation: u64,
     pub(super) heartbeat: HeartbeatId,
     /// See [`BrokerSession::connection`].
@@ -85,7 +86,7 @@ impl BrokerSession {
         self.retry_at = now + HEARTBEAT_RETRY_NS;
         let (id, heartbeat) = self.member.heartbeat(own, clock, admin, &self.publisher);
         let sender = Sender {
-            node: heartbeat.broker.node.0,
+            node: heartbeat.broker.node,
             generation: heartbeat.broker.generation,
             heartbeat: id,
             connection: self.connection,

@@ -15,6 +15,7 @@ mod producer;
 mod role;
 mod wide;
 
+use ringfence_protocol::native::NodeId;
 use std::collections::HashMap;
 
 use ringfence_engine::io::rng::Rng;
@@ -53,7 +54,7 @@ const RECORDS: u64 = 1 << 24;
 
 struct Connection {
     wire: u64,
-    node: u32,
+    node: NodeId,
     route: Route,
     codec: Box<dyn Codec>,
     inbox: Vec<u8>,
@@ -67,7 +68,7 @@ struct Client {
     speaks_kafka: bool,
     connection: Option<Connection>,
     /// The leader that the last Metadata response named.
-    redirect: Option<u32>,
+    redirect: Option<NodeId>,
     is_waiting: bool,
     /// When the client sends its next request, or when the pending one times out.
     next_at: u64,
@@ -264,9 +265,9 @@ impl Cluster {
     }
 
     /// Returns the node that a native client takes for the leader, which is sometimes a random one.
-    fn guess_leader(&mut self, partition: PartitionId) -> Option<u32> {
+    fn guess_leader(&mut self, partition: PartitionId) -> Option<NodeId> {
         let known = self.visible_record(partition).and_then(|record| record.leader);
-        let nodes: Vec<u32> = self.hosts.keys().copied().collect();
+        let nodes: Vec<NodeId> = self.hosts.keys().copied().collect();
         let node = match self.clients.rng.odds(1, 12) {
             true => *self.clients.rng.pick(&nodes),
             false => known?,

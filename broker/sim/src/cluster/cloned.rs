@@ -8,6 +8,7 @@ use ringfence_core::settings::held::{CONFIRM, DISCARD};
 use ringfence_core::wire::Heartbeat;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::TopicId;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::{AlterTopic, DeleteTopic, Request, SessionRequest, Setting};
 
 use super::broker_session::Sender;
@@ -16,7 +17,7 @@ use super::{Cluster, Crash, MS, SECOND, SESSION_MS, environment};
 use crate::Violation;
 
 /// The clone's broker has this id.
-const NODE: u32 = 1;
+const NODE: NodeId = NodeId(1);
 const SHORT_RETENTION_MS: u64 = 1_000;
 
 /// Which of the original's brokers run when the clone's broker arrives.
@@ -109,7 +110,7 @@ fn diverge(clone: &mut Cluster, deletes_topic: bool) -> Result<(Sender, Heartbea
         .expect("it is due"))
 }
 
-fn stop_for(cluster: &mut Cluster, arrival: Arrival) -> Result<Vec<u32>, Violation> {
+fn stop_for(cluster: &mut Cluster, arrival: Arrival) -> Result<Vec<NodeId>, Violation> {
     let nodes = match arrival {
         Arrival::BesideItsOriginal => Vec::new(),
         Arrival::BesideTheOthers | Arrival::InPlaceOfItsOriginal => vec![NODE],
@@ -141,7 +142,7 @@ fn offer(cluster: &mut Cluster, from: Sender, heartbeat: &SessionRequest) -> Res
     for _ in 0..50 {
         cluster
             .control
-            .on_heartbeat(cluster.now_at(0), from, heartbeat.clone().into());
+            .on_heartbeat(cluster.now_at(NodeId(0)), from, heartbeat.clone().into());
         cluster.flush_controller();
         if cluster.wait(100 * MS, is_merged)? {
             return Ok(true);
@@ -183,7 +184,7 @@ impl Cluster {
             .find(|topic| topic.config.held.is_some())?;
         self.count("held change decided");
         self.control
-            .administer(self.now_at(0), decision(&topic), TopicId::default());
+            .administer(self.now_at(NodeId(0)), decision(&topic), TopicId::default());
         self.flush_controller();
         Some(topic.name)
     }

@@ -11,6 +11,7 @@ mod scan;
 mod scenarios;
 mod unclean_copy;
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::io::sim::Crash;
@@ -46,13 +47,13 @@ pub(super) struct Keyed {
     /// The shortest `delete.retention.ms` so far, in nanoseconds.
     pub(super) retention_ns: u64,
     /// Nodes that may still hold records that an unclean election discarded.
-    stale: BTreeSet<u32>,
+    stale: BTreeSet<NodeId>,
     /// When every replica was found to be completely cleaned.
     settled_at: Option<u64>,
     /// When the last complete scan of each partition began.
     scanned: BTreeMap<PartitionId, u64>,
     /// Which node repaired a damaged range, and when.
-    repairs: BTreeSet<(u32, u64)>,
+    repairs: BTreeSet<(NodeId, u64)>,
 }
 
 impl Keyed {
@@ -128,7 +129,7 @@ impl Cluster {
     }
 
     /// Tells the judge if a shard has just taken batches from another replica.
-    pub(super) fn note_repair(&mut self, node: u32, shard: ShardId) {
+    pub(super) fn note_repair(&mut self, node: NodeId, shard: ShardId) {
         if self.judge.keyed.is_some()
             && self
                 .process(node)
@@ -151,7 +152,7 @@ impl Cluster {
             unset: Vec::new(),
         });
         self.control
-            .administer(self.now_at(0), request, TopicId::default());
+            .administer(self.now_at(NodeId(0)), request, TopicId::default());
         self.flush_controller();
     }
 

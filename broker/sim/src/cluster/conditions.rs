@@ -5,6 +5,7 @@ mod observer;
 
 use ringfence_core::settings::BalanceConfig;
 use ringfence_engine::io::sim::SimDisk;
+use ringfence_protocol::native::NodeId;
 
 use self::observer::Observer;
 use super::sickness::scenarios::ensure;
@@ -92,16 +93,16 @@ const ORDINARY: [Condition; 19] = [
 
 const SICK: [Condition; 5] = [
     row("a slow disk", "abc", 30, 1, |cluster, observer| {
-        slow_disk(cluster, 3, 50 * MS, u64::MAX);
+        slow_disk(cluster, NodeId(3), 50 * MS, u64::MAX);
         expect_eviction(cluster, observer)
     }),
     row("a slow link", "abb", 30, 1, |cluster, observer| {
-        slow_network(cluster, 3, 50 * MS);
+        slow_network(cluster, NodeId(3), 50 * MS);
         expect_eviction(cluster, observer)
     }),
     row("packet loss", "aaa", 0, 2, |cluster, observer| {
-        port(cluster, 3).loss_percent = 10;
-        observer.await_eviction(cluster, 3, 60 * SECOND)
+        port(cluster, NodeId(3)).loss_percent = 10;
+        observer.await_eviction(cluster, NodeId(3), 60 * SECOND)
     }),
     row(
         "a slow disk alone in its zone",
@@ -109,16 +110,16 @@ const SICK: [Condition; 5] = [
         8,
         1,
         |cluster, observer| {
-            slow_disk(cluster, 3, 50 * MS, u64::MAX);
+            slow_disk(cluster, NodeId(3), 50 * MS, u64::MAX);
             pass_time(cluster, observer)?;
             ensure(
-                cluster.slow_broker().is_some_and(|it| it.node == 3),
+                cluster.slow_broker().is_some_and(|it| it.node == NodeId(3)),
                 "it is not named",
             )
         },
     ),
     row("a slow link in three zones", "abc", 2, 1, |cluster, observer| {
-        slow_network(cluster, 3, 50 * MS);
+        slow_network(cluster, NodeId(3), 50 * MS);
         expect_eviction(cluster, observer)
     }),
 ];
@@ -136,8 +137,8 @@ impl Condition {
         Some(*plan.choose(table.iter().map(|it| (it.name, it))))
     }
 
-    pub(super) fn zone(&self, node: u32) -> char {
-        self.zones.as_bytes()[node as usize - 1].into()
+    pub(super) fn zone(&self, node: NodeId) -> char {
+        self.zones.as_bytes()[node.0 as usize - 1].into()
     }
 
     pub(super) fn copies(&self) -> usize {
@@ -172,7 +173,7 @@ fn observe(cluster: &mut Cluster, condition: Condition) -> Result<(), Violation>
     })
 }
 
-fn port(cluster: &mut Cluster, node: u32) -> &mut Port {
+fn port(cluster: &mut Cluster, node: NodeId) -> &mut Port {
     cluster
         .network
         .topology
@@ -188,7 +189,7 @@ fn clear_disks(cluster: &mut Cluster) {
 }
 
 /// Other traffic takes whatever the node's port can carry.
-fn fill_queue(cluster: &mut Cluster, node: u32) {
+fn fill_queue(cluster: &mut Cluster, node: NodeId) {
     port(cluster, node).idle_at = cluster.now + QUEUE_NS;
 }
 
@@ -198,13 +199,13 @@ fn pass_time(cluster: &mut Cluster, observer: &mut Observer) -> Result<(), Viola
 
 fn saturate_zones(cluster: &mut Cluster, observer: &mut Observer) -> Result<(), Violation> {
     for (from, to) in [(1, 3), (1, 4), (2, 3), (2, 4)] {
-        cluster.network.slow(from, to, QUEUE_NS);
+        cluster.network.slow(NodeId(from), NodeId(to), QUEUE_NS);
     }
     pass_time(cluster, observer)
 }
 
 fn saturate_link(cluster: &mut Cluster, observer: &mut Observer) -> Result<(), Violation> {
-    observer.run_for(cluster, 20 * SECOND, |cluster| fill_queue(cluster, 3))
+    observer.run_for(cluster, 20 * SECOND, |cluster| fill_queue(cluster, NodeId(3)))
 }
 
 fn follow_leader(cluster: &mut Cluster, observer: &mut Observer) -> Result<(), Violation> {
@@ -216,16 +217,16 @@ fn follow_leader(cluster: &mut Cluster, observer: &mut Observer) -> Result<(), V
 
 /// A broker returns behind a narrow link, and copies what it has missed.
 fn catch_up(cluster: &mut Cluster, observer: &mut Observer) -> Result<(), Violation> {
-    observer.stop(cluster, 3)?;
+    observer.stop(cluster, NodeId(3))?;
     observer.run_for(cluster, 8 * SECOND, |_| ())?;
-    cluster.start(3);
-    port(cluster, 3).bytes_per_second = Some(600_000);
-    observer.await_ready(cluster, 3)
+    cluster.start(NodeId(3));
+    port(cluster, NodeId(3)).bytes_per_second = Some(600_000);
+    observer.await_ready(cluster, NodeId(3))
 }
 
 /// Thousands of handshakes keep one broker after another from responding in time.
 fn storm(cluster: &mut Cluster, observer: &mut Observer) -> Result<(), Violation> {
-    for node in [1, 1, 2, 3] {
+    for node in [1, 1, 2, 3].map(NodeId) {
         slow_network(cluster, node, 100 * MS);
         observer.run_for(cluster, 2 * SECOND, |_| ())?;
         cluster.network.heal(cluster.now);
@@ -236,7 +237,7 @@ fn storm(cluster: &mut Cluster, observer: &mut Observer) -> Result<(), Violation
 
 /// The brokers share a host, whose scheduler starves them in turn.
 fn overload_host(cluster: &mut Cluster, observer: &mut Observer) -> Result<(), Violation> {
-    for node in [1, 2, 3, 1] {
+    for node in [1, 2, 3, 1].map(NodeId) {
         slow_disk(cluster, node, 40 * MS, u64::MAX);
         observer.run_for(cluster, 12 * SECOND, |cluster| fill_queue(cluster, node))?;
         clear_disks(cluster);
@@ -245,10 +246,10 @@ fn overload_host(cluster: &mut Cluster, observer: &mut Observer) -> Result<(), V
 }
 
 fn restart_with_slow_lookups(cluster: &mut Cluster, observer: &mut Observer) -> Result<(), Violation> {
-    observer.stop(cluster, 3)?;
-    port(cluster, 3).lookup_ns = 2 * SECOND;
-    cluster.start(3);
-    observer.await_ready(cluster, 3)?;
+    observer.stop(cluster, NodeId(3))?;
+    port(cluster, NodeId(3)).lookup_ns = 2 * SECOND;
+    cluster.start(NodeId(3));
+    observer.await_ready(cluster, NodeId(3))?;
     pass_time(cluster, observer)
 }
 
@@ -268,16 +269,16 @@ fn restart_with_late_names(cluster: &mut Cluster, observer: &mut Observer) -> Re
 
 /// Broker 3 leaves its ISRs, but holds up no rollout, and stands in when the next one stops.
 fn expect_eviction(cluster: &mut Cluster, observer: &mut Observer) -> Result<(), Violation> {
-    observer.await_eviction(cluster, 3, RECOVERY_NS)?;
+    observer.await_eviction(cluster, NodeId(3), RECOVERY_NS)?;
     observer.await_that(cluster, 10 * SECOND, "the evicted broker keeps up", |it| {
-        it.hosts[&3]
+        it.hosts[&NodeId(3)]
             .process
             .iter()
             .flat_map(|it| it.stats())
             .all(|it| it.evicted_keeps_up.get() > 0)
     })?;
-    observer.stop(cluster, 2)?;
+    observer.stop(cluster, NodeId(2))?;
     observer.run_for(cluster, 6 * SECOND, |_| ())?;
-    cluster.start(2);
-    observer.await_ready(cluster, 2)
+    cluster.start(NodeId(2));
+    observer.await_ready(cluster, NodeId(2))
 }

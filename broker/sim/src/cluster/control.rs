@@ -34,7 +34,7 @@ pub(super) enum ControllerOutput {
     /// A heartbeat response to a node.
     Response { to: Sender, response: Box<Update> },
     /// The controller asks a node for its copy of the metadata.
-    CopyWanted { node: u32 },
+    CopyWanted { node: NodeId },
     /// A transaction for the store.
     Commit {
         term: u64,
@@ -180,7 +180,7 @@ impl Control {
         let mut controller = controller.expect("the store loses nothing");
         controller.set_start_revision(since);
         if let Some(previous) = std::mem::replace(&mut self.host, host).filter(|it| Some(*it) != host) {
-            controller.set_previous_controller(previous.0);
+            controller.set_previous_controller(previous);
         }
         if !self.given.is_empty() {
             controller.set_given(&self.given);
@@ -259,7 +259,7 @@ impl Control {
         self.send_request(now, request, fresh);
     }
 
-    pub(super) fn slow_broker(&self) -> Option<u32> {
+    pub(super) fn slow_broker(&self) -> Option<NodeId> {
         self.controller.as_ref()?.slow_broker()
     }
 

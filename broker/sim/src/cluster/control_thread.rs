@@ -12,6 +12,7 @@ use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::ShardId;
 use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::{DiskId, Refusal, Response};
 
 use super::broker_session::{BrokerSession, Sender};
@@ -27,12 +28,12 @@ const SHUTDOWN_TIMEOUT_NS: u64 = 2 * SECOND;
 
 impl Cluster {
     /// The session and the admin service of a node that has joined the cluster.
-    pub(super) fn joined(&mut self, node: u32) -> Option<(&mut BrokerSession, &mut Admin)> {
+    pub(super) fn joined(&mut self, node: NodeId) -> Option<(&mut BrokerSession, &mut Admin)> {
         let host = self.hosts.get_mut(&node)?;
         Some((host.session.as_mut()?, &mut host.process.as_mut()?.admin))
     }
 
-    pub(super) fn identity(&self, node: u32, boot: &Boot) -> Identity {
+    pub(super) fn identity(&self, node: NodeId, boot: &Boot) -> Identity {
         let host = &self.hosts[&node];
         Identity {
             broker: self.info(node),
@@ -48,7 +49,7 @@ impl Cluster {
     }
 
     /// Opens the session of a node whose shards have recovered.
-    pub(super) fn join(&mut self, node: u32) {
+    pub(super) fn join(&mut self, node: NodeId) {
         let identity = self.identity(
             node,
             &self.hosts[&node].process.as_ref().expect("it is running").boot,
@@ -70,24 +71,24 @@ impl Cluster {
         self.on_shard_event(node, ShardId(0), damaged);
     }
 
-    fn command_delay(&self, node: u32) -> u64 {
+    fn command_delay(&self, node: NodeId) -> u64 {
         COMMAND_DELAY_NS + self.sickness.synced_at(node).saturating_sub(self.now)
     }
 
-    fn send_commands(&mut self, node: u32, commands: Commands) {
+    fn send_commands(&mut self, node: NodeId, commands: Commands) {
         for (shard, command) in commands {
             self.post(self.command_delay(node), node, Delivery::command(shard, command));
         }
     }
 
     /// Runs commands without a delay.
-    fn command_now(&mut self, node: u32, commands: Commands) {
+    fn command_now(&mut self, node: NodeId, commands: Commands) {
         for (shard, command) in commands {
             self.dispatch(node, Delivery::command(shard, command));
         }
     }
 
-    pub(super) fn on_shard_event(&mut self, node: u32, from: ShardId, event: ShardEvent) {
+    pub(super) fn on_shard_event(&mut self, node: NodeId, from: ShardId, event: ShardEvent) {
         match event {
             ShardEvent::Dial { node: peer, shard } => {
                 let lookup = self
@@ -112,7 +113,7 @@ impl Cluster {
             // Only share groups and tiering cause one. The controller's response is always lost.
             ShardEvent::AdminRequest { call, request, .. } => {
                 self.control
-                    .administer(self.now_at(0), *request, Default::default());
+                    .administer(self.now_at(NodeId(0)), *request, Default::default());
                 let response = Box::new(Response::Refused(Refusal::of(WireError::RequestTimedOut)));
                 self.post(
                     50 * MS,
@@ -128,9 +129,9 @@ impl Cluster {
         }
     }
 
-    fn notify_admin(&mut self, node: u32, from: ShardId, event: ShardEvent) {
+    fn notify_admin(&mut self, node: NodeId, from: ShardId, event: ShardEvent) {
         // The host's generation is not restored with its directory.
-        let random = Rng::new(self.hosts[&node].generation << 8 | u64::from(node)).bits();
+        let random = Rng::new(self.hosts[&node].generation << 8 | u64::from(node.0)).bits();
         let (fresh_id, now_ms) = (u128::from(random).to_be_bytes(), self.now_at(node).wall_ms);
         let mut commands = Commands::new();
         let admin = &mut self.process(node).expect("its shard is running").admin;
@@ -139,7 +140,7 @@ impl Cluster {
     }
 
     /// Sends the heartbeats that are due.
-    pub(super) fn send_heartbeat(&mut self, node: u32) {
+    pub(super) fn send_heartbeat(&mut self, node: NodeId) {
         self.reach_peers(node);
         while let Some((from, heartbeat)) = self.next_heartbeat(node) {
             if !self.isolated.contains(&node) && !self.is_lost(20) {
@@ -150,7 +151,7 @@ impl Cluster {
         }
     }
 
-    fn next_heartbeat(&mut self, node: u32) -> Option<(Sender, Heartbeat)> {
+    fn next_heartbeat(&mut self, node: NodeId) -> Option<(Sender, Heartbeat)> {
         let (now, clock) = (self.now, self.now_at(node));
         let (connection, controller) = (self.control.connection(), self.control.host());
         let host = self.hosts.get_mut(&node)?;
@@ -163,7 +164,7 @@ impl Cluster {
         session.next_heartbeat(now, clock, &mut process.clock, &mut process.admin)
     }
 
-    fn reach_peers(&mut self, node: u32) {
+    fn reach_peers(&mut self, node: NodeId) {
         for peer in self
             .joined(node)
             .map(|(it, _)| it.member.peers_to_reach())
@@ -215,9 +216,9 @@ impl Cluster {
         Ok(())
     }
 
-    fn apply_update(&mut self, node: u32, update: Update) -> Result<(), Violation> {
+    fn apply_update(&mut self, node: NodeId, update: Update) -> Result<(), Violation> {
         let is_complete = update.metadata.is_last;
-        let _span = tracing::debug_span!("update", us = self.now / 1_000, node).entered();
+        let _span = tracing::debug_span!("update", us = self.now / 1_000, node = node.0).entered();
         let applied = (update.metadata.store_revision, self.store_operator.restores());
         let controller = self.control.host();
         let (session, admin) = self.joined(node).expect("it has a response");
@@ -245,7 +246,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn send_published(&mut self, node: u32, published: &Published) {
+    fn send_published(&mut self, node: NodeId, published: &Published) {
         for shard in self.all_shards(node) {
             let security = published
                 .security
@@ -264,7 +265,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn begin_shutdown(&mut self, node: u32) {
+    pub(super) fn begin_shutdown(&mut self, node: NodeId) {
         let deadline = self.now_at(node).mono + SHUTDOWN_TIMEOUT_NS;
         if let Some((session, _)) = self.joined(node).filter(|(it, _)| !it.member.is_leaving()) {
             let commands = session.member.leave(deadline);
@@ -273,7 +274,7 @@ impl Cluster {
     }
 
     /// Stops a node in controlled shutdown once its leaderships have moved or the timeout has expired.
-    pub(super) fn finish_shutdown(&mut self, node: u32) {
+    pub(super) fn finish_shutdown(&mut self, node: NodeId) {
         let clock = self.now_at(node).mono;
         if let Some((session, admin)) = self.joined(node)
             && session.member.has_left(clock, || admin.is_handover_complete())
@@ -288,7 +289,7 @@ impl Cluster {
     }
 
     /// Cuts the power of a process that has stopped cleanly: everything that it accepted must be durable.
-    pub(super) fn reap_if_stopped(&mut self, node: u32) {
+    pub(super) fn reap_if_stopped(&mut self, node: NodeId) {
         if self.hosts[&node]
             .process
             .as_ref()
@@ -304,7 +305,7 @@ impl Cluster {
 }
 
 /// Counts the replicas that an update deletes although they were not reassigned away. All shards get the same commands.
-fn count_resyncs(node: u32, commands: &Commands) -> u64 {
+fn count_resyncs(node: NodeId, commands: &Commands) -> u64 {
     let (mut deleted, mut resyncs) = (Vec::new(), 0);
     for (_, command) in commands.iter().filter(|(shard, _)| *shard == ShardId(0)) {
         match command {

@@ -4,6 +4,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::partition::damage::Cause;
 use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::{RepairCommand, RepairKind, Request};
 
 use super::resumed_snapshot::write_fork;
@@ -108,7 +109,7 @@ pub(super) fn run_with_partial_copy(cluster: &mut Cluster) -> Result<(), Violati
 fn write_uneven_tails(
     cluster: &mut Cluster,
     at: PartitionId,
-    [leader, longer, shorter]: [u32; 3],
+    [leader, longer, shorter]: [NodeId; 3],
 ) -> Result<u64, Violation> {
     cluster.isolated.insert(leader);
     for node in [shorter, longer] {
@@ -122,7 +123,7 @@ fn write_uneven_tails(
 }
 
 /// Moves a replica's records out of the journal. Returns its log end.
-pub(super) fn seal(cluster: &mut Cluster, node: u32, at: PartitionId) -> Result<u64, Violation> {
+pub(super) fn seal(cluster: &mut Cluster, node: NodeId, at: PartitionId) -> Result<u64, Violation> {
     let process = cluster.process(node).expect("it runs");
     process.roll_and_checkpoint(at);
     let end = process.view(at).expect("it has a replica").log_end.0;
@@ -134,8 +135,8 @@ pub(super) fn seal(cluster: &mut Cluster, node: u32, at: PartitionId) -> Result<
 fn commit_and_crash(
     cluster: &mut Cluster,
     at: PartitionId,
-    leader: u32,
-    intact: u32,
+    leader: NodeId,
+    intact: NodeId,
 ) -> Result<(), Violation> {
     let durable_end =
         |cluster: &Cluster, node| Some(cluster.hosts[&node].process.as_ref()?.view(at)?.durable_end);
@@ -150,7 +151,7 @@ fn commit_and_crash(
     Ok(())
 }
 
-pub(super) fn crash_all(cluster: &mut Cluster, damaged: u32) {
+pub(super) fn crash_all(cluster: &mut Cluster, damaged: NodeId) {
     for node in cluster.nodes() {
         cluster.crash(node, Crash::Kill);
     }
@@ -162,7 +163,7 @@ pub(super) fn crash_all(cluster: &mut Cluster, damaged: u32) {
 fn restore_follower(
     cluster: &mut Cluster,
     at: PartitionId,
-    [leader, restored, intact]: [u32; 3],
+    [leader, restored, intact]: [NodeId; 3],
 ) -> Result<(), Violation> {
     let backup = cluster.snapshot(restored, Crash::Kill).expect("it runs");
     commit_and_crash(cluster, at, leader, intact)?;
@@ -185,7 +186,7 @@ pub(super) fn skip_damaged(partition: PartitionId) -> Request<BufSlice> {
 }
 
 /// The operator gives up all damage, twice in a row. That must cost no record that a follower has.
-fn give_up(cluster: &mut Cluster, at: PartitionId, leader: u32) -> Result<(), Violation> {
+fn give_up(cluster: &mut Cluster, at: PartitionId, leader: NodeId) -> Result<(), Violation> {
     for _ in 0..2 {
         cluster.send_requests(leader, [skip_damaged(at)]);
         cluster.run_for(20 * MS)?;
@@ -230,8 +231,8 @@ fn give_up(cluster: &mut Cluster, at: PartitionId, leader: u32) -> Result<(), Vi
 
 /// Whether a commit may have skipped a follower whose newest records the leader can neither read nor commit. Its copy might be the
 /// committed side of a fork, so it waits.
-fn has_follower_in_doubt(cluster: &Cluster, at: PartitionId, leader: u32) -> bool {
-    let process = |node: u32| cluster.hosts[&node].process.as_ref().expect("all run");
+fn has_follower_in_doubt(cluster: &Cluster, at: PartitionId, leader: NodeId) -> bool {
+    let process = |node: NodeId| cluster.hosts[&node].process.as_ref().expect("all run");
     let losses = process(leader).store(at).losses(at);
     let is_unreadable = |offset: Offset| {
         losses
@@ -241,8 +242,9 @@ fn has_follower_in_doubt(cluster: &Cluster, at: PartitionId, leader: u32) -> boo
     let Some(record) = cluster.record(at) else {
         return false;
     };
-    let may_be_skipped =
-        |node: &u32| !record.isr.contains(node) && (record.has_voters() || !record.eligible.contains(node));
+    let may_be_skipped = |node: &NodeId| {
+        !record.isr.contains(node) && (record.has_voters() || !record.eligible.contains(node))
+    };
     let mut views = cluster
         .nodes()
         .into_iter()

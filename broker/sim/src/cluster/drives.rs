@@ -10,6 +10,7 @@ use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::sim::{Crash, SimConfig, SimDisk};
 use ringfence_engine::recovery::RecoverError;
 use ringfence_engine::types::Now;
+use ringfence_protocol::native::NodeId;
 
 use super::{Cluster, Plan, process};
 
@@ -23,7 +24,7 @@ pub(super) struct Bays {
 }
 
 impl Bays {
-    pub(super) fn new(plan: Plan, node: u32) -> Bays {
+    pub(super) fn new(plan: Plan, node: NodeId) -> Bays {
         let dir = |drive| Directory {
             path: format!("/drive-{drive}"),
             content: Content::Empty,
@@ -31,8 +32,8 @@ impl Bays {
         };
         let dirs = Vec::from_iter((0..plan.drives()).map(dir));
         Bays {
-            rng: Rng::new(plan.seed.rotate_left(17) ^ u64::from(node)),
-            set: DriveSet::new(node, &dirs, node.into()).expect("they are empty"),
+            rng: Rng::new(plan.seed.rotate_left(17) ^ u64::from(node.0)),
+            set: DriveSet::new(node, &dirs, node.0.into()).expect("they are empty"),
             dirs,
             unmounted: None,
         }
@@ -130,7 +131,7 @@ impl Bays {
     }
 }
 
-fn disk(cluster: &mut Cluster, node: u32, drive: u16) -> &mut SimDisk {
+fn disk(cluster: &mut Cluster, node: NodeId, drive: u16) -> &mut SimDisk {
     let host = cluster.hosts.get_mut(&node).expect("a node of the cluster");
     let found = match &mut host.process {
         Some(process) => process.disks().nth(drive.into()),
@@ -143,12 +144,12 @@ fn disk(cluster: &mut Cluster, node: u32, drive: u16) -> &mut SimDisk {
     found.expect("a drive of the node")
 }
 
-fn bays(cluster: &mut Cluster, node: u32) -> &mut Bays {
+fn bays(cluster: &mut Cluster, node: NodeId) -> &mut Bays {
     &mut cluster.hosts.get_mut(&node).expect("a node of the cluster").bays
 }
 
 /// Gives a node that is down an empty drive, which its next start is asked to use.
-pub(super) fn replace(cluster: &mut Cluster, node: u32, drive: u16) {
+pub(super) fn replace(cluster: &mut Cluster, node: NodeId, drive: u16) {
     cluster.count("drive replaced");
     super::tiering::inherited::on_directory_replaced(cluster, node);
     *disk(cluster, node, drive) = SimDisk::new(cluster.rng.bits(), SimConfig::default());

@@ -9,6 +9,7 @@ mod resources;
 
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::native::CreateTopic;
+use ringfence_protocol::native::NodeId;
 
 use super::fault_rng::FaultRng;
 use super::{CONVERGENCE_NS, Cluster, MS, Plan, TOPIC};
@@ -149,7 +150,7 @@ impl Cluster {
         let (node, until) = (*rng.pick(&nodes), self.now + rng.between(50, 6_000) * MS);
         match rng.below(8) {
             0..3 => self.step_clock(node, until),
-            3 => self.step_clock(0, until),
+            3 => self.step_clock(NodeId(0), until),
             _ if !self.data_lost.is_empty() => {}
             // A transaction needs four partitions at once, so with full disks few would reach the other faults.
             _ if self.plan.transactions.is_some() && self.plan.seed % 5 < 3 => {}
@@ -164,7 +165,7 @@ impl Cluster {
             .is_some_and(|record| record.leader.is_some() && record.isr.len() == record.replicas.len())
     }
 
-    fn leader_of(&self, at: PartitionId) -> Option<u32> {
+    fn leader_of(&self, at: PartitionId) -> Option<NodeId> {
         self.record(at)?.leader
     }
 

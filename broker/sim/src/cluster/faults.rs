@@ -17,7 +17,7 @@ impl Cluster {
     }
 
     pub(super) fn inject_random_fault(&mut self) {
-        let nodes: Vec<u32> = self.hosts.keys().copied().collect();
+        let nodes: Vec<NodeId> = self.hosts.keys().copied().collect();
         let node = *self.rng.pick(&nodes);
         let other = *self.rng.pick(&nodes);
         match self.rng.below(128) {
@@ -96,7 +96,7 @@ impl Cluster {
     }
 
     /// Injects a stall or a write error into a node's disk.
-    fn break_disk(&mut self, node: u32, kind: u64) {
+    fn break_disk(&mut self, node: NodeId, kind: u64) {
         match kind {
             105..110 => {
                 self.count("hanging disk");
@@ -120,7 +120,7 @@ impl Cluster {
     }
 
     /// Replaces the disk of a node that is down with an empty one.
-    pub(super) fn wipe(&mut self, node: u32) {
+    pub(super) fn wipe(&mut self, node: NodeId) {
         let seed = self.rng.bits();
         self.data_lost.insert(node);
         if self.plan.drives() > 1 {
@@ -136,12 +136,12 @@ impl Cluster {
         }
     }
 
-    pub(super) fn inject_journal_fault(&mut self, node: u32, fault: Fault) {
+    pub(super) fn inject_journal_fault(&mut self, node: NodeId, fault: Fault) {
         self.inject_fault(node, fault.class(FileClass::Journal).kind(OpKind::Write));
     }
 
     /// Restarts these nodes with the partition's records on their disks only.
-    pub(super) fn restart_uncached(&mut self, nodes: &[u32], id: PartitionId) -> Result<(), Violation> {
+    pub(super) fn restart_uncached(&mut self, nodes: &[NodeId], id: PartitionId) -> Result<(), Violation> {
         for node in nodes {
             self.process(*node).expect("it runs").roll_and_checkpoint(id);
         }
@@ -156,7 +156,7 @@ impl Cluster {
     /// Fails all reads of the partition's segments on these nodes for a while.
     pub(super) fn interrupt_reads(
         &mut self,
-        nodes: &[u32],
+        nodes: &[NodeId],
         id: PartitionId,
         seconds: u64,
     ) -> Result<(), Violation> {
@@ -176,7 +176,7 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) fn inject_fault(&mut self, node: u32, fault: Fault) {
+    pub(super) fn inject_fault(&mut self, node: NodeId, fault: Fault) {
         if let Some(process) = self.hosts.get_mut(&node).and_then(|host| host.process.as_mut()) {
             process.disk.add_fault(fault);
         }
@@ -191,7 +191,7 @@ impl Cluster {
     }
 
     pub(super) fn move_partition_of(&mut self, topic: String, replication_factor: u16) {
-        let mut nodes: Vec<NodeId> = self.hosts.keys().map(|node| NodeId(*node)).collect();
+        let mut nodes: Vec<NodeId> = self.hosts.keys().copied().collect();
         let first = self.rng.below(nodes.len() as u64) as usize;
         nodes.rotate_left(first);
         nodes.truncate(usize::from(replication_factor));
@@ -203,7 +203,7 @@ impl Cluster {
                 replicas: if self.rng.odds(1, 3) { Vec::new() } else { nodes },
             }],
         });
-        let now = self.now_at(0);
+        let now = self.now_at(NodeId(0));
         self.control.administer(now, request, TopicId::default());
         self.flush_controller();
     }
@@ -213,7 +213,7 @@ impl Cluster {
             name: self.wanted.name.clone(),
             id: self.topic,
         });
-        let now = self.now_at(0);
+        let now = self.now_at(NodeId(0));
         self.control.administer(now, request, TopicId::default());
         self.flush_controller();
     }
@@ -234,7 +234,7 @@ impl Cluster {
             }],
             unset: Vec::new(),
         });
-        let now = self.now_at(0);
+        let now = self.now_at(NodeId(0));
         self.control.administer(now, request, TopicId::default());
         self.flush_controller();
     }
@@ -243,8 +243,8 @@ impl Cluster {
     ///
     /// No node may be partitioned from the controller or have just lost power. The controller could remove such a node
     /// from the ISR before it learns of the wipe, and leave the wiped node as the last member.
-    fn may_wipe(&self, node: u32) -> bool {
-        let just_booted = |other: &u32| self.clock_of(*other, self.now) < 2 * SESSION_MS * MS;
+    fn may_wipe(&self, node: NodeId) -> bool {
+        let just_booted = |other: &NodeId| self.clock_of(*other, self.now) < 2 * SESSION_MS * MS;
         !self.hosts.keys().any(just_booted)
             && self.isolated.is_empty()
             && self.topics().iter().all(|topic| {
@@ -285,7 +285,7 @@ impl Cluster {
                 self.crash(node, Crash::Kill);
             }
         }
-        let down: Vec<u32> = self
+        let down: Vec<NodeId> = self
             .hosts
             .keys()
             .copied()

@@ -11,6 +11,7 @@ mod stored;
 mod transactions;
 mod writer;
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_core::coordinator;
@@ -50,7 +51,7 @@ struct Client {
     member: Member,
     wire: Option<u64>,
     /// The leader of `target` when the wire was opened.
-    node: u32,
+    node: NodeId,
     /// The partition to whose leader the wire leads.
     target: PartitionId,
     is_waiting: bool,
@@ -65,7 +66,7 @@ impl Client {
             target: member.target(),
             member,
             wire: None,
-            node: 0,
+            node: NodeId(0),
             is_waiting: false,
             due: 0,
             succeeded_at: 0,
@@ -145,9 +146,11 @@ impl GroupRun<'_> {
             if self.cluster.now > deadline {
                 return Err(Violation(format!("{} is not created", topic.name)));
             }
-            self.cluster
-                .control
-                .administer(self.cluster.now_at(0), Request::CreateTopic(topic.clone()), id);
+            self.cluster.control.administer(
+                self.cluster.now_at(NodeId(0)),
+                Request::CreateTopic(topic.clone()),
+                id,
+            );
             self.cluster.run_for(100 * MS)?;
         }
         Ok(())
@@ -160,7 +163,7 @@ impl GroupRun<'_> {
         }
     }
 
-    fn leader(&self, partition: PartitionId) -> Option<u32> {
+    fn leader(&self, partition: PartitionId) -> Option<NodeId> {
         self.cluster
             .record(partition)?
             .leader
@@ -171,7 +174,7 @@ impl GroupRun<'_> {
         super::sickness::act(self.cluster);
         super::tiering::faults::act(self.cluster);
         let (coordinator, cluster) = (self.leader(victim), &mut *self.cluster);
-        let nodes: Vec<u32> = cluster.hosts.keys().copied().collect();
+        let nodes: Vec<NodeId> = cluster.hosts.keys().copied().collect();
         let other = *cluster.rng.pick(&nodes);
         match (coordinator, cluster.rng.below(10)) {
             (Some(node), 0..3) => {
@@ -276,7 +279,7 @@ impl GroupRun<'_> {
             self.disconnect(number, 0);
         }
         if self.clients[number].wire.is_none() {
-            self.clients[number].node = self.leader(target).unwrap_or(0);
+            self.clients[number].node = self.leader(target).unwrap_or(NodeId(0));
         }
         self.observe_queue(number);
         let Some(wire) = self.clients[number].wire.or_else(|| self.connect(target)) else {

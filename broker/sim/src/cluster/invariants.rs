@@ -5,6 +5,7 @@
 
 use ringfence_core::invariants::{Checked, Within};
 use ringfence_engine::types::ShardId;
+use ringfence_protocol::native::NodeId;
 
 use super::control::Control;
 use super::round_trips::Case;
@@ -36,7 +37,7 @@ impl Invariants {
     pub(super) fn after_turn(
         &mut self,
         now: u64,
-        node: u32,
+        node: NodeId,
         host: &Host,
         shard: ShardId,
     ) -> Result<(), Violation> {

@@ -4,6 +4,7 @@
 mod deletions;
 mod requests;
 
+use ringfence_protocol::native::NodeId;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,9 +29,9 @@ pub(super) struct Judge {
     /// Record numbers by offset.
     promised: BTreeMap<PartitionId, BTreeMap<u64, u64>>,
     /// The leader of each epoch, and the highest high watermark that it reported.
-    leaderships: BTreeMap<(PartitionId, u32), (u32, u64)>,
+    leaderships: BTreeMap<(PartitionId, u32), (NodeId, u64)>,
     /// The latest leader epoch, partition epoch and leader of each partition.
-    epochs: BTreeMap<PartitionId, (u32, u32, Option<u32>)>,
+    epochs: BTreeMap<PartitionId, (u32, u32, Option<NodeId>)>,
     /// Offsets that have no record. They must not have been promised.
     pub(super) given_up: BTreeSet<(PartitionId, u64)>,
     /// Records without a value may lie between the numbered ones. The log start must not pass them.
@@ -51,9 +52,9 @@ pub(super) struct Judge {
     pub(super) refusals: Refusals<PartitionId>,
     /// Nodes that lost records and are in no ISR, but may still join one through the progress of their previous
     /// incarnation.
-    may_join_after_loss: BTreeSet<u32>,
+    may_join_after_loss: BTreeSet<NodeId>,
     /// A node whose only source is a leader that lost records. It stays in `data_lost` even outside the ISR.
-    pub(super) follows_lossy_leader: Option<u32>,
+    pub(super) follows_lossy_leader: Option<NodeId>,
     /// The store was restored, and the controller has not yet acted on that.
     pub(super) is_suspended: bool,
     /// A restore may have lost a pending replica deletion.
@@ -61,7 +62,7 @@ pub(super) struct Judge {
     /// The highest offset up to which any replica has served a consumer with a rack.
     served: BTreeMap<PartitionId, u64>,
     /// The leader epoch and ISR of each partition at the last check.
-    isrs: BTreeMap<PartitionId, (u32, Vec<u32>)>,
+    isrs: BTreeMap<PartitionId, (u32, Vec<NodeId>)>,
     /// Producers multiply the number of records per batch by one more than this.
     pub(super) extra_records: u64,
     /// Disks may lose synced data, so a leader may lack records that an ISR member knows to be committed.
@@ -183,7 +184,7 @@ impl Judge {
         &mut self,
         id: PartitionId,
         epoch: u32,
-        node: u32,
+        node: NodeId,
         watermark: u64,
     ) -> Result<(), Violation> {
         let leadership = self.leaderships.entry((id, epoch)).or_insert((node, 0));
@@ -198,7 +199,7 @@ impl Judge {
     }
 
     /// Whether the node was the partition's leader at the last check of the records.
-    pub(super) fn is_leader(&self, partition: PartitionId, node: u32) -> bool {
+    pub(super) fn is_leader(&self, partition: PartitionId, node: NodeId) -> bool {
         self.epochs
             .get(&partition)
             .is_some_and(|(_, _, leader)| *leader == Some(node))
@@ -300,7 +301,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn in_any_isr(&self) -> BTreeSet<u32> {
+    fn in_any_isr(&self) -> BTreeSet<NodeId> {
         let records = self.partitions().into_iter().filter_map(|at| self.record(at));
         records.flat_map(|record| complete_replicas(&record)).collect()
     }
@@ -332,7 +333,7 @@ impl Cluster {
         }
         let is_commit = |event: &SimEvent| matches!(event, SimEvent::Commit { .. });
         // A node that is down still has the generation of its previous incarnation.
-        let is_known = |node: u32| self.is_up(node) && self.control.is_live(&self.info(node));
+        let is_known = |node: NodeId| self.is_up(node) && self.control.is_live(&self.info(node));
         waiting.retain(|node| !is_known(*node) || self.queue.values().any(is_commit));
         self.judge.may_join_after_loss = waiting;
     }
@@ -373,11 +374,11 @@ impl Cluster {
                 .process
                 .as_ref()
                 .and_then(|process| process.view(at));
-            tracing::debug!(us = self.now / 1000, %at, node, record.leader, ?record.isr, ?view, "replica");
+            tracing::debug!(us = self.now / 1000, %at, node = node.0, ?record.leader, ?record.isr, ?view, "replica");
         }
     }
 
-    pub(super) fn check_start(&self, id: PartitionId, node: u32, starts: Starts) -> Result<(), Violation> {
+    pub(super) fn check_start(&self, id: PartitionId, node: NodeId, starts: Starts) -> Result<(), Violation> {
         let has_retention =
             id.topic == self.topic && (self.plan.retains() || self.judge.requests.allows_expiry());
         let deleted = self.judge.deletions.get(id);
@@ -391,7 +392,7 @@ impl Cluster {
     /// Checks the data that a power cut would leave on the ISR members now: their committed prefixes are identical, and
     /// hold every record that was acknowledged or read.
     pub(super) fn inspect(&mut self) -> Result<(), Violation> {
-        let is_fit = |cluster: &Cluster, node: &u32| {
+        let is_fit = |cluster: &Cluster, node: &NodeId| {
             !cluster.data_lost.contains(node) && cluster.rotting != Some(*node)
         };
         let mut disks = BTreeMap::new();
@@ -432,7 +433,7 @@ impl Cluster {
     fn compare_voters(
         &self,
         id: PartitionId,
-        mut copies: Vec<(u32, Log)>,
+        mut copies: Vec<(NodeId, Log)>,
         end: u64,
     ) -> Result<(), Violation> {
         let mut result = Ok(());
@@ -452,9 +453,9 @@ impl Cluster {
     /// Cuts the power of all nodes, then checks that the replicas of each partition are identical and hold every record
     /// that was acknowledged or read.
     pub(super) fn compare_logs(&mut self) -> Result<(), Violation> {
-        let nodes: Vec<u32> = self.hosts.keys().copied().collect();
+        let nodes: Vec<NodeId> = self.hosts.keys().copied().collect();
         nodes.iter().for_each(|node| self.crash(*node, Crash::Power));
-        let mut logs: BTreeMap<PartitionId, Vec<(u32, Log)>> = BTreeMap::new();
+        let mut logs: BTreeMap<PartitionId, Vec<(NodeId, Log)>> = BTreeMap::new();
         let drives = self.plan.drives();
         let disks = self.hosts.iter_mut().flat_map(|(node, host)| {
             let disks = host.disk.take().into_iter().chain(host.other_disks.drain(..));
@@ -484,7 +485,7 @@ impl Cluster {
     }
 
     /// Checks that a node has no files of deleted or reassigned partitions.
-    pub(super) fn check_leftovers(&self, node: u32, found: &Recovered) -> Result<(), Violation> {
+    pub(super) fn check_leftovers(&self, node: NodeId, found: &Recovered) -> Result<(), Violation> {
         let is_wanted = |at: PartitionId| {
             let record = self.record(at);
             record.is_some_and(|record| record.replicas.contains(&node))
@@ -498,7 +499,7 @@ impl Cluster {
 
     /// Compares the logs from the highest log start on, with each other and with the known records below `end`. Returns
     /// that log start.
-    fn compare(&self, id: PartitionId, copies: &[(u32, Log)], end: u64) -> Result<u64, Violation> {
+    fn compare(&self, id: PartitionId, copies: &[(NodeId, Log)], end: u64) -> Result<u64, Violation> {
         for (node, log) in copies {
             self.check_start(id, *node, log.starts())?;
         }
@@ -562,7 +563,7 @@ impl Cluster {
 }
 
 /// The replicas that the metadata counts on: the ISR, or the voters.
-fn complete_replicas(record: &PartitionRecord) -> Vec<u32> {
+fn complete_replicas(record: &PartitionRecord) -> Vec<NodeId> {
     let absent = record.eligible.iter().copied().filter(|_| record.has_voters());
     record.isr.iter().copied().chain(absent).collect()
 }

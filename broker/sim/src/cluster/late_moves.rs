@@ -19,7 +19,7 @@ pub(super) fn finish(cluster: &mut Cluster) -> Result<(), Violation> {
     let alter = |it: &mut Cluster| it.alter(&[("segment.bytes", "50000".to_owned())]);
     // The change is lost if the controller resigns, because it hears only a minority.
     let is_ahead = |it: &Cluster| {
-        it.hosts[&3]
+        it.hosts[&NodeId(3)]
             .session
             .as_ref()
             .is_some_and(|it| it.applied.0 > revision)
@@ -27,15 +27,15 @@ pub(super) fn finish(cluster: &mut Cluster) -> Result<(), Violation> {
     if !repeat(cluster, alter, is_ahead)? {
         return Err(Violation("node 3 never gets ahead of the backup".to_owned()));
     }
-    cluster.crash(3, Crash::Kill);
+    cluster.crash(NodeId(3), Crash::Kill);
 
     cluster.restore_store_unnoticed(backup);
-    (1..=2).for_each(|node| cluster.start(node));
-    await_record(cluster, at, "node 1 leads", |it| it.leader == Some(1))?;
-    move_to(cluster, at, &[2], |it| {
-        it.replicas == [2] && it.dropping.is_empty()
+    (1..=2).map(NodeId).for_each(|node| cluster.start(node));
+    await_record(cluster, at, "node 1 leads", |it| it.leader == Some(NodeId(1)))?;
+    move_to(cluster, at, &[NodeId(2)], |it| {
+        it.replicas == [NodeId(2)] && it.dropping.is_empty()
     })?;
-    cluster.start(3);
+    cluster.start(NodeId(3));
     await_recovery(cluster, at)
 }
 
@@ -43,25 +43,25 @@ pub(super) fn finish(cluster: &mut Cluster) -> Result<(), Violation> {
 pub(super) fn cancel(cluster: &mut Cluster) -> Result<(), Violation> {
     let at = move_to_node_1(cluster)?;
     // The move cannot finish without node 3.
-    cluster.network.fail_link(3, 1);
-    cluster.network.fail_link(1, 3);
-    move_to(cluster, at, &[2, 3], |it| !it.adding.is_empty())?;
-    cluster.crash(3, Crash::Kill);
+    cluster.network.fail_link(NodeId(3), NodeId(1));
+    cluster.network.fail_link(NodeId(1), NodeId(3));
+    move_to(cluster, at, &[2, 3].map(NodeId), |it| !it.adding.is_empty())?;
+    cluster.crash(NodeId(3), Crash::Kill);
     cluster.network.heal(cluster.now);
-    await_record(cluster, at, "node 2 is in sync", |it| it.isr.contains(&2))?;
+    await_record(cluster, at, "node 2 is in sync", |it| it.isr.contains(&NodeId(2)))?;
     cluster.run_for(200 * MS)?;
-    cluster.crash(1, Crash::Kill);
-    await_record(cluster, at, "node 2 leads alone", |it| it.isr == [2])?;
+    cluster.crash(NodeId(1), Crash::Kill);
+    await_record(cluster, at, "node 2 leads alone", |it| it.isr == [NodeId(2)])?;
     cluster.run_for(SECOND)?;
     cluster.clients.finish();
     cluster.await_idle_clients()?;
-    cluster.crash(2, Crash::Kill);
+    cluster.crash(NodeId(2), Crash::Kill);
 
-    cluster.start(1);
+    cluster.start(NodeId(1));
     cluster.run_for(SECOND)?;
     store::restore(&mut environment::Clients(cluster), store::Backup::default())?;
     move_to(cluster, at, &[], |it| it.adding.is_empty())?;
-    (2..=3).for_each(|node| cluster.start(node));
+    (2..=3).map(NodeId).for_each(|node| cluster.start(node));
     await_recovery(cluster, at)
 }
 
@@ -69,18 +69,20 @@ pub(super) fn cancel(cluster: &mut Cluster) -> Result<(), Violation> {
 pub(super) fn redirect(cluster: &mut Cluster) -> Result<(), Violation> {
     let at = move_to_node_1(cluster)?;
     // No move can finish without node 3.
-    (1..=2).for_each(|node| cluster.network.fail_link(3, node));
-    move_to(cluster, at, &[2, 3], |it| it.isr.contains(&2))?;
+    (1..=2)
+        .map(NodeId)
+        .for_each(|node| cluster.network.fail_link(NodeId(3), node));
+    move_to(cluster, at, &[2, 3].map(NodeId), |it| it.isr.contains(&NodeId(2)))?;
     // From here on, only the origin tells that node 2 was added.
-    move_to(cluster, at, &[3], |it| it.removing.contains(&2))?;
+    move_to(cluster, at, &[NodeId(3)], |it| it.removing.contains(&NodeId(2)))?;
     leave_node_3_alone(cluster, at)?;
-    move_to(cluster, at, &[3, 1], |it| it.removing == [2])?;
+    move_to(cluster, at, &[3, 1].map(NodeId), |it| it.removing == [NodeId(2)])?;
     lose_store_and_node_3(cluster)?;
     merge_late_copy(cluster, at)?;
     move_to(cluster, at, &[], |it| {
         it.adding.is_empty() && it.removing.is_empty()
     })?;
-    match cluster.record(at).filter(|it| it.replicas != [1]) {
+    match cluster.record(at).filter(|it| it.replicas != [NodeId(1)]) {
         Some(record) => Err(Violation(format!(
             "{at}: a cancelled move misses its origin: {record:?}"
         ))),
@@ -95,21 +97,26 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<(), Violation> {
             .balance_status()
             .map(|all| all.broker(node).map(|it| it.drained))
     };
-    let is_drained = |it: &Cluster| status(it, 1) == Some(Some(true));
+    let is_drained = |it: &Cluster| status(it, NodeId(1)) == Some(Some(true));
     let at = move_to_node_1(cluster)?;
     leave_node_3_alone(cluster, at)?;
     lose_store_and_node_3(cluster)?;
     await_recovery(cluster, at)?;
-    cluster.crash(2, Crash::Kill);
+    cluster.crash(NodeId(2), Crash::Kill);
     let request = |it: &mut Cluster| {
-        let (now, forget) = (it.now_at(0), ForgetBroker { node: NodeId(2) });
-        it.control
-            .balance(now, BalanceRequest::Drain { node: 1, force: true });
+        let (now, forget) = (it.now_at(NodeId(0)), ForgetBroker { node: NodeId(2) });
+        it.control.balance(
+            now,
+            BalanceRequest::Drain {
+                node: NodeId(1),
+                force: true,
+            },
+        );
         it.control
             .administer(now, Request::ForgetBroker(forget), TopicId::default());
     };
     if !repeat(cluster, request, |it| {
-        is_drained(it) && status(it, 2) == Some(None)
+        is_drained(it) && status(it, NodeId(2)) == Some(None)
     })? {
         return Err(Violation(
             "node 1 is never drained, or node 2 never removed".to_owned(),
@@ -129,20 +136,22 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<(), Violation> {
 pub(super) fn leave_node_3_alone(cluster: &mut Cluster, at: PartitionId) -> Result<(), Violation> {
     cluster.clients.finish();
     cluster.await_idle_clients()?;
-    (1..=2).for_each(|node| cluster.crash(node, Crash::Kill));
+    (1..=2)
+        .map(NodeId)
+        .for_each(|node| cluster.crash(node, Crash::Kill));
     await_record(cluster, at, "no replica leads", |it| it.leader.is_none())
 }
 
 pub(super) fn lose_store_and_node_3(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.run_for(SECOND)?;
-    cluster.crash(3, Crash::Kill);
-    (1..=2).for_each(|node| cluster.start(node));
+    cluster.crash(NodeId(3), Crash::Kill);
+    (1..=2).map(NodeId).for_each(|node| cluster.start(node));
     store::restore(&mut environment::Clients(cluster), store::Backup::default())
 }
 
 pub(super) fn merge_late_copy(cluster: &mut Cluster, at: PartitionId) -> Result<(), Violation> {
-    cluster.start(3);
-    cluster.expect("node 3 is admitted", |it| it.control.is_live(&it.info(3)))?;
+    cluster.start(NodeId(3));
+    cluster.expect("node 3 is admitted", |it| it.control.is_live(&it.info(NodeId(3))))?;
     await_recovery(cluster, at)
 }
 
@@ -152,8 +161,8 @@ pub(super) fn move_to_node_1(cluster: &mut Cluster) -> Result<PartitionId, Viola
         topic: cluster.topic,
         index: 0,
     };
-    move_to(cluster, at, &[1], |it| {
-        it.replicas == [1] && it.dropping.is_empty()
+    move_to(cluster, at, &[NodeId(1)], |it| {
+        it.replicas == [NodeId(1)] && it.dropping.is_empty()
     })?;
     Ok(at)
 }
@@ -176,7 +185,7 @@ pub(super) fn repeat(
 pub(super) fn move_to(
     cluster: &mut Cluster,
     at: PartitionId,
-    replicas: &[u32],
+    replicas: &[NodeId],
     is_done: fn(&PartitionRecord) -> bool,
 ) -> Result<(), Violation> {
     let request = |it: &mut Cluster| reassign(it, at, replicas);

@@ -2,6 +2,7 @@
 //!
 //! It is for healthy clusters, so it retries nothing and every error is a violation.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, VecDeque};
 
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
@@ -62,7 +63,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn open(cluster: &mut Cluster, node: u32) -> Connection {
+    pub(super) fn open(cluster: &mut Cluster, node: NodeId) -> Connection {
         let conn = cluster.incoming_conn(node, true);
         let wire = cluster.network.dial((node, conn));
         cluster.accept(node, conn, KAFKA_LISTENER);
@@ -124,7 +125,9 @@ pub(super) fn topic(name: &str, partitions: u32, settings: &[(&str, &str)]) -> C
 }
 
 pub(super) fn administer(cluster: &mut Cluster, request: Request<BufSlice>, fresh: TopicId) {
-    cluster.control.administer(cluster.now_at(0), request, fresh);
+    cluster
+        .control
+        .administer(cluster.now_at(NodeId(0)), request, fresh);
     cluster.flush_controller();
 }
 
@@ -161,7 +164,7 @@ pub(super) fn produce_request(topic: &str, partition: i32, batch: Vec<u8>) -> Pr
         .with_topic_data(vec![topic])
 }
 
-pub(super) fn leader(cluster: &Cluster, at: PartitionId) -> Result<u32, Violation> {
+pub(super) fn leader(cluster: &Cluster, at: PartitionId) -> Result<NodeId, Violation> {
     cluster
         .record(at)
         .and_then(|it| it.leader)
@@ -177,7 +180,7 @@ pub(super) struct Load {
     /// By partition.
     sequences: Vec<i32>,
     /// By node.
-    connections: BTreeMap<u32, Connection>,
+    connections: BTreeMap<NodeId, Connection>,
     latencies: Vec<u64>,
 }
 

@@ -4,6 +4,7 @@ use ringfence_core::command::ControlCommand;
 use ringfence_core::event::Event;
 use ringfence_core::message::{Message, Peer};
 use ringfence_engine::types::ShardId;
+use ringfence_protocol::native::NodeId;
 
 use super::{Cluster, MS, SimEvent};
 
@@ -30,7 +31,7 @@ impl Delivery {
 
 impl Cluster {
     /// Schedules a message within the current incarnation of a node.
-    pub(super) fn post(&mut self, delay: u64, node: u32, delivery: Delivery) {
+    pub(super) fn post(&mut self, delay: u64, node: NodeId, delivery: Delivery) {
         let generation = self.hosts[&node].generation;
         self.schedule(
             delay,
@@ -43,7 +44,7 @@ impl Cluster {
     }
 
     /// Hands a message to its thread.
-    pub(super) fn dispatch(&mut self, node: u32, Delivery { from, to, message }: Delivery) {
+    pub(super) fn dispatch(&mut self, node: NodeId, Delivery { from, to, message }: Delivery) {
         match (from, to, message) {
             (_, Peer::Shard(to), message) => self.step(node, to, Event::Message { from, message }),
             (Peer::Shard(from), Peer::Control, Message::ShardEvent(event)) => {
@@ -56,7 +57,7 @@ impl Cluster {
     }
 
     /// Sends everything that a shard has emitted.
-    pub(super) fn flush(&mut self, node: u32, shard: ShardId) {
+    pub(super) fn flush(&mut self, node: NodeId, shard: ShardId) {
         let from = Peer::Shard(shard);
         while let Some(out) = self.process(node).and_then(|process| process.flush(shard)) {
             for (to, message) in out.messages {
@@ -71,7 +72,7 @@ impl Cluster {
         }
     }
 
-    fn send_message(&mut self, node: u32, delivery: Delivery) {
+    fn send_message(&mut self, node: NodeId, delivery: Delivery) {
         let delay = match delivery.to {
             to if to == delivery.from => return self.dispatch(node, delivery),
             Peer::Control if self.plan.has_exact_control() => super::operations::LOCAL_NS,
@@ -82,7 +83,7 @@ impl Cluster {
     }
 
     /// Draws the delay of a message between shards.
-    fn shard_delay(&mut self, node: u32, to: ShardId) -> u64 {
+    fn shard_delay(&mut self, node: NodeId, to: ShardId) -> u64 {
         let at = self.now + self.jitter.between(1_000, 200_000);
         self.process(node)
             .map_or(at, |process| process.message_arrival(to, at))

@@ -161,7 +161,7 @@ struct Host {
 enum SimEvent {
     /// A message between the threads of a process.
     Message {
-        node: u32,
+        node: NodeId,
         generation: u64,
         delivery: Delivery,
     },
@@ -179,19 +179,19 @@ enum SimEvent {
         transaction: Transaction,
     },
     Refused {
-        node: u32,
+        node: NodeId,
         generation: u64,
     },
     /// The session connection of a process closed.
     Hung {
-        node: u32,
+        node: NodeId,
         generation: u64,
     },
     Bucket(tiering::Request),
     TakeOver,
     /// The shards of a process have recovered.
     Up {
-        node: u32,
+        node: NodeId,
         generation: u64,
     },
     Tick,
@@ -206,7 +206,7 @@ struct Cluster {
     now: u64,
     variety: Variety,
     environment: Environment,
-    hosts: BTreeMap<u32, Host>,
+    hosts: BTreeMap<NodeId, Host>,
     network: Network,
     control: Control,
     store_operator: StoreOperator,
@@ -225,9 +225,9 @@ struct Cluster {
     check_at: u64,
     inspect_at: u64,
     /// Nodes that lost durable records (a wiped, restored or lying disk) while the metadata still counts on them.
-    data_lost: BTreeSet<u32>,
+    data_lost: BTreeSet<NodeId>,
     /// Nodes that are partitioned from the controller.
-    isolated: BTreeSet<u32>,
+    isolated: BTreeSet<NodeId>,
     queue: BTreeMap<(u64, u64), SimEvent>,
     scheduled: u64,
     clients: Clients,
@@ -240,7 +240,7 @@ struct Cluster {
     /// Whether a node that has stopped cleanly may start again by itself.
     restarts_nodes: bool,
     /// The node whose disk suffers bit rot.
-    rotting: Option<u32>,
+    rotting: Option<NodeId>,
 }
 
 /// Simulates a cluster.
@@ -309,7 +309,9 @@ impl Cluster {
             _ => count,
         };
         let condition = conditions::Condition::of(&plan);
-        let nodes: Vec<u32> = (1..=condition.map_or(count, |it| it.zones.len() as u32)).collect();
+        let nodes: Vec<NodeId> = (1..=condition.map_or(count, |it| it.zones.len() as u32))
+            .map(NodeId)
+            .collect();
         let (mut wanted, environment) = (settings::topic(&mut rng, plan), Environment::new(plan));
         environment.adapt(&mut wanted);
         let (side_topics, tuning) = (side_topics::draw(plan, &mut wanted), thresholds::draw(plan));
@@ -324,14 +326,14 @@ impl Cluster {
                     .map(|_| SimDisk::new(rng.bits(), plan.disk()))
                     .collect(),
                 bays: drives::Bays::new(plan, *node),
-                disk_id: u64::from(*node),
+                disk_id: u64::from(node.0),
                 skew_ms: plan
                     .scenario
                     .and_then(|scenario| scenario.skew(*node))
                     .unwrap_or(rng.between(0, 20_000) as i64 - 10_000)
                     + unchosen::age_of_records(plan),
-                clock: u64::from(*node) as i64 * 7_000_000_001,
-                persisted: PersistedState::new(u64::from(*node)),
+                clock: u64::from(node.0) as i64 * 7_000_000_001,
+                persisted: PersistedState::new(u64::from(node.0)),
                 crash_rng: rng.fork(),
                 session: None,
             };
@@ -390,7 +392,7 @@ impl Cluster {
         cluster
     }
 
-    fn now_at(&self, node: u32) -> Now {
+    fn now_at(&self, node: NodeId) -> Now {
         let skew = self.hosts.get(&node).map_or(0, |host| host.skew_ms);
         Now {
             mono: self.clock_of(node, self.now),
@@ -399,7 +401,7 @@ impl Cluster {
     }
 
     /// Converts the simulated time `at` to a node's monotonic clock.
-    fn clock_of(&self, node: u32, at: u64) -> u64 {
+    fn clock_of(&self, node: NodeId, at: u64) -> u64 {
         let clock = self.hosts.get(&node).map_or(0, |host| host.clock);
         at.saturating_add_signed(clock)
     }
@@ -411,7 +413,7 @@ impl Cluster {
 
     // Processes.
 
-    fn start(&mut self, node: u32) {
+    fn start(&mut self, node: NodeId) {
         self.set_boot_clock(node);
         let now = self.now_at(node);
         let Some(host) = self.hosts.get_mut(&node) else {
@@ -461,7 +463,7 @@ impl Cluster {
             } else {
                 5_000
             },
-            ..StoreConfig::new(node, ShardId(0))
+            ..StoreConfig::new(node.0, ShardId(0))
         };
         let config = if self.plan.has_load() {
             settings::store_for_load(config)
@@ -486,7 +488,7 @@ impl Cluster {
         stores.extend((0..host.settings.connection_shards).map(|_| ShardStore::Absent(config.clone())));
         let info = NodeInfo {
             cluster: ClusterId([3; 16]),
-            node: NodeId(node),
+            node,
             generation: host.generation,
             host: format!("node-{node}"),
             port: 9192,
@@ -519,14 +521,14 @@ impl Cluster {
         self.schedule(ready, SimEvent::Up { node, generation });
     }
 
-    fn crash(&mut self, node: u32, kind: Crash) {
-        tracing::debug!(us = self.now / 1000, node, ?kind, "crash");
+    fn crash(&mut self, node: NodeId, kind: Crash) {
+        tracing::debug!(us = self.now / 1000, node = node.0, ?kind, "crash");
         let Some(host) = self.hosts.get_mut(&node) else {
             return;
         };
         host.session = None;
         self.sickness.on_crash(node);
-        if self.control.host() == NodeId(node) {
+        if self.control.host() == node {
             self.control.kill();
         }
         if let Some(mut process) = host.process.take() {
@@ -555,36 +557,36 @@ impl Cluster {
         }
     }
 
-    fn unpaused_nodes(&self) -> Vec<u32> {
+    fn unpaused_nodes(&self) -> Vec<NodeId> {
         let nodes = self.hosts.keys().copied();
         nodes
             .filter(|node| self.sickness.resumes_at(*node) <= self.now)
             .collect()
     }
 
-    fn is_up(&self, node: u32) -> bool {
+    fn is_up(&self, node: NodeId) -> bool {
         self.hosts.get(&node).is_some_and(|host| host.process.is_some())
     }
 
-    fn process(&mut self, node: u32) -> Option<&mut Process> {
+    fn process(&mut self, node: NodeId) -> Option<&mut Process> {
         self.hosts.get_mut(&node)?.process.as_mut()
     }
 
-    fn shards(&self, node: u32) -> impl ExactSizeIterator<Item = ShardId> + use<> {
+    fn shards(&self, node: NodeId) -> impl ExactSizeIterator<Item = ShardId> + use<> {
         (0..self.hosts[&node].settings.shards).map(ShardId)
     }
 
     /// The owners and the connection shards.
-    fn all_shards(&self, node: u32) -> impl ExactSizeIterator<Item = ShardId> + use<> {
+    fn all_shards(&self, node: NodeId) -> impl ExactSizeIterator<Item = ShardId> + use<> {
         let settings = &self.hosts[&node].settings;
         (0..settings.shards + settings.connection_shards).map(ShardId)
     }
 
     // The controller.
 
-    fn info(&self, node: u32) -> BrokerInfo {
+    fn info(&self, node: NodeId) -> BrokerInfo {
         BrokerInfo {
-            node: NodeId(node),
+            node,
             generation: self.hosts.get(&node).map_or(0, |host| host.generation),
             host: format!("node-{node}"),
             port: 9192,
@@ -596,7 +598,7 @@ impl Cluster {
     }
 
     fn topics(&self) -> Vec<Topic> {
-        self.control.topics(self.now_at(0))
+        self.control.topics(self.now_at(NodeId(0)))
     }
 
     /// The topics of the producers and consumers, beginning with the main one.
@@ -619,7 +621,7 @@ impl Cluster {
     }
 
     fn record(&self, partition: PartitionId) -> Option<PartitionRecord> {
-        self.control.record(self.now_at(0), partition)
+        self.control.record(self.now_at(NodeId(0)), partition)
     }
 
     /// Draws whether a message between a node and the controller is lost. None is lost after healing.
@@ -630,7 +632,7 @@ impl Cluster {
     fn tick(&mut self) {
         self.vary_environment();
         controller_host::check_lease(self);
-        let now = self.now_at(0);
+        let now = self.now_at(NodeId(0));
         self.control.step(now, ControlEvent::Tick);
         self.control.run_planner(now);
         if self.now % (500 * MS) < TICK_NS {
@@ -695,7 +697,7 @@ impl Cluster {
                     },
                 ),
                 ControllerOutput::Probe { broker } => {
-                    let (node, generation) = (broker.node.0, broker.generation);
+                    let (node, generation) = (broker.node, broker.generation);
                     // A host without power does not refuse connections, so some probes get no result.
                     if !self.is_running(node, generation) && self.jitter.odds(2, 3) {
                         self.schedule(delay, SimEvent::Refused { node, generation });
@@ -714,13 +716,13 @@ impl Cluster {
         }
     }
 
-    fn is_running(&self, node: u32, generation: u64) -> bool {
+    fn is_running(&self, node: NodeId, generation: u64) -> bool {
         let host = self.hosts.get(&node);
         host.is_some_and(|host| host.generation == generation && host.process.is_some())
     }
 
     fn notify_controller(&mut self, event: ControlEvent) {
-        self.control.step(self.now_at(0), event);
+        self.control.step(self.now_at(NodeId(0)), event);
         self.flush_controller();
     }
 
@@ -754,7 +756,7 @@ impl Cluster {
                 self.flush_controller();
             }
             SimEvent::Session { from, heartbeat } => {
-                let now = self.now_at(0);
+                let now = self.now_at(NodeId(0));
                 if !self.isolated.contains(&from.node) && from.connection == self.control.connection() {
                     self.control.on_heartbeat(now, from, *heartbeat);
                     self.flush_controller();
@@ -770,7 +772,7 @@ impl Cluster {
                 write,
                 transaction,
             } => {
-                let now = self.now_at(0);
+                let now = self.now_at(NodeId(0));
                 let loss_rng = (!self.healed).then_some(&mut self.jitter);
                 self.control.commit(now, term, write, transaction, loss_rng);
                 self.flush_controller();
@@ -795,7 +797,7 @@ impl Cluster {
     }
 
     /// Opens a connection from a node's shard to another node.
-    fn dial(&mut self, from: u32, to: u32) -> Socket {
+    fn dial(&mut self, from: NodeId, to: NodeId) -> Socket {
         let conn = self.incoming_conn(to, false);
         let socket = self.network.connect(from, (to, conn));
         self.accept(to, conn, 0);
@@ -803,7 +805,7 @@ impl Cluster {
     }
 
     /// Allocates the id of a new connection to a running node, on a random shard as the kernel would.
-    fn incoming_conn(&mut self, node: u32, speaks_kafka: bool) -> ConnId {
+    fn incoming_conn(&mut self, node: NodeId, speaks_kafka: bool) -> ConnId {
         let shards = if speaks_kafka {
             self.all_shards(node).len()
         } else {
@@ -816,7 +818,7 @@ impl Cluster {
     }
 
     /// Sends native requests on a new connection. Nobody reads the responses.
-    fn send_requests(&mut self, node: u32, requests: impl IntoIterator<Item = Request<BufSlice>>) {
+    fn send_requests(&mut self, node: NodeId, requests: impl IntoIterator<Item = Request<BufSlice>>) {
         let conn = self.incoming_conn(node, false);
         let wire = self.network.dial((node, conn));
         self.accept(node, conn, 0);
@@ -828,14 +830,14 @@ impl Cluster {
         self.network.send_from_client(self.now, wire, bytes.collect());
     }
 
-    fn accept(&mut self, node: u32, conn: ConnId, listener: u16) {
+    fn accept(&mut self, node: NodeId, conn: ConnId, listener: u16) {
         let peer = "127.0.0.1:9".parse().expect("an address");
         self.step_net(node, conn, NetEvent::Accepted { conn, listener, peer });
     }
 
     // Time.
 
-    fn step(&mut self, node: u32, shard: ShardId, event: Event<'_>) {
+    fn step(&mut self, node: NodeId, shard: ShardId, event: Event<'_>) {
         let now = self.now_at(node);
         if let Some(process) = self.process(node) {
             process.step(shard, now, event);
@@ -843,7 +845,7 @@ impl Cluster {
         }
     }
 
-    fn step_net(&mut self, node: u32, conn: ConnId, event: NetEvent<'_>) {
+    fn step_net(&mut self, node: NodeId, conn: ConnId, event: NetEvent<'_>) {
         self.step(node, process::shard_of(conn), Event::Net(event));
     }
 

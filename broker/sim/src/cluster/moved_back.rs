@@ -49,16 +49,18 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     Ok(())
 }
 
-pub(super) fn reassign(cluster: &mut Cluster, at: PartitionId, replicas: &[u32]) {
+pub(super) fn reassign(cluster: &mut Cluster, at: PartitionId, replicas: &[NodeId]) {
     let request = ReassignRequest {
         topic: cluster.wanted.name.clone(),
         moves: vec![Move {
             partition: at.index,
-            replicas: replicas.iter().copied().map(NodeId).collect(),
+            replicas: replicas.to_vec(),
         }],
     };
-    cluster
-        .control
-        .administer(cluster.now_at(0), Request::Reassign(request), TopicId::default());
+    cluster.control.administer(
+        cluster.now_at(NodeId(0)),
+        Request::Reassign(request),
+        TopicId::default(),
+    );
     cluster.flush_controller();
 }

@@ -1,6 +1,7 @@
 //! The simulated connections between nodes and from clients. Bytes arrive in order after a delay, are held back while a
 //! link is down, or are lost.
 
+use ringfence_protocol::native::NodeId;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fs::File;
@@ -16,7 +17,7 @@ use super::{Cluster, MS};
 use crate::Violation;
 
 /// The node id of all clients. Their links never fail.
-pub(super) const CLIENTS: u32 = 0;
+pub(super) const CLIENTS: NodeId = NodeId(0);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Owner {
@@ -35,7 +36,7 @@ enum Packet {
 
 #[derive(Debug)]
 struct End {
-    node: u32,
+    node: NodeId,
     owner: Owner,
     /// Inbound packets with their arrival times; `u64::MAX` for those held back by a failed link.
     packets: VecDeque<(u64, Packet)>,
@@ -55,14 +56,14 @@ pub(super) struct Network {
     next: u64,
     /// Caches [`Self::next_at`], which every event asks for, until a first packet or an owner changes.
     first_arrival: OnceCell<Option<u64>>,
-    by_conn: HashMap<(u32, ConnId), (u64, usize)>,
+    by_conn: HashMap<(NodeId, ConnId), (u64, usize)>,
     by_socket: HashMap<i32, (u64, usize)>,
     /// Failed links, as (from, to).
-    failed_links: BTreeSet<(u32, u32)>,
+    failed_links: BTreeSet<(NodeId, NodeId)>,
     /// The extra delay of slow links.
-    slow: BTreeMap<(u32, u32), u64>,
+    slow: BTreeMap<(NodeId, NodeId), u64>,
     /// By node: nothing arrives before this time.
-    held_until: BTreeMap<u32, u64>,
+    held_until: BTreeMap<NodeId, u64>,
     /// Replaces the random delays.
     pub(super) topology: Option<Topology>,
     /// Counts the packets delivered between nodes.
@@ -89,27 +90,27 @@ impl Network {
         }
     }
 
-    pub(super) fn reaches(&self, from: u32, to: u32) -> bool {
+    pub(super) fn reaches(&self, from: NodeId, to: NodeId) -> bool {
         !self.failed_links.contains(&(from, to))
     }
 
     /// How long the lookup for a new connection takes; `None` if the connection fails.
-    pub(super) fn lookup(&mut self, now: u64, from: u32, to: u32) -> Option<u64> {
+    pub(super) fn lookup(&mut self, now: u64, from: NodeId, to: NodeId) -> Option<u64> {
         let port = self.topology.as_mut().map(|it| *it.port(to)).unwrap_or_default();
         (now >= port.named_at && self.reaches(from, to) && self.reaches(to, from)).then_some(port.lookup_ns)
     }
 
-    pub(super) fn fail_link(&mut self, from: u32, to: u32) {
+    pub(super) fn fail_link(&mut self, from: NodeId, to: NodeId) {
         self.failed_links.insert((from, to));
     }
 
     /// Adds a delay to one direction of a link.
-    pub(super) fn slow(&mut self, from: u32, to: u32, delay: u64) {
+    pub(super) fn slow(&mut self, from: NodeId, to: NodeId, delay: u64) {
         self.slow.insert((from, to), delay);
     }
 
     /// Keeps packets from a paused node.
-    pub(super) fn hold_until(&mut self, node: u32, until: u64) {
+    pub(super) fn hold_until(&mut self, node: NodeId, until: u64) {
         self.held_until.insert(node, until);
         self.first_arrival.take();
         let ends = self.wires.values_mut().flat_map(|wire| &mut wire.ends);
@@ -151,7 +152,7 @@ impl Network {
         first.filter(|at| *at < u64::MAX).min()
     }
 
-    fn add(&mut self, a: (u32, Owner), b: (u32, Owner)) -> u64 {
+    fn add(&mut self, a: (NodeId, Owner), b: (NodeId, Owner)) -> u64 {
         self.next += 1;
         for (side, (node, owner)) in [a, b].into_iter().enumerate() {
             if let Owner::Shard(conn) = owner {
@@ -169,13 +170,13 @@ impl Network {
     }
 
     /// Opens a connection between nodes, and returns the descriptor for the dialing shard.
-    pub(super) fn connect(&mut self, from: u32, to: (u32, ConnId)) -> Socket {
+    pub(super) fn connect(&mut self, from: NodeId, to: (NodeId, ConnId)) -> Socket {
         let wire = self.add((from, Owner::Waiting), (to.0, Owner::Shard(to.1)));
         self.socket_for(wire, 0)
     }
 
     /// Detaches a connection from its shard so that another can adopt it. Packets are queued meanwhile.
-    fn release(&mut self, node: u32, conn: ConnId) -> Option<Socket> {
+    fn release(&mut self, node: NodeId, conn: ConnId) -> Option<Socket> {
         let (wire, side) = self.by_conn.remove(&(node, conn))?;
         self.wires.get_mut(&wire)?.ends[side].owner = Owner::Waiting;
         self.first_arrival.take();
@@ -189,7 +190,7 @@ impl Network {
     }
 
     /// Opens a client's connection to a node.
-    pub(super) fn dial(&mut self, to: (u32, ConnId)) -> u64 {
+    pub(super) fn dial(&mut self, to: (NodeId, ConnId)) -> u64 {
         self.add((CLIENTS, Owner::Client), (to.0, Owner::Shard(to.1)))
     }
 
@@ -251,7 +252,7 @@ impl Network {
     }
 
     /// The open connections of a node.
-    pub(super) fn conns_of(&self, node: u32) -> impl Iterator<Item = ConnId> {
+    pub(super) fn conns_of(&self, node: NodeId) -> impl Iterator<Item = ConnId> {
         let ends = self.wires.values().flat_map(|wire| &wire.ends);
         ends.filter_map(move |end| match end.owner {
             Owner::Shard(conn) if end.node == node => Some(conn),
@@ -260,7 +261,7 @@ impl Network {
     }
 
     /// Closes the connections of a crashed process. The peers notice unless their link is down.
-    pub(super) fn host_died(&mut self, now: u64, node: u32) {
+    pub(super) fn host_died(&mut self, now: u64, node: NodeId) {
         self.held_until.remove(&node);
         let of_node = |(id, wire): (&u64, &Wire)| {
             let side = wire.ends.iter().position(|end| end.node == node)?;
@@ -331,7 +332,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn receive(&mut self, node: u32, conn: ConnId, (id, side): (u64, usize), mut data: &[u8]) {
+    fn receive(&mut self, node: NodeId, conn: ConnId, (id, side): (u64, usize), mut data: &[u8]) {
         let wire = self.network.wires.get_mut(&id);
         let fill = wire.and_then(|wire| wire.ends[side].fill.take());
         if let Some((mut buf, left)) = fill {
@@ -349,7 +350,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn on_net_op(&mut self, node: u32, shard: ShardId, op: NetOp) {
+    pub(super) fn on_net_op(&mut self, node: NodeId, shard: ShardId, op: NetOp) {
         let now = self.now;
         let find = |network: &Network, conn: ConnId| network.by_conn.get(&(node, conn)).copied();
         match op {

@@ -72,12 +72,12 @@ const OPERATIONS: [Operation; 11] = [
     handover("rolling restart", restart_in_turn),
     handover("preferred election", elect_in_turn),
     handover("move of a leader", |run| {
-        run.reassign(|[_, second, third]| vec![4, second, third])
+        run.reassign(|[_, second, third]| vec![NodeId(4), second, third])
     }),
     handover("drain", drain),
     handover("rebalance", rebalance),
     in_place("move", |run| {
-        run.reassign(|[leader, second, _]| vec![leader, second, 4])
+        run.reassign(|[leader, second, _]| vec![leader, second, NodeId(4)])
     }),
     in_place("added partitions", add_partitions),
     Operation {
@@ -132,8 +132,8 @@ pub(super) fn owners(plan: &Plan) -> Option<u16> {
 }
 
 /// How long a message between a node and the controller takes. `None` in other scenarios, which draw it.
-pub(super) fn control_delay(plan: &Plan, node: u32) -> Option<u64> {
-    (plan.scenario == Some(Scenario::Operations)).then(|| match plan.has(CONTROLLERS[node as usize - 1]) {
+pub(super) fn control_delay(plan: &Plan, node: NodeId) -> Option<u64> {
+    (plan.scenario == Some(Scenario::Operations)).then(|| match plan.has(CONTROLLERS[node.0 as usize - 1]) {
         true => LOCAL_NS,
         false => ROUND_TRIP_NS / 2,
     })
@@ -208,7 +208,7 @@ fn measure(cluster: &mut Cluster, operation: Operation) -> Result<String, Violat
     Ok(report)
 }
 
-fn topic(plan: &Plan, name: &str, places: impl Iterator<Item = Vec<u32>>) -> CreateTopic {
+fn topic(plan: &Plan, name: &str, places: impl Iterator<Item = Vec<NodeId>>) -> CreateTopic {
     let rule = plan.choose(RULES.into_iter().zip([None, Some(("commit.rule", "quorum"))]));
     CreateTopic {
         replication_factor: 0,
@@ -217,8 +217,8 @@ fn topic(plan: &Plan, name: &str, places: impl Iterator<Item = Vec<u32>>) -> Cre
     }
 }
 
-fn nodes(replicas: Vec<u32>) -> Vec<NodeId> {
-    replicas.into_iter().map(NodeId).collect()
+fn nodes(replicas: Vec<NodeId>) -> Vec<NodeId> {
+    replicas.into_iter().collect()
 }
 
 impl<'a> Run<'a> {
@@ -231,7 +231,7 @@ impl<'a> Run<'a> {
             places
                 .into_iter()
                 .chain((0..backlog).map(|_| PLACES[0]))
-                .map(Vec::from)
+                .map(|nodes| nodes.map(NodeId).to_vec())
         };
         let backlog = if operation.has_backlog {
             BACKLOG_PARTITIONS
@@ -330,7 +330,7 @@ impl<'a> Run<'a> {
     }
 
     /// Changes the three replicas of each partition of both topics.
-    fn reassign(&mut self, change: impl Fn([u32; 3]) -> Vec<u32>) -> Result<(), Violation> {
+    fn reassign(&mut self, change: impl Fn([NodeId; 3]) -> Vec<NodeId>) -> Result<(), Violation> {
         let topics = self.cluster.topics();
         self.administer(|producer| {
             let topic = topics.iter().filter(|it| it.id == producer.first.topic);
@@ -348,7 +348,7 @@ impl<'a> Run<'a> {
         self.settle()
     }
 
-    fn stop(&mut self, node: u32) -> Result<(), Violation> {
+    fn stop(&mut self, node: NodeId) -> Result<(), Violation> {
         self.cluster.begin_shutdown(node);
         self.run_until("the broker stops", |run| !run.cluster.is_up(node))
     }
@@ -368,7 +368,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn limit_port(&mut self, node: u32, bytes_per_second: u64) {
+    fn limit_port(&mut self, node: NodeId, bytes_per_second: u64) {
         let topology = self
             .cluster
             .network
@@ -380,13 +380,17 @@ impl<'a> Run<'a> {
 
     fn bulk_producer(&mut self, acks: i16) -> Result<Producer, Violation> {
         self.finish()?;
-        let topic = topic(&self.cluster.plan, "bulk", std::iter::once(PLACES[0].into()));
+        let topic = topic(
+            &self.cluster.plan,
+            "bulk",
+            std::iter::once(PLACES[0].map(NodeId).into()),
+        );
         Producer::new(self.cluster, topic, acks)
     }
 }
 
 fn restart_in_turn(run: &mut Run<'_>) -> Result<(), Violation> {
-    (1..=3).try_for_each(|node| {
+    (1..=3).map(NodeId).try_for_each(|node| {
         run.stop(node)?;
         run.run_for(200 * MS)?;
         run.cluster.start(node);
@@ -409,7 +413,9 @@ fn elect_in_turn(run: &mut Run<'_>) -> Result<(), Violation> {
 }
 
 fn balance(run: &mut Run<'_>, request: BalanceRequest) {
-    run.cluster.control.balance(run.cluster.now_at(0), request);
+    run.cluster
+        .control
+        .balance(run.cluster.now_at(NodeId(0)), request);
     run.cluster.flush_controller();
 }
 
@@ -417,13 +423,13 @@ fn drain(run: &mut Run<'_>) -> Result<(), Violation> {
     balance(
         run,
         BalanceRequest::Drain {
-            node: 1,
+            node: NodeId(1),
             force: false,
         },
     );
     run.run_until("the broker leads nothing", |run| {
         let status = run.cluster.control.balance_status();
-        status.is_some_and(|it| it.broker(1).is_some_and(|it| it.leaders == 0))
+        status.is_some_and(|it| it.broker(NodeId(1)).is_some_and(|it| it.leaders == 0))
     })
 }
 
@@ -455,13 +461,13 @@ fn add_partitions(run: &mut Run<'_>) -> Result<(), Violation> {
 
 fn add_replica(run: &mut Run<'_>) -> Result<(), Violation> {
     run.build_backlog()?;
-    run.reassign(|[first, second, third]| vec![first, second, third, 4])
+    run.reassign(|[first, second, third]| vec![first, second, third, NodeId(4)])
 }
 
 fn rejoin(run: &mut Run<'_>) -> Result<(), Violation> {
-    run.stop(3)?;
+    run.stop(NodeId(3))?;
     run.build_backlog()?;
-    run.cluster.start(3);
+    run.cluster.start(NodeId(3));
     run.settle()
 }
 
@@ -472,8 +478,8 @@ fn rejoin_beside_load(run: &mut Run<'_>) -> Result<(), Violation> {
         .plan
         .choose(LINKS.into_iter().zip([40_000_000, 400_000_000]));
     let producer = run.bulk_producer(-1)?;
-    run.stop(3)?;
-    run.limit_port(3, link);
+    run.stop(NodeId(3))?;
+    run.limit_port(NodeId(3), link);
     run.bulk = Some((
         producer,
         LARGE_BYTES as u64 * SECOND / (link * 6 / 10),
@@ -482,7 +488,7 @@ fn rejoin_beside_load(run: &mut Run<'_>) -> Result<(), Violation> {
     run.run_for(500 * MS)?;
     run.forget_waits();
     run.bulk.iter_mut().for_each(|(it, ..)| it.longest_ns = 0);
-    run.cluster.start(3);
+    run.cluster.start(NodeId(3));
     run.settle()
 }
 
@@ -490,6 +496,7 @@ fn rejoin_beside_load(run: &mut Run<'_>) -> Result<(), Violation> {
 fn burst(run: &mut Run<'_>) -> Result<(), Violation> {
     let mut producer = run.bulk_producer(1)?;
     [2, 3]
+        .map(NodeId)
         .into_iter()
         .for_each(|node| run.limit_port(node, BURST_PORT_BYTES_PER_SECOND));
     for _ in 0..24_000_000 / LARGE_BYTES {

@@ -2,6 +2,7 @@
 //!
 //! A directory is restored only while another replica has every committed record, so the judge allows no loss.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_core::clock::NodeClock;
@@ -31,7 +32,7 @@ pub(super) struct Backup {
 
 pub(super) struct Operator {
     rng: FaultRng,
-    backups: BTreeMap<u32, Backup>,
+    backups: BTreeMap<NodeId, Backup>,
 }
 
 impl Operator {
@@ -44,7 +45,7 @@ impl Operator {
 
     /// Performs a random action between two faults.
     pub(super) fn act(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
-        let nodes: Vec<u32> = cluster.hosts.keys().copied().collect();
+        let nodes: Vec<NodeId> = cluster.hosts.keys().copied().collect();
         self.rng.next_fault();
         let node = *self.rng.pick(&nodes);
         match self.rng.below(10) {
@@ -57,7 +58,7 @@ impl Operator {
         Ok(())
     }
 
-    fn back_up(&mut self, cluster: &mut Cluster, node: u32) {
+    fn back_up(&mut self, cluster: &mut Cluster, node: NodeId) {
         // Files of a deleted topic would come back as strays, which the judge would report as an unfinished deletion.
         if cluster.control.deletions() > 0 {
             return;
@@ -69,7 +70,7 @@ impl Operator {
         }
     }
 
-    fn restore(&mut self, cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
+    fn restore(&mut self, cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
         let backup = self
             .backups
             .get(&node)
@@ -78,7 +79,7 @@ impl Operator {
             return Ok(());
         };
         cluster.count("restored directory");
-        let mut nodes: Vec<u32> = cluster.hosts.keys().copied().collect();
+        let mut nodes: Vec<NodeId> = cluster.hosts.keys().copied().collect();
         cluster.crash(node, Crash::Kill);
         if self.rng.odds(2, 3) {
             nodes.iter().for_each(|node| cluster.crash(*node, Crash::Kill));
@@ -105,7 +106,7 @@ impl Operator {
 impl Cluster {
     /// Copies a node's directory. A running node's directory is copied as `crash` would leave it.
     /// A kill stands for a copy of the files, and a power cut for a volume snapshot, which keeps the directory's fingerprint.
-    pub(super) fn snapshot(&mut self, node: u32, crash: Crash) -> Option<Backup> {
+    pub(super) fn snapshot(&mut self, node: NodeId, crash: Crash) -> Option<Backup> {
         let host = &self.hosts[&node];
         let (disk, kind) = match &host.process {
             Some(process) => (process.disk.clone().crash(crash, self.now), "hot snapshot"),
@@ -125,7 +126,7 @@ impl Cluster {
     }
 
     /// Replaces the directory of a node that is down.
-    pub(super) fn put_back(&mut self, node: u32, backup: Backup) {
+    pub(super) fn put_back(&mut self, node: NodeId, backup: Backup) {
         let host = self.hosts.get_mut(&node).expect("it has a backup");
         (host.disk, host.disk_id) = (Some(backup.disk), backup.disk_id);
         let replaced = std::mem::replace(&mut host.persisted, backup.persisted);
@@ -147,7 +148,7 @@ fn records(cluster: &Cluster) -> impl Iterator<Item = (PartitionId, PartitionRec
 }
 
 /// Whether the backup has no stray partitions, and every partition has a complete, healthy replica elsewhere.
-fn may_restore(cluster: &Cluster, node: u32, backup: &Backup) -> bool {
+fn may_restore(cluster: &Cluster, node: NodeId, backup: &Backup) -> bool {
     let is_hosted = |at: &PartitionId| {
         cluster
             .record(*at)
@@ -171,8 +172,8 @@ fn may_restore(cluster: &Cluster, node: u32, backup: &Backup) -> bool {
 }
 
 /// Waits until every partition has a leader and none lists the restored node as eligible.
-fn await_recovery(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
-    let nodes: Vec<u32> = cluster.hosts.keys().copied().collect();
+fn await_recovery(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
+    let nodes: Vec<NodeId> = cluster.hosts.keys().copied().collect();
     let deadline = cluster.now + CONVERGENCE_NS;
     while cluster.now < deadline {
         // A controlled shutdown may have been under way.
@@ -209,17 +210,19 @@ fn elect_abandoned(cluster: &mut Cluster) {
         })
     };
     for request in Vec::from_iter(cluster.client_topics().filter_map(request)) {
-        cluster
-            .control
-            .administer(cluster.now_at(0), Request::Elect(request), TopicId::default());
+        cluster.control.administer(
+            cluster.now_at(NodeId(0)),
+            Request::Elect(request),
+            TopicId::default(),
+        );
         cluster.flush_controller();
     }
 }
 
 /// Lets a clone of a running broker try to register from another host. The clone needs no shards, because it must be
 /// rejected.
-fn start_clone(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
-    let (now, original) = (cluster.now_at(0), cluster.info(node));
+fn start_clone(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
+    let (now, original) = (cluster.now_at(NodeId(0)), cluster.info(node));
     cluster.control.step(now, ControlEvent::Tick);
     if !cluster.is_up(node) || !cluster.control.is_live(&original) {
         return Ok(());

@@ -90,7 +90,7 @@ impl PersistedState {
         };
         let mut boot = boot(&mut store, start).expect("memory does not fail");
         let defaults = config.topic_defaults.clone();
-        let mut catalog = Catalog::new(store, node.node.0, boot.epoch, defaults, TopicLimits::default());
+        let mut catalog = Catalog::new(store, node.node, boot.epoch, defaults, TopicLimits::default());
         let last_shutdown = catalog.last_shutdown().expect("memory does not fail");
         // The server asks the same on each shard's own thread.
         for (shard, store) in (0..).zip(stores) {

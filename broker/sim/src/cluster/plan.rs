@@ -1,5 +1,6 @@
 //! The parameters and the results of a run.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::io::rng::Rng;
@@ -362,12 +363,12 @@ impl Plan {
     }
 
     /// One, two or three racks, where they matter.
-    pub(super) fn rack(&self, node: u32) -> String {
+    pub(super) fn rack(&self, node: NodeId) -> String {
         if let Some(condition) = Condition::of(self) {
             return format!("zone-{}", condition.zone(node));
         }
         match self.balances() {
-            true => format!("rack-{}", u64::from(node) % (1 + self.seed / 12 % 3)),
+            true => format!("rack-{}", u64::from(node.0) % (1 + self.seed / 12 % 3)),
             false => String::new(),
         }
     }

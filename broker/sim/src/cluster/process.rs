@@ -143,7 +143,7 @@ impl Process {
         let budgets = Budgets::new(info.config.memory);
         let clock = NodeClock::new(now, persisted.last_time_ms, true);
         let resources = NodeResources::new(info.clone(), config.limits.clone(), stores.len() as u16, budgets)
-            .with_claimant(Claimant::new(info.node.0, boot.lives.clone(), directory, site))
+            .with_claimant(Claimant::new(info.node, boot.lives.clone(), directory, site))
             .with_clock(&clock)
             .with_tuning(tuning);
         let cores = (0..).zip(stores).map(|(id, store)| {

@@ -5,6 +5,7 @@ use ringfence_core::settings::TopicSettings;
 use ringfence_core::settings::goal::MIN_ISR;
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::{AlterTopic, Request};
 
 use super::{Cluster, SECOND, environment, late_moves, store};
@@ -60,23 +61,25 @@ pub(super) fn run_during_recovery(cluster: &mut Cluster) -> Result<(), Violation
     cluster.healed = true;
     cluster.control.defaults = plain.clone();
     cluster.control.kill();
-    (1..=3).try_for_each(|node| restart(cluster, node, plain.clone()))?;
+    (1..=3)
+        .map(NodeId)
+        .try_for_each(|node| restart(cluster, node, plain.clone()))?;
     let at = late_moves::move_to_node_1(cluster)?;
     late_moves::leave_node_3_alone(cluster, at)?;
     late_moves::lose_store_and_node_3(cluster)?;
     late_moves::await_recovery(cluster, at)?;
 
-    restart_with_isr(cluster, 2, file(None, 1), 1)?;
+    restart_with_isr(cluster, NodeId(2), file(None, 1), 1)?;
     leave_to_defaults(cluster, &["retention.ms", MIN_ISR])?;
-    cluster.crash(2, Crash::Kill);
-    cluster.wipe(2);
-    restart_with_isr(cluster, 2, plain, 1)?;
-    cluster.data_lost.remove(&2);
+    cluster.crash(NodeId(2), Crash::Kill);
+    cluster.wipe(NodeId(2));
+    restart_with_isr(cluster, NodeId(2), plain, 1)?;
+    cluster.data_lost.remove(&NodeId(2));
     late_moves::merge_late_copy(cluster, at)?;
     cluster.run_for(2 * RETENTION_NS)
 }
 
-pub(super) fn run_with_cleanup_policy(cluster: &mut Cluster, holder: u32) -> Result<(), Violation> {
+pub(super) fn run_with_cleanup_policy(cluster: &mut Cluster, holder: NodeId) -> Result<(), Violation> {
     let restart_with = |cluster: &mut Cluster, policy: &str| {
         let config = &mut cluster
             .hosts
@@ -102,13 +105,13 @@ pub(super) fn run_with_cleanup_policy(cluster: &mut Cluster, holder: u32) -> Res
     cluster.expect_no_compaction(3 * SECOND)
 }
 
-fn restart(cluster: &mut Cluster, node: u32, file: TopicSettings) -> Result<(), Violation> {
+fn restart(cluster: &mut Cluster, node: NodeId, file: TopicSettings) -> Result<(), Violation> {
     restart_with_isr(cluster, node, file, 3)
 }
 
 fn restart_with_isr(
     cluster: &mut Cluster,
-    node: u32,
+    node: NodeId,
     file: TopicSettings,
     size: usize,
 ) -> Result<(), Violation> {
@@ -129,7 +132,7 @@ pub(super) fn leave_to_defaults(cluster: &mut Cluster, keys: &[&str]) -> Result<
     });
     cluster
         .control
-        .administer(cluster.now_at(0), request, TopicId::default());
+        .administer(cluster.now_at(NodeId(0)), request, TopicId::default());
     cluster.flush_controller();
     cluster.expect("the topic follows the defaults", |cluster| {
         cluster
@@ -140,7 +143,7 @@ pub(super) fn leave_to_defaults(cluster: &mut Cluster, keys: &[&str]) -> Result<
 }
 
 /// Stops a broker, and checks that the other two commit nothing.
-fn check_commits_wait_for(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
+fn check_commits_wait_for(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
     cluster.expect("all replicas are in sync", |cluster| cluster.has_in_sync(3))?;
     cluster.crash(node, Crash::Kill);
     cluster.expect("the broker has left the ISR", |cluster| cluster.has_in_sync(2))?;

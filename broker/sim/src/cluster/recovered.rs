@@ -6,6 +6,7 @@ use ringfence_engine::store::{
     LogSettings, Outbox, PartitionView, ReadBytes, ReadRequest, Store, StoreEvent,
 };
 use ringfence_engine::types::{Now, Offset, PartitionId, ShardId};
+use ringfence_protocol::native::NodeId;
 
 use super::process;
 use super::tiering::checks::Starts;
@@ -35,18 +36,18 @@ pub(super) struct Recovered {
 }
 
 impl Recovered {
-    pub(super) fn new(node: u32, shards: u16, disk: SimDisk) -> Result<Recovered, Violation> {
+    pub(super) fn new(node: NodeId, shards: u16, disk: SimDisk) -> Result<Recovered, Violation> {
         Recovered::of_drive(node, shards, (0, 1), disk)
     }
 
     /// Only the partitions of this drive can be read.
     pub(super) fn of_drive(
-        node: u32,
+        node: NodeId,
         shards: u16,
         (drive, drives): (u16, u16),
         mut disk: SimDisk,
     ) -> Result<Recovered, Violation> {
-        let (config, now) = (StoreConfig::new(node, ShardId(0)), now_of(&disk));
+        let (config, now) = (StoreConfig::new(node.0, ShardId(0)), now_of(&disk));
         let stores = process::recover(&mut disk, &config, shards, (drive, drives), now)
             .map_err(|error| Violation(format!("node {node} does not start: {error}")))?;
         Ok(Recovered { disk, stores, drives })

@@ -7,6 +7,7 @@ use ringfence_engine::io::NetEvent;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::{Acks, ProduceBatch, ProduceRequest, Request};
 
 use super::clients::Clients;
@@ -18,7 +19,7 @@ use crate::Violation;
 const LONG_FORK: u64 = 500;
 
 /// Returns a snapshot of the cluster under load, and the leader and the followers of the first partition.
-fn take_snapshot(cluster: &mut Cluster) -> Result<(Cluster, u32, Vec<u32>), Violation> {
+fn take_snapshot(cluster: &mut Cluster) -> Result<(Cluster, NodeId, Vec<NodeId>), Violation> {
     let mut snapshot = Cluster::boot(cluster.plan)?;
     snapshot.run_for(cluster.now - snapshot.now)?;
     await_load(&mut snapshot)?;
@@ -120,7 +121,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
 /// Commits the records that the leader will forget. With quorum commit, one follower is skipped.
 fn commit_more(
     cluster: &mut Cluster,
-    [leader, skipped]: [u32; 2],
+    [leader, skipped]: [NodeId; 2],
     load: u64,
     ending: Ending,
 ) -> Result<(), Violation> {
@@ -142,8 +143,8 @@ fn commit_more(
 fn resume_cut_off(
     cluster: &mut Cluster,
     snapshot: Cluster,
-    leader: u32,
-    followers: &[u32],
+    leader: NodeId,
+    followers: &[NodeId],
 ) -> Result<(), Violation> {
     if cluster.plan.has("controller is lost") {
         cluster.control.kill();
@@ -160,8 +161,8 @@ fn resume_cut_off(
 
 fn return_with_fork(
     cluster: &mut Cluster,
-    leader: u32,
-    followers: &[u32],
+    leader: NodeId,
+    followers: &[NodeId],
     lacks_witness: bool,
 ) -> Result<(), Violation> {
     let (crashes, fails_reads) = (
@@ -218,7 +219,7 @@ fn return_with_fork(
 /// The only intact replica is down until the others have committed all that they have. It must notice the loss when it returns.
 fn go_on_without_intact(
     cluster: &mut Cluster,
-    [resumed, skipped, intact]: [u32; 3],
+    [resumed, skipped, intact]: [NodeId; 3],
     fork: u64,
 ) -> Result<(), Violation> {
     let id = cluster.partitions()[0];
@@ -240,7 +241,7 @@ fn go_on_without_intact(
 }
 
 /// The skipped follower's disk is replaced, so the intact replica alone must prevail against a longer fork.
-fn leave_two_voters(cluster: &mut Cluster, resumed: u32, skipped: u32) -> Result<(), Violation> {
+fn leave_two_voters(cluster: &mut Cluster, resumed: NodeId, skipped: NodeId) -> Result<(), Violation> {
     write_fork(cluster, resumed, LONG_FORK)?;
     cluster.crash(skipped, Crash::Kill);
     cluster.wipe(skipped);
@@ -257,7 +258,7 @@ fn leave_two_voters(cluster: &mut Cluster, resumed: u32, skipped: u32) -> Result
 
 /// After restarts, no replica may know which side was committed. The operator does, and discards the other.
 /// A `skipped` follower has either no side or the wrong one.
-fn decide_fork(cluster: &mut Cluster, resumed: u32, skipped: Option<u32>) -> Result<(), Violation> {
+fn decide_fork(cluster: &mut Cluster, resumed: NodeId, skipped: Option<NodeId>) -> Result<(), Violation> {
     let partitions = cluster.partitions();
     let mut processes = cluster.hosts.values().filter_map(|host| host.process.as_ref());
     if !processes.any(|process| partitions.iter().any(|id| process.store(*id).has_stopped(*id))) {
@@ -275,7 +276,7 @@ fn decide_fork(cluster: &mut Cluster, resumed: u32, skipped: Option<u32>) -> Res
 }
 
 /// Returns the leader and the followers of the first partition, once it has records.
-fn await_load(cluster: &mut Cluster) -> Result<(u32, Vec<u32>), Violation> {
+fn await_load(cluster: &mut Cluster) -> Result<(NodeId, Vec<NodeId>), Violation> {
     let partition = PartitionId {
         topic: cluster.topic,
         index: 0,
@@ -292,7 +293,7 @@ fn await_load(cluster: &mut Cluster) -> Result<(u32, Vec<u32>), Violation> {
     cluster.await_leader()
 }
 
-pub(super) fn resume_undetected(cluster: &mut Cluster, mut snapshot: Cluster, node: u32) {
+pub(super) fn resume_undetected(cluster: &mut Cluster, mut snapshot: Cluster, node: NodeId) {
     if let Some((session, _)) = snapshot.joined(node) {
         session.member.stop_counting_heartbeats();
     }
@@ -300,7 +301,7 @@ pub(super) fn resume_undetected(cluster: &mut Cluster, mut snapshot: Cluster, no
 }
 
 /// Replaces a node that is down with its state in `snapshot`. Its clocks continue from there.
-fn resume(cluster: &mut Cluster, mut snapshot: Cluster, node: u32) {
+fn resume(cluster: &mut Cluster, mut snapshot: Cluster, node: NodeId) {
     let mut host = snapshot.hosts.remove(&node).expect("both have the same nodes");
     host.session
         .iter_mut()
@@ -324,7 +325,7 @@ fn resume(cluster: &mut Cluster, mut snapshot: Cluster, node: u32) {
 }
 
 /// Appends records that the judge accepts nowhere.
-pub(super) fn write_fork(cluster: &mut Cluster, node: u32, count: u64) -> Result<(), Violation> {
+pub(super) fn write_fork(cluster: &mut Cluster, node: NodeId, count: u64) -> Result<(), Violation> {
     let partition = PartitionId {
         topic: cluster.topic,
         index: 0,

@@ -4,6 +4,7 @@
 //! Only one node's disk is corrupted in a run, and none is wiped, so an intact copy always exists. By the end the
 //! brokers must have found all damage, by scrubs or reads, and repaired it from each other.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_core::stats::TruncationKind;
@@ -99,14 +100,14 @@ fn lose_indexes(disk: &mut SimDisk, partitions: &[PartitionId]) {
 }
 
 impl Cluster {
-    pub(super) fn disk_of(&mut self, node: u32) -> Option<&mut SimDisk> {
+    pub(super) fn disk_of(&mut self, node: NodeId) -> Option<&mut SimDisk> {
         let host = self.hosts.get_mut(&node)?;
         let running = host.process.as_mut().map(|process| &mut process.disk);
         running.or(host.disk.as_mut())
     }
 
     /// Corrupts a few adjacent batches, a sector or a whole file on a node.
-    pub(super) fn rot(&mut self, node: u32) {
+    pub(super) fn rot(&mut self, node: NodeId) {
         let index = self.rng.below(2) as u32;
         let Some(topic) = self.topics().first().map(|topic| topic.id) else {
             return;
@@ -115,8 +116,8 @@ impl Cluster {
         let committed = self.judge.committed(id);
         let Some(record) = self.record(id) else { return };
         // A replica that a reassignment is about to remove is no source for a repair.
-        let stays = |other: &u32| *other != node && !record.removing.contains(other);
-        let others: Vec<u32> = record.replicas.iter().copied().filter(stays).collect();
+        let stays = |other: &NodeId| *other != node && !record.removing.contains(other);
+        let others: Vec<NodeId> = record.replicas.iter().copied().filter(stays).collect();
         let (mut elsewhere, mut everything) = (BTreeMap::new(), BTreeMap::new());
         for other in others {
             if let Some(disk) = self.disk_of(other) {
@@ -151,7 +152,7 @@ impl Cluster {
         if (!self.is_up(node) || self.rng.odds(1, 2)) && is_whole(&path) {
             let is_up = self.is_up(node);
             self.count(if is_up { "bad sector" } else { "lost file" });
-            tracing::debug!(us = self.now / 1000, node, %id, path, pos, "a file is bad");
+            tracing::debug!(us = self.now / 1000, node = node.0, %id, path, pos, "a file is bad");
             match self.disk_of(node) {
                 Some(disk) if is_up => disk.spoil(&path, pos),
                 // Only while the node is down: a running process would keep the file open.
@@ -163,7 +164,7 @@ impl Cluster {
         let count = self.rng.between(1, 6) as usize;
         self.count("rotten range");
         for (offset, stored) in safe.iter().skip(from).take(count) {
-            tracing::debug!(us = self.now / 1000, node, %id, offset, "rots");
+            tracing::debug!(us = self.now / 1000, node = node.0, %id, offset, "rots");
             let at = stored.pos + self.rng.below(stored.bytes.len() as u64);
             let bit = self.rng.below(8) as u8;
             if let Some(disk) = self.disk_of(node) {
@@ -173,7 +174,7 @@ impl Cluster {
     }
 
     /// Removes a partition's newest segment file from a node that is down.
-    pub(super) fn lose_newest_file(&mut self, node: u32, id: PartitionId) {
+    pub(super) fn lose_newest_file(&mut self, node: NodeId, id: PartitionId) {
         let Some(disk) = self.disk_of(node) else { return };
         let newest = batches_on(disk, id, 0).into_values().next_back();
         if let Some(stored) = newest {
@@ -183,7 +184,7 @@ impl Cluster {
     }
 
     /// Makes the sector unreadable in which the batch at `offset` begins.
-    pub(super) fn spoil_batch(&mut self, node: u32, id: PartitionId, offset: u64) {
+    pub(super) fn spoil_batch(&mut self, node: NodeId, id: PartitionId, offset: u64) {
         let Some(disk) = self.disk_of(node) else { return };
         if let Some(stored) = batches_on(disk, id, 0).get(&offset) {
             disk.spoil(&stored.path, stored.pos);
@@ -192,7 +193,7 @@ impl Cluster {
     }
 
     /// Flips a bit in the last byte of the batches at `offsets`.
-    pub(super) fn corrupt_batches(&mut self, node: u32, id: PartitionId, offsets: &[u64]) {
+    pub(super) fn corrupt_batches(&mut self, node: NodeId, id: PartitionId, offsets: &[u64]) {
         let Some(disk) = self.disk_of(node) else { return };
         let batches = batches_on(disk, id, 0);
         for stored in offsets.iter().filter_map(|offset| batches.get(offset)) {
@@ -205,15 +206,15 @@ impl Cluster {
     pub(super) fn fail_source(&mut self) -> Result<(), Violation> {
         self.leave_two_replicas()?;
         // A restart empties node 2's cache, which would hide the damage.
-        self.crash(2, Crash::Kill);
+        self.crash(NodeId(2), Crash::Kill);
         self.await_isr(1)?;
-        self.start(2);
+        self.start(NodeId(2));
         self.await_isr(2)?;
         self.damage_one_and_fail_other(2)?;
         // This pauses the producers, which could outrun a throttled resync.
         self.set_minimum(2);
         self.await_isr(2)?;
-        self.crash(2, Crash::Kill);
+        self.crash(NodeId(2), Crash::Kill);
         Ok(())
     }
 
@@ -224,11 +225,11 @@ impl Cluster {
         // Otherwise the leader crashes while it is being read, and returns with a stale high watermark.
         if self.plan.has("crash after the deletion") {
             self.expect("a failed replica is deleted", |cluster| {
-                let mut running = cluster.hosts[&1].process.iter();
+                let mut running = cluster.hosts[&NodeId(1)].process.iter();
                 running.any(|it| it.total(|stats| stats.cuts[TruncationKind::Suspect as usize].get()) > 0)
             })?;
         }
-        self.crash(2, Crash::Kill);
+        self.crash(NodeId(2), Crash::Kill);
         self.set_minimum(2);
         Ok(())
     }
@@ -236,7 +237,7 @@ impl Cluster {
     fn leave_two_replicas(&mut self) -> Result<(), Violation> {
         self.healed = true;
         self.await_isr(3)?;
-        self.crash(3, Crash::Kill);
+        self.crash(NodeId(3), Crash::Kill);
         self.await_isr(2)?;
         self.run_for(3 * SECOND)
     }
@@ -246,12 +247,12 @@ impl Cluster {
         self.set_minimum(1);
         self.run_for(500 * MS)?;
         // Node 2 does not scrub by itself before it restarts again.
-        self.rotting = Some(2);
-        (0..4).for_each(|_| self.rot(2));
+        self.rotting = Some(NodeId(2));
+        (0..4).for_each(|_| self.rot(NodeId(2)));
         for id in self.partitions() {
             let fault = Fault::new(FaultKind::Error(DiskError::Io(5)), When::From(0)).at_most(1);
             let fault = fault.class(FileClass::Segment).kind(OpKind::Write);
-            self.inject_fault(1, fault.path(&id.dir_name()));
+            self.inject_fault(NodeId(1), fault.path(&id.dir_name()));
         }
         match self.wait(CONVERGENCE_NS, |cluster| cluster.summary.renewed >= resyncs)? {
             true => Ok(()),
@@ -267,13 +268,16 @@ impl Cluster {
         };
         self.healed = true;
         self.await_isr(3)?;
-        self.crash(3, Crash::Kill);
+        self.crash(NodeId(3), Crash::Kill);
         self.await_isr(2)?;
         self.run_for(SECOND)?;
         self.clients.finish();
         self.await_idle_clients()?;
-        let old = self.record(at).and_then(|record| record.leader).unwrap_or(1);
-        self.network.fail_link(old, 3 - old);
+        let old = self
+            .record(at)
+            .and_then(|record| record.leader)
+            .unwrap_or(NodeId(1));
+        self.network.fail_link(old, NodeId(3 - old.0));
         self.clients.resume();
         self.run_for(200 * MS)?;
         // The block in which the logs diverge is then only in the file that gets lost.
@@ -290,7 +294,7 @@ impl Cluster {
     }
 
     /// Waits until the node has repaired all that the judge will read.
-    pub(super) fn await_repair(&mut self, node: u32) -> Result<(), Violation> {
+    pub(super) fn await_repair(&mut self, node: NodeId) -> Result<(), Violation> {
         self.await_scrub(node)?;
         if self.hides_damage_in_deleted_records(node)? {
             self.count("bad sector in deleted records");
@@ -308,7 +312,7 @@ impl Cluster {
 
     /// Returns whether damage below a log's start would break a read after a power cut. The scrub skips those records.
     /// They are read only to rebuild a lost index, and a running broker then repairs what it finds.
-    fn hides_damage_in_deleted_records(&self, node: u32) -> Result<bool, Violation> {
+    fn hides_damage_in_deleted_records(&self, node: NodeId) -> Result<bool, Violation> {
         let host = &self.hosts[&node];
         let process = host.process.as_ref().expect("everything is healed");
         let mut trimmed = self.partitions();
@@ -323,7 +327,7 @@ impl Cluster {
     }
 
     /// Waits until a scrub that began after healing leaves no damaged range.
-    fn await_scrub(&mut self, node: u32) -> Result<(), Violation> {
+    fn await_scrub(&mut self, node: NodeId) -> Result<(), Violation> {
         let end = self.now + CONVERGENCE_NS;
         let metrics = |cluster: &Cluster| {
             let process = cluster.hosts.get(&node).and_then(|host| host.process.as_ref());

@@ -3,7 +3,7 @@
 use ringfence_core::settings::tier;
 use ringfence_engine::io::sim::Latency;
 use ringfence_engine::types::{Offset, TopicId};
-use ringfence_protocol::native::{CreateTopic, Move, NodeId, ReassignRequest, Request};
+use ringfence_protocol::native::{CreateTopic, Move, ReassignRequest, Request};
 
 use super::load::{self, Load};
 use super::sickness::scenarios::ensure;
@@ -220,7 +220,7 @@ fn is_exercised(cluster: &Cluster, load: &Load, kind: Kind) -> bool {
 
 /// Adds a third replica to a long partition with the same leader, and sends until that is in sync.
 fn send_during_catch_up(cluster: &mut Cluster, load: &mut Load, kind: Kind) -> Result<(), Violation> {
-    let replicas = Vec::from_iter(load.record(cluster).replicas.into_iter().map(NodeId));
+    let replicas = Vec::from_iter(load.record(cluster).replicas);
     let topic = CreateTopic {
         replication_factor: 0,
         assignment: vec![replicas[..2].to_vec()],
@@ -230,10 +230,10 @@ fn send_during_catch_up(cluster: &mut Cluster, load: &mut Load, kind: Kind) -> R
     (0..BACKLOG_BATCHES).try_for_each(|_| send(cluster, &mut backlog))?;
     backlog.finish(cluster)?;
     let topology = cluster.network.topology.as_mut().expect("the scenario has one");
-    topology.port(replicas[2].0).bytes_per_second = Some(PORT_BYTES_PER_SECOND);
+    topology.port(replicas[2]).bytes_per_second = Some(PORT_BYTES_PER_SECOND);
     if kind == Kind::BusyCatchUp {
         // The new replica then always trails the high watermark, however soon its disk takes the records.
-        topology.port(replicas[1].0).zone = topology.port(replicas[0].0).zone;
+        topology.port(replicas[1]).zone = topology.port(replicas[0]).zone;
     }
     let request = ReassignRequest {
         topic: "backlog".to_owned(),

@@ -3,6 +3,7 @@
 //! The timelines of `tests/tests/cluster_canaries/` that need no whole cluster drive a single leader, follower or
 //! election (`tests/cluster_canaries/`).
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::io::FileClass;
@@ -260,7 +261,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn nodes(&self) -> Vec<u32> {
+    pub(super) fn nodes(&self) -> Vec<NodeId> {
         self.hosts.keys().copied().collect()
     }
 
@@ -341,7 +342,7 @@ impl Cluster {
     }
 
     /// Returns the log ends of a partition's replicas on running nodes.
-    fn ends(&self, at: PartitionId) -> BTreeMap<u32, u64> {
+    fn ends(&self, at: PartitionId) -> BTreeMap<NodeId, u64> {
         let running = self
             .hosts
             .iter()
@@ -400,7 +401,7 @@ impl Cluster {
             topic: self.topic,
             index: 0,
         };
-        let in_sync = |cluster: &Cluster, node: u32| {
+        let in_sync = |cluster: &Cluster, node: NodeId| {
             let record = cluster.record(at);
             record.is_some_and(|record| record.isr.contains(&node))
         };
@@ -698,11 +699,11 @@ impl Scenario {
     }
 
     /// Returns the error of a node's wall clock in milliseconds.
-    pub(super) fn skew(self, node: u32) -> Option<i64> {
+    pub(super) fn skew(self, node: NodeId) -> Option<i64> {
         const DAY: i64 = 86_400_000;
         match (self, node) {
-            (Scenario::WrongClocks, 1) => Some(-DAY),
-            (Scenario::WrongClocks, 2) => Some(DAY),
+            (Scenario::WrongClocks, NodeId(1)) => Some(-DAY),
+            (Scenario::WrongClocks, NodeId(2)) => Some(DAY),
             (Scenario::RestoredTopic | Scenario::OutdatedRetention, _) => Some(0),
             _ => None,
         }

@@ -70,7 +70,7 @@ impl NodeSettings {
             ..StoreConfig::new(node.0, ShardId(0))
         };
         let config = Config {
-            node_id: node.0,
+            node_id: node,
             ..self.config.clone()
         };
         LiveSettings::new(config, StoredSettings::default(), store.max_batch_bytes(4096))

@@ -1,5 +1,6 @@
 //! Runs [`super::Scenario::SharedDamage`].
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -30,7 +31,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     let offsets = write_segment(cluster, at)?;
     // The judge expects one damaged replica at most.
     cluster.judge.is_suspended = true;
-    crash_all(cluster, 1);
+    crash_all(cluster, NodeId(1));
     let lost = damage_all(cluster, at, &offsets);
     cluster.heal();
     for round in 0..MAX_ROUNDS {
@@ -100,7 +101,7 @@ fn damage_all(cluster: &mut Cluster, at: PartitionId, offsets: &Range<u64>) -> B
 
 /// The operator starts all replicas, and then gives up the damage.
 fn give_up(cluster: &mut Cluster, at: PartitionId, round: u32) -> Result<(), Violation> {
-    let node = cluster.rng.between(1, 3) as u32;
+    let node = NodeId(cluster.rng.between(1, 3) as u32);
     let faults = [
         Disruption::DiskOutage,
         Disruption::DiskOutage,
@@ -139,14 +140,14 @@ fn give_up(cluster: &mut Cluster, at: PartitionId, round: u32) -> Result<(), Vio
     cluster.run_for(SECOND)
 }
 
-fn begin_outage(cluster: &mut Cluster, node: u32) {
+fn begin_outage(cluster: &mut Cluster, node: NodeId) {
     if let Some(disk) = cluster.disk_of(node) {
         let outage = Fault::new(FaultKind::Error(DiskError::Io(5)), When::From(0));
         disk.add_fault(outage.class(FileClass::Segment).kind(OpKind::Read));
     }
 }
 
-fn end_outage(cluster: &mut Cluster, node: u32) {
+fn end_outage(cluster: &mut Cluster, node: NodeId) {
     if let Some(disk) = cluster.disk_of(node) {
         disk.clear_faults();
     }

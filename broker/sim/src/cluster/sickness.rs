@@ -4,6 +4,7 @@
 
 pub(super) mod scenarios;
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_core::settings::COMMIT_RULE;
@@ -23,9 +24,9 @@ pub(super) struct Sickness {
     rng: Rng,
     is_on: bool,
     /// By node: when its process runs again.
-    paused: BTreeMap<u32, u64>,
+    paused: BTreeMap<NodeId, u64>,
     /// By node: when its local metadata is synced. Commands to its shards wait for that.
-    syncing: BTreeMap<u32, u64>,
+    syncing: BTreeMap<NodeId, u64>,
 }
 
 impl Sickness {
@@ -39,15 +40,15 @@ impl Sickness {
     }
 
     /// Nothing happens on the node before this time.
-    pub(super) fn resumes_at(&self, node: u32) -> u64 {
+    pub(super) fn resumes_at(&self, node: NodeId) -> u64 {
         self.paused.get(&node).copied().unwrap_or(0)
     }
 
-    pub(super) fn synced_at(&self, node: u32) -> u64 {
+    pub(super) fn synced_at(&self, node: NodeId) -> u64 {
         self.syncing.get(&node).copied().unwrap_or(0)
     }
 
-    pub(super) fn on_crash(&mut self, node: u32) {
+    pub(super) fn on_crash(&mut self, node: NodeId) {
         self.paused.remove(&node);
         self.syncing.remove(&node);
     }
@@ -103,7 +104,7 @@ pub(super) fn act(cluster: &mut Cluster) {
     }
 }
 
-pub(super) fn slow_disk(cluster: &mut Cluster, node: u32, delay: u64, writes: u64) {
+pub(super) fn slow_disk(cluster: &mut Cluster, node: NodeId, delay: u64, writes: u64) {
     cluster.count("slow disk");
     cluster.inject_journal_fault(
         node,
@@ -111,18 +112,18 @@ pub(super) fn slow_disk(cluster: &mut Cluster, node: u32, delay: u64, writes: u6
     );
 }
 
-fn peers(cluster: &Cluster, node: u32) -> impl Iterator<Item = u32> + use<> {
+fn peers(cluster: &Cluster, node: NodeId) -> impl Iterator<Item = NodeId> + use<> {
     cluster.nodes().into_iter().filter(move |other| *other != node)
 }
 
 /// Until the links are healed.
-pub(super) fn slow_network(cluster: &mut Cluster, node: u32, delay: u64) {
+pub(super) fn slow_network(cluster: &mut Cluster, node: NodeId, delay: u64) {
     cluster.count("slow network");
     peers(cluster, node).for_each(|other| cluster.network.slow(node, other, delay));
 }
 
 /// It still reaches the controller and the clients.
-fn cut_off(cluster: &mut Cluster, node: u32) {
+fn cut_off(cluster: &mut Cluster, node: NodeId) {
     cluster.count("network partition");
     for other in peers(cluster, node) {
         cluster.network.fail_link(node, other);
@@ -130,7 +131,7 @@ fn cut_off(cluster: &mut Cluster, node: u32) {
     }
 }
 
-fn pause(cluster: &mut Cluster, node: u32, duration: u64) {
+fn pause(cluster: &mut Cluster, node: NodeId, duration: u64) {
     cluster.count("paused broker");
     let until = cluster.sickness.resumes_at(node).max(cluster.now + duration);
     cluster.sickness.paused.insert(node, until);
@@ -152,7 +153,7 @@ fn set_commit_rule(cluster: &mut Cluster, value: Option<&str>) {
         });
         cluster
             .control
-            .administer(cluster.now_at(0), request, TopicId::default());
+            .administer(cluster.now_at(NodeId(0)), request, TopicId::default());
         cluster.flush_controller();
     }
 }
@@ -162,7 +163,7 @@ impl Cluster {
     pub(super) fn lagging_voter(&self) -> Option<String> {
         self.partitions().into_iter().find_map(|at| {
             let record = self.record(at).filter(|it| it.has_voters())?;
-            let view = |node: &u32| self.hosts[node].process.as_ref()?.view(at);
+            let view = |node: &NodeId| self.hosts[node].process.as_ref()?.view(at);
             let ends = BTreeSet::from_iter(record.isr.iter().map(|node| {
                 view(node).map(|it| ((it.log_end > it.log_start).then_some(it.epoch), it.durable_end))
             }));

@@ -2,6 +2,7 @@
 
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::operator::Backup;
 use super::{Cluster, MS, SECOND, environment, store};
@@ -12,7 +13,7 @@ const RETENTION_MS: u64 = 60_000;
 
 impl Cluster {
     /// Waits for a healthy cluster; returns the leader of the first partition, and the other nodes.
-    pub(super) fn await_leader(&mut self) -> Result<(u32, Vec<u32>), Violation> {
+    pub(super) fn await_leader(&mut self) -> Result<(NodeId, Vec<NodeId>), Violation> {
         self.healed = true;
         self.expect("all replicas are in sync", |cluster| cluster.has_in_sync(3))?;
         let load = self.rng.between(100, 1_500) * MS;
@@ -21,7 +22,10 @@ impl Cluster {
             topic: self.topic,
             index: 0,
         };
-        let leader = self.record(at).and_then(|record| record.leader).unwrap_or(1);
+        let leader = self
+            .record(at)
+            .and_then(|record| record.leader)
+            .unwrap_or(NodeId(1));
         Ok((
             leader,
             self.nodes().into_iter().filter(|node| *node != leader).collect(),
@@ -61,7 +65,12 @@ impl Cluster {
     }
 
     /// Shrinks the ISR to `last` while all replicas are equal, then restarts `last` first, from a snapshot.
-    fn restore_last(&mut self, last: u32, others: &[u32], snapshot: Option<Backup>) -> Result<(), Violation> {
+    fn restore_last(
+        &mut self,
+        last: NodeId,
+        others: &[NodeId],
+        snapshot: Option<Backup>,
+    ) -> Result<(), Violation> {
         self.clients.finish();
         self.expect("all replicas are in sync", |cluster| cluster.has_in_sync(3))?;
         self.await_idle_clients()?;

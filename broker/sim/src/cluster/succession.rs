@@ -32,7 +32,7 @@ impl Cluster {
     }
 
     /// Waits for a full ISR, and returns its members with the leader first.
-    pub(super) fn await_replicas(&mut self, at: PartitionId) -> Result<[u32; 3], Violation> {
+    pub(super) fn await_replicas(&mut self, at: PartitionId) -> Result<[NodeId; 3], Violation> {
         self.wait(CONVERGENCE_NS, |cluster| cluster.has_in_sync(3))?;
         let members = self.record(at).and_then(|mut record| {
             record.isr.sort_by_key(|node| record.leader != Some(*node));
@@ -42,16 +42,16 @@ impl Cluster {
     }
 
     /// Delays the node's next journal write.
-    pub(super) fn stall_journal(&mut self, node: u32, nanos: u64) {
+    pub(super) fn stall_journal(&mut self, node: NodeId, nanos: u64) {
         self.inject_journal_fault(node, Fault::new(FaultKind::Stall(nanos), When::Nth(0)));
     }
 
     /// Reorders the replicas and elects the first. Returns the newest leader epoch.
-    fn elect(&mut self, at: PartitionId, replicas: [u32; 3]) -> Result<u32, Violation> {
+    fn elect(&mut self, at: PartitionId, replicas: [NodeId; 3]) -> Result<u32, Violation> {
         let topic = self.wanted.name.clone();
         let moves = vec![Move {
             partition: at.index,
-            replicas: replicas.map(NodeId).to_vec(),
+            replicas: replicas.to_vec(),
         }];
         let reorder = Request::Reassign(ReassignRequest {
             topic: topic.clone(),
@@ -64,7 +64,7 @@ impl Cluster {
         });
         for request in [reorder, elect] {
             self.control
-                .administer(self.now_at(0), request, TopicId::default());
+                .administer(self.now_at(NodeId(0)), request, TopicId::default());
             self.flush_controller();
             self.run_for(40 * MS)?;
         }
@@ -72,7 +72,7 @@ impl Cluster {
     }
 
     /// Checks for a second that `node` keeps `epoch` in its log for as long as it leads that epoch.
-    fn watch_epoch(&mut self, at: PartitionId, node: u32, epoch: u32) -> Result<(), Violation> {
+    fn watch_epoch(&mut self, at: PartitionId, node: NodeId, epoch: u32) -> Result<(), Violation> {
         let mut has_begun = false;
         for _ in 0..1_000 {
             self.run_for(MS)?;

@@ -2,6 +2,7 @@
 
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::late_moves::{await_record, move_to, move_to_node_1, repeat};
 use super::{Cluster, SECOND};
@@ -19,16 +20,20 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     }
     expect_commits(cluster, at)?;
 
-    move_to(cluster, at, &[1, 2], |it| it.isr.len() == 2 && !it.is_moving())?;
+    move_to(cluster, at, &[1, 2].map(NodeId), |it| {
+        it.isr.len() == 2 && !it.is_moving()
+    })?;
     expect_commits(cluster, at)?;
-    let stopped = *cluster.rng.pick(&[1, 2]);
+    let stopped = *cluster.rng.pick(&[1, 2].map(NodeId));
     cluster.crash(stopped, Crash::Kill);
     await_record(cluster, at, "one replica is left", |it| it.isr.len() == 1)?;
     expect_no_commit(cluster, at)?;
     cluster.start(stopped);
     expect_commits(cluster, at)?;
 
-    move_to(cluster, at, &[3, 2, 1], |it| it.isr.len() == 3 && !it.is_moving())?;
+    move_to(cluster, at, &[3, 2, 1].map(NodeId), |it| {
+        it.isr.len() == 3 && !it.is_moving()
+    })?;
     expect_commits(cluster, at)
 }
 

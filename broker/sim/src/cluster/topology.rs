@@ -1,5 +1,6 @@
 //! What a real network adds to the simulated links: distance, bandwidth with queues, packet loss and names.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::io::rng::Rng;
@@ -39,7 +40,7 @@ impl Port {
 
 #[derive(Debug, Default)]
 pub(super) struct Topology {
-    ports: BTreeMap<u32, Port>,
+    ports: BTreeMap<NodeId, Port>,
     /// One way between two zones.
     distance_ns: u64,
     is_exact: bool,
@@ -53,7 +54,7 @@ impl Topology {
             ..Port::default()
         });
         Topology {
-            ports: (1..).zip(ports).collect(),
+            ports: (1..).map(NodeId).zip(ports).collect(),
             distance_ns: round_trip_ns / 2,
             is_exact: false,
         }
@@ -67,12 +68,18 @@ impl Topology {
         }
     }
 
-    pub(super) fn port(&mut self, node: u32) -> &mut Port {
+    pub(super) fn port(&mut self, node: NodeId) -> &mut Port {
         self.ports.entry(node).or_default()
     }
 
     /// How long a packet takes.
-    pub(super) fn delay(&mut self, now: u64, (from, to): (u32, u32), bytes: usize, rng: &mut Rng) -> u64 {
+    pub(super) fn delay(
+        &mut self,
+        now: u64,
+        (from, to): (NodeId, NodeId),
+        bytes: usize,
+        rng: &mut Rng,
+    ) -> u64 {
         let queued = self
             .port(from)
             .carry(now, bytes)

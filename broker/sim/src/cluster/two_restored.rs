@@ -1,5 +1,6 @@
 //! Runs [`super::Scenario::TwoRestored`].
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::formats::batch::batches;
@@ -48,7 +49,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
 }
 
 /// Stops so soon after the acknowledgement of a new record that the followers have rarely stored its commit.
-pub(super) fn await_next_commit(cluster: &mut Cluster, leader: u32) -> Result<(), Violation> {
+pub(super) fn await_next_commit(cluster: &mut Cluster, leader: NodeId) -> Result<(), Violation> {
     let id = PartitionId {
         topic: cluster.topic,
         index: 0,
@@ -66,7 +67,7 @@ pub(super) fn await_next_commit(cluster: &mut Cluster, leader: u32) -> Result<()
 
 fn check_kept(
     cluster: &Cluster,
-    node: u32,
+    node: NodeId,
     id: PartitionId,
     promised: &BTreeMap<u64, u64>,
 ) -> Result<(), Violation> {

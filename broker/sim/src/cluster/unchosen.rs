@@ -3,6 +3,7 @@
 
 use ringfence_core::settings::{Config, Layer};
 use ringfence_engine::io::sim::Crash;
+use ringfence_protocol::native::NodeId;
 
 use super::rebuilt_host::{RETENTION_NS, leave_to_defaults};
 use super::{Cluster, Plan, Scenario};
@@ -41,7 +42,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.run_for(RETENTION_NS)
 }
 
-fn start_ahead(cluster: &mut Cluster, nodes: &[u32], wipes: bool) -> Result<(), Violation> {
+fn start_ahead(cluster: &mut Cluster, nodes: &[NodeId], wipes: bool) -> Result<(), Violation> {
     cluster.set_retention(Some(DAY_MS))?;
     for node in nodes {
         cluster.crash(*node, Crash::Power);
@@ -88,7 +89,7 @@ fn configure(cluster: &mut Cluster, values: &[&str]) -> Result<(), Violation> {
     Ok(())
 }
 
-fn restart(cluster: &mut Cluster, nodes: &[u32]) -> Result<(), Violation> {
+fn restart(cluster: &mut Cluster, nodes: &[NodeId]) -> Result<(), Violation> {
     for node in nodes {
         cluster.crash(*node, Crash::Kill);
         cluster.start(*node);

@@ -2,6 +2,7 @@
 
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::damaged_winner::seal;
 use super::resumed_snapshot::produce;
@@ -31,8 +32,8 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
 fn spoil_uncommitted(
     cluster: &mut Cluster,
     at: PartitionId,
-    leader: u32,
-    [follower, absent]: [u32; 2],
+    leader: NodeId,
+    [follower, absent]: [NodeId; 2],
 ) -> Result<(), Violation> {
     cluster.set_minimum(3);
     cluster.run_for(SECOND)?;
@@ -57,8 +58,8 @@ fn spoil_uncommitted(
 fn spoil_committed(
     cluster: &mut Cluster,
     at: PartitionId,
-    leader: u32,
-    follower: u32,
+    leader: NodeId,
+    follower: NodeId,
 ) -> Result<(), Violation> {
     let end = hide_commit(cluster, at, [leader, follower])?;
     seal(cluster, leader, at)?;
@@ -90,9 +91,9 @@ fn spoil_committed(
 fn hide_commit(
     cluster: &mut Cluster,
     at: PartitionId,
-    [leader, follower]: [u32; 2],
+    [leader, follower]: [NodeId; 2],
 ) -> Result<u64, Violation> {
-    let view = |cluster: &Cluster, node: u32| {
+    let view = |cluster: &Cluster, node: NodeId| {
         let process = cluster.hosts[&node].process.as_ref();
         process.and_then(|it| it.view(at)).expect("it has a replica")
     };

@@ -4,6 +4,7 @@
 use ringfence_core::controller::elections::rules::{elect, set_isr};
 use ringfence_core::metadata::records::PartitionRecord;
 use ringfence_engine::types::LeaderEpoch;
+use ringfence_protocol::native::NodeId;
 
 use super::NODES;
 
@@ -13,7 +14,7 @@ pub(super) struct Controller {
     /// The current partition record.
     pub(super) record: PartitionRecord,
     /// The ISRs that the leader proposed under the current version. Each request may still arrive.
-    pub(super) proposals: Vec<Vec<u32>>,
+    pub(super) proposals: Vec<Vec<NodeId>>,
 }
 
 impl Controller {
@@ -24,7 +25,7 @@ impl Controller {
             partition_epoch: 1,
             replicas: NODES.to_vec(),
             isr: NODES.to_vec(),
-            ..PartitionRecord::single(1, LeaderEpoch(1))
+            ..PartitionRecord::single(NodeId(1), LeaderEpoch(1))
         };
         Controller {
             record,
@@ -33,7 +34,13 @@ impl Controller {
     }
 
     /// Queues a leader's ISR change request if it is based on the current record.
-    pub(super) fn propose(&mut self, from: u32, epoch: LeaderEpoch, partition_epoch: u32, isr: Vec<u32>) {
+    pub(super) fn propose(
+        &mut self,
+        from: NodeId,
+        epoch: LeaderEpoch,
+        partition_epoch: u32,
+        isr: Vec<NodeId>,
+    ) {
         let record = &self.record;
         let is_current = record.leader == Some(from)
             && (record.leader_epoch, record.partition_epoch) == (epoch.0, partition_epoch);
@@ -51,7 +58,7 @@ impl Controller {
 
     /// Expires a node's session, which removes it from the ISR and from leadership. Of the other nodes only `next`
     /// counts as alive.
-    pub(super) fn expire(&mut self, node: u32, next: u32, min_isr: u32) {
+    pub(super) fn expire(&mut self, node: NodeId, next: NodeId, min_isr: u32) {
         self.change(|record| {
             if record.isr.contains(&node) {
                 let isr = record.isr.iter().copied().filter(|other| *other != node);
@@ -65,21 +72,21 @@ impl Controller {
 
     /// Registers a new incarnation of a node with the same disk. If it was the leader, or there is none, `next` is
     /// elected if it may lead.
-    pub(super) fn register(&mut self, node: u32, next: u32, min_isr: u32) {
+    pub(super) fn register(&mut self, node: NodeId, next: NodeId, min_isr: u32) {
         if self.record.leader.is_none_or(|leader| leader == node) {
             self.change(|record| elect(record, |other| other == next, min_isr));
         }
     }
 
     /// Moves leadership to `next`, which is in the ISR.
-    pub(super) fn prefer(&mut self, next: u32, min_isr: u32) {
+    pub(super) fn prefer(&mut self, next: NodeId, min_isr: u32) {
         self.change(|record| elect(record, |other| other == next, min_isr));
     }
 
     /// Returns the nodes that may be elected now, or the nonexistent node 0 if there is none.
     #[must_use]
-    pub(super) fn candidates(&self) -> Vec<u32> {
-        let candidates: Vec<u32> = self
+    pub(super) fn candidates(&self) -> Vec<NodeId> {
+        let candidates: Vec<NodeId> = self
             .record
             .isr
             .iter()
@@ -87,7 +94,7 @@ impl Controller {
             .copied()
             .collect();
         match candidates.is_empty() {
-            true => vec![0],
+            true => vec![NodeId(0)],
             false => candidates,
         }
     }

@@ -21,6 +21,7 @@
 //! of epochs is itself checked: with [`Bounds::words`] above zero, old messages reach new leaders and followers, and
 //! nodes fetch across epochs. Disks are never swapped or wiped, and no election is unclean.
 
+use ringfence_protocol::native::NodeId;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -48,7 +49,7 @@ mod replica;
 pub mod rules;
 
 /// The replicas, preferred leader first.
-const NODES: [u32; 3] = [1, 2, 3];
+const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 /// A rule that is broken on purpose; named like the canaries of `broker/core/src/canary.rs`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -137,11 +138,11 @@ pub struct Replication {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Message {
     /// A follower's fetch request to a node.
-    FetchRequest(FollowerIdentity, u32, FetchRequest),
+    FetchRequest(FollowerIdentity, NodeId, FetchRequest),
     /// A node's response to a fetch at this offset.
-    FetchResponse(FollowerIdentity, u32, Offset, FetchResponse),
+    FetchResponse(FollowerIdentity, NodeId, Offset, FetchResponse),
     /// A follower in this epoch reports its durable end to a node.
-    Ack(FollowerIdentity, u32, LeaderEpoch, Offset),
+    Ack(FollowerIdentity, NodeId, LeaderEpoch, Offset),
 }
 
 impl Hash for Message {
@@ -184,29 +185,29 @@ pub struct State {
 #[non_exhaustive]
 pub enum Action {
     /// A leader appends a record.
-    Write(u32),
+    Write(NodeId),
     /// A journal write completes. A follower's acknowledgement arrives at once or is delayed.
-    Sync(u32, Pace),
+    Sync(NodeId, Pace),
     /// A follower fetches. The whole exchange happens at once, or the request is delayed.
-    Fetch(u32, Pace),
+    Fetch(NodeId, Pace),
     /// A message arrives.
     Deliver(usize),
     /// A message is lost.
     Drop(usize),
     /// A follower's connection is lost.
-    Reconnect(u32),
+    Reconnect(NodeId),
     /// A node applies the current partition record.
-    Obey(u32),
+    Obey(NodeId),
     /// A leader reviews its ISR, with these followers lagging.
-    Review(u32, Vec<u32>),
+    Review(NodeId, Vec<NodeId>),
     /// The controller grants a pending ISR change.
     Grant(usize),
     /// Leadership moves to another replica, although the leader has not failed.
-    Elect(u32),
+    Elect(NodeId),
     /// A node restarts. If it was the leader, or there was none, the second node may be elected.
-    Restart(u32, u32),
+    Restart(NodeId, NodeId),
     /// A node's session expires, though it may keep running. If it was the leader, the second node may be elected.
-    Expire(u32, u32),
+    Expire(NodeId, NodeId),
 }
 
 /// How fast a message travels.
@@ -240,7 +241,7 @@ impl Replication {
         Replication { before, ..self }
     }
 
-    fn sync(&self, state: &mut State, node: u32, pace: Pace) {
+    fn sync(&self, state: &mut State, node: NodeId, pace: Pace) {
         let replica = state.replica_mut(node);
         replica.sync();
         let identity = replica.identity;
@@ -256,7 +257,7 @@ impl Replication {
         }
     }
 
-    fn fetch(&self, state: &mut State, node: u32, pace: Pace) {
+    fn fetch(&self, state: &mut State, node: NodeId, pace: Pace) {
         let replica = state.replica_mut(node);
         let identity = replica.identity;
         let Some((to, request)) = replica.begin_fetch() else {
@@ -271,7 +272,14 @@ impl Replication {
         self.handle_response(state, node, to, response, at);
     }
 
-    fn handle_response(&self, state: &mut State, node: u32, from: u32, response: FetchResponse, at: Offset) {
+    fn handle_response(
+        &self,
+        state: &mut State,
+        node: NodeId,
+        from: NodeId,
+        response: FetchResponse,
+        at: Offset,
+    ) {
         let replica = state.replica_mut(node);
         if replica.handle_response(from, response, at, self.flaw) {
             self.truncated.store(true, Ordering::Relaxed);
@@ -308,7 +316,7 @@ impl Replication {
         }
     }
 
-    fn review(&self, state: &mut State, node: u32, late: &[u32]) {
+    fn review(&self, state: &mut State, node: NodeId, late: &[NodeId]) {
         let State {
             replicas, controller, ..
         } = state;
@@ -324,7 +332,7 @@ impl Replication {
         }
     }
 
-    fn apply_record(&self, state: &mut State, node: u32) {
+    fn apply_record(&self, state: &mut State, node: NodeId) {
         let record = state.controller.record.clone();
         let epoch = LeaderEpoch(record.leader_epoch);
         let leads = state
@@ -527,9 +535,11 @@ impl Action {
             | Action::Fetch(node, _)
             | Action::Reconnect(node)
             | Action::Obey(node)
-            | Action::Elect(node) => *node == 3,
-            Action::Review(_, late) => late[..] == [3],
-            Action::Restart(node, next) | Action::Expire(node, next) => *node == 3 || *next == 3,
+            | Action::Elect(node) => *node == NodeId(3),
+            Action::Review(_, late) => late[..] == [NodeId(3)],
+            Action::Restart(node, next) | Action::Expire(node, next) => {
+                *node == NodeId(3) || *next == NodeId(3)
+            }
             Action::Write(_) | Action::Deliver(_) | Action::Drop(_) | Action::Grant(_) => false,
         }
     }
@@ -538,18 +548,18 @@ impl Action {
 impl State {
     /// The replica of a node.
     #[must_use]
-    fn replica(&self, node: u32) -> &Replica {
+    fn replica(&self, node: NodeId) -> &Replica {
         &self.replicas[index(node)]
     }
 
-    fn replica_mut(&mut self, node: u32) -> &mut Replica {
+    fn replica_mut(&mut self, node: NodeId) -> &mut Replica {
         Arc::make_mut(&mut self.replicas[index(node)])
     }
 
     /// Returns whether nodes 2 and 3 are still interchangeable because neither has acted. The search then lets node 2
     /// act first.
     fn is_symmetric(&self) -> bool {
-        let fresh = |node: u32| {
+        let fresh = |node: NodeId| {
             let replica = self.replica(node);
             replica.identity == Replica::new(node).identity
                 && replica.log.records().is_empty()
@@ -558,11 +568,15 @@ impl State {
                     .is_some_and(|own| own.stage() == Stage::Ready && own.epoch() == LeaderEpoch(1))
         };
         let unheard = self
-            .replica(1)
+            .replica(NodeId(1))
             .leader()
-            .is_some_and(|leader| leader.generation(2) + leader.generation(3) == 0);
+            .is_some_and(|leader| leader.generation(NodeId(2)) + leader.generation(NodeId(3)) == 0);
         let record = &self.controller.record;
-        record.partition_epoch == 1 && self.controller.proposals.is_empty() && unheard && fresh(2) && fresh(3)
+        record.partition_epoch == 1
+            && self.controller.proposals.is_empty()
+            && unheard
+            && fresh(NodeId(2))
+            && fresh(NodeId(3))
     }
 
     fn controller_mut(&mut self) -> &mut Controller {
@@ -629,14 +643,14 @@ pub fn format_path(path: Path<State, Action>) -> String {
     text
 }
 
-fn index(node: u32) -> usize {
-    node as usize - 1
+fn index(node: NodeId) -> usize {
+    node.0 as usize - 1
 }
 
-fn others(node: u32) -> [u32; 2] {
+fn others(node: NodeId) -> [NodeId; 2] {
     match node {
-        1 => [2, 3],
-        2 => [1, 3],
-        _ => [1, 2],
+        NodeId(1) => [2, 3].map(NodeId),
+        NodeId(2) => [1, 3].map(NodeId),
+        _ => [1, 2].map(NodeId),
     }
 }

@@ -4,6 +4,7 @@
 //! its registration at any moment, which stands for every error of its store. A part that is held is still in flight here. Credit
 //! only delays parts, so it is not modelled.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +18,7 @@ use stateright::{Expectation, Model, Property};
 use super::replica::{FetchRequest, FetchResponse, Role};
 use super::{Action, Bounds, Message, Replication, index, others, rules};
 
-const FOLLOWER: u32 = 2;
+const FOLLOWER: NodeId = NodeId(2);
 
 /// Every invariant in [`rules`].
 pub const RULES_HOLD: &str = "RulesHold";
@@ -150,16 +151,16 @@ pub enum Step {
     /// Node 2 drops its registration.
     Abandon,
     /// The node handles its next frame.
-    Serve(u32),
+    Serve(NodeId),
     /// The node sends a part for its open fetch.
-    Push(u32),
+    Push(NodeId),
     /// Node 2 handles its next frame.
-    Receive(u32),
+    Receive(NodeId),
 }
 
 impl State {
     /// The leader for which the follower waits.
-    fn awaited(&self) -> Option<u32> {
+    fn awaited(&self) -> Option<NodeId> {
         let follower = self.cluster.replica(FOLLOWER).follower()?;
         follower
             .leader()
@@ -178,7 +179,7 @@ impl State {
         })
     }
 
-    fn may_stream(&self, node: u32) -> bool {
+    fn may_stream(&self, node: NodeId) -> bool {
         let identity = self.cluster.replica(FOLLOWER).identity;
         self.cluster
             .replica(node)
@@ -216,7 +217,7 @@ impl State {
     }
 
     /// Returns `None` if there is nothing to send.
-    fn push(&mut self, node: u32) -> Option<()> {
+    fn push(&mut self, node: NodeId) -> Option<()> {
         let fetch = self.links[index(node)].parked?;
         let (identity, may_stream) = (self.cluster.replica(FOLLOWER).identity, self.may_stream(node));
         let body = self
@@ -269,7 +270,7 @@ impl OpenFetch {
         self.flaws.contains(&flaw)
     }
 
-    fn serve(&self, state: &mut State, node: u32) -> Option<()> {
+    fn serve(&self, state: &mut State, node: NodeId) -> Option<()> {
         let identity = state.cluster.replica(FOLLOWER).identity;
         match state.links[index(node)].requests.pop_front()? {
             Request::Fetch(registration, request) => {
@@ -330,7 +331,7 @@ impl OpenFetch {
         ringfence_core::replica::parts::continues(&header, Registration(registration), log_end)
     }
 
-    fn receive(&self, state: &mut State, node: u32) -> Option<()> {
+    fn receive(&self, state: &mut State, node: NodeId) -> Option<()> {
         let part = state.links[index(node)].parts.pop_front()?;
         let is_awaited = state.awaited() == Some(node);
         if is_awaited && self.accepts(state, &part) {
@@ -348,7 +349,7 @@ impl OpenFetch {
         Some(())
     }
 
-    fn apply(&self, state: &mut State, node: u32, part: Part) {
+    fn apply(&self, state: &mut State, node: NodeId, part: Part) {
         let replica = state.cluster.replica_mut(FOLLOWER);
         let (end, durable) = (replica.log.end(), replica.log.durable_end());
         let stays_open = matches!(part.kind, PartKind::First | PartKind::Further)

@@ -1,6 +1,7 @@
 //! A replica: its log, and the broker's own leader or follower on top of it. This module reimplements what a shard does
 //! between its store and its peers (`broker/core/src/shard/`), with every step completing at once.
 
+use ringfence_protocol::native::NodeId;
 use std::fmt;
 
 use ringfence_core::metadata::records::PartitionRecord;
@@ -61,7 +62,7 @@ pub(super) type FetchResponse = FetchedPartition<LeaderEpoch>;
 impl Replica {
     /// A replica with an empty disk.
     #[must_use]
-    pub(super) fn new(node: u32) -> Replica {
+    pub(super) fn new(node: NodeId) -> Replica {
         Replica {
             identity: FollowerIdentity {
                 node,
@@ -126,7 +127,7 @@ impl Replica {
     pub(super) fn retire(&mut self, keeps_role: bool) {
         let known = self.high_watermark();
         let me = self.identity.node;
-        let record = |leader: Option<u32>, epoch: LeaderEpoch, isr: &[u32]| PartitionRecord {
+        let record = |leader: Option<NodeId>, epoch: LeaderEpoch, isr: &[NodeId]| PartitionRecord {
             leader,
             replicas: NODES.to_vec(),
             isr: isr.to_vec(),
@@ -241,7 +242,7 @@ impl Replica {
     }
 
     /// Starts a fetch from the log end if the follower is ready. Returns the leader and the request.
-    pub(super) fn begin_fetch(&mut self) -> Option<(u32, FetchRequest)> {
+    pub(super) fn begin_fetch(&mut self) -> Option<(NodeId, FetchRequest)> {
         let Role::Following(follower) = &mut self.role else {
             return None;
         };
@@ -335,7 +336,7 @@ impl Replica {
     /// Applies a fetch response as the follower decides. Returns whether it truncated the log.
     pub(super) fn handle_response(
         &mut self,
-        from: u32,
+        from: NodeId,
         mut response: FetchResponse,
         at: Offset,
         flaw: Option<Flaw>,

@@ -2,6 +2,7 @@
 //!
 //! The first three are those of Kafka's published TLA+ specification (hachikuji/kafka-specification).
 
+use ringfence_protocol::native::NodeId;
 use std::sync::atomic::Ordering;
 
 use ringfence_core::replica::follower::Stage;
@@ -89,7 +90,7 @@ pub(super) fn all() -> Vec<Property<Replication>> {
     ]
 }
 
-fn leaders(state: &State) -> impl Iterator<Item = (&Replica, &[u32])> {
+fn leaders(state: &State) -> impl Iterator<Item = (&Replica, &[NodeId])> {
     state
         .replicas
         .iter()
@@ -101,7 +102,7 @@ fn below_watermark(replica: &Replica) -> &[LeaderEpoch] {
     &records[..records.len().min(replica.high_watermark().0 as usize)]
 }
 
-fn have(state: &State, nodes: &[u32], records: &[LeaderEpoch]) -> bool {
+fn have(state: &State, nodes: &[NodeId], records: &[LeaderEpoch]) -> bool {
     nodes
         .iter()
         .all(|node| state.replica(*node).log.synced().starts_with(records))

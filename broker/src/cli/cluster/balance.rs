@@ -28,7 +28,7 @@ empty it is unregistered, and its process ends. The controller does the work, so
 pub(super) struct Decommission {
     /// Broker id
     #[arg(value_name = "ID", value_parser = super::node_id())]
-    node: u32,
+    node: NodeId,
     #[command(flatten)]
     moving: Moving,
     /// Proceed although partitions end up on fewer racks, or the other disks seem too small
@@ -60,7 +60,7 @@ impl Decommission {
             return self.cancel(&client, &before).await;
         }
         if !force && !is_decommissioning(&before, node) {
-            super::space::check(&client, &before, node).await?;
+            super::space::check(&client, &before, node.0).await?;
         }
         let mut status = client
             .balance(BalanceRequest::Decommission {
@@ -108,7 +108,7 @@ impl Decommission {
     }
 }
 
-fn is_decommissioning(status: &BalanceStatus, node: u32) -> bool {
+fn is_decommissioning(status: &BalanceStatus, node: NodeId) -> bool {
     status.broker(node).is_some_and(|broker| broker.decommissioning)
 }
 
@@ -123,7 +123,7 @@ other replica can lead.")]
 pub(super) struct Drain {
     /// Broker id
     #[arg(value_name = "ID", value_parser = super::node_id())]
-    node: u32,
+    node: NodeId,
     /// Proceed although some partitions have no other in-sync replica
     #[arg(long, conflicts_with = "cancel")]
     force: bool,
@@ -171,7 +171,7 @@ impl Status {
         for broker in &status.brokers {
             let problems = cluster
                 .as_ref()
-                .map(|it| it.broker_problem_names(NodeId(broker.node)).join(", "));
+                .map(|it| it.broker_problem_names(broker.node).join(", "));
             let liveness = if broker.live { "up" } else { "down" };
             table.row(vec![
                 broker.node.to_string(),

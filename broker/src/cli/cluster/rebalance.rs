@@ -1,5 +1,6 @@
 //! `ringfence cluster rebalance`: shows the plan that evens out the cluster, and has the controller execute it.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
@@ -117,7 +118,7 @@ struct Preview {
     /// With their topics.
     moves: Vec<(String, Move)>,
     /// Before and after.
-    loads: BTreeMap<u32, [Load; 2]>,
+    loads: BTreeMap<NodeId, [Load; 2]>,
     planning: Duration,
     /// Partitions that keep a replica on a failed drive.
     unhealed: usize,
@@ -229,7 +230,7 @@ impl Preview {
 
 fn layout(cluster: &ClusterView, status: &BalanceStatus) -> Layout {
     let broker = |broker: &BrokerStatus| {
-        let live = cluster.info.brokers.iter().find(|it| it.node.0 == broker.node);
+        let live = cluster.info.brokers.iter().find(|it| it.node == broker.node);
         planner::Broker::of_status(broker, live.map_or(1, |it| it.shards))
     };
     let brokers = Vec::from_iter(status.brokers.iter().map(broker));
@@ -245,7 +246,10 @@ fn layout(cluster: &ClusterView, status: &BalanceStatus) -> Layout {
         planner::Partition {
             id: status.partition,
             factor: replicas.len(),
-            bytes: cluster.bytes(status.partition, &replicas),
+            bytes: cluster.bytes(
+                status.partition,
+                &Vec::from_iter(replicas.iter().copied().map(|it| it.0)),
+            ),
             replicas,
             is_movable: status.leader.is_some() && is_movable,
         }
@@ -262,9 +266,9 @@ fn healing(brokers: &[planner::Broker], status: &PartitionStatus) -> Healing {
     Healing::of(brokers, status.partition, &target(status), has_working_leader)
 }
 
-fn loads(layout: &Layout, moves: &[Move]) -> BTreeMap<u32, [Load; 2]> {
+fn loads(layout: &Layout, moves: &[Move]) -> BTreeMap<NodeId, [Load; 2]> {
     let targets: HashMap<_, _> = moves.iter().map(|it| (it.partition, &it.to)).collect();
-    let mut loads: BTreeMap<u32, [Load; 2]> = layout
+    let mut loads: BTreeMap<NodeId, [Load; 2]> = layout
         .brokers
         .iter()
         .map(|it| (it.node, Default::default()))

@@ -40,7 +40,7 @@ fn places(cluster: &ClusterView, others: &[Broker], status: &PartitionStatus) ->
             .shard_on(node, status.partition)
             .and_then(|it| metric(it, "drive")),
     };
-    able.map(|it| NodeId(it.node))
+    able.map(|it| it.node)
         .filter(|node| !status.isr.contains(node))
         .map(place)
         .collect()
@@ -55,7 +55,7 @@ pub(super) async fn check(client: &Client, status: &BalanceStatus, node: u32) ->
     let others = status
         .brokers
         .iter()
-        .filter(|it| it.takes_replicas && it.node != node);
+        .filter(|it| it.takes_replicas && it.node != NodeId(node));
     let others = Vec::from_iter(others.map(|it| Broker::of_status(it, 1)));
     let mut needs: BTreeMap<Vec<Place>, u64> = BTreeMap::new();
     for held in cluster
@@ -68,7 +68,7 @@ pub(super) async fn check(client: &Client, status: &BalanceStatus, node: u32) ->
         *needs.entry(places(&cluster, &others, held)).or_default() += bytes;
     }
     let everywhere = Vec::from_iter(others.iter().map(|it| Place {
-        node: NodeId(it.node),
+        node: it.node,
         drive: None,
     }));
     let total: u64 = needs.values().sum();

@@ -56,7 +56,7 @@ fn broker_object(broker: &BrokerInfo, look: &ClusterView) -> Value {
         "answers": !look.silent.contains(&broker.node),
         "problems": look.broker_problem_names(broker.node),
         "version": look.version(broker.node),
-        "slow": look.slow_broker().filter(|slow| slow.node == broker.node.0).map(|slow| slow.part.name()),
+        "slow": look.slow_broker().filter(|slow| slow.node == broker.node).map(|slow| slow.part.name()),
     })
 }
 

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use ringfence_core::settings::Config;
 use ringfence_engine::io::probe::{Finding, Verdict};
-use ringfence_protocol::native::NodeId;
 
 use crate::server::datadir::drives::{DrivesError, Survey};
 use crate::server::datadir::mount_guard::MountGuard;
@@ -12,7 +11,7 @@ use crate::server::datadir::mount_memory::MountMemory;
 use crate::server::datadir::{layout, volatile};
 
 pub(super) fn examine_single(config: &Config, dir: &Path) -> Option<Finding> {
-    let error = MountGuard::check(NodeId(config.node_id), dir, config.metadata_dir.as_deref(), &[]).err()?;
+    let error = MountGuard::check(config.node_id, dir, config.metadata_dir.as_deref(), &[]).err()?;
     Some(Finding::fail("drives", error, ""))
 }
 

@@ -188,7 +188,7 @@ impl Endpoint {
 
     async fn layers(&self, node: u32) -> Result<BrokerLayers, CliError> {
         let mut layers = BrokerLayers {
-            node,
+            node: NodeId(node),
             ..BrokerLayers::default()
         };
         for synonym in self

@@ -3,6 +3,7 @@
 mod described;
 mod losses;
 
+use ringfence_protocol::native::NodeId;
 use std::time::Duration;
 
 use clap::Args;
@@ -201,7 +202,7 @@ async fn forecast(endpoint: &Endpoint, resource: Resource<'_>, edit: &Edit) -> R
                 topics.extend(of_users.map(|topic| view(topic.name, topic.replication_factor)));
                 endpoint.read_values(&mut topics, edit).await?;
             }
-            Forecast::of_brokers(edit, node, &endpoint.brokers().await?, &topics)
+            Forecast::of_brokers(edit, node.map(NodeId), &endpoint.brokers().await?, &topics)
         }
     }
     .map_err(CliError::Failed)

@@ -75,7 +75,7 @@ pub(super) struct Reassign {
         conflicts_with = "plan",
         requires = "generate"
     )]
-    brokers: Vec<u32>,
+    brokers: Vec<NodeId>,
     /// Replicas of each partition [default: unchanged]
     #[arg(long, short, value_name = "R", conflicts_with = "plan", requires = "generate", value_parser = clap::value_parser!(u16).range(1..))]
     replication_factor: Option<u16>,
@@ -183,7 +183,7 @@ impl Reassign {
     fn chosen_brokers(&self, look: &ClusterView) -> Result<Racks, CliError> {
         let live = look.info.brokers.iter();
         let mut racks: Racks = live
-            .map(|broker| (broker.node.0, broker.rack.clone()))
+            .map(|broker| (broker.node, broker.rack.clone()))
             .collect_tree();
         if let Some(missing) = self.brokers.iter().find(|node| !racks.contains_key(node)) {
             return Err(CliError::failed(format!(
@@ -195,8 +195,8 @@ impl Reassign {
             .partitions
             .iter()
             .flat_map(|standing| &standing.replicas);
-        let down: BTreeSet<u32> = holders
-            .map(|node| node.0)
+        let down: BTreeSet<NodeId> = holders
+            .copied()
             .filter(|node| !racks.contains_key(node))
             .collect_tree();
         for node in down.iter().filter(|_| self.brokers.is_empty()) {
@@ -357,7 +357,7 @@ async fn begin(client: &Client, plan: &Plan) -> Result<(), (usize, CliError)> {
     for (topic, assignments) in plan.by_topic() {
         let moves = assignments.iter().map(|assignment| Move {
             partition: assignment.partition,
-            replicas: assignment.replicas.iter().copied().map(NodeId).collect(),
+            replicas: assignment.replicas.to_vec(),
         });
         if let Err(error) = client.reassign(topic, moves.collect()).await {
             let message = match begun {
@@ -426,12 +426,12 @@ fn of_topic<'a>(look: &'a ClusterView, name: &str) -> Result<Vec<&'a PartitionSt
 }
 
 /// A partition's replicas once any reassignment in progress completes.
-pub(super) fn target(standing: &PartitionStatus) -> Vec<u32> {
+pub(super) fn target(standing: &PartitionStatus) -> Vec<NodeId> {
     let stays = standing
         .replicas
         .iter()
         .filter(|node| !standing.removing.contains(node));
-    stays.map(|node| node.0).collect()
+    stays.copied().collect()
 }
 
 /// The partitions of the topics that are not being reassigned, by topic.
@@ -489,9 +489,7 @@ fn even_out_shards(topic: &mut [Planned], shards: &Shards, limits: &[Broker]) {
 
 fn shard_counts(cluster: &ClusterView) -> Shards {
     let brokers = cluster.info.brokers.iter();
-    brokers
-        .map(|broker| (broker.node.0, broker.shards))
-        .collect_tree()
+    brokers.map(|broker| (broker.node, broker.shards)).collect_tree()
 }
 
 /// A plan from another tool decides the shards too, without knowing of them.
@@ -534,7 +532,7 @@ fn before(look: &ClusterView, plan: &Plan) -> Result<Plan, CliError> {
             let there = standing.replicas.iter();
             let there = there.filter(|node| !standing.adding.contains(node));
             assignments.push(Assignment {
-                replicas: there.map(|node| node.0).collect(),
+                replicas: there.copied().collect(),
                 ..assignment.clone()
             });
         }

@@ -1,5 +1,6 @@
 //! Reassignment plans, in the format of Kafka's `kafka-reassign-partitions`.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::Path;
@@ -26,7 +27,7 @@ pub(super) struct Assignment {
     pub(super) topic: String,
     pub(super) partition: u32,
     /// Preferred leader first.
-    pub(super) replicas: Vec<u32>,
+    pub(super) replicas: Vec<NodeId>,
 }
 
 impl Plan {
@@ -96,7 +97,7 @@ mod tests {
     fn kafkas_plans_are_read_and_ours_look_like_them() {
         let text = r#"{"version":1,"partitions":[{"topic":"a","partition":0,"replicas":[1,2],"log_dirs":["any","any"]}]}"#;
         let plan = Plan::parse(text).unwrap();
-        assert_eq!(plan.partitions[0].replicas, [1, 2]);
+        assert_eq!(plan.partitions[0].replicas, [NodeId(1), NodeId(2)]);
         let written = r#"{"version":1,"partitions":[{"topic":"a","partition":0,"replicas":[1,2]}]}"#;
         assert_eq!(serde_json::to_string(&plan).unwrap(), written);
     }

@@ -18,7 +18,7 @@ pub(super) enum Progress {
     /// In progress; these new replicas are not in the ISR yet.
     Moving { waits_for: Vec<Copying> },
     /// The partition has, or is moving to, other replicas than planned.
-    Elsewhere { replicas: Vec<u32>, moving: bool },
+    Elsewhere { replicas: Vec<NodeId>, moving: bool },
     /// There is no such partition.
     Unknown,
 }
@@ -26,7 +26,7 @@ pub(super) enum Progress {
 /// A new replica that is catching up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Copying {
-    node: u32,
+    node: NodeId,
     is_live: bool,
     /// Its durable end and the leader's, where both are known.
     ends: Option<(u64, u64)>,
@@ -56,17 +56,15 @@ pub(super) fn progress(look: &ClusterView, assignment: &Assignment) -> Progress 
     }
 }
 
-fn waits_for(look: &ClusterView, standing: &PartitionStatus, replicas: &[u32]) -> Vec<Copying> {
-    let missing = replicas
-        .iter()
-        .filter(|node| !standing.isr.contains(&NodeId(**node)));
+fn waits_for(look: &ClusterView, standing: &PartitionStatus, replicas: &[NodeId]) -> Vec<Copying> {
+    let missing = replicas.iter().filter(|node| !standing.isr.contains(&**node));
     let copying = missing.map(|node| {
         let end = look
-            .replica(standing.partition, NodeId(*node))
+            .replica(standing.partition, *node)
             .and_then(|replica| replica.durable_end);
         Copying {
             node: *node,
-            is_live: look.info.brokers.iter().any(|broker| broker.node.0 == *node),
+            is_live: look.info.brokers.iter().any(|broker| broker.node == *node),
             ends: end
                 .zip(standing.durable_end)
                 .map(|(end, leaders)| (end.0, leaders.0)),

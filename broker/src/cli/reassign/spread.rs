@@ -1,5 +1,6 @@
 //! The planner's assignments for `reassign --generate`.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_core::planner::{self, Availability, Broker, Layout, Outage, Partition, Scope};
@@ -7,20 +8,20 @@ use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::ordered::Tree;
 
 /// Brokers with their racks.
-pub(super) type Racks = BTreeMap<u32, String>;
+pub(super) type Racks = BTreeMap<NodeId, String>;
 
 /// A partition to reassign.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CurrentAssignment {
     pub(super) topic: TopicId,
     /// The current replicas, preferred leader first.
-    pub(super) replicas: Vec<u32>,
+    pub(super) replicas: Vec<NodeId>,
     /// The target replication factor.
     pub(super) factor: usize,
 }
 
 /// A partition that only counts as load.
-pub(super) fn fixed(id: PartitionId, replicas: Vec<u32>) -> Partition {
+pub(super) fn fixed(id: PartitionId, replicas: Vec<NodeId>) -> Partition {
     Partition {
         id,
         factor: replicas.len(),
@@ -40,8 +41,8 @@ pub(super) fn spread(
     others: Vec<Partition>,
     racks: &Racks,
     limits: &[Broker],
-) -> Vec<Vec<u32>> {
-    let broker = |(node, rack): (&u32, &String)| {
+) -> Vec<Vec<NodeId>> {
+    let broker = |(node, rack): (&NodeId, &String)| {
         let limited = limits.iter().find(|it| it.node == *node);
         Broker {
             node: *node,
@@ -94,7 +95,7 @@ mod tests {
     type Load = BTreeMap<u32, usize>;
 
     fn zero(racks: &Racks) -> Load {
-        racks.keys().map(|node| (*node, 0)).collect()
+        racks.keys().map(|node| (node.0, 0)).collect()
     }
 
     fn change(load: &mut Load, node: u32, by: isize) {
@@ -104,6 +105,9 @@ mod tests {
 
     fn spread(current: &[CurrentAssignment], racks: &Racks) -> Vec<Vec<u32>> {
         super::spread(current, Vec::new(), racks, &[])
+            .iter()
+            .map(|nodes| nodes.iter().map(|it| it.0).collect())
+            .collect()
     }
 
     #[test]
@@ -112,19 +116,22 @@ mod tests {
         let mut held = zero(&racks);
         for number in 1..=12 {
             let replicas = super::spread(&all(&[vec![9]], 1), others.clone(), &racks, &[]).remove(0);
-            change(&mut held, replicas[0], 1);
+            change(&mut held, replicas[0].0, 1);
             let topic = TopicId([number; 16]);
             others.push(fixed(PartitionId { topic, index: 0 }, replicas));
         }
         assert_eq!(range(&held), 0, "{held:?}");
-        others.retain(|it| it.replicas == [1]);
-        assert_eq!(super::spread(&all(&[vec![1]], 1), others, &racks, &[]), [[1]]);
+        others.retain(|it| it.replicas == [NodeId(1)]);
+        assert_eq!(
+            super::spread(&all(&[vec![1]], 1), others, &racks, &[]),
+            [[NodeId(1)]]
+        );
     }
 
     #[test]
     fn a_drained_broker_gets_nothing_that_it_would_have_to_lead() {
         let drained = Broker {
-            node: 3,
+            node: NodeId(3),
             rack: String::new(),
             shards: 1,
             availability: Availability::Drained,
@@ -136,13 +143,13 @@ mod tests {
             &on_racks(1..=3, 1),
             &[drained],
         );
-        assert!(assignments.contains(&vec![2]) && !assignments.contains(&vec![3]));
+        assert!(assignments.contains(&vec![NodeId(2)]) && !assignments.contains(&vec![NodeId(3)]));
     }
 
     fn all(replicas: &[Vec<u32>], factor: usize) -> Vec<CurrentAssignment> {
         let current = |replicas: &Vec<u32>| CurrentAssignment {
             topic: TopicId::default(),
-            replicas: replicas.clone(),
+            replicas: replicas.clone().into_iter().map(NodeId).collect(),
             factor,
         };
         replicas.iter().map(current).collect()
@@ -150,7 +157,7 @@ mod tests {
 
     /// Brokers on one rack, or on several in turn.
     fn on_racks(brokers: impl IntoIterator<Item = u32>, racks: u32) -> Racks {
-        let rack = |node: u32| (node, (node % racks).to_string());
+        let rack = |node: u32| (NodeId(node), (node % racks).to_string());
         brokers.into_iter().map(rack).collect()
     }
 
@@ -180,11 +187,11 @@ mod tests {
     #[test]
     fn more_replicas_than_racks_are_spread_evenly() {
         let racks: Racks = (1..=6)
-            .map(|node| (node, if node <= 3 { "a" } else { "b" }.to_owned()))
+            .map(|node| (NodeId(node), if node <= 3 { "a" } else { "b" }.to_owned()))
             .collect();
         let current = [vec![1, 2, 3, 4], vec![1], vec![4, 5, 6]].map(|replicas| CurrentAssignment {
             topic: TopicId::default(),
-            replicas,
+            replicas: replicas.into_iter().map(NodeId).collect(),
             factor: 4,
         });
         for assignment in spread(&current, &racks) {
@@ -229,14 +236,14 @@ mod tests {
             let factor = wanted.min(brokers.len());
             let assignments = spread(&all(&current, factor), &brokers);
             let (mut load, mut leads) = (zero(&brokers), zero(&brokers));
-            let racks_of = |nodes: &[u32]| nodes.iter().map(|node| &brokers[node]).collect::<BTreeSet<_>>().len();
-            let most = racks_of(&brokers.keys().copied().collect::<Vec<_>>()).min(factor);
+            let racks_of = |nodes: &[u32]| nodes.iter().map(|node| &brokers[&NodeId(*node)]).collect::<BTreeSet<_>>().len();
+            let most = racks_of(&Vec::from_iter((brokers.keys().copied().collect::<Vec<_>>()).iter().copied().map(|it| it.0))).min(factor);
             for assignment in &assignments {
                 let mut distinct = assignment.clone();
                 distinct.sort_unstable();
                 distinct.dedup();
                 prop_assert_eq!(distinct.len(), factor);
-                prop_assert!(assignment.iter().all(|node| brokers.contains_key(node)));
+                prop_assert!(assignment.iter().all(|node| brokers.contains_key(&NodeId(*node))));
                 prop_assert_eq!(racks_of(assignment), most);
                 assignment.iter().for_each(|node| change(&mut load, *node, 1));
                 change(&mut leads, assignment[0], 1);

@@ -115,15 +115,15 @@ impl Target {
     }
 
     /// By broker.
-    fn figures(&self, name: &str) -> BTreeMap<u32, u64> {
+    fn figures(&self, name: &str) -> BTreeMap<NodeId, u64> {
         let shards = self.view.info.shards.iter();
         shards
-            .filter_map(|it| Some((it.node.0, metric(it, name)?)))
+            .filter_map(|it| Some((it.node, metric(it, name)?)))
             .collect_tree()
     }
 
     /// Of the brokers that respond and have a bucket.
-    pub(super) fn incarnations(&self) -> BTreeMap<u32, u64> {
+    pub(super) fn incarnations(&self) -> BTreeMap<NodeId, u64> {
         self.figures(INCARNATION)
     }
 
@@ -215,7 +215,7 @@ impl Target {
         let (mut nodes, began) = (Vec::from_iter(responding.map(|it| it.0)), Instant::now());
         loop {
             let marks = Marks::parse(&archive.requests.keys(self.prefix().directory()).await?);
-            nodes.retain(|it| !marks.brokers.contains(it));
+            nodes.retain(|it| !marks.brokers.contains(&NodeId(*it)));
             if nodes.is_empty() || began.elapsed() > MARK_WAIT {
                 return Ok(nodes);
             }

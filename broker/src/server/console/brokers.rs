@@ -23,7 +23,7 @@ pub(super) async fn list(cluster: &Cluster, access: &Access) -> Result<Value, Ap
         balance
             .iter()
             .flat_map(|status| &status.brokers)
-            .map(|broker| NodeId(broker.node)),
+            .map(|broker| broker.node),
     );
     let brokers = nodes.into_iter().map(|node| {
         let disk = traffic
@@ -33,7 +33,7 @@ pub(super) async fn list(cluster: &Cluster, access: &Access) -> Result<Value, Ap
         broker(
             &snapshot,
             node,
-            balance.and_then(|status| status.broker(node.0)),
+            balance.and_then(|status| status.broker(node)),
             disk,
         )
     });

@@ -164,7 +164,7 @@ impl BrokerSession {
 
     /// Dials these brokers, and no others, until each has come as [`SessionEvent::Reached`].
     pub(super) fn reach(&mut self, peers: Vec<Incarnation>) {
-        let with_address = |peer: Incarnation| Some((peer, self.brokers.get(&peer.node)?.clone()));
+        let with_address = |peer: Incarnation| Some((peer, self.brokers.get(&peer.node.0)?.clone()));
         self.greeter
             .set_targets(peers.into_iter().filter_map(with_address).collect_tree());
     }

@@ -4,6 +4,7 @@
 //! the lease expires, when etcd refuses a write because another node is the controller, or when a write's outcome is
 //! unknown. Pending requests are then refused, and brokers retry at the next controller.
 
+use ringfence_protocol::native::NodeId;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
@@ -246,7 +247,7 @@ impl ControllerCandidate {
         controller.set_start_revision(leadership.create_revision);
         let restore_detector = RestoreDetector::default();
         if let Some(node) = former.filter(|node| *node != self.identity.node) {
-            controller.set_previous_controller(node);
+            controller.set_previous_controller(NodeId(node));
         }
         let (inbox, port_events) = mpsc::unbounded_channel();
         let (events, completions) = mpsc::unbounded_channel();
@@ -499,7 +500,7 @@ impl Term {
             self.metrics
                 .record(began.wall_ms, self.controller.take_decisions());
             self.has_unacked_decisions
-                .set(!self.controller.has_propagated_decisions(self.me));
+                .set(!self.controller.has_propagated_decisions(NodeId(self.me)));
             last_step = now().mono.saturating_sub(began.mono);
             self.metrics.event_time.record(last_step);
             if self.controller.has_taken_over()
@@ -529,7 +530,10 @@ impl Term {
 
     fn event(&mut self, port_event: PortEvent) -> std::io::Result<Event> {
         Ok(match port_event {
-            PortEvent::Disconnected { node, generation } => Event::Hung { node, generation },
+            PortEvent::Disconnected { node, generation } => Event::Hung {
+                node: NodeId(node),
+                generation,
+            },
             PortEvent::Balance { request, reply } => Event::Balance {
                 call: self.open_call(Reply::Balance(reply)),
                 request,
@@ -580,7 +584,10 @@ impl Term {
                 spawn_local(async move {
                     if has_ended(&format!("{}:{}", broker.host, broker.port)).await {
                         let (node, generation) = (broker.node.0, broker.generation);
-                        let _ = events.send(Event::Refused { node, generation });
+                        let _ = events.send(Event::Refused {
+                            node: NodeId(node),
+                            generation,
+                        });
                     }
                 });
             }

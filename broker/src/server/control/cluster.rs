@@ -1,5 +1,6 @@
 //! Joins the cluster, and connects the [`Member`] to its session and to the shards.
 
+use ringfence_protocol::native::NodeId;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -215,7 +216,7 @@ impl Control {
             return;
         };
         match member.on_shard_event(event) {
-            Some(ShardEvent::Dial { node, shard }) => session.dial(from, node, shard),
+            Some(ShardEvent::Dial { node, shard }) => session.dial(from, node.0, shard),
             Some(ShardEvent::AdminRequest {
                 call,
                 request,
@@ -265,7 +266,11 @@ impl Control {
                 socket,
             } => {
                 let (socket, state) = socket.unzip();
-                let command = ControlCommand::Dialed { node, shard, socket };
+                let command = ControlCommand::Dialed {
+                    node: NodeId(node),
+                    shard,
+                    socket,
+                };
                 let post = Post::with_tls(Message::Command(command), state);
                 self.outgoing.send(&mut self.endpoint, origin.0.into(), post);
             }

@@ -39,7 +39,10 @@ async fn measure(layout: &mut Layout, broker: &OwnBroker) -> Result<(), ClientEr
     let client = Client::connect_with(ClientConfig::new(&broker.address), (broker.credentials)()).await?;
     let cluster = client.look(SIZES_TIMEOUT).await?;
     for partition in &mut layout.partitions {
-        partition.bytes = cluster.bytes(partition.id, &partition.replicas);
+        partition.bytes = cluster.bytes(
+            partition.id,
+            &Vec::from_iter(partition.replicas.iter().copied().map(|it| it.0)),
+        );
     }
     Ok(())
 }

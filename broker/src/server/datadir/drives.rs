@@ -3,6 +3,7 @@
 //! With several drives, identity and metadata are in a directory of their own, the *home*. A drive therefore holds records but
 //! no `node.meta`, which earlier releases refuse.
 
+use ringfence_protocol::native::NodeId;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
 use std::thread;
@@ -242,7 +243,7 @@ impl Survey {
             None if exists(&self.home.with_file_name(NODE_META))? => {
                 Err(Mismatch::Whole(self.home.with_file_name("").display().to_string()).into())
             }
-            None => Ok(DriveSet::new(node, &self.dirs, random)?),
+            None => Ok(DriveSet::new(NodeId(node), &self.dirs, random)?),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Whether this broker is in its ISRs, for `/readyz/in-sync`.
 
+use ringfence_protocol::native::NodeId;
 use std::cell::RefCell;
 use std::sync::Arc;
 
@@ -30,7 +31,7 @@ impl IsrMembership {
         }
         let (node, topics) = &*self.0.borrow();
         let records = topics.iter().flat_map(|topic| &topic.partitions);
-        match records.filter(|record| record.must_rejoin(*node)).count() {
+        match records.filter(|record| record.must_rejoin(NodeId(*node))).count() {
             0 => String::new(),
             count => format!("outside the ISR of {count} partition(s); `ringfence cluster` lists them\n"),
         }

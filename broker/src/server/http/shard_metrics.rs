@@ -58,7 +58,7 @@ impl ShardMetrics {
     fn followers(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let mut nodes: BTreeMap<u32, FollowerLag> = BTreeMap::new();
         for lag in self.0.iter().flat_map(|stats| stats.followers.get().to_vec()) {
-            nodes.entry(lag.node).or_default().add(&lag);
+            nodes.entry(lag.node.0).or_default().add(&lag);
         }
         for (name, help, read) in FollowerLag::FIGURES.iter().filter(|_| !nodes.is_empty()) {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;

@@ -6,6 +6,7 @@ use ringfence_engine::io::FileClass;
 use ringfence_engine::io::fault::Effect;
 use ringfence_engine::store::Shortage;
 use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::NodeId;
 
 use super::*;
 
@@ -53,8 +54,10 @@ fn followers_are_reported_by_node_over_all_shards() {
         bytes,
         ..FollowerLag::default()
     };
-    stats[0].followers.set([lag(2, 30, 100), lag(3, 0, 0)]);
-    stats[1].followers.set([lag(2, 20, 50)]);
+    stats[0]
+        .followers
+        .set([lag(NodeId(2), 30, 100), lag(NodeId(3), 0, 0)]);
+    stats[1].followers.set([lag(NodeId(2), 20, 50)]);
     let text = Health::new(stats, Arc::default(), Arc::default())
         .page("/metrics")
         .2;

@@ -101,7 +101,7 @@ impl CorePlan {
             cpus,
             is_pinned,
             place: match config.cores {
-                Cores::All => config.node_id.wrapping_sub(1) as usize,
+                Cores::All => config.node_id.0.wrapping_sub(1) as usize,
                 _ => 0,
             },
         })

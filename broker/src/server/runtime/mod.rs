@@ -350,7 +350,7 @@ fn random(what: &'static str) -> Result<[u8; 16], ServeError> {
 }
 
 fn store_config(config: &Config, shard: ShardId) -> StoreConfig {
-    let mut store = StoreConfig::new(config.node_id, shard);
+    let mut store = StoreConfig::new(config.node_id.0, shard);
     store.mark_ns = MARK_DELAY_NS;
     store.linger_ns = config.linger_us.saturating_mul(1000);
     store.stall_ns = config.stall_limit_ms.saturating_mul(1_000_000);

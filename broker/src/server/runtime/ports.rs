@@ -1,5 +1,6 @@
 //! Finds the ports of a node free, and says which of them each shard listens on and what is advertised.
 
+use ringfence_protocol::native::NodeId;
 use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 use std::{io, thread};
@@ -85,7 +86,7 @@ impl Ports {
     /// What other brokers must know about the Kafka listeners after the first.
     pub(super) fn record(&self, node: u32) -> Result<ListenersRecord, ServeError> {
         let mut record = ListenersRecord {
-            node,
+            node: NodeId(node),
             ..ListenersRecord::default()
         };
         for (listener, ports) in self.kafka.iter().skip(1) {

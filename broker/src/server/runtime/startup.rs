@@ -28,7 +28,7 @@ use ringfence_engine::io::probe::raise_descriptor_limit;
 use ringfence_engine::io::uring::{RingConfig, now};
 use ringfence_engine::types::ShardId;
 use ringfence_protocol::connection::is_loopback;
-use ringfence_protocol::native::{ClusterId, DiskId, NodeId};
+use ringfence_protocol::native::{ClusterId, DiskId};
 use tokio::sync::oneshot;
 
 use super::cores::CorePlan;
@@ -262,7 +262,7 @@ impl Launch<'_> {
     /// Starts the control thread and the shards, which the returned watchdog watches.
     pub(super) fn spawn_threads(self, mut node: OpenNode) -> Result<watchdog::Watchdog, ServeError> {
         let (host, shards) = (self.host, self.host.shards);
-        let advertised = self.ports.record(node.config.node_id)?;
+        let advertised = self.ports.record(node.config.node_id.0)?;
         let resources = node.resources(host, &self.ports)?;
         let mut endpoints =
             mesh(usize::from(shards) + 1, mailbox::capacity(shards)).map_err(|source| ServeError::Io {
@@ -390,7 +390,7 @@ fn open_metadata(
     recovers: bool,
     power_cuts: u32,
 ) -> Result<(Catalog<Embedded>, Boot, DiskId), ServeError> {
-    let identity = data.identity(config.node_id)?;
+    let identity = data.identity(config.node_id.0)?;
     if identity.is_some() && !Embedded::exists(&data.metadata()) {
         return Err(data.lost_metadata().into());
     }
@@ -438,7 +438,7 @@ fn open_metadata(
         None => {
             let fresh = NodeMeta {
                 cluster_id: boot.cluster_id,
-                node_id: config.node_id,
+                node_id: config.node_id.0,
                 disk_id: random("generating a disk id")?,
             };
             data.set_identity(&fresh)?;
@@ -533,7 +533,7 @@ fn node_info(
     }
     NodeInfo {
         cluster: CopyTag::swap(config.tier.copy, ClusterId(boot.cluster_id)),
-        node: NodeId(config.node_id),
+        node: config.node_id,
         generation: match config.metadata {
             MetadataChoice::Etcd(_) => boot.generation(),
             MetadataChoice::Embedded => u64::from(boot.epoch.0),

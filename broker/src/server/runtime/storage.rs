@@ -18,7 +18,6 @@ use ringfence_engine::io::uring::{BlockQueue, Reactor, RingConfig, now};
 use ringfence_engine::io::{Disk, blocks};
 use ringfence_engine::recovery::open_drive_set;
 use ringfence_engine::types::ShardId;
-use ringfence_protocol::native::NodeId;
 use ringfence_protocol::ordered::Tree;
 
 use super::{ServeError, random};
@@ -122,7 +121,7 @@ impl Storage {
             let survey = Survey::of(&config.data_dirs, config.metadata_dir.as_deref(), replacements)
                 .map_err(refusal)?;
             // A refused start must leave nothing on an empty mount point.
-            survey.record(config.node_id, 0).map_err(refusal)?;
+            survey.record(config.node_id.0, 0).map_err(refusal)?;
             survey.unvouched().try_for_each(check_mount)?;
             let home = DataDir::open(&survey.home)?;
             check_host(&home)?;
@@ -131,8 +130,7 @@ impl Storage {
         }
         let (dir, metadata) = (&config.data_dir, config.metadata_dir.as_deref());
         drives::check_alone(dir, metadata).map_err(refusal)?;
-        let guard =
-            MountGuard::check(NodeId(config.node_id), dir, metadata, replacements).map_err(refusal)?;
+        let guard = MountGuard::check(config.node_id, dir, metadata, replacements).map_err(refusal)?;
         check_mount(dir)?;
         let home = Arc::new(DataDir::open(&config.data_dir)?);
         check_host(&home)?;
@@ -153,7 +151,7 @@ impl Storage {
         memory: Option<MountMemory>,
     ) -> Result<Storage, ServeError> {
         let token = u128::from_be_bytes(random("generating a token")?) as u64;
-        let mut set = survey.record(config.node_id, token).map_err(refusal)?;
+        let mut set = survey.record(config.node_id.0, token).map_err(refusal)?;
         if matches!(config.metadata, MetadataChoice::Etcd(_)) {
             set.readmit_replaced(&survey.dirs);
         }
@@ -446,7 +444,7 @@ fn bad_layout(error: LayoutError) -> ServeError {
 fn open_layout(data: &DataDir, config: &Config) -> Result<Ownership, ServeError> {
     if data.has_identity() {
         // Refuse another node's directory before anything is moved.
-        data.identity(config.node_id)?;
+        data.identity(config.node_id.0)?;
     }
     let ownership = layout::open(data, config.journal_dir.as_deref()).map_err(bad_layout)?;
     for dir in layout::other_file_systems(data.path(), ownership.external()) {

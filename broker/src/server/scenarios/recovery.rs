@@ -43,7 +43,7 @@ async fn elect_preferred(client: &Client, cluster: &ClusterInfo, brokers: &[Brok
     let may_lead = |node: &NodeId| {
         brokers
             .iter()
-            .any(|it| it.node == node.0 && it.live && it.mode().is_none())
+            .any(|it| it.node == *node && it.live && it.mode().is_none())
     };
     let is_misplaced = |it: &&PartitionStatus| {
         let is_settled = it.adding.is_empty() && it.removing.is_empty();

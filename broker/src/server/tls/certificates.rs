@@ -180,7 +180,7 @@ impl Certificates {
             let is_internal = config.is_clustered() && [NATIVE, CONTROLLER].contains(&&*policy.name);
             Purpose::Listener(
                 policy,
-                is_internal.then(|| (super::broker_names(config), config.node_id)),
+                is_internal.then(|| (super::broker_names(config), config.node_id.0)),
             )
         });
         let etcd = match &config.metadata {

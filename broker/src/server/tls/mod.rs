@@ -99,7 +99,7 @@ impl Gateway {
             .into_iter()
             .map(|(policy, _)| policy.principal_rules().map(|rules| (policy.name, rules)));
         Ok(Gateway {
-            node: config.node_id,
+            node: config.node_id.0,
             brokers: broker_names(config),
             certificates: Arc::new(Certificates::load(config)?),
             limits: AddressLimits::new(config, config.limits.max_connections).into(),

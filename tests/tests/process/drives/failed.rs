@@ -1,5 +1,6 @@
 //! Placement, healing, listings and reports while drive 1 has failed.
 
+use ringfence_protocol::native::NodeId;
 use std::fs;
 
 use kafka_protocol::messages::{
@@ -158,7 +159,7 @@ fn a_cluster_replaces_the_replicas_of_a_dead_drive() {
         let mut records = lost
             .iter()
             .map(|index| cluster.record(partition(topic, index.cast_unsigned())));
-        records.all(|it| it.is_some_and(|it| it.isr.len() == 2 && !it.replicas.contains(&node)))
+        records.all(|it| it.is_some_and(|it| it.isr.len() == 2 && !it.replicas.contains(&NodeId(node))))
     };
 
     fail(cluster.node(3), Failure::Read, lost[0]);

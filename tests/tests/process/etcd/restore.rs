@@ -1,5 +1,6 @@
 //! etcd is restored from a backup: the brokers notice it, and bring back what it forgot.
 
+use ringfence_protocol::native::NodeId;
 use std::time::Duration;
 
 use etcd_client::GetOptions;
@@ -124,7 +125,7 @@ fn a_restore_reverts_no_retention_and_no_move() {
         cluster.produce(1, name, 10..11);
         assert_eq!(lines(&cluster, at), Vec::from_iter(0..11), "{name}");
     }
-    assert_eq!(cluster.record(moved).unwrap().replicas, [3, 4]);
+    assert_eq!(cluster.record(moved).unwrap().replicas, [NodeId(3), NodeId(4)]);
     produce_expired(&cluster, "expiring");
     wait_until("retention to resume", || log_start(&cluster, "expiring") > 0);
     assert_eq!(log_start(&cluster, "kept"), 0);

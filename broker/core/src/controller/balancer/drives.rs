@@ -28,13 +28,13 @@ impl DriveFailures {
         let before = std::mem::take(&mut self.by_drive);
         for node in cluster.brokers.nodes() {
             for drive in cluster.failed_drives(node).numbers() {
-                let known = before.get(&(NodeId(node), drive));
+                let known = before.get(&(node, drive));
                 let failure = Failure {
                     since: known.map_or(now, |it| it.since),
                     precedes_rebalance: is_rebalancing
                         && (!was_rebalancing || known.is_some_and(|it| it.precedes_rebalance)),
                 };
-                self.by_drive.insert((NodeId(node), drive), failure);
+                self.by_drive.insert((node, drive), failure);
             }
         }
         !before.keys().eq(self.by_drive.keys())

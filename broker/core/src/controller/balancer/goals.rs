@@ -1,5 +1,6 @@
 //! What operators have asked of the balancer. Only this is stored: a new controller plans again.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_protocol::native::balance::BalanceRequest;
@@ -14,17 +15,17 @@ pub(in crate::controller) const GOALS: &str = "balancer";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::controller) struct Goals {
-    pub(in crate::controller) decommissioning: BTreeSet<u32>,
-    pub(in crate::controller) drained: BTreeSet<u32>,
+    pub(in crate::controller) decommissioning: BTreeSet<NodeId>,
+    pub(in crate::controller) drained: BTreeSet<NodeId>,
     /// Decommissioned brokers, with the ids of their data directories.
-    pub(super) removed: Vec<(u32, String)>,
+    pub(super) removed: Vec<(NodeId, String)>,
     pub(super) rebalancing: bool,
     /// Replaces `balance.throttled.rate` until its moves have ended.
     pub(super) throttle: Option<u64>,
 }
 
 impl Goals {
-    pub(in crate::controller) fn draining(drained: BTreeSet<u32>) -> Goals {
+    pub(in crate::controller) fn draining(drained: BTreeSet<NodeId>) -> Goals {
         Goals {
             drained,
             ..Goals::default()
@@ -42,7 +43,7 @@ impl Goals {
         goals
     }
 
-    fn is_removed(&self, node: u32, cluster: ClusterState<'_>) -> bool {
+    fn is_removed(&self, node: NodeId, cluster: ClusterState<'_>) -> bool {
         !cluster.brokers.is_registered(node) && self.removed.iter().any(|(other, _)| *other == node)
     }
 
@@ -92,18 +93,18 @@ impl Goals {
     /// Checks that each of a broker's replicas has a source to be copied from, and a place to go.
     pub(super) fn check_decommission(
         &self,
-        node: u32,
+        node: NodeId,
         force: bool,
         cluster: ClusterState<'_>,
     ) -> Result<(), String> {
         cluster.check_registered(node)?;
-        let stays = |other: &u32| *other != node && !self.decommissioning.contains(other);
-        let racks: BTreeMap<u32, &str> = cluster
+        let stays = |other: &NodeId| *other != node && !self.decommissioning.contains(other);
+        let racks: BTreeMap<NodeId, &str> = cluster
             .brokers
             .nodes()
             .map(|it| (it, cluster.rack(it)))
             .collect_tree();
-        let open: Vec<u32> = cluster
+        let open: Vec<NodeId> = cluster
             .brokers
             .nodes()
             .filter(|it| stays(it) && cluster.takes_replicas(*it))
@@ -114,7 +115,7 @@ impl Goals {
             ));
         }
         let count_racks =
-            |nodes: &[u32]| BTreeSet::from_items(nodes.iter().filter_map(|it| racks.get(it))).len();
+            |nodes: &[NodeId]| BTreeSet::from_items(nodes.iter().filter_map(|it| racks.get(it))).len();
         let impaired = Vec::from_iter(open.iter().copied().filter(|it| !cluster.brokers.can_write(*it)));
         let mut checked = BTreeSet::new();
         for partition in cluster
@@ -138,7 +139,7 @@ impl Goals {
             }
             let open = without(&open, &lacks_drive);
             let kept = replicas.iter().filter(|it| stays(it) && !open.contains(it));
-            let places: Vec<u32> = kept.chain(&open).copied().collect();
+            let places: Vec<NodeId> = kept.chain(&open).copied().collect();
             if places.len() < replicas.len() {
                 return Err(format!(
                     "{partition} has {} replicas, and only {} other brokers can hold them; add or start a broker, \
@@ -157,7 +158,7 @@ impl Goals {
         Ok(())
     }
 
-    fn check_drain(&self, node: u32, cluster: ClusterState<'_>) -> Result<(), String> {
+    fn check_drain(&self, node: NodeId, cluster: ClusterState<'_>) -> Result<(), String> {
         let mut led = cluster.partitions().filter(|it| it.record.leader == Some(node));
         let stuck = led.find(|it| {
             !it.record

@@ -30,12 +30,12 @@ const REPLAN_NS: u64 = 2_000 * MS;
 #[derive(Debug)]
 pub(super) enum Action {
     /// An empty target cancels the move.
-    Reassign(PartitionId, Vec<u32>),
+    Reassign(PartitionId, Vec<NodeId>),
     ElectPreferred(PartitionId),
     /// Followed by [`Balancer::on_stored`], unless the store is full or the term ends.
     Store(Goals),
     /// The same, together with the removal of a broker.
-    Unregister(u32, Goals),
+    Unregister(NodeId, Goals),
 }
 
 #[derive(Debug, Default)]
@@ -58,7 +58,7 @@ pub(super) struct Balancer {
     /// The last plan covered the whole cluster and found nothing to move.
     is_balanced: bool,
     /// Each broker's liveness, and since when it has had it.
-    liveness: BTreeMap<u32, (bool, u64)>,
+    liveness: BTreeMap<NodeId, (bool, u64)>,
     drive_failures: DriveFailures,
     poll_at: u64,
     plan_at: u64,
@@ -85,7 +85,7 @@ impl Balancer {
         &self.goals
     }
 
-    pub(super) fn is_removed(&self, node: u32, disk: DiskId) -> bool {
+    pub(super) fn is_removed(&self, node: NodeId, disk: DiskId) -> bool {
         self.goals
             .removed
             .iter()
@@ -301,7 +301,7 @@ impl Balancer {
 
     /// The change of the goals that ends one of them, if one is met.
     fn conclude(&self, cluster: ClusterState<'_>, actions: &mut Vec<Action>) -> Option<Action> {
-        let without = |node: u32| {
+        let without = |node: NodeId| {
             self.goals.changed(|goals| {
                 goals.decommissioning.remove(&node);
                 goals.drained.remove(&node);
@@ -341,20 +341,20 @@ impl Balancer {
     }
 
     /// Whether continuous balancing has stopped waiting for a broker or its drive. A drained one is under maintenance.
-    fn is_overdue(&self, now: u64, node: u32, since: u64) -> bool {
+    fn is_overdue(&self, now: u64, node: NodeId, since: u64) -> bool {
         self.config.is_continuous
             && now >= since + self.config.dead_ms * MS
             && !self.goals.drained.contains(&node)
     }
 
-    fn is_drive_dead(&self, now: u64, node: u32, drive: u16) -> bool {
-        let failure = self.drive_failures.get(NodeId(node), drive);
+    fn is_drive_dead(&self, now: u64, node: NodeId, drive: u16) -> bool {
+        let failure = self.drive_failures.get(node, drive);
         failure.is_some_and(|it| it.precedes_rebalance || self.is_overdue(now, node, it.since))
     }
 
     /// Brokers that lose their replicas.
-    fn leaving(&self, now: u64) -> BTreeSet<u32> {
-        let is_dead = |(node, (is_live, since)): &(&u32, &(bool, u64))| {
+    fn leaving(&self, now: u64) -> BTreeSet<NodeId> {
+        let is_dead = |(node, (is_live, since)): &(&NodeId, &(bool, u64))| {
             !is_live && self.is_overdue(now, **node, *since)
         };
         let dead = self.liveness.iter().filter(is_dead).map(|(node, _)| node);
@@ -425,7 +425,7 @@ impl Balancer {
                 _ => Vec::new(),
             },
         };
-        let mut brokers: BTreeMap<u32, BrokerStatus> = cluster
+        let mut brokers: BTreeMap<NodeId, BrokerStatus> = cluster
             .brokers
             .nodes()
             .map(|node| (node, status(node)))
@@ -452,7 +452,7 @@ impl Balancer {
 }
 
 /// Whether a broker has no replica, and has deleted those that it had if it can.
-fn is_empty(node: u32, cluster: ClusterState<'_>) -> bool {
+fn is_empty(node: NodeId, cluster: ClusterState<'_>) -> bool {
     let deletes = cluster.brokers.can_write(node);
     cluster.partitions().map(|it| it.record).all(|record| {
         let is_ignored = Canary::DecommissionEndsEarly.is_on() && record.removing.contains(&node);

@@ -1,5 +1,6 @@
 //! The committed metadata, as the balancer reads it.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -26,7 +27,7 @@ pub(super) struct Partition<'a> {
 }
 
 impl Partition<'_> {
-    pub(super) fn target(self) -> Vec<u32> {
+    pub(super) fn target(self) -> Vec<NodeId> {
         target_of(self.record)
     }
 
@@ -34,7 +35,7 @@ impl Partition<'_> {
         !self.record.adding.is_empty() || !self.record.removing.is_empty()
     }
 
-    pub(super) fn preferred_leader(self) -> Option<u32> {
+    pub(super) fn preferred_leader(self) -> Option<NodeId> {
         self.record.replicas.first().copied()
     }
 }
@@ -68,26 +69,26 @@ impl<'a> ClusterState<'a> {
         })
     }
 
-    pub(super) fn rack(self, node: u32) -> &'a str {
+    pub(super) fn rack(self, node: NodeId) -> &'a str {
         self.brokers.get(node).map_or("", |broker| &broker.info.rack)
     }
 
-    pub(super) fn is_live(self, node: u32) -> bool {
+    pub(super) fn is_live(self, node: NodeId) -> bool {
         self.brokers
             .get(node)
             .is_some_and(|broker| broker.state == BrokerState::Live)
     }
 
-    pub(super) fn takes_replicas(self, node: u32) -> bool {
+    pub(super) fn takes_replicas(self, node: NodeId) -> bool {
         self.brokers.availability(node).takes_replicas()
     }
 
-    pub(super) fn takes(self, node: u32, at: PartitionId) -> bool {
+    pub(super) fn takes(self, node: NodeId, at: PartitionId) -> bool {
         self.brokers.availability(node).takes(at)
     }
 
     /// The failed drives of a live broker.
-    pub(super) fn failed_drives(self, node: u32) -> Drives {
+    pub(super) fn failed_drives(self, node: NodeId) -> Drives {
         let live = self.brokers.get(node).filter(|_| self.is_live(node));
         live.map_or(Drives::NONE, |broker| broker.failed_drives())
     }
@@ -117,7 +118,7 @@ impl<'a> ClusterState<'a> {
         record.leader.is_some() && behind.any(|node| self.brokers.may_serve(*node, at))
     }
 
-    pub(super) fn check_registered(self, node: u32) -> Result<(), String> {
+    pub(super) fn check_registered(self, node: NodeId) -> Result<(), String> {
         match self.brokers.is_registered(node) {
             true => Ok(()),
             false => Err(format!(
@@ -127,7 +128,7 @@ impl<'a> ClusterState<'a> {
     }
 
     /// A move ends when all its replicas are in sync, so it needs their brokers.
-    pub(super) fn check_holders_live(self, leaving: &BTreeSet<u32>) -> Result<(), String> {
+    pub(super) fn check_holders_live(self, leaving: &BTreeSet<NodeId>) -> Result<(), String> {
         let mut down = self
             .brokers
             .nodes()
@@ -143,8 +144,8 @@ impl<'a> ClusterState<'a> {
     /// `is_dead` tells whether a broker's failed drive loses its replicas.
     pub(super) fn planner_brokers(
         self,
-        leaving: &BTreeSet<u32>,
-        is_dead: impl Fn(u32, u16) -> bool,
+        leaving: &BTreeSet<NodeId>,
+        is_dead: impl Fn(NodeId, u16) -> bool,
     ) -> Vec<planner::Broker> {
         let outage = |node| {
             let failed = self.failed_drives(node);
@@ -170,7 +171,7 @@ impl<'a> ClusterState<'a> {
     pub(super) fn layout(
         self,
         brokers: Vec<planner::Broker>,
-        leaving: &BTreeSet<u32>,
+        leaving: &BTreeSet<NodeId>,
         scope: Scope,
     ) -> Layout {
         let partition = |partition: Partition<'_>| {

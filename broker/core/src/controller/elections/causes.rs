@@ -1,5 +1,6 @@
 //! Why the controller changed a partition's leader or ISR, in words for the epoch timeline.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 
 use ringfence_engine::types::PartitionId;
@@ -46,7 +47,7 @@ pub(super) fn explain(
         .copied()
         .filter(|node| !after.isr.contains(node));
     let mut causes = Vec::new();
-    for node in left.chain(replaced).collect_tree::<BTreeSet<u32>>() {
+    for node in left.chain(replaced).collect_tree::<BTreeSet<NodeId>>() {
         let lagged =
             (is_requested && !after.isr.contains(&node)).then_some("lagged for replica.lag.time.max.ms");
         let cause = trouble(node, after, at, brokers).or(lagged);
@@ -64,7 +65,12 @@ pub(super) fn explain(
     }
 }
 
-fn trouble(node: u32, after: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> Option<&'static str> {
+fn trouble(
+    node: NodeId,
+    after: &PartitionRecord,
+    at: PartitionId,
+    brokers: &Brokers,
+) -> Option<&'static str> {
     Some(if !after.replicas.contains(&node) {
         "was reassigned away"
     } else if brokers.is_shutting_down(node) {

@@ -6,6 +6,7 @@
 //! The greatest ([accepted epoch](crate::replica::acceptance), log end) wins. A log that has accepted an epoch has all that was committed
 //! before it, and whatever that epoch committed is a prefix of its leader's log.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
@@ -53,29 +54,29 @@ pub(super) struct Verdict {
     /// The verdict is valid only in this leader epoch.
     pub(super) leader_epoch: u32,
     /// The replicas with the most complete log.
-    pub(super) isr: Vec<u32>,
+    pub(super) isr: Vec<NodeId>,
 }
 
 /// The reports on one partition, by node.
 #[derive(Debug, Default)]
-pub(super) struct Reports(BTreeMap<u32, LogReport>);
+pub(super) struct Reports(BTreeMap<NodeId, LogReport>);
 
 impl Reports {
-    pub(super) fn insert(&mut self, node: u32, report: LogReport) {
+    pub(super) fn insert(&mut self, node: NodeId, report: LogReport) {
         self.0.insert(node, report);
     }
 
     /// Ranks a node's log last. It still counts as having reported.
-    pub(super) fn disregard(&mut self, node: u32) {
+    pub(super) fn disregard(&mut self, node: NodeId) {
         self.0.entry(node).and_modify(|log| *log = LogReport::default());
     }
 
-    pub(super) fn contains(&self, node: u32) -> bool {
+    pub(super) fn contains(&self, node: NodeId) -> bool {
         self.0.contains_key(&node)
     }
 
     /// The nodes with the greatest (accepted epoch, log end) among those that `include` selects.
-    fn greatest(&self, include: impl Fn(u32) -> bool) -> Vec<u32> {
+    fn greatest(&self, include: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let logs = || self.0.iter().filter(|(node, _)| include(**node));
         let greatest = logs().map(|(_, log)| log.rank()).max();
         let best = logs().filter(|(_, log)| Some(log.rank()) == greatest);
@@ -83,17 +84,17 @@ impl Reports {
     }
 
     /// The log start that `node` must have to lead, if it lacks it. A log that is disregarded lacks none.
-    pub(super) fn missing_start(&self, node: u32) -> Option<Offset> {
+    pub(super) fn missing_start(&self, node: NodeId) -> Option<Offset> {
         let log = self.0.get(&node).filter(|log| !log.positions.is_empty())?;
         let start = self.0.values().map(|other| log.start_by(other)).max()?;
         (start > log.start() && !Canary::WinnerKeepsLogStart.is_on()).then_some(start)
     }
 
     /// The best replicas. Of equal logs, those with the highest log start come first, then candidates.
-    pub(super) fn winners(&self, record: &PartitionRecord) -> Vec<u32> {
+    pub(super) fn winners(&self, record: &PartitionRecord) -> Vec<NodeId> {
         let is_biased = Canary::CandidateBeatsLaterEpoch.is_on() && !record.has_no_candidate();
         let mut best = self.greatest(|node| !is_biased || is_candidate(record, node));
-        let flaws = |node: u32| (self.missing_start(node).is_some(), !is_candidate(record, node));
+        let flaws = |node: NodeId| (self.missing_start(node).is_some(), !is_candidate(record, node));
         let least = best.iter().map(|node| flaws(*node)).min();
         best.retain(|node| Some(flaws(*node)) == least);
         best
@@ -109,15 +110,15 @@ impl Reports {
     }
 }
 
-pub(in crate::controller) fn candidates(record: &PartitionRecord) -> impl Iterator<Item = u32> {
+pub(in crate::controller) fn candidates(record: &PartitionRecord) -> impl Iterator<Item = NodeId> {
     record.isr.iter().copied().chain(record.eligible.iter().copied())
 }
 
-pub(in crate::controller) fn is_candidate(record: &PartitionRecord, node: u32) -> bool {
+pub(in crate::controller) fn is_candidate(record: &PartitionRecord, node: NodeId) -> bool {
     record.isr.contains(&node) || record.eligible.contains(&node)
 }
 
-pub(super) fn awaited(record: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> Vec<u32> {
+pub(super) fn awaited(record: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> Vec<NodeId> {
     awaited_replicas(&Vec::from_iter(candidates(record)), &record.replicas, |node| {
         brokers.may_serve(node, at)
     })
@@ -164,7 +165,7 @@ mod tests {
                     .map(|(epoch, end)| (Some(LeaderEpoch(*epoch)), Offset(*end))),
             );
             reports.insert(
-                node,
+                NodeId(node),
                 LogReport {
                     positions,
                     accepted: LeaderEpoch(accepted),
@@ -179,10 +180,12 @@ mod tests {
     fn verdict(eligible: &[u32], logs: [Log<'_>; 2]) -> Option<Vec<u32>> {
         let record = PartitionRecord {
             isr: Vec::new(),
-            eligible: eligible.to_vec(),
-            ..PartitionRecord::without_leader(vec![1, 2])
+            eligible: eligible.iter().copied().map(NodeId).collect(),
+            ..PartitionRecord::without_leader(vec![NodeId(1), NodeId(2)])
         };
-        reports(logs).verdict(&record).map(|verdict| verdict.isr)
+        reports(logs)
+            .verdict(&record)
+            .map(|verdict| verdict.isr.iter().map(|it| it.0).collect())
     }
 
     #[test]
@@ -220,7 +223,7 @@ mod tests {
 
     #[test]
     fn the_winner_adopts_a_log_start_only_across_records_that_it_was_meant_for() {
-        let missing = |winner| reports([winner, (8, 5, &[(5, 10)])]).missing_start(1);
+        let missing = |winner| reports([winner, (8, 5, &[(5, 10)])]).missing_start(NodeId(1));
         assert_eq!(missing((0, 5, &[(5, 14)])), Some(Offset(8)));
         assert_eq!(missing((8, 5, &[(5, 14)])), None);
         // After an unclean election, epoch 9 wrote other records from offset 3 on.

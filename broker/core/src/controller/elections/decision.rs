@@ -30,7 +30,7 @@ pub(in crate::controller) struct Decision {
     pub(in crate::controller) elections: Vec<ElectionCause>,
     pub(in crate::controller) timeline: Vec<(PartitionId, timeline::Change)>,
     /// Replicas that brokers have deleted. They report that only once, so it must survive a rejected write.
-    dropped: Vec<(PartitionId, Vec<u32>)>,
+    dropped: Vec<(PartitionId, Vec<NodeId>)>,
 }
 
 /// A partition as it is committed.
@@ -100,7 +100,7 @@ impl Elections {
         cx: &mut Context<'_>,
         Committed { at, record, stored }: Committed<'_>,
         requests: &Requests,
-        confirmed: &[u32],
+        confirmed: &[NodeId],
     ) -> PartitionRecord {
         let (isr_request, settings) = (requests.isr_change.as_ref(), &stored.topic.settings);
         if let Some(claim) = isr_request.filter(|it| it.is_unverified_claim(record, at, cx.brokers)) {
@@ -163,7 +163,7 @@ impl Elections {
             let can_wait = kept.leader_epoch == record.leader_epoch
                 && kept.isr.contains(&successor)
                 && !kept.has_voters();
-            can_wait.then_some((kept, [leader, successor].map(NodeId)))
+            can_wait.then_some((kept, [leader, successor]))
         });
         let Some((kept, nodes)) = planned else {
             self.handovers.withdraw(at, record);

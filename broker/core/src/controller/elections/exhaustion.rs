@@ -4,6 +4,7 @@
 //! only yields to an ISR member that can write. It stays in the ISR until it fails to copy a batch, and then asks to leave.
 
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::rules::{elect, set_isr};
 use crate::canary::Canary;
@@ -16,13 +17,13 @@ pub(super) fn demote_exhausted(
     record: &mut PartitionRecord,
     at: PartitionId,
     brokers: &Brokers,
-    withdrawing: Option<u32>,
+    withdrawing: Option<NodeId>,
     min_isr: u32,
 ) {
     let Some(leader) = record.leader else { return };
-    let can_write = |node: u32| brokers.may_lead(node, at) && !brokers.is_exhausted(node, at);
+    let can_write = |node: NodeId| brokers.may_lead(node, at) && !brokers.is_exhausted(node, at);
     if brokers.is_exhausted(leader, at) {
-        let is_successor = |node: u32| can_write(node) && !brokers.is_unverified(node, at);
+        let is_successor = |node: NodeId| can_write(node) && !brokers.is_unverified(node, at);
         if record.isr.iter().any(|node| is_successor(*node)) && !Canary::ExhaustedLeaderStays.is_on() {
             elect(record, is_successor, min_isr);
         }

@@ -83,8 +83,8 @@ fn should_wait<'a>(
                     && record
                         .isr
                         .iter()
-                        .all(|node| isr.iter().any(|it| it.node.0 == *node))
-                    && isr.iter().all(|it| cx.brokers.may_lead(it.node.0, at)) => {}
+                        .all(|node| isr.iter().any(|it| it.node == *node))
+                    && isr.iter().all(|it| cx.brokers.may_lead(it.node, at)) => {}
             Some(_) => return false,
         }
     }

@@ -115,7 +115,7 @@ impl Handovers {
         });
         let mut chunks = Vec::new();
         for (at, it) in &mut self.pending {
-            let has_heard = |node: &u32| {
+            let has_heard = |node: &NodeId| {
                 it.revision
                     .is_some_and(|revision| cx.sessions.has_acknowledged(*node, revision))
             };

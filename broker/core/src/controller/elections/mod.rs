@@ -98,9 +98,9 @@ struct Requests {
     isr_change: Option<IsrChangeRequest>,
     election: Option<RequestedElection>,
     /// Brokers that have deleted their replica.
-    dropped: Vec<u32>,
+    dropped: Vec<NodeId>,
     /// The target of a reassignment. An empty one cancels it.
-    target: Option<Vec<u32>>,
+    target: Option<Vec<NodeId>>,
     verdict: Option<Verdict>,
 }
 
@@ -166,7 +166,7 @@ impl Elections {
     ) -> Vec<PlannedHandover> {
         let has_replica = |it: &PlannedHandover| {
             record_of(it.partition)
-                .is_some_and(|it| it.replicas.contains(&node.0) || it.dropping.contains(&node.0))
+                .is_some_and(|it| it.replicas.contains(&node) || it.dropping.contains(&node))
         };
         self.handovers.listed().filter(has_replica).collect()
     }
@@ -185,7 +185,7 @@ impl Elections {
         self.requests.get(&at).is_some_and(|it| it.target.is_some())
     }
 
-    pub(super) fn on_heartbeat(&mut self, now: u64, NodeId(from): NodeId, changes: Vec<IsrChange>) {
+    pub(super) fn on_heartbeat(&mut self, now: u64, from: NodeId, changes: Vec<IsrChange>) {
         self.dirty.extend(self.survivors.confirm(from));
         for change in changes {
             let at = change.partition;
@@ -209,20 +209,20 @@ impl Elections {
 
     pub(super) fn discard_isr_changes(&mut self, from: NodeId) {
         for requests in self.requests.values_mut() {
-            requests.isr_change.take_if(|it| it.from == from.0);
+            requests.isr_change.take_if(|it| it.from == from);
         }
     }
 
     pub(super) fn on_broker_lost(&mut self, node: NodeId) {
-        self.dirty.extend(self.survivors.release(node.0));
+        self.dirty.extend(self.survivors.release(node));
     }
 
     pub(super) fn on_replica_deleted(&mut self, at: PartitionId, node: NodeId) {
-        self.request(at).dropped.push(node.0);
+        self.request(at).dropped.push(node);
     }
 
     /// An empty target cancels the reassignment in progress.
-    pub(super) fn reassign(&mut self, moves: impl IntoIterator<Item = (PartitionId, Vec<u32>)>) {
+    pub(super) fn reassign(&mut self, moves: impl IntoIterator<Item = (PartitionId, Vec<NodeId>)>) {
         for (at, target) in moves {
             self.request(at).target = Some(target);
         }

@@ -5,6 +5,7 @@
 //! that then reports its log. Two verified reporters include one with every committed record. An unverified one may have been
 //! restored, so otherwise it takes three.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
@@ -52,7 +53,7 @@ pub(super) fn review_election(
 }
 
 /// Whether a leader can bring its ISR up to date. If its link is slow, two others can do without that.
-fn can_end(record: &PartitionRecord, leader: u32, at: PartitionId, brokers: &Brokers) -> bool {
+fn can_end(record: &PartitionRecord, leader: NodeId, at: PartitionId, brokers: &Brokers) -> bool {
     let has_slow_link = brokers
         .slow()
         .is_some_and(|it| it.node == leader && it.part == SlowPart::Link);
@@ -71,7 +72,7 @@ fn verified<'a>(
     record: &'a PartitionRecord,
     at: PartitionId,
     brokers: &'a Brokers,
-) -> impl Iterator<Item = u32> + 'a {
+) -> impl Iterator<Item = NodeId> + 'a {
     candidates(record).filter(move |node| brokers.may_lead(*node, at) && !brokers.is_unverified(*node, at))
 }
 
@@ -88,9 +89,9 @@ pub(super) struct Quorums {
     /// Preferred elections that wait for the end of the quorum, and until when their responses wait.
     deferred: BTreeMap<PartitionId, u64>,
     /// The last leaders of leaderless partitions.
-    deposed: BTreeMap<PartitionId, u32>,
+    deposed: BTreeMap<PartitionId, NodeId>,
     /// The leaderless partitions whose last leader had forgotten records, each with the voter that has them.
-    disputed: BTreeMap<PartitionId, u32>,
+    disputed: BTreeMap<PartitionId, NodeId>,
 }
 
 impl Quorums {
@@ -139,7 +140,7 @@ impl Quorums {
         }
     }
 
-    fn disputed_leader(&self, at: PartitionId) -> Option<u32> {
+    fn disputed_leader(&self, at: PartitionId) -> Option<NodeId> {
         self.deposed
             .get(&at)
             .copied()
@@ -153,7 +154,7 @@ impl Quorums {
         record: &'a PartitionRecord,
         at: PartitionId,
         brokers: &'a Brokers,
-    ) -> impl Iterator<Item = u32> + 'a {
+    ) -> impl Iterator<Item = NodeId> + 'a {
         let disputed = self
             .disputed_leader(at)
             .filter(|_| !Canary::DisputedLeaderIsTrusted.is_on());
@@ -168,7 +169,7 @@ impl Quorums {
         at: PartitionId,
         brokers: &Brokers,
         accepts_loss: bool,
-        reports: impl Fn(u32) -> bool,
+        reports: impl Fn(NodeId) -> bool,
     ) -> bool {
         let voters = candidates(record).filter(|node| reports(*node)).count();
         let verified = self
@@ -187,8 +188,8 @@ impl Quorums {
         &self,
         record: &PartitionRecord,
         at: PartitionId,
-        reports: impl Fn(u32) -> bool,
-    ) -> Option<u32> {
+        reports: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
         let leader = self.disputed_leader(at)?;
         let others = || candidates(record).filter(|node| *node != leader);
         let is_last = others().eq([self.disputed[&at]]) && !Canary::ForkOutvotesLastVoter.is_on();
@@ -202,7 +203,7 @@ impl Quorums {
         record: &PartitionRecord,
         at: PartitionId,
         brokers: &Brokers,
-    ) -> Option<Vec<u32>> {
+    ) -> Option<Vec<NodeId>> {
         let all = Vec::from_iter(self.trusted(record, at, brokers));
         let mut sound = all.clone();
         sound.retain(|node| {

@@ -26,13 +26,19 @@ pub(super) struct Removals {
 
 impl Removals {
     /// Until a broker has confirmed the deletion, the record itself names it.
-    pub(super) fn on_deleted(&mut self, now: u64, at: PartitionId, record: &PartitionRecord, nodes: &[u32]) {
+    pub(super) fn on_deleted(
+        &mut self,
+        now: u64,
+        at: PartitionId,
+        record: &PartitionRecord,
+        nodes: &[NodeId],
+    ) {
         let expired = self.expiries.partition_point(|(until, _)| *until <= now);
         for (_, removal) in self.expiries.drain(..expired) {
             self.recent.remove(&removal);
         }
         for node in nodes {
-            let removal = (at, NodeId(*node), record.leader_epoch);
+            let removal = (at, *node, record.leader_epoch);
             if self.recent.insert(removal) {
                 self.expiries.push_back((now + MEMORY_NS, removal));
             }
@@ -40,9 +46,9 @@ impl Removals {
     }
 
     /// Whether `target` has a replica that was removed in the present epoch, or may have been.
-    pub(super) fn readmits(&self, at: PartitionId, record: &PartitionRecord, target: &[u32]) -> bool {
+    pub(super) fn readmits(&self, at: PartitionId, record: &PartitionRecord, target: &[NodeId]) -> bool {
         target.iter().any(|node| {
-            record.dropping.contains(node) || self.recent.contains(&(at, NodeId(*node), record.leader_epoch))
+            record.dropping.contains(node) || self.recent.contains(&(at, *node, record.leader_epoch))
         })
     }
 }

@@ -6,6 +6,7 @@
 
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::native::InSync;
+use ringfence_protocol::native::NodeId;
 
 use super::comparison::{Verdict, candidates};
 use super::quorum;
@@ -23,7 +24,7 @@ use crate::wire::{IsrChange, IsrRequest};
 /// A leader's request to change the ISR, or a follower's [withdrawal](IsrChangeRequest::is_withdrawal).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct IsrChangeRequest {
-    pub(super) from: u32,
+    pub(super) from: NodeId,
     pub(super) change: IsrChange,
 }
 
@@ -68,7 +69,7 @@ impl IsrChangeRequest {
 
     /// Whether a candidate [claims](crate::replica::safety_stop) the partition.
     pub(super) fn is_claim(&self, record: &PartitionRecord) -> bool {
-        matches!(self.change.request, IsrRequest::Claim { node, .. } if node.0 == self.from)
+        matches!(self.change.request, IsrRequest::Claim { node, .. } if node == self.from)
             && self.change.leader_epoch.0 == record.leader_epoch
             && record.leader.is_some_and(|leader| leader != self.from)
             && candidates(record).any(|node| node == self.from)
@@ -96,20 +97,20 @@ impl IsrChangeRequest {
         brokers: &Brokers,
         at: PartitionId,
         min_isr: u32,
-    ) -> Option<Vec<u32>> {
+    ) -> Option<Vec<NodeId>> {
         let kept_out = Vec::from_iter(brokers.newcomers().unreached().kept_out(record, min_isr));
         let may_be = |InSync { node, generation }: &InSync| {
-            record.isr.contains(&node.0)
-                || (record.replicas.contains(&node.0)
-                    && brokers.is_online_in_generation(node.0, *generation, at)
-                    && !kept_out.contains(&node.0)
-                    && !brokers.is_shutting_down(node.0))
+            record.isr.contains(node)
+                || (record.replicas.contains(node)
+                    && brokers.is_online_in_generation(*node, *generation, at)
+                    && !kept_out.contains(node)
+                    && !brokers.is_shutting_down(*node))
         };
         Some(
             self.proposed_isr()?
                 .into_iter()
                 .filter(may_be)
-                .map(|it| it.node.0)
+                .map(|it| it.node)
                 .collect(),
         )
     }
@@ -121,7 +122,7 @@ pub(super) enum RequestedElection {
     /// Elect the first assigned replica, if it is in the ISR.
     Preferred,
     /// Elect this replica, although it may lack committed records.
-    Unclean(u32),
+    Unclean(NodeId),
 }
 
 /// The pending inputs for one partition.
@@ -130,19 +131,19 @@ pub(super) struct PartitionInputs<'a> {
     pub(super) isr_request: Option<&'a IsrChangeRequest>,
     pub(super) requested: Option<RequestedElection>,
     /// Brokers that have deleted their replica.
-    pub(super) dropped: &'a [u32],
+    pub(super) dropped: &'a [NodeId],
     /// Brokers that have not been heard since a restore, registered or not.
-    pub(super) awaited: Option<&'a std::collections::BTreeSet<u32>>,
+    pub(super) awaited: Option<&'a std::collections::BTreeSet<NodeId>>,
     /// Records below this leader epoch are from a backup.
     pub(super) floor: u32,
     /// The target of a reassignment. An empty one cancels the reassignment in progress.
-    pub(super) target: Option<&'a [u32]>,
+    pub(super) target: Option<&'a [NodeId]>,
     /// The result of comparing the replicas' logs.
     pub(super) verdict: Option<&'a Verdict>,
     /// A stopped voter objects to the end of the quorum.
     pub(super) keeps_quorum: bool,
     /// The last leader, if it was deposed as [unreadable](super::unreadable).
-    pub(super) unreadable: Option<u32>,
+    pub(super) unreadable: Option<NodeId>,
     pub(super) displaced: &'a [DisplacedReplica],
     /// The target has a replica that was [just removed](super::removals).
     pub(super) readmits: bool,
@@ -268,7 +269,7 @@ pub(super) fn next_record(
 }
 
 /// Takes effect only beside a live leader. Without one, a damaged replica is better than none.
-fn end_eligibility(record: &mut PartitionRecord, node: u32, at: PartitionId, brokers: &Brokers) {
+fn end_eligibility(record: &mut PartitionRecord, node: NodeId, at: PartitionId, brokers: &Brokers) {
     let is_live = |leader| record.isr.contains(&leader) && brokers.may_lead(leader, at);
     if record.leader.is_some_and(is_live) {
         record.eligible.retain(|other| *other != node);
@@ -282,7 +283,8 @@ fn apply_verdict(record: &mut PartitionRecord, verdict: &Verdict, min_isr: u32) 
         .iter()
         .copied()
         .find(|node| verdict.isr.contains(node));
-    let stays = |node: &u32| verdict.isr.contains(node) || (record.has_voters() && record.isr.contains(node));
+    let stays =
+        |node: &NodeId| verdict.isr.contains(node) || (record.has_voters() && record.isr.contains(node));
     let isr = record.replicas.iter().copied().filter(stays).collect();
     set_isr(record, isr, min_isr);
     if record.has_voters() {
@@ -296,7 +298,7 @@ fn relieve_leader(
     record: &mut PartitionRecord,
     at: PartitionId,
     brokers: &Brokers,
-    (keeps_drained, withdrawing): (bool, Option<u32>),
+    (keeps_drained, withdrawing): (bool, Option<NodeId>),
     min_isr: u32,
 ) {
     if !keeps_drained && record.leader.is_some_and(|leader| brokers.is_drained(leader)) {
@@ -340,7 +342,7 @@ pub(super) fn has_unverified_candidate(record: &PartitionRecord, at: PartitionId
 
 /// Whether nothing has invalidated a verdict since the replicas reported.
 fn applies(verdict: &Verdict, record: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> bool {
-    let may_lead = |node: &u32| record.replicas.contains(node) && brokers.may_lead(*node, at);
+    let may_lead = |node: &NodeId| record.replicas.contains(node) && brokers.may_lead(*node, at);
     verdict.leader_epoch == record.leader_epoch && verdict.isr.iter().all(may_lead)
 }
 
@@ -358,7 +360,7 @@ fn needs_epoch_bump(record: &PartitionRecord, at: PartitionId, brokers: &Brokers
 /// Removes lost and unverified replicas from the ISR. Those known to lack records are not eligible either.
 fn remove_unavailable_replicas(
     record: &mut PartitionRecord,
-    stored_isr: &[u32],
+    stored_isr: &[NodeId],
     at: PartitionId,
     settings: &TopicSettings,
     brokers: &Brokers,
@@ -366,10 +368,10 @@ fn remove_unavailable_replicas(
     let is_sole_replica = record.replicas.len() == 1;
     // A damaged sole replica stays in the ISR and serves its intact records.
     let lost =
-        |node: u32| brokers.has_lost_records(node, at) && (!is_sole_replica || brokers.is_wiped(node, at));
+        |node: NodeId| brokers.has_lost_records(node, at) && (!is_sole_replica || brokers.is_wiped(node, at));
     // A replica that joins with this change has caught up or won a comparison.
-    let joins = |node: u32| !stored_isr.contains(&node) && !brokers.is_arriving(node);
-    let is_complete = |node: u32| !lost(node) && (!brokers.is_unverified(node, at) || joins(node));
+    let joins = |node: NodeId| !stored_isr.contains(&node) && !brokers.is_arriving(node);
+    let is_complete = |node: NodeId| !lost(node) && (!brokers.is_unverified(node, at) || joins(node));
     // A leader with a failed replica keeps serving reads until it has a successor.
     let has_successor = record
         .isr
@@ -385,7 +387,7 @@ fn remove_unavailable_replicas(
     // ([`has_lost_tail`]).
     let mut members = record.isr.iter().copied().chain(record.eligible.last().copied());
     let last = members.next_back().filter(|_| Canary::LastBackLeads.is_on());
-    let lost_unsynced = |node: u32| {
+    let lost_unsynced = |node: NodeId| {
         let restarted = settings.durability == Durability::Memory && brokers.is_arriving(node);
         restarted && !is_sole_replica && Some(node) != last
     };
@@ -402,7 +404,7 @@ fn remove_unavailable_replicas(
 pub(in crate::controller) fn elect_any(
     record: &mut PartitionRecord,
     at: PartitionId,
-    able: impl Fn(u32) -> bool,
+    able: impl Fn(NodeId) -> bool,
     min_isr: u32,
 ) -> bool {
     let able = Vec::from_iter(record.isr.iter().copied().filter(|node| able(*node)));
@@ -418,7 +420,7 @@ pub(in crate::controller) fn elect_any(
 /// Removes followers in controlled shutdown from the ISR, down to the minimum. Otherwise acknowledgements would wait
 /// for them until they time out.
 fn remove_stopping_followers(record: &mut PartitionRecord, brokers: &Brokers, min_isr: u32) {
-    let is_stopping = |node: &u32| brokers.is_shutting_down(*node) && record.leader != Some(*node);
+    let is_stopping = |node: &NodeId| brokers.is_shutting_down(*node) && record.leader != Some(*node);
     let mut isr = record.isr.clone();
     while isr.len() as u32 > min_isr.max(1)
         && let Some(index) = isr.iter().position(is_stopping)
@@ -433,7 +435,7 @@ fn remove_stopping_followers(record: &mut PartitionRecord, brokers: &Brokers, mi
 /// Replaces the ISR and updates `eligible`, Kafka's eligible leader replicas (ELR, KIP-966). While it is smaller than
 /// `min_isr` the high watermark stands still, so replicas that leave have
 /// every committed record and become eligible. A voter always does.
-pub fn set_isr(record: &mut PartitionRecord, isr: Vec<u32>, min_isr: u32) {
+pub fn set_isr(record: &mut PartitionRecord, isr: Vec<NodeId>, min_isr: u32) {
     let old = std::mem::replace(&mut record.isr, isr);
     if record.isr.len() as u32 >= min_isr && !record.has_voters() {
         record.eligible.clear();
@@ -448,7 +450,7 @@ pub fn set_isr(record: &mut PartitionRecord, isr: Vec<u32>, min_isr: u32) {
     record.eligible.retain(|node| !isr.contains(node));
 }
 
-pub(in crate::controller) fn without(all: &[u32], others: &[u32]) -> Vec<u32> {
+pub(in crate::controller) fn without(all: &[NodeId], others: &[NodeId]) -> Vec<NodeId> {
     all.iter()
         .copied()
         .filter(|node| !others.contains(node))
@@ -460,12 +462,12 @@ pub(in crate::controller) fn without(all: &[u32], others: &[u32]) -> Vec<u32> {
 /// An empty `target` cancels the reassignment. Replicas that were being added are dropped at once, unless they are in
 /// the ISR or eligible: such a replica may be the last with every committed record. Without a candidate, as after a
 /// restore, any of them may be.
-pub fn begin_reassignment(record: &mut PartitionRecord, target: &[u32]) {
+pub fn begin_reassignment(record: &mut PartitionRecord, target: &[NodeId]) {
     let before = record
         .replicas
         .iter()
         .filter(|node| !record.adding.contains(node));
-    let before: Vec<u32> = before.copied().collect();
+    let before: Vec<NodeId> = before.copied().collect();
     if record.adding.is_empty() && record.removing.is_empty() {
         record.before.clone_from(&record.replicas);
     }
@@ -475,18 +477,18 @@ pub fn begin_reassignment(record: &mut PartitionRecord, target: &[u32]) {
         origin.clone_from(&before);
     }
     let target = if target.is_empty() { &origin[..] } else { target };
-    let needed = |node: &u32| {
+    let needed = |node: &NodeId| {
         before.contains(node)
             || (record.has_no_candidate() && !Canary::CancelPrecedesComparison.is_on())
             || ((record.isr.contains(node) || record.eligible.contains(node))
                 && !Canary::DropsNeededCopy.is_on())
     };
     let adding = without(target, &before);
-    let removing: Vec<u32> = without(&record.replicas, target)
+    let removing: Vec<NodeId> = without(&record.replicas, target)
         .into_iter()
         .filter(needed)
         .collect();
-    let replicas: Vec<u32> = target.iter().chain(&removing).copied().collect();
+    let replicas: Vec<NodeId> = target.iter().chain(&removing).copied().collect();
     let unwanted = without(&record.replicas, &replicas);
     record.dropping = without(&record.dropping, &replicas);
     record.dropping.extend(unwanted);
@@ -517,7 +519,7 @@ fn finish_reassignment(record: &mut PartitionRecord) {
 }
 
 /// The replicas that remain when the reassignment finishes.
-pub(in crate::controller) fn target_of(record: &PartitionRecord) -> Vec<u32> {
+pub(in crate::controller) fn target_of(record: &PartitionRecord) -> Vec<NodeId> {
     let retained = record
         .replicas
         .iter()
@@ -561,15 +563,16 @@ fn choose_leader(
             // A broker that awaits admission is elected only if no ISR member is ready, because it needs longer to
             // start serving.
             let live =
-                |node: u32| brokers.may_lead(node, at) || (is_sole_replica && brokers.may_serve(node, at));
-            let arriving = |node: u32| brokers.is_arriving(node) && !brokers.has_lost_records(node, at);
+                |node: NodeId| brokers.may_lead(node, at) || (is_sole_replica && brokers.may_serve(node, at));
+            let arriving = |node: NodeId| brokers.is_arriving(node) && !brokers.has_lost_records(node, at);
             let ready = record.isr.iter().any(|node| live(*node));
             let is_electable =
-                |node: u32| !unverified.contains(&node) && (live(node) || (!ready && arriving(node)));
+                |node: NodeId| !unverified.contains(&node) && (live(node) || (!ready && arriving(node)));
             // A leader in controlled shutdown stays until an ISR member can take over.
             if retained.is_none() || record.isr.iter().any(|node| is_electable(*node)) {
                 // A new partition begins with its preferred leader, even while the cluster is starting.
-                let is_reached = |node: u32| live(node) && is_electable(node) && !brokers.is_unreached(node);
+                let is_reached =
+                    |node: NodeId| live(node) && is_electable(node) && !brokers.is_unreached(node);
                 let has_choice = record.leader.is_some() && record.isr.iter().any(|node| is_reached(*node));
                 elect(
                     record,
@@ -600,8 +603,8 @@ fn choose_leader(
 
 /// Elects the first `is_electable` ISR member in assignment order; else the first `is_electable` eligible replica,
 /// which becomes the whole ISR; else no leader. The leader epoch rises unless the partition was and stays leaderless.
-pub fn elect(record: &mut PartitionRecord, is_electable: impl Fn(u32) -> bool, min_isr: u32) {
-    let first = |nodes: &[u32]| {
+pub fn elect(record: &mut PartitionRecord, is_electable: impl Fn(NodeId) -> bool, min_isr: u32) {
+    let first = |nodes: &[NodeId]| {
         let mut assigned = record.replicas.iter().copied();
         assigned.find(|node| nodes.contains(node) && is_electable(*node))
     };
@@ -617,7 +620,7 @@ pub fn elect(record: &mut PartitionRecord, is_electable: impl Fn(u32) -> bool, m
 }
 
 /// Sets the leader and starts a new leader epoch.
-pub(super) fn start_epoch(record: &mut PartitionRecord, leader: Option<u32>) {
+pub(super) fn start_epoch(record: &mut PartitionRecord, leader: Option<NodeId>) {
     record.leader = leader;
     record.leader_epoch += 1;
     record.unclean = false;

@@ -4,6 +4,7 @@
 //! session timeout after the loss if `unclean.leader.election.enable` is set, or when a `durability=memory` topic has lost all candidates.
 
 use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_protocol::native::NodeId;
 
 use super::comparison::{self, Reports, is_candidate};
 use super::rules::{RequestedElection, has_lost_tail, has_unverified_candidate};
@@ -34,17 +35,17 @@ pub(super) enum SurveyScope {
 #[derive(Debug)]
 pub(super) struct LogComparison {
     scope: SurveyScope,
-    asked: Vec<u32>,
+    asked: Vec<NodeId>,
     /// The survey is void in any other epoch.
     leader_epoch: u32,
     reports: Reports,
     until: u64,
     /// The winner and the log start that it was told to adopt.
-    demanded: Option<(u32, Offset)>,
+    demanded: Option<(NodeId, Offset)>,
 }
 
 impl LogComparison {
-    fn missing(&self) -> impl Iterator<Item = u32> {
+    fn missing(&self) -> impl Iterator<Item = NodeId> {
         self.asked
             .iter()
             .copied()
@@ -142,7 +143,7 @@ impl Elections {
         let leader_epoch = record.leader_epoch;
         let voters = (scope == SurveyScope::Electable && record.has_voters())
             .then(|| self.quorums.reporters(record, at, cx.brokers));
-        let asked: Vec<u32> = voters.flatten().unwrap_or_else(|| asked.collect());
+        let asked: Vec<NodeId> = voters.flatten().unwrap_or_else(|| asked.collect());
         asked
             .iter()
             .for_each(|node| cx.sessions.request_report(*node, at));
@@ -193,7 +194,7 @@ impl Elections {
         let Some((record, settings)) = cx.record(at).zip(settings) else {
             return false;
         };
-        let can_report = |node: &u32| cx.brokers.may_serve(*node, at);
+        let can_report = |node: &NodeId| cx.brokers.may_serve(*node, at);
         let all_can = self.is_comparison_due(cx, at)
             || (has_lost_tail(record, settings, cx.restore.survey_floor())
                 && record.replicas.iter().all(can_report));
@@ -221,7 +222,7 @@ impl Elections {
         &self,
         cx: &Context<'_>,
         at: PartitionId,
-        reports: impl Fn(u32) -> bool,
+        reports: impl Fn(NodeId) -> bool,
     ) -> Option<bool> {
         let record = cx.record(at).filter(|record| record.has_voters())?;
         let accepts_loss = cx.topics[&at.topic].topic.settings.durability == Durability::Memory;
@@ -259,7 +260,7 @@ impl Elections {
     pub(in crate::controller) fn on_log_reports(
         &mut self,
         cx: &mut Context<'_>,
-        node: u32,
+        node: NodeId,
         reports: Vec<LogReport>,
     ) {
         for report in reports {

@@ -5,6 +5,7 @@
 //! node 1 has lost its disk, only an unclean election is left. With the change postponed, both leave the ISR together and
 //! stay eligible. A live survivor loses one round trip.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::rules::PartitionInputs;
@@ -17,7 +18,7 @@ pub(super) fn sole_survivor(
     record: &PartitionRecord,
     next: &PartitionRecord,
     inputs: &PartitionInputs<'_>,
-) -> Option<u32> {
+) -> Option<NodeId> {
     // A lowered minimum must clear the eligible set at once, and an input is used only once.
     let has_only_isr = |it: &PartitionRecord| it.eligible.is_empty() && !it.has_voters();
     let can_wait = has_only_isr(record) && inputs.is_empty() && !Canary::ShrinksToSilentBroker.is_on();
@@ -31,13 +32,13 @@ pub(super) fn sole_survivor(
 #[derive(Debug, Default)]
 pub(super) struct Survivors {
     /// By the broker whose heartbeat they wait for.
-    postponed: BTreeMap<u32, BTreeSet<ChunkId>>,
+    postponed: BTreeMap<NodeId, BTreeSet<ChunkId>>,
     /// The brokers that have sent it since a chunk was last computed.
-    confirmed: BTreeMap<ChunkId, Vec<u32>>,
+    confirmed: BTreeMap<ChunkId, Vec<NodeId>>,
 }
 
 impl Survivors {
-    pub(super) fn postpone(&mut self, chunk: ChunkId, node: u32) {
+    pub(super) fn postpone(&mut self, chunk: ChunkId, node: NodeId) {
         self.postponed.entry(node).or_default().insert(chunk);
     }
 
@@ -46,7 +47,7 @@ impl Survivors {
     }
 
     /// Records a broker's heartbeat. Returns the chunks to compute again.
-    pub(super) fn confirm(&mut self, node: u32) -> BTreeSet<ChunkId> {
+    pub(super) fn confirm(&mut self, node: NodeId) -> BTreeSet<ChunkId> {
         let chunks = self.release(node);
         for chunk in &chunks {
             self.confirmed.entry(*chunk).or_default().push(node);
@@ -55,12 +56,12 @@ impl Survivors {
     }
 
     /// Stops waiting for a broker. Returns the chunks to compute again.
-    pub(super) fn release(&mut self, node: u32) -> BTreeSet<ChunkId> {
+    pub(super) fn release(&mut self, node: NodeId) -> BTreeSet<ChunkId> {
         self.postponed.remove(&node).unwrap_or_default()
     }
 
     /// The brokers that may become sole survivors in this computation of a chunk.
-    pub(super) fn take_confirmed(&mut self, chunk: ChunkId) -> Vec<u32> {
+    pub(super) fn take_confirmed(&mut self, chunk: ChunkId) -> Vec<NodeId> {
         self.confirmed.remove(&chunk).unwrap_or_default()
     }
 }

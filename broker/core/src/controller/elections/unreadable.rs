@@ -3,6 +3,7 @@
 //! That follower may have been restored, so it must win a [comparison](super::comparison) with another candidate first. The
 //! leader's log is left out, because it would win again.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
@@ -13,7 +14,7 @@ use crate::metadata::records::PartitionRecord;
 
 /// The deposed leaders of leaderless partitions. Losing this costs only time.
 #[derive(Debug, Default)]
-pub(super) struct UnreadableLeaders(BTreeMap<PartitionId, u32>);
+pub(super) struct UnreadableLeaders(BTreeMap<PartitionId, NodeId>);
 
 impl UnreadableLeaders {
     /// Deposes the leader if the others can be compared without it.
@@ -21,13 +22,13 @@ impl UnreadableLeaders {
         &mut self,
         record: &PartitionRecord,
         at: PartitionId,
-        follower: u32,
+        follower: NodeId,
         brokers: &mut Brokers,
     ) {
         let is_live = |node| brokers.may_lead(node, at);
         let Some(leader) = record.leader.filter(|it| has_two_others(record, *it, is_live)) else {
             return tracing::warn!(
-                partition = %at, follower,
+                partition = %at, follower = follower.0,
                 "the leader cannot read its newest records, and its follower may lack committed ones. Start the missing brokers, \
                  or see 'A replica has stopped' in docs/troubleshooting.md"
             );
@@ -36,7 +37,7 @@ impl UnreadableLeaders {
         self.0.insert(at, leader);
     }
 
-    pub(super) fn get(&self, at: PartitionId) -> Option<u32> {
+    pub(super) fn get(&self, at: PartitionId) -> Option<NodeId> {
         self.0.get(&at).copied()
     }
 
@@ -51,8 +52,8 @@ impl UnreadableLeaders {
         &self,
         record: &PartitionRecord,
         at: PartitionId,
-        reports: impl Fn(u32) -> bool,
-    ) -> Option<u32> {
+        reports: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
         let leader = self.get(at)?;
         debug_assert!(!record.has_voters(), "a commit may have skipped a voter");
         has_two_others(record, leader, reports).then_some(leader)
@@ -60,7 +61,7 @@ impl UnreadableLeaders {
 }
 
 /// Of two candidates, one has every committed record even if the other was restored.
-fn has_two_others(record: &PartitionRecord, leader: u32, include: impl Fn(u32) -> bool) -> bool {
+fn has_two_others(record: &PartitionRecord, leader: NodeId, include: impl Fn(NodeId) -> bool) -> bool {
     candidates(record)
         .filter(|node| *node != leader && include(*node))
         .count()

@@ -1,6 +1,7 @@
 //! What each broker, shard and drive holds, of one topic or of all.
 
 use ringfence_engine::types::{PartitionId, ShardId};
+use ringfence_protocol::native::NodeId;
 
 use crate::metadata::shard_load::Start;
 use crate::metadata::topic::Topic;
@@ -8,7 +9,7 @@ use crate::metadata::topic::Topic;
 /// How a broker divides its partitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BrokerShape {
-    pub(crate) node: u32,
+    pub(crate) node: NodeId,
     pub(crate) shards: u16,
     pub(crate) drives: u16,
 }
@@ -138,14 +139,14 @@ impl Load {
     }
 
     /// Follows a change of a partition's replicas.
-    pub(crate) fn replace(&mut self, at: PartitionId, old: &[u32], new: &[u32]) {
+    pub(crate) fn replace(&mut self, at: PartitionId, old: &[NodeId], new: &[NodeId]) {
         if old != new {
             self.count_partition(at, old, Count::Down);
             self.count_partition(at, new, Count::Up);
         }
     }
 
-    fn count_partition(&mut self, at: PartitionId, replicas: &[u32], by: Count) {
+    fn count_partition(&mut self, at: PartitionId, replicas: &[NodeId], by: Count) {
         let leader = replicas.first().and_then(|node| self.site(*node, at));
         for (position, node) in replicas.iter().enumerate() {
             if let Some(site) = self.site(*node, at) {
@@ -164,11 +165,11 @@ impl Load {
         }
     }
 
-    fn position(&self, node: u32) -> Option<usize> {
+    fn position(&self, node: NodeId) -> Option<usize> {
         self.brokers.binary_search_by_key(&node, |it| it.shape.node).ok()
     }
 
-    pub(super) fn site(&self, node: u32, at: PartitionId) -> Option<Site> {
+    pub(super) fn site(&self, node: NodeId, at: PartitionId) -> Option<Site> {
         let broker = self.position(node)?;
         let shape = self.brokers[broker].shape;
         Some(Site {
@@ -186,7 +187,7 @@ impl Load {
         self.brokers[site.broker].replicas.at(site)
     }
 
-    pub(super) fn replicas_of(&self, node: u32) -> i32 {
+    pub(super) fn replicas_of(&self, node: NodeId) -> i32 {
         self.position(node)
             .map_or(0, |it| self.brokers[it].replicas.total)
     }
@@ -201,7 +202,7 @@ impl Load {
 
     /// Where a new topic is to begin: at the live broker with the fewest leaders, on a shard that leads little there. The
     /// shards from it on get a partition more than the rest, on any broker like that one, so they count too.
-    pub(super) fn start(&self, partitions: u32, is_live: impl Fn(u32) -> bool) -> Option<Start> {
+    pub(super) fn start(&self, partitions: u32, is_live: impl Fn(NodeId) -> bool) -> Option<Start> {
         let live = || self.brokers.iter().filter(|it| is_live(it.shape.node));
         let first = live().min_by_key(|it| it.leaders.total)?;
         let alike = live().filter(|it| it.shape.shards == first.shape.shards);

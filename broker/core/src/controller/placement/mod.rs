@@ -6,6 +6,7 @@
 mod load;
 mod revision;
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::{PartitionId, TopicId};
@@ -23,7 +24,7 @@ const REVISED_PARTITIONS: usize = 64;
 /// A broker that can get replicas.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Candidate<'a> {
-    pub(super) node: u32,
+    pub(super) node: NodeId,
     pub(super) rack: &'a str,
     pub(super) shards: u16,
     pub(super) availability: Availability,
@@ -83,10 +84,10 @@ impl<'a> Placement<'a> {
     pub(super) fn assign(
         &mut self,
         cluster: &Load,
-        existing: &[&[u32]],
+        existing: &[&[NodeId]],
         indexes: &[u32],
         factor: usize,
-    ) -> Vec<Vec<u32>> {
+    ) -> Vec<Vec<NodeId>> {
         let numbered = || (0..).zip(existing.iter().copied());
         numbered().for_each(|(index, replicas)| self.count(index, replicas));
         let mut revision = Revision::new(cluster, numbered().map(|(index, it)| (self.partition(index), it)));
@@ -120,13 +121,13 @@ impl<'a> Placement<'a> {
     }
 
     /// By live broker: its replicas above the mean of those in racks of that size. The rack rule may load others differently.
-    fn surplus(&self, cluster: &Load) -> BTreeMap<u32, i32> {
-        let mut by_rack_size: BTreeMap<usize, Vec<u32>> = BTreeMap::new();
+    fn surplus(&self, cluster: &Load) -> BTreeMap<NodeId, i32> {
+        let mut by_rack_size: BTreeMap<usize, Vec<NodeId>> = BTreeMap::new();
         for broker in &self.live {
             let size = self.live.iter().filter(|it| it.rack == broker.rack).count();
             by_rack_size.entry(size).or_default().push(broker.node);
         }
-        let above_mean = |nodes: Vec<u32>| {
+        let above_mean = |nodes: Vec<NodeId>| {
             let (count, sum) = (
                 nodes.len() as i32,
                 nodes.iter().map(|it| cluster.replicas_of(*it)).sum::<i32>(),
@@ -143,7 +144,7 @@ impl<'a> Placement<'a> {
         at: PartitionId,
         factor: usize,
         cluster: &Load,
-        surplus: &BTreeMap<u32, i32>,
+        surplus: &BTreeMap<NodeId, i32>,
     ) -> Vec<Home<'a>> {
         let home = |it: &Candidate<'a>| {
             Some(Home {
@@ -159,7 +160,7 @@ impl<'a> Placement<'a> {
     }
 
     /// Counts an existing partition, so that later ones make up for where it is.
-    fn count(&mut self, index: u32, replicas: &[u32]) {
+    fn count(&mut self, index: u32, replicas: &[NodeId]) {
         for (position, node) in replicas.iter().enumerate() {
             let partition = self.partition(index);
             self.load_at(position).add(*node, partition);
@@ -167,7 +168,7 @@ impl<'a> Placement<'a> {
     }
 
     /// Extends `replicas`, which are counted already, to the first `length` of `factor` brokers.
-    fn extend(&mut self, mut replicas: Vec<u32>, index: u32, length: usize, factor: usize) -> Vec<u32> {
+    fn extend(&mut self, mut replicas: Vec<NodeId>, index: u32, length: usize, factor: usize) -> Vec<NodeId> {
         let (candidates, partition) = (self.in_turn(index), self.partition(index));
         while replicas.len() < length {
             let suitable = self.most_suitable(&candidates, partition, &replicas, factor);
@@ -182,7 +183,7 @@ impl<'a> Placement<'a> {
     }
 
     /// Whether a replica there could be written now.
-    pub(super) fn takes(&self, node: u32, at: PartitionId) -> bool {
+    pub(super) fn takes(&self, node: NodeId, at: PartitionId) -> bool {
         self.live
             .iter()
             .any(|it| it.node == node && !it.availability.excludes(at))
@@ -192,12 +193,12 @@ impl<'a> Placement<'a> {
         self.offline.iter().any(|it| it.node == candidate.node) || candidate.availability.excludes(at)
     }
 
-    fn is_live(&self, node: u32) -> bool {
+    fn is_live(&self, node: NodeId) -> bool {
         self.live.iter().any(|it| it.node == node)
     }
 
     /// The preferred leader that the first partition of a new topic would get.
-    fn first_leader(&self, topic: TopicId) -> Option<u32> {
+    fn first_leader(&self, topic: TopicId) -> Option<NodeId> {
         Some(self.live.get(self.start(topic))?.node)
     }
 
@@ -223,9 +224,9 @@ impl<'a> Placement<'a> {
         &self,
         candidates: &[Candidate<'a>],
         at: PartitionId,
-        replicas: &[u32],
+        replicas: &[NodeId],
         factor: usize,
-    ) -> Vec<u32> {
+    ) -> Vec<NodeId> {
         let (chosen, free): (Vec<&Candidate<'_>>, Vec<_>) =
             candidates.iter().partition(|it| replicas.contains(&it.node));
         let live = chosen
@@ -304,12 +305,18 @@ mod tests {
         /// Drafts one more partition.
         fn place(&mut self, index: u32, factor: usize) -> Vec<u32> {
             self.extend(Vec::new(), index, factor, factor)
+                .into_iter()
+                .map(|it| it.0)
+                .collect()
         }
 
         /// Drafts and revises the partitions of a cluster's first topic.
         fn place_all(&mut self, range: std::ops::Range<u32>, factor: usize) -> Vec<Vec<u32>> {
             let load = no_load(&[&self.live[..], &self.offline[..]].concat());
             self.assign(&load, &[], &Vec::from_iter(range), factor)
+                .iter()
+                .map(|nodes| nodes.iter().map(|it| it.0).collect())
+                .collect()
         }
     }
 
@@ -330,7 +337,7 @@ mod tests {
 
     fn candidates<'a>(brokers: &[(u32, &'a str)]) -> Vec<Candidate<'a>> {
         let candidate = |&(node, rack)| Candidate {
-            node,
+            node: NodeId(node),
             rack,
             shards: 1,
             availability: Availability::Open,
@@ -346,7 +353,7 @@ mod tests {
             shards,
             availability: Availability::Open,
         };
-        (0..).zip(shards).map(candidate).collect()
+        (0..).map(NodeId).zip(shards).map(candidate).collect()
     }
 
     /// Partitions by broker and shard, and a summary of each broker.
@@ -407,7 +414,7 @@ mod tests {
         let mut placement = Placement::new(topic(3), &candidates(&live), candidates(&offline), min_isr);
         let places = placement.place_all(0..60, factor);
         let sorted = |place: Vec<u32>| {
-            assert!(placement.is_live(place[0]), "{place:?}");
+            assert!(placement.is_live(NodeId(place[0])), "{place:?}");
             let mut racks: Vec<char> = place.iter().map(rack).collect();
             racks.sort_unstable();
             racks.into_iter().collect()
@@ -487,7 +494,7 @@ mod tests {
         let mut placement = Placement::new(topic, &with_shards(&layout), Vec::new(), 1);
         let mut leaders = Counts::new(&layout);
         for index in 0..16 {
-            placement.count(index, &[index % 2]);
+            placement.count(index, &[NodeId(index % 2)]);
             leaders.add(&[index % 2], topic, index);
         }
         assert_eq!(leaders.spread(), 8);
@@ -514,7 +521,7 @@ mod tests {
                     .assign(&load, &[], &[0], 1)
                     .remove(0);
                 load.replace(PartitionId { topic, index: 0 }, &[], &place);
-                leaders.add(&place, topic, 0);
+                leaders.add(&Vec::from_iter(place.iter().copied().map(|it| it.0)), topic, 0);
                 assert!(leaders.spread() <= 1, "{brokers} x {shards}: {:?}", leaders.0);
             }
         }

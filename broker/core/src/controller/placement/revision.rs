@@ -3,6 +3,7 @@
 //! A replica moves to another broker, perhaps displacing others, or two exchange their brokers, whenever that lowers their
 //! [`Price`]. No change makes a partition less available, and a draft that is even stays as it is.
 
+use ringfence_protocol::native::NodeId;
 use std::ops::{Add, Sub};
 
 use ringfence_engine::types::PartitionId;
@@ -22,7 +23,7 @@ const PASSES: usize = 8;
 /// A broker, as a home for one partition.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Home<'a> {
-    pub(super) node: u32,
+    pub(super) node: NodeId,
     pub(super) rack: &'a str,
     pub(super) site: Site,
     /// Counts as that many more leaders.
@@ -34,22 +35,22 @@ pub(super) struct Home<'a> {
 /// A partition whose replicas are being chosen.
 pub(super) struct Draft<'a> {
     at: PartitionId,
-    replicas: Vec<u32>,
+    replicas: Vec<NodeId>,
     /// In the order of their ids.
     homes: Vec<Home<'a>>,
 }
 
 impl<'a> Draft<'a> {
-    pub(super) fn new(at: PartitionId, replicas: Vec<u32>, mut homes: Vec<Home<'a>>) -> Draft<'a> {
+    pub(super) fn new(at: PartitionId, replicas: Vec<NodeId>, mut homes: Vec<Home<'a>>) -> Draft<'a> {
         homes.sort_unstable_by_key(|it| it.node);
         Draft { at, replicas, homes }
     }
 
-    pub(super) fn into_replicas(self) -> Vec<u32> {
+    pub(super) fn into_replicas(self) -> Vec<NodeId> {
         self.replicas
     }
 
-    fn home(&self, node: u32) -> Option<Home<'a>> {
+    fn home(&self, node: NodeId) -> Option<Home<'a>> {
         let found = self.homes.binary_search_by_key(&node, |it| it.node);
         Some(self.homes[found.ok()?])
     }
@@ -145,7 +146,7 @@ impl Revision {
     /// `cluster` includes the topic's `existing` partitions.
     pub(super) fn new<'a>(
         cluster: &Load,
-        existing: impl Iterator<Item = (PartitionId, &'a [u32])>,
+        existing: impl Iterator<Item = (PartitionId, &'a [NodeId])>,
     ) -> Revision {
         let (mut topic, mut existing) = (Load::new(&cluster.shapes()), existing.peekable());
         let is_new_topic = existing.peek().is_none();
@@ -158,7 +159,7 @@ impl Revision {
     }
 
     /// Counts a partition's new replicas.
-    pub(super) fn note(&mut self, at: PartitionId, old: &[u32], new: &[u32]) {
+    pub(super) fn note(&mut self, at: PartitionId, old: &[NodeId], new: &[NodeId]) {
         self.topic.replace(at, old, new);
         self.cluster.replace(at, old, new);
     }
@@ -167,7 +168,7 @@ impl Revision {
     pub(super) fn extend(
         &mut self,
         drafts: &mut [Draft<'_>],
-        mut propose: impl FnMut(Vec<u32>, u32) -> Vec<u32>,
+        mut propose: impl FnMut(Vec<NodeId>, u32) -> Vec<NodeId>,
     ) {
         let mut open = Vec::new();
         for (number, draft) in drafts.iter_mut().enumerate() {

@@ -56,7 +56,7 @@ fn a_broker_that_is_gone_for_good_is_forgotten_with_all_that_it_had_to_do() {
     assert!(held.message.contains("t partition 0"), "{held:?}");
     rig.response(reassign(0, &[1, 2]));
     rig.run(3);
-    assert_eq!(rig.record(stays, 0).dropping, [3]);
+    assert_eq!(rig.record(stays, 0).dropping, [NodeId(3)]);
     // With a full store nothing changes.
     rig.full = true;
     assert_eq!(
@@ -139,7 +139,7 @@ fn a_new_controller_has_the_throttle_of_a_decommission_from_its_first_response()
     let mut rig = Rig::new(3);
     rig.create_on("t", &[&[1, 3]]);
     let request = BalanceRequest::Decommission {
-        node: 3,
+        node: NodeId(3),
         force: false,
         throttle: Some(1_000),
     };

@@ -1,6 +1,7 @@
 //! A completed deletion leaves no state behind.
 
 use super::*;
+use ringfence_protocol::native::NodeId;
 
 fn left(rig: &Rig) -> (usize, bool) {
     let reported = rig
@@ -126,7 +127,7 @@ fn where_nothing_is_deleted_a_topic_stays() {
     let id = rig.create("t", 1, &[]);
     assert!(matches!(rig.response(delete("t")), Response::Refused(refusal)
         if refusal.error == Some(WireError::TopicDeletionDisabled)));
-    assert_eq!(rig.record(id, 0).leader, Some(1));
+    assert_eq!(rig.record(id, 0).leader, Some(NodeId(1)));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
 use ringfence_protocol::native::ElectionKind;
+use ringfence_protocol::native::NodeId;
 
 use super::elect;
 use super::rig::Rig;
@@ -25,12 +26,12 @@ fn leadership_moves_to_a_replica_that_can_write_and_back_only_by_a_preferred_ele
     let (mut rig, id) = cluster();
     set_full(&mut rig, &[1, 2]);
     let moved = rig.record(id, 0);
-    assert_eq!((moved.leader, moved.isr.len()), (Some(3), 3));
+    assert_eq!((moved.leader, moved.isr.len()), (Some(NodeId(3)), 3));
     rig.response(elect(ElectionKind::Preferred));
     set_full(&mut rig, &[]);
     assert_eq!(rig.record(id, 0), moved);
     rig.response(elect(ElectionKind::Preferred));
-    assert_eq!(rig.record(id, 0).leader, Some(1));
+    assert_eq!(rig.record(id, 0).leader, Some(NodeId(1)));
     assert_eq!(rig.controller.metrics().illegal_transitions, 0);
 }
 
@@ -41,7 +42,7 @@ fn a_partition_whose_replicas_are_all_full_keeps_a_leader() {
     let full = rig.record(id, 0);
     rig.run(100);
     assert_eq!((&rig.record(id, 0), full.isr.len()), (&full, 3));
-    rig.kill(full.leader.unwrap());
+    rig.kill(full.leader.unwrap().0);
     rig.run(3);
     assert!(
         rig.record(id, 0)
@@ -62,6 +63,6 @@ fn a_follower_that_cannot_copy_leaves_the_isr_at_once_if_the_others_are_enough()
             request: IsrRequest::Withdraw,
         });
         rig.run(3);
-        assert_eq!(rig.record(id, 0).isr, [1, 2]);
+        assert_eq!(rig.record(id, 0).isr, [NodeId(1), NodeId(2)]);
     }
 }

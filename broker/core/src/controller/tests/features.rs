@@ -3,6 +3,7 @@
 use super::*;
 use crate::features::{FeatureLevel, incarnation_id};
 use crate::settings::tier::GRACE;
+use ringfence_protocol::native::NodeId;
 
 fn restart(rig: &mut Rig, node: u32, announce: impl Fn(u64) -> u64) {
     rig.start(node, node as u8);
@@ -38,7 +39,7 @@ fn a_broker_before_the_previous_release_is_refused() {
     let mut rig = Rig::new(3);
     restart(&mut rig, 3, |life| previous_release(life) - (1 << 48));
     assert_was_refused(&mut rig, "broker 3 runs a release before 0.6.0");
-    assert!(!rig.controller.brokers.is_alive(3));
+    assert!(!rig.controller.brokers.is_alive(NodeId(3)));
 }
 
 #[test]

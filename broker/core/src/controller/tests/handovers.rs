@@ -45,12 +45,15 @@ fn an_election_waits_until_the_leader_is_ready() {
     let (mut rig, topic) = cluster();
     let call = rig.call(elect());
     rig.run(3);
-    assert_eq!((rig.record(topic, 0).leader, told(&rig)), (Some(1), [1, 1, 1, 0]));
+    assert_eq!(
+        (rig.record(topic, 0).leader, told(&rig)),
+        (Some(NodeId(1)), [1, 1, 1, 0])
+    );
     let leader = rig.brokers.get_mut(&1).unwrap();
     assert_eq!(leader.handovers[0].phase, Phase::Holding);
     leader.holds_handovers = false;
     rig.run(2);
-    assert_eq!(rig.record(topic, 0).leader, Some(2));
+    assert_eq!(rig.record(topic, 0).leader, Some(NodeId(2)));
     assert_eq!(rig.brokers[&2].handovers[0].phase, Phase::Ready);
     assert!(matches!(rig.await_response(call), Response::Elect(results) if results[0].error.is_none()));
 }
@@ -60,7 +63,7 @@ fn a_silent_leader_is_replaced_anyway() {
     let (mut rig, topic) = cluster();
     rig.call(elect());
     rig.run(35);
-    assert_eq!(rig.record(topic, 0).leader, Some(2));
+    assert_eq!(rig.record(topic, 0).leader, Some(NodeId(2)));
     assert!(
         rig.brokers[&2]
             .handovers
@@ -77,7 +80,10 @@ fn a_failure_does_not_wait_for_a_handover() {
         rig.run(1);
         rig.kill(lost);
         rig.run(2);
-        assert_eq!((rig.record(topic, 0).leader, told(&rig)[2]), (Some(leader), 0));
+        assert_eq!(
+            (rig.record(topic, 0).leader, told(&rig)[2]),
+            (Some(NodeId(leader)), 0)
+        );
     }
 }
 
@@ -89,7 +95,10 @@ fn a_move_that_keeps_its_leader_begins_an_epoch_only_to_readmit_a_replica() {
     rig.catch_up(topic);
     rig.run(5);
     let moved = rig.record(topic, 0);
-    assert_eq!((moved.replicas, moved.leader_epoch), (vec![1, 2, 4], epoch));
+    assert_eq!(
+        (moved.replicas, moved.leader_epoch),
+        (vec![NodeId(1), NodeId(2), NodeId(4)], epoch)
+    );
     reassign(&mut rig, &[1, 2, 3]);
     assert_eq!(
         rig.record(topic, 0).leader_epoch,

@@ -1,6 +1,7 @@
 //! What topics inherit from the brokers' defaults, while defaults, brokers and replicas change.
 
 use ringfence_protocol::native::ForgetBroker;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::balance::BalanceRequest;
 
 use super::restores::{cluster, restore};
@@ -60,7 +61,7 @@ fn brokers(file: &str) -> Rig {
 
 fn store(rig: &mut Rig, scopes: &[(Option<u32>, &str)]) {
     for (node, text) in scopes {
-        rig.edit(vec![write_settings(*node, given(text)).into()]);
+        rig.edit(vec![write_settings((*node).map(NodeId), given(text)).into()]);
     }
     rig.run(5);
 }
@@ -92,7 +93,7 @@ fn retention_and_durability_outlast_their_broker() {
         forget,
         |rig| {
             let request = BalanceRequest::Decommission {
-                node: 3,
+                node: NodeId(3),
                 force: false,
                 throttle: None,
             };
@@ -230,7 +231,7 @@ fn a_lowered_default_clears_the_eligible_replicas_of_all_topics() {
     reload(&mut rig, 1, "min.insync.replicas=2");
     rig.kill(2);
     rig.run(5);
-    assert!(ids.iter().all(|id| rig.record(*id, 0).eligible == [2]));
+    assert!(ids.iter().all(|id| rig.record(*id, 0).eligible == [NodeId(2)]));
     reload(&mut rig, 1, "");
     assert!(ids.iter().all(|id| rig.record(*id, 0).eligible.is_empty()));
 }
@@ -304,12 +305,12 @@ fn a_redirected_move_is_cancelled_to_its_origin_after_a_recovery() {
     rig.response(reassign(0, &[2, 3]));
     rig.request_isr(id, &[(1, 0), (2, 0)]);
     rig.response(reassign(0, &[3]));
-    assert_eq!(rig.record(id, 0).removing, [2, 1]);
+    assert_eq!(rig.record(id, 0).removing, [NodeId(2), NodeId(1)]);
     rig.brokers.get_mut(&1).unwrap().end = 10;
     restore(&mut rig, Memory::default());
     rig.response(reassign(0, &[]));
     rig.catch_up(id);
-    assert_eq!(rig.record(id, 0).replicas, [1]);
+    assert_eq!(rig.record(id, 0).replicas, [NodeId(1)]);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::invariants::assert_each_breaks;
+use ringfence_protocol::native::NodeId;
 
 fn controller() -> Controller {
     let mut rig = Rig::new(3);
@@ -54,16 +55,16 @@ fn each_check_of_a_partition_can_fail() {
         controller,
         Controller::check_invariants,
         &[
-            ("twice", |it| record(it).isr.push(1)),
-            ("are replicas", |it| record(it).isr.push(4)),
+            ("twice", |it| record(it).isr.push(NodeId(1))),
+            ("are replicas", |it| record(it).isr.push(NodeId(4))),
             ("leader is in", |it| record(it).isr.clear()),
-            ("outside the ISR", |it| record(it).eligible.push(2)),
+            ("outside the ISR", |it| record(it).eligible.push(NodeId(2))),
             ("added and removed", |it| {
-                record(it).adding.push(2);
-                record(it).removing.push(2);
+                record(it).adding.push(NodeId(2));
+                record(it).removing.push(NodeId(2));
             }),
-            ("former replicas", |it| record(it).dropping.push(2)),
-            ("are alive", |it| _ = it.brokers.mark_dead(2, 1)),
+            ("former replicas", |it| record(it).dropping.push(NodeId(2))),
+            ("are alive", |it| _ = it.brokers.mark_dead(NodeId(2), 1)),
             ("below its minimum", |it| {
                 record(it).eligible = record(it).isr.split_off(2);
             }),

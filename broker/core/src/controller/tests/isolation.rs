@@ -1,6 +1,7 @@
 //! A controller that reaches the store but loses its brokers.
 
 use super::*;
+use ringfence_protocol::native::NodeId;
 
 #[test]
 fn it_resigns_before_evicting_the_last_other_broker() {
@@ -13,10 +14,10 @@ fn it_resigns_before_evicting_the_last_other_broker() {
         rig.vanish(2);
         rig.run(70);
         assert!(rig.resigned.is_some());
-        assert_eq!(rig.record(id, 0).isr, [2, 1]);
+        assert_eq!(rig.record(id, 0).isr, [NodeId(2), NodeId(1)]);
         rig.take_over();
         rig.run(200);
-        assert_eq!(rig.record(id, 0).leader, Some(1));
+        assert_eq!(rig.record(id, 0).leader, Some(NodeId(1)));
         assert_eq!(rig.resigned, None, "the next controller goes on");
     }
 }
@@ -30,5 +31,5 @@ fn decommissioned_brokers_do_not_count() {
     rig.vanish(3);
     rig.run(70);
     assert_eq!(rig.resigned, None);
-    assert_eq!(rig.record(id, 0).isr, [1, 2]);
+    assert_eq!(rig.record(id, 0).isr, [NodeId(1), NodeId(2)]);
 }

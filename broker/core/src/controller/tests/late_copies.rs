@@ -1,6 +1,7 @@
 //! Changes of replicas and members that are made before the newest copy of the metadata arrives.
 
 use ringfence_protocol::native::ForgetBroker;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::balance::BalanceRequest;
 
 use super::restores::{alter, cluster, restore, run_terms};
@@ -52,9 +53,9 @@ fn return_late(rig: &mut Rig, nodes: &[u32]) {
 fn replicas_from(rig: &mut Rig, id: TopicId, holder: u32) -> Vec<u32> {
     rig.brokers.get_mut(&holder).unwrap().end = 10;
     return_late(rig, &[3, 4]);
-    assert_eq!(rig.record(id, 0).isr, [holder]);
+    assert_eq!(rig.record(id, 0).isr, [NodeId(holder)]);
     rig.catch_up(id);
-    rig.record(id, 0).replicas
+    rig.record(id, 0).replicas.into_iter().map(|it| it.0).collect()
 }
 
 #[test]
@@ -75,7 +76,7 @@ fn a_move_that_finished_before_the_restore_was_noticed_keeps_its_records() {
     let (mut rig, id) = without_newest_copies(&[1], false, touch);
     move_to(&mut rig, &[2]);
     rig.catch_up(id);
-    assert_eq!(rig.record(id, 0).replicas, [2]);
+    assert_eq!(rig.record(id, 0).replicas, [NodeId(2)]);
     assert_eq!(replicas_from(&mut rig, id, 2), [2]);
 }
 
@@ -88,7 +89,7 @@ fn a_move_in_the_backup_yields_to_a_later_one() {
     move_to(&mut rig, &[3]);
     rig.catch_up(id);
     restore(&mut rig, backup);
-    assert_eq!(rig.record(id, 0).replicas, [3]);
+    assert_eq!(rig.record(id, 0).replicas, [NodeId(3)]);
 }
 
 #[test]
@@ -104,15 +105,18 @@ fn a_move_that_is_cancelled_before_the_election_deletes_no_replica() {
     rig.brokers.get_mut(&2).unwrap().end = 10;
     rig.start(2, 2);
     run_terms(&mut rig);
-    assert_eq!(rig.record(id, 0).isr, [2]);
+    assert_eq!(rig.record(id, 0).isr, [NodeId(2)]);
     rig.catch_up(id);
-    assert_eq!(rig.record(id, 0).replicas, [1]);
+    assert_eq!(rig.record(id, 0).replicas, [NodeId(1)]);
 }
 
 #[test]
 fn a_late_copy_undoes_no_drain_throttle_or_removal() {
     let (mut rig, _) = without_newest_copies(&[1, 2], true, touch);
-    let request = BalanceRequest::Drain { node: 1, force: true };
+    let request = BalanceRequest::Drain {
+        node: NodeId(1),
+        force: true,
+    };
     rig.step(Event::Balance {
         call: u64::MAX,
         request,
@@ -122,7 +126,7 @@ fn a_late_copy_undoes_no_drain_throttle_or_removal() {
     }));
     rig.response(Request::ForgetBroker(ForgetBroker { node: NodeId(4) }));
     return_late(&mut rig, &[3]);
-    assert!(rig.controller.brokers.is_drained(1));
+    assert!(rig.controller.brokers.is_drained(NodeId(1)));
     assert_eq!(rig.controller.throttle, 7);
 }
 
@@ -144,17 +148,20 @@ fn a_restore_keeps_only_the_drains_of_the_term_that_notices_it() {
         run_terms(&mut rig);
         rig.step(Event::Balance {
             call: u64::MAX - u64::from(node),
-            request: BalanceRequest::Drain { node, force: true },
+            request: BalanceRequest::Drain {
+                node: NodeId(node),
+                force: true,
+            },
         });
         rig.run(10);
-        assert!(rig.controller.brokers.is_drained(node));
+        assert!(rig.controller.brokers.is_drained(NodeId(node)));
     }
     assert!(rig.controller.epoch.0 < 1_000, "the restore is unnoticed");
     (3..=4).for_each(|node| rig.start(node, node as u8));
     run_terms(&mut rig);
     assert!(rig.controller.epoch.0 > 1_000, "the restore was noticed");
     assert_eq!(
-        [1, 2].map(|node| rig.controller.brokers.is_drained(node)),
+        [1, 2].map(|node| rig.controller.brokers.is_drained(NodeId(node))),
         [true, false]
     );
 }

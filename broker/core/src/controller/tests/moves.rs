@@ -89,7 +89,7 @@ fn a_move_is_not_taken_back_to_fewer_copies_than_have_to_be_in_sync() {
     check_done(&mut rig, set_minimum(1));
     check_done(&mut rig, reassign(0, &[]));
     rig.run(3);
-    assert_eq!(rig.record(id, 0).replicas, [1]);
+    assert_eq!(rig.record(id, 0).replicas, [NodeId(1)]);
 }
 
 /// Otherwise the client would wait for ever, or be told that the operation had started.
@@ -103,7 +103,7 @@ fn a_full_store_refuses_moves_and_elections_and_none_comes_later() {
     rig.run(2);
     rig.catch_up(id);
     let before = rig.record(id, 0);
-    assert_eq!((before.leader, before.isr.len()), (Some(2), 3));
+    assert_eq!((before.leader, before.isr.len()), (Some(NodeId(2)), 3));
     rig.full = true;
     check_refused(&mut rig, reassign(0, &[4, 2, 3]), WireError::StorageError);
     check_refused(&mut rig, elect(ElectionKind::Preferred), WireError::StorageError);
@@ -111,7 +111,7 @@ fn a_full_store_refuses_moves_and_elections_and_none_comes_later() {
     rig.run(50);
     assert_eq!(rig.record(id, 0), before);
     check_done(&mut rig, reassign(0, &[4, 2, 3]));
-    assert_eq!(rig.record(id, 0).adding, [4]);
+    assert_eq!(rig.record(id, 0).adding, [NodeId(4)]);
     assert_eq!(rig.resigned, None);
 }
 
@@ -123,12 +123,12 @@ fn a_full_store_does_not_forget_which_copies_were_deleted() {
     check_done(&mut rig, reassign(0, &[1, 2, 4]));
     rig.brokers.get_mut(&3).unwrap().up = false;
     rig.request_isr(id, &[(1, 0), (2, 0), (3, 0), (4, 0)]);
-    assert_eq!(rig.record(id, 0).dropping, [3]);
+    assert_eq!(rig.record(id, 0).dropping, [NodeId(3)]);
     rig.brokers.get_mut(&3).unwrap().up = true;
     rig.send_heartbeat(3);
     rig.full = true;
     rig.run(3);
-    assert_eq!(rig.record(id, 0).dropping, [3], "nothing can be written");
+    assert_eq!(rig.record(id, 0).dropping, [NodeId(3)], "nothing can be written");
     rig.full = false;
     rig.run(50);
     assert!(rig.record(id, 0).dropping.is_empty());
@@ -157,7 +157,7 @@ fn a_removed_replica_is_not_elected() {
     let record = rig.record(id, 0);
     assert_eq!(
         (record.leader, &record.replicas[..]),
-        (None, &[1, 2, 3][..]),
+        (None, &[NodeId(1), NodeId(2), NodeId(3)][..]),
         "{record:?}"
     );
     let Response::Elect(results) = rig.response(elect(ElectionKind::Unclean)) else {
@@ -185,13 +185,16 @@ fn a_replica_that_is_away_may_stay_and_gets_no_others() {
     );
     check_done(&mut rig, reassign(0, &[2, 3]));
     let record = rig.record(id, 0);
-    assert_eq!((&record.adding, &record.removing), (&vec![3], &vec![1]));
+    assert_eq!(
+        (&record.adding, &record.removing),
+        (&vec![NodeId(3)], &vec![NodeId(1)])
+    );
     check_done(&mut rig, reassign(0, &[2, 4]));
     check_done(&mut rig, reassign(0, &[]));
     let record = rig.record(id, 0);
     assert_eq!(
         (record.replicas, record.adding),
-        (vec![1, 2], vec![]),
+        (vec![NodeId(1), NodeId(2)], vec![]),
         "as it was"
     );
 }
@@ -203,7 +206,10 @@ fn new_partitions_may_have_replicas_on_a_broker_that_is_down() {
     rig.run(1);
     let id = rig.create_on("t", &[&[3, 2]]);
     let record = rig.record(id, 0);
-    assert_eq!((record.leader, record.replicas), (Some(2), vec![3, 2]));
+    assert_eq!(
+        (record.leader, record.replicas),
+        (Some(NodeId(2)), vec![NodeId(3), NodeId(2)])
+    );
     check_refused(
         &mut rig,
         create_on("offline", &[&[3]]),
@@ -221,7 +227,7 @@ fn topics_that_are_created_at_once_make_up_for_each_other() {
     rig.run(2);
     let mut led = [0; 4];
     for record in rig.controller.topics().flat_map(|topic| &topic.partitions) {
-        led[record.replicas[0] as usize - 1] += 1;
+        led[record.replicas[0].0 as usize - 1] += 1;
     }
     assert_eq!(led, [3; 4]);
 }

@@ -5,6 +5,7 @@ use ringfence_protocol::kafka::security::{
     AclFilter, AlterUsersRequest, CredentialDeletion, DeleteAclsRequest,
 };
 use ringfence_protocol::native::ForgetBroker;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::sasl::Hash;
 use ringfence_protocol::scram::Verifier;
 
@@ -21,7 +22,7 @@ use crate::security::state::{ListenersRecord, PREFIX, write_user};
 use crate::settings::live::Scope;
 
 fn retention(node: Option<u32>, ms: &str) -> Vec<Edit> {
-    vec![write_settings(node, [("log.retention.ms".into(), ms.into())].into()).into()]
+    vec![write_settings(node.map(NodeId), [("log.retention.ms".into(), ms.into())].into()).into()]
 }
 
 fn stored_retention(rig: &Rig, node: u32, scope: Scope) -> Option<&str> {
@@ -128,7 +129,7 @@ fn pages_hold_back_the_topics_and_a_failover_sends_none_again() {
     }
     rig.take_over();
     rig.send_heartbeat(2);
-    let page = rig.controller.registrar.page(2).unwrap();
+    let page = rig.controller.registrar.page(NodeId(2)).unwrap();
     assert!(matches!(page.start, Start::Digest(_)) && page.batch.entries.is_empty());
 }
 
@@ -200,7 +201,7 @@ fn neither_a_full_store_nor_another_writer_ends_the_term() {
     )));
     assert_eq!((error(&mut rig, call), rig.resigned.take()), (None, None));
     assert_eq!(
-        [Scope::Broker(1), Scope::Cluster].map(|scope| stored_retention(&rig, 1, scope)),
+        [Scope::Broker(NodeId(1)), Scope::Cluster].map(|scope| stored_retention(&rig, 1, scope)),
         [Some("6"), Some("7")]
     );
 }
@@ -218,7 +219,7 @@ fn a_removed_broker_takes_its_settings_along_even_if_the_controller_fails() {
         }
         rig.run(5);
         assert_eq!(
-            [2, 3].map(|node| stored_retention(&rig, 1, Scope::Broker(node))),
+            [2, 3].map(|node| stored_retention(&rig, 1, Scope::Broker(NodeId(node)))),
             [Some("5"), None]
         );
         assert_eq!(rig.store.list("removed/").unwrap(), []);
@@ -285,7 +286,7 @@ fn a_topics_retention_is_acknowledged_when_no_live_broker_has_the_old_one() {
     rig.vanish(3);
     let call = rig.call(unlimited());
     assert_eq!(error(&mut rig, call), None);
-    assert!(!rig.controller.brokers.is_alive(3));
+    assert!(!rig.controller.brokers.is_alive(NodeId(3)));
     assert_eq!(rig.brokers[&2].topics[&id].settings.retention_ms, None);
 }
 

@@ -52,7 +52,7 @@ fn set_retention(rig: &mut Rig, name: &str, ms: &str) {
 }
 
 /// Name, id, retention and replicas.
-type Described = (String, TopicId, Option<u64>, Vec<Vec<u32>>);
+type Described = (String, TopicId, Option<u64>, Vec<Vec<NodeId>>);
 
 fn topics(rig: &Rig) -> Vec<Described> {
     let describe = |topic: &Topic| {
@@ -355,5 +355,8 @@ fn a_disputed_copy_takes_no_replica_away() {
     rig.brokers.get_mut(&2).unwrap().port += 100;
     run_terms(&mut rig);
     let record = rig.record(id, 1);
-    assert_eq!((record.replicas, record.removing), (vec![1, 2], vec![]));
+    assert_eq!(
+        (record.replicas, record.removing),
+        (vec![NodeId(1), NodeId(2)], vec![])
+    );
 }

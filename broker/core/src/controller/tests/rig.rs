@@ -129,7 +129,10 @@ impl Rig {
         if let Some(fake) = self.brokers.get(&node).filter(|fake| !fake.mute) {
             // The previous process closes its connection; the probe finds the new one listening.
             let generation = fake.generation;
-            self.step(Event::Hung { node, generation });
+            self.step(Event::Hung {
+                node: NodeId(node),
+                generation,
+            });
         }
         let fake = self.brokers.entry(node).or_default();
         let mut lives = std::mem::take(&mut fake.lives);
@@ -141,7 +144,7 @@ impl Rig {
             let (local, listeners) = (
                 Memory::default(),
                 ListenersRecord {
-                    node,
+                    node: NodeId(node),
                     ..Default::default()
                 },
             );
@@ -163,7 +166,10 @@ impl Rig {
         let fake = self.brokers.get_mut(&node).unwrap();
         fake.up = false;
         let generation = fake.generation;
-        self.step(Event::Hung { node, generation });
+        self.step(Event::Hung {
+            node: NodeId(node),
+            generation,
+        });
     }
 
     /// A broker's host fails silently.
@@ -273,7 +279,10 @@ impl Rig {
                     let (node, generation) = (broker.node.0, broker.generation);
                     let fake = &self.brokers[&node];
                     if !fake.mute && (!fake.up || fake.generation != generation) {
-                        self.step(Event::Refused { node, generation });
+                        self.step(Event::Refused {
+                            node: NodeId(node),
+                            generation,
+                        });
                     }
                 }
                 Effect::Resign { why } | Effect::StandBack { why } => self.resigned = Some(why),
@@ -310,7 +319,7 @@ impl Rig {
             let topic = state.into_topic(known, &TopicSettings::default());
             let moved = (0u32..)
                 .zip(&topic.partitions)
-                .filter(|(_, record)| record.dropping.contains(&node));
+                .filter(|(_, record)| record.dropping.contains(&NodeId(node)));
             let partitions: Vec<u32> = moved.map(|(index, _)| index).collect();
             if !partitions.is_empty() {
                 let topic = topic.id;
@@ -455,8 +464,13 @@ impl Rig {
         let partitions = partitions.map_or_else(Vec::new, |held| held.topic.partitions.clone());
         for (index, record) in (0u32..).zip(partitions) {
             let lives = |node: u32| self.brokers[&node].up;
-            let there: Vec<u32> = record.replicas.into_iter().filter(|node| lives(*node)).collect();
-            if record.leader.is_some_and(lives) && there.len() > record.isr.len() {
+            let there: Vec<u32> = record
+                .replicas
+                .iter()
+                .map(|it| it.0)
+                .filter(|node| lives(*node))
+                .collect();
+            if record.leader.is_some_and(|it| lives(it.0)) && there.len() > record.isr.len() {
                 let isr: Vec<(u32, u64)> = there.into_iter().map(|node| (node, 0)).collect();
                 self.want(topic, index, &isr);
             }
@@ -481,7 +495,7 @@ impl Rig {
             request,
         };
         self.brokers
-            .get_mut(&record.leader.unwrap())
+            .get_mut(&record.leader.unwrap().0)
             .unwrap()
             .wanted
             .push(wanted);

@@ -1,6 +1,7 @@
 //! Data directories that went back in time, or exist twice.
 
 use super::*;
+use ringfence_protocol::native::NodeId;
 
 /// Rounds after which a comparison no longer waits for a replica that it can do without.
 const GRACE: usize = 190;
@@ -33,7 +34,7 @@ fn recover(rig: &mut Rig, node: u32, end: u64) {
 fn leader_after(rig: &mut Rig, id: TopicId, rounds: usize) -> Option<(u32, bool)> {
     rig.run(rounds);
     let record = rig.record(id, 0);
-    Some((record.leader?, record.unclean))
+    Some((record.leader?.0, record.unclean))
 }
 
 #[test]
@@ -100,7 +101,7 @@ fn the_isr_shrinks_to_a_live_broker_with_its_next_heartbeat() {
         let (mut rig, id) = two_in_sync();
         rig.kill(killed);
         assert_eq!(leader_after(&mut rig, id, 1), Some((survivor, false)));
-        assert_eq!(rig.record(id, 0).isr, [survivor]);
+        assert_eq!(rig.record(id, 0).isr, [NodeId(survivor)]);
     }
 }
 
@@ -110,12 +111,12 @@ fn a_crashed_broker_is_not_admitted_while_its_removal_from_the_isr_is_postponed(
     rig.vanish(1);
     recover(&mut rig, 2, 0);
     rig.run(10);
-    assert!(rig.controller.brokers.is_arriving(2));
+    assert!(rig.controller.brokers.is_arriving(NodeId(2)));
     rig.brokers.get_mut(&1).unwrap().up = true;
     rig.run(1);
     assert_eq!(
         (rig.record(id, 0).isr, rig.controller.live().count()),
-        (vec![1], 3)
+        (vec![NodeId(1)], 3)
     );
 }
 
@@ -130,13 +131,13 @@ fn a_wiped_broker_whose_removal_was_postponed_never_leads() {
         rig.run(3);
         rig.kill(2);
         rig.run(GRACE);
-        assert_eq!(rig.record(id, 0).eligible, [1, 2]);
+        assert_eq!(rig.record(id, 0).eligible, [NodeId(1), NodeId(2)]);
         if fails_over {
             rig.take_over();
         }
         rig.start(2, 9);
         assert_eq!(leader_after(&mut rig, id, GRACE), None);
-        assert_eq!(rig.record(id, 0).eligible, [1]);
+        assert_eq!(rig.record(id, 0).eligible, [NodeId(1)]);
     }
 }
 

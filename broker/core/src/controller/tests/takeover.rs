@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::tuning::Threshold;
+use ringfence_protocol::native::NodeId;
 
 /// An operation on a cluster of four nodes, of which 1 to 3 have the topic `t`.
 struct Story {
@@ -13,7 +14,7 @@ struct Story {
 
 fn leads_nothing(rig: &Rig, node: u32) -> bool {
     let mut records = rig.controller.topics().flat_map(|topic| &topic.partitions);
-    records.all(|record| record.leader.is_some_and(|leader| leader != node))
+    records.all(|record| record.leader.is_some_and(|leader| leader != NodeId(node)))
 }
 
 fn count(rig: &Rig, name: &str) -> Option<usize> {
@@ -65,7 +66,10 @@ const STORIES: [Story; 9] = [
         },
         check: |rig, id| {
             let record = rig.record(id, 0);
-            [vec![1, 2, 3], vec![4, 2, 3]].contains(&record.replicas) && record.isr.len() == 3
+            [[1, 2, 3], [4, 2, 3]]
+                .map(|it| it.map(NodeId).to_vec())
+                .contains(&record.replicas)
+                && record.isr.len() == 3
         },
     },
     Story {
@@ -86,7 +90,7 @@ const STORIES: [Story; 9] = [
             record.replicas.sort_unstable();
             [[1, 2, 3], [2, 3, 4]]
                 .iter()
-                .any(|nodes| record.replicas == nodes)
+                .any(|nodes| record.replicas.iter().map(|it| it.0).eq(nodes.iter().copied()))
                 && record.isr.len() == 3
         },
     },
@@ -191,16 +195,16 @@ fn a_host_that_is_gone_for_good_holds_up_no_controller() {
     let id = rig.create_on("t", &[&[1, 2, 4]]);
     rig.vanish(4);
     rig.run(SESSION + 10);
-    assert_eq!(rig.record(id, 0).isr, [1, 2]);
+    assert_eq!(rig.record(id, 0).isr, [NodeId(1), NodeId(2)]);
     rig.kill(1);
     rig.take_over();
     rig.run(HASTE);
-    assert_eq!(rig.record(id, 0).leader, Some(2));
+    assert_eq!(rig.record(id, 0).leader, Some(NodeId(2)));
     // If it is alive after all, it is admitted.
     rig.start(4, 4);
     rig.run(2);
     rig.catch_up(id);
-    assert_eq!(rig.record(id, 0).isr, [2, 4]);
+    assert_eq!(rig.record(id, 0).isr, [NodeId(2), NodeId(4)]);
     rig.check_metadata_propagated();
 }
 
@@ -213,10 +217,13 @@ fn a_silent_host_with_a_place_is_waited_for() {
     rig.take_over();
     rig.run(SESSION - 5);
     let record = rig.record(id, 0);
-    assert_eq!((record.leader, record.isr.len()), (Some(1), 3));
+    assert_eq!((record.leader, record.isr.len()), (Some(NodeId(1)), 3));
     rig.run(10);
     let record = rig.record(id, 0);
-    assert_eq!((record.leader, &record.isr[..]), (Some(2), &[2, 3][..]));
+    assert_eq!(
+        (record.leader, &record.isr[..]),
+        (Some(NodeId(2)), &[NodeId(2), NodeId(3)][..])
+    );
 }
 
 /// With many partitions, a full update followed by the failover's changes takes twice as long.
@@ -237,10 +244,10 @@ fn a_new_controller_speaks_when_the_dead_are_replaced_or_the_store_is_slow() {
         if slow {
             rig.now.mono += 300 * MS;
             rig.step(Event::Tick);
-            assert_eq!(known(&rig), Some(Some(1)));
+            assert_eq!(known(&rig), Some(Some(NodeId(1))));
         }
         rig.run(2);
-        assert_eq!(known(&rig), Some(Some(2)));
+        assert_eq!(known(&rig), Some(Some(NodeId(2))));
     }
 }
 
@@ -259,7 +266,7 @@ fn a_store_that_goes_back_within_a_term_is_not_believed() {
     }
     rig.brokers.get_mut(&3).unwrap().end = 10;
     rig.run(3);
-    assert_eq!(rig.record(id, 0).leader, Some(3));
+    assert_eq!(rig.record(id, 0).leader, Some(NodeId(3)));
     rig.store = backup;
     rig.step(Event::Restored);
     rig.run(1);
@@ -269,7 +276,7 @@ fn a_store_that_goes_back_within_a_term_is_not_believed() {
     let new = rig.record(id, 0);
     assert_eq!(
         new.leader,
-        Some(3),
+        Some(NodeId(3)),
         "the one with most, not one of the backup's {old:?}"
     );
     assert!(new.leader_epoch >= 1_000_000, "{new:?}");
@@ -310,7 +317,7 @@ fn the_successor_of_a_resigned_controller_goes_on_with_the_brokers_it_reaches() 
     rig.take_over();
     rig.run(70);
     assert!(rig.resigned.is_none() && rig.controller.has_taken_over());
-    assert_eq!(rig.record(id, 0).leader, Some(1));
+    assert_eq!(rig.record(id, 0).leader, Some(NodeId(1)));
 }
 
 #[test]
@@ -357,7 +364,7 @@ fn a_new_controller_waits_for_all_brokers_that_lost_power() {
         rig.brokers.get_mut(&node).unwrap().end = 9;
     }
     rig.run(10);
-    assert!(rig.record(id, 0).leader.is_some_and(|node| node != 3));
+    assert!(rig.record(id, 0).leader.is_some_and(|node| node != NodeId(3)));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Who stays a voter under quorum commit.
 
 use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
+use ringfence_protocol::native::NodeId;
 
 use super::rig::Rig;
 use crate::controller::elections::comparison::candidates;
@@ -47,10 +48,16 @@ fn withdraw_and_fail(rig: &mut Rig, topic: TopicId, node: u32) {
 fn leaving_the_isr_costs_no_vote() {
     let (mut rig, id) = cluster();
     withdraw_and_fail(&mut rig, id, 3);
-    assert_eq!(rig.record(id, 0).isr, [1, 2]);
-    assert_eq!(Vec::from_iter(candidates(&rig.record(id, 0))), [1, 2, 3]);
+    assert_eq!(rig.record(id, 0).isr, [NodeId(1), NodeId(2)]);
+    assert_eq!(
+        Vec::from_iter(candidates(&rig.record(id, 0))),
+        [NodeId(1), NodeId(2), NodeId(3)]
+    );
     withdraw(&mut rig, id, 3);
-    assert_eq!(Vec::from_iter(candidates(&rig.record(id, 0))), [1, 2]);
+    assert_eq!(
+        Vec::from_iter(candidates(&rig.record(id, 0))),
+        [NodeId(1), NodeId(2)]
+    );
 }
 
 #[test]
@@ -60,7 +67,7 @@ fn leaving_the_isr_costs_no_eligibility_under_the_default_rule() {
     rig.request_isr(id, &[(1, 0), (2, 0)]);
     withdraw_and_fail(&mut rig, id, 2);
     let record = rig.record(id, 0);
-    assert_eq!((record.isr, record.eligible), (vec![1], vec![2]));
+    assert_eq!((record.isr, record.eligible), (vec![NodeId(1)], vec![NodeId(2)]));
 }
 
 #[test]
@@ -70,7 +77,7 @@ fn a_leader_that_is_the_last_voter_leads_again_after_a_restart() {
         restart(&mut rig, node, disk);
     }
     let record = rig.record(id, 0);
-    assert_eq!((record.leader, record.unclean), (Some(1), false));
+    assert_eq!((record.leader, record.unclean), (Some(NodeId(1)), false));
 }
 
 #[test]
@@ -83,7 +90,7 @@ fn a_follower_that_is_the_last_voter_is_not_elected() {
     let record = rig.record(id, 0);
     assert_eq!(
         (record.leader, Vec::from_iter(candidates(&record))),
-        (None, vec![3])
+        (None, vec![NodeId(3)])
     );
 }
 

@@ -1,5 +1,6 @@
 //! The broker and logger resources of DescribeConfigs, IncrementalAlterConfigs and AlterConfigs.
 
+use ringfence_protocol::native::NodeId;
 use std::sync::Arc;
 
 use ringfence_protocol::error::WireError;
@@ -53,10 +54,10 @@ fn take_throttle(set: &mut Vec<Setting>, is_deleted: bool) -> Result<Option<u64>
 
 impl Handler<'_> {
     /// This broker's id, if a resource names it.
-    fn own_node(&self, name: &str) -> Result<u32, Refusal> {
+    fn own_node(&self, name: &str) -> Result<NodeId, Refusal> {
         let node = self.metadata.node().node;
         match name.parse().is_ok_and(|id| self.view().is_this_node(id)) {
-            true => Ok(node.0),
+            true => Ok(node),
             false => Err(invalid(format!(
                 "this is broker {node}; send the request to broker '{name}'"
             ))),
@@ -112,7 +113,7 @@ impl Handler<'_> {
     fn cluster_size(&self) -> u16 {
         let partitions = || self.metadata.topics().flat_map(|topic| &topic.partitions);
         let absent = self.metadata.fenced_brokers().iter().filter(|broker| {
-            partitions().next().is_none() || partitions().any(|it| it.replicas.contains(&broker.node.0))
+            partitions().next().is_none() || partitions().any(|it| it.replicas.contains(&broker.node))
         });
         u16::try_from(self.metadata.brokers().len() + absent.count()).unwrap_or(u16::MAX)
     }
@@ -188,7 +189,7 @@ impl Handler<'_> {
     /// The reassignment tool also deletes settings that were never set. One from the broker's file is refused.
     fn drop_idle_deletions(&self, name: &str, unset: &mut Vec<String>) -> Result<(), Refusal> {
         let scope = name.parse().map_or(Scope::Cluster, |id| {
-            Scope::Broker(self.view().node_of(id).cast_unsigned())
+            Scope::Broker(NodeId(self.view().node_of(id).cast_unsigned()))
         });
         let stored = self.metadata.live_settings().stored().of(scope);
         unset.retain(|key| key != LOG_DIRS_THROTTLE || stored.contains_key(key));

@@ -155,7 +155,7 @@ impl Handler<'_> {
     }
 
     fn topic_settings(&self, topic: &Topic) -> Vec<Described> {
-        let (live, node) = (self.metadata.live_settings(), self.metadata.node().node.0);
+        let (live, node) = (self.metadata.live_settings(), self.metadata.node().node);
         let mut settings = Describer::live(live).topic(&topic.config, &topic.settings);
         // The controller has applied the limits of smaller journals than this broker's.
         if let Some(limit) = settings.iter_mut().find(|it| it.name == MAX_MESSAGE_BYTES)

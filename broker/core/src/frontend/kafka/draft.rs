@@ -88,7 +88,7 @@ impl Leaders {
         let record = handler.metadata.partition(at)?;
         let node = match record.leader {
             None => -1,
-            Some(leader) if leader == handler.metadata.node().node.0 && !may_be_own => return None,
+            Some(leader) if leader == handler.metadata.node().node && !may_be_own => return None,
             leader => handler.view().leader(leader, at)?,
         };
         self.0.insert(node);

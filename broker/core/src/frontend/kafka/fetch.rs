@@ -1,5 +1,6 @@
 //! Fetch.
 
+use ringfence_protocol::native::NodeId;
 use std::sync::Arc;
 
 use ringfence_engine::formats::transactions::EndedTransaction;
@@ -48,7 +49,7 @@ impl Handler<'_> {
     }
 
     /// The brokers of a rack that the client can reach, if there are any. A drained one is about to stop.
-    fn brokers_in(&self, rack: &str) -> Option<Arc<[u32]>> {
+    fn brokers_in(&self, rack: &str) -> Option<Arc<[NodeId]>> {
         if rack.is_empty() || !self.metadata.settings().selects_by_rack {
             return None;
         }
@@ -57,7 +58,7 @@ impl Handler<'_> {
             .brokers()
             .iter()
             .filter(|(node, broker)| broker.rack == rack && !self.metadata.is_drained(**node));
-        let nodes: Arc<[u32]> = brokers
+        let nodes: Arc<[NodeId]> = brokers
             .filter_map(|(node, _)| self.view().reachable(*node))
             .collect();
         (!nodes.is_empty()).then_some(nodes)

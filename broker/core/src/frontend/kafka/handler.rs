@@ -103,7 +103,7 @@ impl<'a> Handler<'a> {
         epoch: Option<LeaderEpoch>,
     ) -> bool {
         let record = self.metadata.partition(at);
-        let latest = record.filter(|record| record.leader == Some(self.metadata.node().node.0));
+        let latest = record.filter(|record| record.leader == Some(self.metadata.node().node));
         latest.is_some_and(|record| {
             let is_later = |epoch: LeaderEpoch| epoch.0 > record.leader_epoch;
             // If the client's current epoch is newer too, this broker is the stale one, and the epoch check reports

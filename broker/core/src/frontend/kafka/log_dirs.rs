@@ -28,7 +28,7 @@ pub(super) fn exists(node: &NodeInfo, path: &str) -> bool {
 /// The error code for a move of a local replica to an existing directory.
 pub(super) fn check_move(metadata: &MetadataCache, at: PartitionId, path: &str) -> i16 {
     let node = metadata.node();
-    if metadata.is_on_failed_drive(node.node.0, at) {
+    if metadata.is_on_failed_drive(node.node, at) {
         WireError::StorageError.code()
     } else if all(node).any(|(drive, own, _)| own == path && drive.holds(at)) {
         0

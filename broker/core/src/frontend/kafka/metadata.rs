@@ -1,5 +1,6 @@
 //! ApiVersions, Metadata, DescribeCluster.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -303,11 +304,12 @@ impl Handler<'_> {
     }
 
     pub(super) fn describe_partition(&self, at: PartitionId, record: &PartitionRecord) -> MetadataPartition {
-        let nodes = |ids: &[u32]| self.view().replicas(ids, at);
-        let is_gone =
-            |node: &&u32| !self.metadata.brokers().is_empty() && !self.metadata.brokers().contains_key(node);
-        let is_offline = |node: &&u32| is_gone(node) || self.metadata.is_on_failed_drive(**node, at);
-        let offline: Vec<u32> = record.replicas.iter().filter(is_offline).copied().collect();
+        let nodes = |ids: &[NodeId]| self.view().replicas(ids, at);
+        let is_gone = |node: &&NodeId| {
+            !self.metadata.brokers().is_empty() && !self.metadata.brokers().contains_key(node)
+        };
+        let is_offline = |node: &&NodeId| is_gone(node) || self.metadata.is_on_failed_drive(**node, at);
+        let offline: Vec<NodeId> = record.replicas.iter().filter(is_offline).copied().collect();
         let leader = self.view().leader(record.leader, at);
         MetadataPartition {
             error: code(leader.is_none().then_some(WireError::LeaderNotAvailable)),

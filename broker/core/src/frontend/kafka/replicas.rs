@@ -233,12 +233,13 @@ impl Handler<'_> {
         for node in replicas.iter().flatten() {
             match u32::try_from(self.view().node_of(*node))
                 .ok()
+                .map(NodeId)
                 .filter(|node| self.is_broker(*node))
             {
-                Some(node) if nodes.contains(&NodeId(node)) => {
+                Some(node) if nodes.contains(&node) => {
                     return invalid(format!("broker {node} is named twice"));
                 }
-                Some(node) => nodes.push(NodeId(node)),
+                Some(node) => nodes.push(node),
                 None => return invalid(format!("broker {node} is not in the cluster, or is offline")),
             }
         }
@@ -252,12 +253,7 @@ impl Handler<'_> {
             return Err(Refusal::because(WireError::InvalidReplicationFactor, message));
         }
         let settled = record.adding.is_empty() && record.removing.is_empty();
-        if settled
-            && nodes
-                .iter()
-                .map(|node| node.0)
-                .eq(record.replicas.iter().copied())
-        {
+        if settled && nodes == record.replicas {
             return Ok(None);
         }
         Ok(Some(Move {
@@ -266,8 +262,8 @@ impl Handler<'_> {
         }))
     }
 
-    fn is_broker(&self, node: u32) -> bool {
-        self.metadata.brokers().contains_key(&node) || node == self.metadata.node().node.0
+    fn is_broker(&self, node: NodeId) -> bool {
+        self.metadata.brokers().contains_key(&node) || node == self.metadata.node().node
     }
 
     pub(super) fn reassignments(&self, right: AclOperation, request: &ListReassignmentsRequest) -> Plan {
@@ -288,7 +284,7 @@ impl Handler<'_> {
                 let moves = !record.adding.is_empty() || !record.removing.is_empty();
                 moves && is_wanted(topic, *index)
             });
-            let nodes = |ids: &[u32], index: i32| {
+            let nodes = |ids: &[NodeId], index: i32| {
                 let at = PartitionId {
                     topic: topic.id,
                     index: index.cast_unsigned(),
@@ -322,7 +318,7 @@ impl Handler<'_> {
         let error = |path: &str, topic: Option<&Topic>, index: i32| match record(topic, index) {
             _ if !is_allowed => CLUSTER_AUTHORIZATION_FAILED,
             _ if !log_dirs::exists(self.metadata.node(), path) => LOG_DIR_NOT_FOUND,
-            Ok(record) if record.replicas.contains(&self.metadata.node().node.0) => {
+            Ok(record) if record.replicas.contains(&self.metadata.node().node) => {
                 let (topic, index) = (topic.map(|it| it.id).unwrap_or_default(), index.unsigned_abs());
                 log_dirs::check_move(
                     self.metadata,
@@ -365,7 +361,7 @@ impl Handler<'_> {
         let id = self.view().node_of(request.node);
         let unknown = Some(RefusalCause::UnknownBroker.message(id));
         let node = match u32::try_from(id) {
-            Ok(node) if self.metadata.is_clustered() => NodeId(node),
+            Ok(node) if self.metadata.is_clustered() => node,
             Ok(_) if self.view().is_this_node(id) => {
                 let message = format!("broker {id} is a single node; there is no cluster to remove it from");
                 return Plan::respond(response(WireError::InvalidRequest.code(), Some(message)));
@@ -383,7 +379,10 @@ impl Handler<'_> {
                 _ => response(outcome.error, outcome.message),
             })
         });
-        Plan::admin(vec![Request::ForgetBroker(ForgetBroker { node })], respond)
+        Plan::admin(
+            vec![Request::ForgetBroker(ForgetBroker { node: NodeId(node) })],
+            respond,
+        )
     }
 
     pub(super) fn log_dirs(&self, right: AclOperation, request: LogDirsRequest) -> Plan {

@@ -3,6 +3,7 @@
 //! A follower that lacks a batch tells how far that goes on. So it is enough to ask where a hole can begin: at the start of a
 //! range, at a follower's log end, where the repair has stalled, and after another hole.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
@@ -23,7 +24,7 @@ const BEYOND_ANY_LOG: u64 = u64::MAX >> 1;
 
 #[derive(Debug, Default)]
 pub(crate) struct Scope {
-    pub(crate) followers: Vec<u32>,
+    pub(crate) followers: Vec<NodeId>,
     /// Sorted and disjoint.
     pub(crate) damaged: Vec<Range<u64>>,
     /// The offsets that the repair did not get past.
@@ -33,7 +34,7 @@ pub(crate) struct Scope {
 /// A read of one batch from a follower.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Probe {
-    pub(crate) node: u32,
+    pub(crate) node: NodeId,
     pub(crate) offset: Offset,
 }
 
@@ -45,7 +46,7 @@ pub(crate) enum Kept {
     /// The follower has not told what it lacks.
     Unknown(Probe),
     /// The follower has the offsets below `end`, but their repair needs a commit or a give-up first.
-    Partial { end: Offset, node: u32 },
+    Partial { end: Offset, node: NodeId },
     /// The repair is about to fetch them.
     Readable(Probe),
 }
@@ -76,20 +77,20 @@ impl fmt::Display for Kept {
 
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
-    followers: Vec<u32>,
+    followers: Vec<NodeId>,
     /// The offsets that every follower lacks: sorted, disjoint and not adjacent.
     holes: Vec<Range<u64>>,
     kept: BTreeMap<u64, Kept>,
     /// The follower that an unfinished round waits for.
-    awaited: Option<u32>,
+    awaited: Option<NodeId>,
 }
 
 impl Findings {
-    pub(super) fn has_asked(&self, followers: &[u32]) -> bool {
+    pub(super) fn has_asked(&self, followers: &[NodeId]) -> bool {
         followers.iter().all(|node| self.followers.contains(node))
     }
 
-    pub(crate) fn followers(&self) -> &[u32] {
+    pub(crate) fn followers(&self) -> &[NodeId] {
         &self.followers
     }
 
@@ -161,7 +162,7 @@ pub(super) struct Round {
     damaged: Vec<Range<u64>>,
     /// Where holes may begin.
     candidates: BTreeSet<u64>,
-    log_ends: BTreeMap<u32, Offset>,
+    log_ends: BTreeMap<NodeId, Offset>,
     position: Option<Position>,
     findings: Findings,
 }

@@ -31,6 +31,7 @@ impl Follower {
 #[cfg(test)]
 mod tests {
     use ringfence_engine::types::LeaderEpoch;
+    use ringfence_protocol::native::NodeId;
 
     use super::*;
     use crate::invariants::assert_each_breaks;
@@ -38,9 +39,9 @@ mod tests {
 
     #[test]
     fn each_check_can_fail() {
-        let record = PartitionRecord::single(1, LeaderEpoch(3));
+        let record = PartitionRecord::single(NodeId(1), LeaderEpoch(3));
         assert_each_breaks::<Follower>(
-            || Follower::new(2, &record, Offset(5), false),
+            || Follower::new(NodeId(2), &record, Offset(5), false),
             |it| it.check_invariants(Offset(10)),
             &[
                 ("outside the ISR", |it| (it.in_sync, it.eligible) = (true, true)),

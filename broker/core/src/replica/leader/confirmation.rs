@@ -6,6 +6,7 @@
 //! not end the quorum.
 
 use ringfence_engine::types::Offset;
+use ringfence_protocol::native::NodeId;
 
 use super::Leader;
 use crate::canary::Canary;
@@ -45,12 +46,12 @@ impl Leader {
         (self.confirmations.is_log_copied, self.confirmations.waits_from) = (true, None);
     }
 
-    pub(super) fn has_confirmed(&self, node: u32) -> bool {
+    pub(super) fn has_confirmed(&self, node: NodeId) -> bool {
         let progress = self.followers.get(&node);
         progress.is_some_and(|it| it.is_heard_since(self.confirmations.newest_session_at))
     }
 
-    pub(super) fn have_confirmed(&self, nodes: &[u32]) -> bool {
+    pub(super) fn have_confirmed(&self, nodes: &[NodeId]) -> bool {
         nodes
             .iter()
             .all(|node| *node == self.me || self.has_confirmed(*node))
@@ -87,7 +88,7 @@ impl Leader {
         &mut self,
         now: u64,
         record: &PartitionRecord,
-        patience: impl Fn(u32) -> u64,
+        patience: impl Fn(NodeId) -> u64,
     ) {
         if self.confirmations.is_log_copied {
             let is_settled = record.eligible.is_empty() && self.have_confirmed(&self.isr);

@@ -1,6 +1,7 @@
 //! When a leader asks to be replaced, because clients cannot get on with it, and when it is ready for a planned handover.
 
 use ringfence_engine::types::Offset;
+use ringfence_protocol::native::NodeId;
 
 use super::{FollowerIdentity, Leader};
 use crate::metadata::records::PartitionRecord;
@@ -45,10 +46,10 @@ impl Leader {
         &self,
         now: u64,
         record: &PartitionRecord,
-        is_live: impl Fn(u32) -> bool,
+        is_live: impl Fn(NodeId) -> bool,
         heard_at: impl Fn(FollowerIdentity) -> Option<u64>,
     ) -> bool {
-        let is_heard = |node: &u32| {
+        let is_heard = |node: &NodeId| {
             let at = self.follower_id(*node).and_then(&heard_at);
             at.is_some_and(|at| now < at + SILENCE_NS)
         };

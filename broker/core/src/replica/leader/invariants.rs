@@ -58,6 +58,7 @@ impl Leader {
 #[cfg(test)]
 mod tests {
     use ringfence_engine::types::{LeaderEpoch, Offset};
+    use ringfence_protocol::native::NodeId;
 
     use super::*;
     use crate::invariants::assert_each_breaks;
@@ -66,18 +67,18 @@ mod tests {
     use crate::settings::TopicSettings;
 
     const FOLLOWER: FollowerIdentity = FollowerIdentity {
-        node: 2,
+        node: NodeId(2),
         generation: 1,
         session: 1,
     };
 
     fn leader() -> Leader {
         let record = PartitionRecord {
-            replicas: vec![1, 2],
-            ..PartitionRecord::single(1, LeaderEpoch(3))
+            replicas: vec![NodeId(1), NodeId(2)],
+            ..PartitionRecord::single(NodeId(1), LeaderEpoch(3))
         };
         let leader = Leader::new(LeaderEpoch(3), Offset(10), Offset(10), &TopicSettings::default());
-        let mut leader = leader.with_replicas(0, 1, &record, Offset(0));
+        let mut leader = leader.with_replicas(0, NodeId(1), &record, Offset(0));
         leader.fetched(0, FOLLOWER, Offset(5), Offset(5));
         leader
     }
@@ -88,10 +89,12 @@ mod tests {
             leader,
             Leader::check_invariants,
             &[
-                ("leader is in the ISR", |it| it.proposals.push(vec![2])),
-                ("are replicas", |it| it.isr.push(3)),
-                ("kept once", |it| it.proposals = vec![vec![1, 2]; 2]),
-                ("have progress", |it| it.replicas = vec![1]),
+                ("leader is in the ISR", |it| it.proposals.push(vec![NodeId(2)])),
+                ("are replicas", |it| it.isr.push(NodeId(3))),
+                ("kept once", |it| {
+                    it.proposals = vec![vec![NodeId(1), NodeId(2)]; 2]
+                }),
+                ("have progress", |it| it.replicas = vec![NodeId(1)]),
                 ("matches only", |it| it.shipped(FOLLOWER, Offset(11))),
                 ("synced offset", |it| it.durable_end = Offset(11)),
                 ("epoch starts", |it| it.epoch_start = Offset(11)),

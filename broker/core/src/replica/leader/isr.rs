@@ -22,9 +22,9 @@ const FLAP_REJOIN_DELAY_NS: u64 = 30_000_000_000;
 
 impl Leader {
     /// Each node with the generation in which it reported its progress.
-    pub(crate) fn members(&self, nodes: &[u32]) -> Vec<InSync> {
-        let member = |node: &u32| InSync {
-            node: NodeId(*node),
+    pub(crate) fn members(&self, nodes: &[NodeId]) -> Vec<InSync> {
+        let member = |node: &NodeId| InSync {
+            node: *node,
             generation: self.generation(*node),
         };
         nodes.iter().map(member).collect()
@@ -79,7 +79,7 @@ impl Leader {
 
     /// Checks for an ISR shrink or expansion. `lag` is `replica.lag.time.max.ms` in nanoseconds. Returns the ISR to
     /// propose to the controller if it differs from the current one, or if a pending proposal has to be withdrawn.
-    pub fn propose_isr(&mut self, now: u64, lag: u64) -> Option<Vec<u32>> {
+    pub fn propose_isr(&mut self, now: u64, lag: u64) -> Option<Vec<NodeId>> {
         if !self.has_followers() {
             return None;
         }
@@ -97,20 +97,20 @@ impl Leader {
             }
             return None;
         }
-        let is_late = |node: &u32| now.saturating_sub(self.last_caught_up_at(*node)) > lag;
-        let late: Vec<u32> = self.replicas.iter().copied().filter(is_late).collect();
+        let is_late = |node: &NodeId| now.saturating_sub(self.last_caught_up_at(*node)) > lag;
+        let late: Vec<NodeId> = self.replicas.iter().copied().filter(is_late).collect();
         self.propose_isr_without(now, &late)
     }
 
     /// Like [`Leader::propose_isr`], with the lagging followers given in `late`.
-    pub fn propose_isr_without(&mut self, now: u64, late: &[u32]) -> Option<Vec<u32>> {
+    pub fn propose_isr_without(&mut self, now: u64, late: &[NodeId]) -> Option<Vec<NodeId>> {
         for (node, progress) in &mut self.followers {
             progress.within_lag_since = match late.contains(node) {
                 true => None,
                 false => progress.within_lag_since.or(Some(now)),
             };
         }
-        let new_isr: Vec<u32> = self
+        let new_isr: Vec<NodeId> = self
             .replicas
             .iter()
             .copied()
@@ -142,7 +142,7 @@ impl Leader {
     }
 
     /// Returns when `node` was last caught up, or the start of the epoch if it has no recorded progress.
-    pub(super) fn last_caught_up_at(&self, node: u32) -> u64 {
+    pub(super) fn last_caught_up_at(&self, node: NodeId) -> u64 {
         let progress = self.followers.get(&node);
         progress.map_or(self.since, |progress| {
             progress.last_caught_up_at(self.accepted_end, self.durability)
@@ -151,7 +151,7 @@ impl Leader {
 
     /// Whether a follower may join the ISR. It must have reached the high watermark, the epoch start and the log start,
     /// and be past any backoff.
-    fn may_join(&self, now: u64, node: u32) -> bool {
+    fn may_join(&self, now: u64, node: NodeId) -> bool {
         let min_end = match Canary::JoinsBelowEpochStart.is_on() {
             true => self.high_watermark,
             false => self.high_watermark.max(self.epoch_start),
@@ -160,7 +160,7 @@ impl Leader {
     }
 
     /// The same if it had to reach only `min_end`.
-    pub(super) fn may_join_at(&self, now: u64, node: u32, min_end: Offset) -> bool {
+    pub(super) fn may_join_at(&self, now: u64, node: NodeId, min_end: Offset) -> bool {
         let Some(progress) = self
             .followers
             .get(&node)

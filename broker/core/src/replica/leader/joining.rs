@@ -4,6 +4,7 @@
 //! stay out for as long as the writes go on. So the high watermark waits for one that keeps up, as in Kafka. That only delays commits.
 
 use ringfence_engine::types::Offset;
+use ringfence_protocol::native::NodeId;
 
 use super::Leader;
 use crate::canary::Canary;
@@ -18,7 +19,7 @@ const BACKLOG_PATIENCE_NS: u64 = 5_000_000_000;
 /// The follower outside the ISR that keeps up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Joiner {
-    node: u32,
+    node: NodeId,
     since: u64,
     /// When it last had committed records yet to be sent.
     backlog_at: u64,
@@ -31,7 +32,7 @@ impl Leader {
         if self.joiner.is_none() && !self.is_under_replicated() {
             return false;
         }
-        let keeps_up = |node: u32| {
+        let keeps_up = |node: NodeId| {
             !self.waits_for(node)
                 && self.may_join_at(now, node, self.epoch_start)
                 && now.saturating_sub(self.last_caught_up_at(node)) <= MAX_LAG_NS
@@ -61,19 +62,19 @@ impl Leader {
         was_awaited && self.advance()
     }
 
-    fn has_unsent_backlog(&self, node: u32) -> bool {
+    fn has_unsent_backlog(&self, node: NodeId) -> bool {
         let progress = self.followers.get(&node);
         progress.is_some_and(|it| it.matched < self.high_watermark)
     }
 
     #[inline]
-    pub(super) fn awaited_joiner(&self) -> Option<u32> {
+    pub(super) fn awaited_joiner(&self) -> Option<NodeId> {
         self.joiner.filter(|it| it.is_awaited).map(|it| it.node)
     }
 
     /// Whether commits wait for `node`: as a member of the ISR or of a proposed one, or because it is about to join.
     #[inline]
-    pub(crate) fn holds_commits(&self, node: u32) -> bool {
+    pub(crate) fn holds_commits(&self, node: NodeId) -> bool {
         self.waits_for(node) || self.awaited_joiner() == Some(node)
     }
 
@@ -104,7 +105,7 @@ mod tests {
         leader.durable(Offset(step));
         for (node, lag) in [(2, Some(0)), (3, lag)] {
             let follower_id = FollowerIdentity {
-                node,
+                node: NodeId(node),
                 generation: 1,
                 session: node.into(),
             };
@@ -113,17 +114,24 @@ mod tests {
             }
         }
         leader.review_joiner(now);
-        leader.propose_isr(now, 10_000 * MS)
+        leader
+            .propose_isr(now, 10_000 * MS)
+            .map(|isr| isr.iter().map(|it| it.0).collect())
     }
 
     fn leader() -> Leader {
         let record = PartitionRecord {
-            replicas: vec![1, 2, 3],
-            isr: vec![1, 2],
-            ..PartitionRecord::single(1, LeaderEpoch(1))
+            replicas: vec![NodeId(1), NodeId(2), NodeId(3)],
+            isr: vec![NodeId(1), NodeId(2)],
+            ..PartitionRecord::single(NodeId(1), LeaderEpoch(1))
         };
         let settings = TopicSettings::default();
-        Leader::new(LeaderEpoch(1), Offset(0), Offset(0), &settings).with_replicas(0, 1, &record, Offset(0))
+        Leader::new(LeaderEpoch(1), Offset(0), Offset(0), &settings).with_replicas(
+            0,
+            NodeId(1),
+            &record,
+            Offset(0),
+        )
     }
 
     #[test]
@@ -145,7 +153,8 @@ mod tests {
     #[test]
     fn commits_wait_only_briefly_for_a_follower_that_fails() {
         let mut leader = leader();
-        let is_awaited = |at: &u64| step(&mut leader, *at, Some(2)).is_none() && leader.holds_commits(3);
+        let is_awaited =
+            |at: &u64| step(&mut leader, *at, Some(2)).is_none() && leader.holds_commits(NodeId(3));
         let failed_at = (3..30).find(is_awaited).expect("it is awaited");
         (1..=6).for_each(|more| assert_eq!(step(&mut leader, failed_at + more, None), None));
         assert_eq!(leader.high_watermark(), Offset(failed_at + 6));

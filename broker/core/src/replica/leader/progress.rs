@@ -1,5 +1,6 @@
 //! What the leader knows of each follower: how far its log matches, and when it was last caught up.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::VecDeque;
 
 use ringfence_engine::types::{LeaderEpoch, Offset};
@@ -88,7 +89,7 @@ impl Leader {
     /// The incarnation of `node` whose progress an ISR proposal relies on, or 0 if the node has not fetched in this
     /// epoch.
     #[must_use]
-    pub fn generation(&self, node: u32) -> u64 {
+    pub fn generation(&self, node: NodeId) -> u64 {
         self.followers
             .get(&node)
             .map_or(0, |progress| progress.follower_id.generation)
@@ -123,7 +124,7 @@ impl Leader {
 
     /// Records that `node` is registered with incarnation `generation`. Progress reported with a higher generation came
     /// from a disk that has since been replaced, and is dropped. Returns whether there was any.
-    pub(crate) fn forget_replaced_disk(&mut self, node: u32, generation: u64) -> bool {
+    pub(crate) fn forget_replaced_disk(&mut self, node: NodeId, generation: u64) -> bool {
         let other = |progress: &Progress| progress.follower_id.generation > generation;
         let is_other = self.followers.get(&node).is_some_and(other);
         is_other && self.followers.remove(&node).is_some()
@@ -278,7 +279,7 @@ impl Leader {
     }
 
     #[inline]
-    fn needs_no_confirmation(&self, node: u32) -> bool {
+    fn needs_no_confirmation(&self, node: NodeId) -> bool {
         !self.has_voters() || (self.has_confirmed(node) && !self.awaits_confirmation())
     }
 
@@ -315,11 +316,11 @@ impl Leader {
     }
 
     /// Whether a follower has synced records, or has begun to fetch, since that monotonic time.
-    pub(crate) fn has_progressed_since(&self, node: u32, since: u64) -> bool {
+    pub(crate) fn has_progressed_since(&self, node: NodeId, since: u64) -> bool {
         self.followers.get(&node).is_some_and(|it| it.acked_at >= since)
     }
 
-    pub(crate) fn follower_id(&self, node: u32) -> Option<FollowerIdentity> {
+    pub(crate) fn follower_id(&self, node: NodeId) -> Option<FollowerIdentity> {
         Some(self.followers.get(&node)?.follower_id)
     }
 
@@ -339,7 +340,7 @@ impl Leader {
 
     /// Updates a follower's caught-up time after a fetch or acknowledgement. Returns whether the high watermark
     /// advanced.
-    fn update_caught_up(&mut self, now: u64, node: u32) -> bool {
+    fn update_caught_up(&mut self, now: u64, node: NodeId) -> bool {
         let (end, durability) = (self.accepted_end, self.durability);
         if let Some(progress) = self.followers.get_mut(&node) {
             progress.seen_at = now;

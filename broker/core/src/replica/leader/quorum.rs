@@ -4,6 +4,7 @@
 //! voters, and the leader asks to end the quorum.
 
 use ringfence_engine::types::Offset;
+use ringfence_protocol::native::NodeId;
 
 use super::Leader;
 use crate::canary::Canary;
@@ -22,7 +23,7 @@ const BEGIN_BACKOFF_NS: u64 = 30_000_000_000;
 pub(super) struct QuorumState {
     mode: Quorum,
     /// The voters outside the ISR.
-    absent: Vec<u32>,
+    absent: Vec<NodeId>,
     is_moving: bool,
     /// The topic has `commit.rule=quorum`.
     is_wanted: bool,
@@ -49,7 +50,7 @@ impl QuorumState {
         self.mode == Quorum::Off
     }
 
-    pub(super) fn absent(&self) -> &[u32] {
+    pub(super) fn absent(&self) -> &[NodeId] {
         &self.absent
     }
 }
@@ -66,7 +67,7 @@ impl Leader {
     }
 
     /// Whether a follower is known to have synced the records below `offset`.
-    pub(crate) fn has_synced(&self, node: u32, offset: Offset) -> bool {
+    pub(crate) fn has_synced(&self, node: NodeId, offset: Offset) -> bool {
         self.counted(node) >= offset
     }
 
@@ -109,7 +110,7 @@ impl Leader {
     }
 
     /// Whether a voter could lead without a comparison: it has every committed record, and no deleted one.
-    fn is_complete(&self, node: u32) -> bool {
+    fn is_complete(&self, node: NodeId) -> bool {
         let Some(progress) = self.followers.get(&node) else {
             return node == self.me;
         };
@@ -131,7 +132,7 @@ impl Leader {
         needed.map(|(end, _)| end).min().unwrap_or_default()
     }
 
-    fn may_skip(&self, node: u32) -> bool {
+    fn may_skip(&self, node: NodeId) -> bool {
         let is_steady = match Canary::QuorumSkipsWhileEnding.is_on() {
             true => true,
             false => self.should_have_quorum() && self.quorum.requested.is_none(),

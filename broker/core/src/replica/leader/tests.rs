@@ -2,6 +2,7 @@
 
 use super::isr::FLAP_SHRINKS;
 use super::*;
+use ringfence_protocol::native::NodeId;
 
 fn settings(durability: Durability, min_insync_replicas: u32) -> TopicSettings {
     TopicSettings {
@@ -46,8 +47,8 @@ fn memory_topics_count_what_is_accepted_and_never_move_back() {
 #[test]
 fn a_follower_that_never_fetches_counts_as_stuck_after_the_lag_time() {
     let record = PartitionRecord {
-        replicas: vec![1, 2, 3],
-        ..PartitionRecord::single(1, LeaderEpoch(3))
+        replicas: vec![NodeId(1), NodeId(2), NodeId(3)],
+        ..PartitionRecord::single(NodeId(1), LeaderEpoch(3))
     };
     let leader = Leader::new(
         LeaderEpoch(3),
@@ -55,15 +56,18 @@ fn a_follower_that_never_fetches_counts_as_stuck_after_the_lag_time() {
         Offset(5),
         &settings(Durability::Sync, 1),
     );
-    let mut leader = leader.with_replicas(100, 1, &record, Offset(5));
+    let mut leader = leader.with_replicas(100, NodeId(1), &record, Offset(5));
     let fetcher = FollowerIdentity {
-        node: 2,
+        node: NodeId(2),
         generation: 1,
         session: 1,
     };
     leader.log_starts.fetched(fetcher, Offset(0), true);
     for (now, stuck) in [(110, [false, false]), (111, [false, true])] {
-        assert_eq!([2, 3].map(|node| leader.is_start_stuck(now, node, 10)), stuck);
+        assert_eq!(
+            [2, 3].map(|node| leader.is_start_stuck(now, NodeId(node), 10)),
+            stuck
+        );
     }
 }
 
@@ -77,10 +81,10 @@ fn too_few_replicas_freeze_the_watermark_and_refuse_acks_all() {
     );
     assert_eq!(leader.admit(Acks::All), Ok(()), "it has no other replica");
     let record = PartitionRecord {
-        replicas: vec![1, 2],
-        ..PartitionRecord::single(1, LeaderEpoch(3))
+        replicas: vec![NodeId(1), NodeId(2)],
+        ..PartitionRecord::single(NodeId(1), LeaderEpoch(3))
     };
-    leader = leader.with_replicas(0, 1, &record, Offset(5));
+    leader = leader.with_replicas(0, NodeId(1), &record, Offset(5));
     assert_eq!(leader.admit(Acks::All), Err(WireError::NotEnoughReplicas));
     assert_eq!(leader.admit(Acks::Leader), Ok(()));
     assert!(!leader.durable(Offset(9)));
@@ -93,23 +97,23 @@ fn too_few_replicas_freeze_the_watermark_and_refuse_acks_all() {
 #[test]
 fn a_new_disk_counts_though_its_incarnations_have_lower_numbers() {
     let record = PartitionRecord {
-        replicas: vec![1, 2],
-        ..PartitionRecord::single(1, LeaderEpoch(3))
+        replicas: vec![NodeId(1), NodeId(2)],
+        ..PartitionRecord::single(NodeId(1), LeaderEpoch(3))
     };
     let settings = settings(Durability::Sync, 1);
     let leader = Leader::new(LeaderEpoch(3), Offset(10), Offset(10), &settings);
-    let mut leader = leader.with_replicas(0, 1, &record, Offset(10));
+    let mut leader = leader.with_replicas(0, NodeId(1), &record, Offset(10));
     let identity = |generation, session| FollowerIdentity {
-        node: 2,
+        node: NodeId(2),
         generation,
         session,
     };
     leader.fetched(1, identity(9, 1), Offset(10), Offset(10));
     leader.fetched(2, identity(5, 2), Offset(10), Offset(10));
-    assert_eq!(leader.generation(2), 9, "it may be a late word");
-    assert!(leader.forget_replaced_disk(2, 5) && !leader.forget_replaced_disk(2, 5));
+    assert_eq!(leader.generation(NodeId(2)), 9, "it may be a late word");
+    assert!(leader.forget_replaced_disk(NodeId(2), 5) && !leader.forget_replaced_disk(NodeId(2), 5));
     leader.fetched(3, identity(5, 2), Offset(10), Offset(10));
-    assert_eq!(leader.generation(2), 5);
+    assert_eq!(leader.generation(NodeId(2)), 5);
 }
 
 #[test]
@@ -146,15 +150,15 @@ const LAG: u64 = 10 * SECOND;
 fn record(partition_epoch: u32, isr: &[u32]) -> PartitionRecord {
     PartitionRecord {
         partition_epoch,
-        replicas: vec![1, 2, 3],
-        isr: isr.to_vec(),
-        ..PartitionRecord::single(1, LeaderEpoch(5))
+        replicas: vec![NodeId(1), NodeId(2), NodeId(3)],
+        isr: isr.iter().copied().map(NodeId).collect(),
+        ..PartitionRecord::single(NodeId(1), LeaderEpoch(5))
     }
 }
 
 fn identity(node: u32) -> FollowerIdentity {
     FollowerIdentity {
-        node,
+        node: NodeId(node),
         generation: 1,
         session: u64::from(node),
     }
@@ -165,7 +169,7 @@ fn among_three(isr: &[u32]) -> Leader {
     let settings = settings(Durability::Sync, 2);
     Leader::new(LeaderEpoch(5), Offset(100), Offset(100), &settings).with_replicas(
         0,
-        1,
+        NodeId(1),
         &record(1, isr),
         Offset(90),
     )
@@ -214,7 +218,7 @@ fn a_lagging_follower_leaves_the_isr_and_rejoins_only_when_caught_up() {
     leader.fetched(0, identity(3), Offset(95), Offset(95));
     assert_eq!(leader.propose_isr(LAG, LAG), None);
     leader.fetched(LAG, identity(2), Offset(100), Offset(100));
-    assert_eq!(leader.propose_isr(LAG + 1, LAG), Some(vec![1, 2]));
+    assert_eq!(leader.propose_isr(LAG + 1, LAG), Some(vec![NodeId(1), NodeId(2)]));
     assert_eq!(leader.propose_isr(LAG + 2, LAG), None, "it was just asked for");
     // The old ISR counts until the controller decides.
     leader.durable(Offset(110));
@@ -226,7 +230,10 @@ fn a_lagging_follower_leaves_the_isr_and_rejoins_only_when_caught_up() {
     leader.fetched(LAG + 5, identity(3), Offset(109), Offset(109));
     assert_eq!(leader.propose_isr(LAG + 6, LAG), None);
     leader.fetched(LAG + 7, identity(3), Offset(110), Offset(110));
-    assert_eq!(leader.propose_isr(LAG + 8, LAG), Some(vec![1, 2, 3]));
+    assert_eq!(
+        leader.propose_isr(LAG + 8, LAG),
+        Some(vec![NodeId(1), NodeId(2), NodeId(3)])
+    );
     leader.durable(Offset(120));
     leader.fetched(LAG + 9, identity(2), Offset(120), Offset(120));
     assert_eq!(leader.high_watermark(), Offset(110));
@@ -239,7 +246,10 @@ fn a_follower_whose_admission_is_refused_is_no_longer_awaited() {
     for node in [2, 3] {
         leader.fetched(1, identity(node), Offset(100), Offset(100));
     }
-    assert_eq!(leader.propose_isr(2, LAG), Some(vec![1, 2, 3]));
+    assert_eq!(
+        leader.propose_isr(2, LAG),
+        Some(vec![NodeId(1), NodeId(2), NodeId(3)])
+    );
     leader.durable(Offset(110));
     assert!(!leader.fetched(3, identity(2), Offset(110), Offset(110)));
     assert!(leader.update(4, &record(2, &[1, 2])), "node 3 is refused");
@@ -251,7 +261,10 @@ fn a_follower_whose_admission_is_refused_is_no_longer_awaited() {
         ..identity(3)
     };
     leader.fetched(7, next_incarnation, Offset(110), Offset(110));
-    assert_eq!(leader.propose_isr(8, LAG), Some(vec![1, 2, 3]));
+    assert_eq!(
+        leader.propose_isr(8, LAG),
+        Some(vec![NodeId(1), NodeId(2), NodeId(3)])
+    );
 }
 
 /// The follower may have another disk by now, so the progress of an earlier incarnation must not bring it into the ISR.
@@ -261,9 +274,12 @@ fn a_removed_follower_rejoins_only_by_later_fetches() {
     for node in [2, 3] {
         leader.fetched(1, identity(node), Offset(100), Offset(100));
     }
-    assert_eq!(leader.generation(2), 1);
+    assert_eq!(leader.generation(NodeId(2)), 1);
     leader.update(2, &record(2, &[1, 3]));
-    assert_eq!((leader.propose_isr(3, LAG), leader.generation(2)), (None, 0));
+    assert_eq!(
+        (leader.propose_isr(3, LAG), leader.generation(NodeId(2))),
+        (None, 0)
+    );
     let wiped = FollowerIdentity {
         generation: 2,
         session: 9,
@@ -272,8 +288,11 @@ fn a_removed_follower_rejoins_only_by_later_fetches() {
     leader.fetched(4, wiped, Offset(0), Offset(0));
     assert_eq!(leader.propose_isr(5, LAG), None);
     leader.fetched(6, wiped, Offset(100), Offset(100));
-    assert_eq!(leader.propose_isr(7, LAG), Some(vec![1, 2, 3]));
-    assert_eq!(leader.generation(2), 2);
+    assert_eq!(
+        leader.propose_isr(7, LAG),
+        Some(vec![NodeId(1), NodeId(2), NodeId(3)])
+    );
+    assert_eq!(leader.generation(NodeId(2)), 2);
 }
 
 /// A damaged replica is deleted and resynced on the same connection.
@@ -290,7 +309,10 @@ fn a_resyncing_replica_does_not_inherit_its_earlier_progress() {
     assert_eq!(leader.propose_isr(5, LAG), None);
     leader.shipped(identity(3), Offset(100));
     leader.acked(6, identity(3), LeaderEpoch(5), Offset(100));
-    assert_eq!(leader.propose_isr(7, LAG), Some(vec![1, 2, 3]));
+    assert_eq!(
+        leader.propose_isr(7, LAG),
+        Some(vec![NodeId(1), NodeId(2), NodeId(3)])
+    );
 }
 
 /// KAFKA-7152: an idle partition lost followers that were caught up.
@@ -315,7 +337,7 @@ fn a_lagging_follower_is_reported_with_the_start_of_its_lag() {
     leader.fetched(SECOND, identity(3), Offset(95), Offset(95));
     let behind = |leader: &Leader, second| {
         let all = leader.replica_lags(second * SECOND);
-        all.map(|b| (b.node, b.end.0, b.lasts / SECOND))
+        all.map(|b| (b.node.0, b.end.0, b.lasts / SECOND))
             .collect::<Vec<_>>()
     };
     assert_eq!(behind(&leader, 3), [(3, 95, 3)]);
@@ -339,12 +361,15 @@ fn a_follower_with_a_parked_fetch_stays_in_the_isr() {
         leader.fetched(1, identity(node), Offset(100), Offset(100));
     }
     let later = 5 * LAG;
-    leader.record_idle_sessions(|identity| (identity.node == 2).then_some(later));
-    assert_eq!(leader.clone().propose_isr(later + 1, LAG), Some(vec![1, 2]));
+    leader.record_idle_sessions(|identity| (identity.node == NodeId(2)).then_some(later));
+    assert_eq!(
+        leader.clone().propose_isr(later + 1, LAG),
+        Some(vec![NodeId(1), NodeId(2)])
+    );
     leader.record_idle_sessions(|_| Some(later));
     leader.durable(Offset(101));
     assert_eq!(leader.propose_isr(later + LAG, LAG), None);
-    assert_eq!(leader.propose_isr(later + LAG + 1, LAG), Some(vec![1]));
+    assert_eq!(leader.propose_isr(later + LAG + 1, LAG), Some(vec![NodeId(1)]));
 }
 
 #[test]
@@ -355,7 +380,10 @@ fn nobody_joins_below_the_start_of_the_epoch() {
     assert_eq!(leader.high_watermark(), Offset(95));
     assert_eq!(leader.propose_isr(2, LAG), None, "the epoch began at 100");
     leader.fetched(3, identity(3), Offset(100), Offset(100));
-    assert_eq!(leader.propose_isr(4, LAG), Some(vec![1, 2, 3]));
+    assert_eq!(
+        leader.propose_isr(4, LAG),
+        Some(vec![NodeId(1), NodeId(2), NodeId(3)])
+    );
 }
 
 #[test]
@@ -391,7 +419,7 @@ fn a_flapping_follower_is_admitted_below_the_minimum_isr() {
     leader.propose_isr(SECOND, LAG);
     leader.fetched(2 * SECOND, identity(2), Offset(100), Offset(100));
     let requested = leader.proposals.last().cloned();
-    assert_eq!(requested, Some(vec![1, 2]));
+    assert_eq!(requested, Some(vec![NodeId(1), NodeId(2)]));
 }
 
 #[test]
@@ -409,9 +437,9 @@ fn below_the_minimum_the_watermark_is_frozen() {
 #[test]
 fn a_silent_member_of_a_proposed_isr_may_have_been_elected() {
     let record = PartitionRecord {
-        replicas: vec![1, 2, 3],
-        isr: vec![1, 2],
-        ..PartitionRecord::single(1, LeaderEpoch(3))
+        replicas: vec![NodeId(1), NodeId(2), NodeId(3)],
+        isr: vec![NodeId(1), NodeId(2)],
+        ..PartitionRecord::single(NodeId(1), LeaderEpoch(3))
     };
     let leader = Leader::new(
         LeaderEpoch(3),
@@ -419,13 +447,13 @@ fn a_silent_member_of_a_proposed_isr_may_have_been_elected() {
         Offset(10),
         &settings(Durability::Sync, 1),
     );
-    let mut leader = leader.with_replicas(0, 1, &record, Offset(10));
+    let mut leader = leader.with_replicas(0, NodeId(1), &record, Offset(10));
     for (now, node) in [(1, 3), (9, 2)] {
         let (generation, session) = (1, node.into());
         leader.fetched(
             now,
             FollowerIdentity {
-                node,
+                node: NodeId(node),
                 generation,
                 session,
             },
@@ -434,7 +462,10 @@ fn a_silent_member_of_a_proposed_isr_may_have_been_elected() {
         );
     }
     assert!(leader.has_heard_from_isr(5, |_| None));
-    assert_eq!(leader.propose_isr_without(9, &[]), Some(vec![1, 2, 3]));
+    assert_eq!(
+        leader.propose_isr_without(9, &[]),
+        Some(vec![NodeId(1), NodeId(2), NodeId(3)])
+    );
     assert!(!leader.has_heard_from_isr(5, |_| None));
     assert!(leader.has_heard_from_isr(1, |_| None));
 }

@@ -1,5 +1,6 @@
 //! A security setting takes effect or is refused, whichever source it comes from.
 
+use ringfence_protocol::native::NodeId;
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStringExt;
 
@@ -84,7 +85,7 @@ fn the_environment_is_refused_for_security_settings_that_are_unknown() {
         "BOOTSTRAP=a\nLOG=debug\nADMIN_PASSWORD=a\nSSL_SERVICE_HOST=a\nSSL_PORT_9093_TCP=a\nNUM_IO_THREADS=8";
     assert_eq!(
         build("", &format!("{others}\nBROKER_ID=4"), "").unwrap().node_id,
-        4
+        NodeId(4)
     );
     let latin = |name: &str| [(name.into(), std::ffi::OsString::from_vec(vec![0xe4]))].into_iter();
     assert!(Layer::from_os_env(latin("RINGFENCE_SSL_CRL_LOCATION")).is_err());

@@ -156,9 +156,9 @@ impl TopicConfig {
     }
 
     /// Stores a derived `min.insync.replicas`, which does not count as the user's choice.
-    pub(crate) fn derive_min_isr(&mut self, replicas: u32) {
+    pub(crate) fn derive_min_isr(&mut self, count: u32) {
         self.overrides.remove(MIN_ISR);
-        self.inherit(MIN_ISR, replicas, ValueSource::Default);
+        self.inherit(MIN_ISR, count, ValueSource::Default);
     }
 
     pub fn is_chosen(&self, key: &str) -> bool {

@@ -1,5 +1,6 @@
 //! Values that apply to a topic although nobody chose them for it, and that a broker's own defaults do not give.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_protocol::topic_name::is_internal_topic;
@@ -53,7 +54,7 @@ pub(crate) enum ValueSource {
 /// The broker whose default prevails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Holder {
-    pub(crate) node: u32,
+    pub(crate) node: NodeId,
     /// The rank of the cluster's stored default, if the broker's value prevails over one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) over: Option<u64>,

@@ -5,6 +5,7 @@ use ringfence_engine::store::{self, Store};
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::FetchPartition;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::topic_name::is_internal_topic;
 
 use super::part::{FetchPart, compare, view_of};
@@ -44,7 +45,7 @@ pub(super) enum Replica {
     /// This broker, as a follower in the consumer's rack.
     Follower,
     /// The follower that the consumer shall fetch from instead.
-    Preferred(u32),
+    Preferred(NodeId),
 }
 
 impl Source<'_> {
@@ -83,14 +84,14 @@ impl Source<'_> {
     /// Lets a follower in the consumer's rack serve a part, or sends the consumer to one.
     pub(super) fn select_replica(
         &self,
-        nearby: &[u32],
+        nearby: &[NodeId],
         requested: &FetchPartition,
         part: &mut FetchPart,
     ) -> Replica {
         let Some(state) = part.state(self.partitions) else {
             return Replica::Leader;
         };
-        if !nearby.contains(&self.authority.metadata.node().node.0) {
+        if !nearby.contains(&self.authority.metadata.node().node) {
             if let Some(node) = part
                 .slot
                 .and_then(|_| self.preferred_replica(nearby, state, part.next))
@@ -122,7 +123,7 @@ impl Source<'_> {
     }
 
     /// An ISR member among `nearby` that has the offset. Without a controller the ISR may be outdated, so there is none.
-    fn preferred_replica(&self, nearby: &[u32], state: &Partition, offset: Offset) -> Option<u32> {
+    fn preferred_replica(&self, nearby: &[NodeId], state: &Partition, offset: Offset) -> Option<NodeId> {
         let authority = &self.authority;
         let leader = state
             .leader()

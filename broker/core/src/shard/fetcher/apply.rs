@@ -1,5 +1,6 @@
 //! Applies a leader's fetch response to the follower's log: appends, truncations, the log start.
 
+use ringfence_protocol::native::NodeId;
 use std::task::Poll;
 
 use ringfence_engine::error::{AppendError, CommandError};
@@ -52,7 +53,7 @@ impl Fetcher {
         &mut self,
         cx: &mut Context<'_>,
         key: impl Key,
-        from: u32,
+        from: NodeId,
         part: &FetchedPartition<BufSlice>,
     ) {
         self.on_part(cx, key, from, part, false);
@@ -63,7 +64,7 @@ impl Fetcher {
         &mut self,
         cx: &mut Context<'_>,
         key: impl Key,
-        from: u32,
+        from: NodeId,
         part: &FetchedPartition<BufSlice>,
         is_pushed_as_awaited: bool,
     ) {
@@ -120,7 +121,7 @@ impl Fetcher {
         }
     }
 
-    fn follow_probe(&mut self, cx: &mut Context<'_>, from: u32, probed: Probed, fetched: &Fetched<'_>) {
+    fn follow_probe(&mut self, cx: &mut Context<'_>, from: NodeId, probed: Probed, fetched: &Fetched<'_>) {
         let part = fetched.part;
         match probed {
             Probed::Passed => self.apply_step(cx, from, Step::Again, fetched),
@@ -133,16 +134,16 @@ impl Fetcher {
         }
     }
 
-    fn claim_unreadable(&mut self, cx: &mut Context<'_>, leader: u32, slot: Slot) {
+    fn claim_unreadable(&mut self, cx: &mut Context<'_>, leader: NodeId, slot: Slot) {
         if let Some(state) = cx.partitions.get_mut(slot) {
-            tracing::warn!(partition = %state.id(), leader, "the leader cannot read its newest records; asking to replace it");
+            tracing::warn!(partition = %state.id(), leader = leader.0, "the leader cannot read its newest records; asking to replace it");
             state.follower_mut().into_iter().for_each(Follower::claim);
             cx.stats.replicas_stopped.add(1);
         }
     }
 
     /// An ISR member leaves by its lag, and comes here again if that makes it eligible.
-    fn withdraw(&mut self, cx: &mut Context<'_>, leader: u32, fetched: &Fetched<'_>) {
+    fn withdraw(&mut self, cx: &mut Context<'_>, leader: NodeId, fetched: &Fetched<'_>) {
         let follower = cx.partitions.get(fetched.slot).and_then(|state| state.follower());
         let request = follower.and_then(|it| leave_eligible_request(fetched.part.partition, it));
         cx.out.messages.extend(request);
@@ -163,7 +164,7 @@ impl Fetcher {
     pub(super) fn on_late_response(
         &mut self,
         cx: &mut Context<'_>,
-        from: u32,
+        from: NodeId,
         part: &FetchedPartition<BufSlice>,
     ) {
         let id = part.partition;
@@ -217,7 +218,7 @@ impl Fetcher {
     }
 
     /// Carries out the `step` that [`Follower::next_step`] chose for a response.
-    fn apply_step(&mut self, cx: &mut Context<'_>, from: u32, step: Step, fetched: &Fetched<'_>) {
+    fn apply_step(&mut self, cx: &mut Context<'_>, from: NodeId, step: Step, fetched: &Fetched<'_>) {
         let (part, slot, id) = (fetched.part, fetched.slot, fetched.part.partition);
         let (Some(view), Some(state)) = (cx.store.view_at(fetched.log), cx.partitions.get_mut(slot)) else {
             return;
@@ -249,7 +250,7 @@ impl Fetcher {
             }
             Step::Stop => {
                 tracing::error!(
-                    partition = %id, leader = from,
+                    partition = %id, leader = from.0,
                     "the leader lacks records that may be committed; refusing to truncate, replication stopped. Unless a replica that has them \
                      is elected now, see 'A replica has stopped' in docs/troubleshooting.md"
                 );
@@ -262,7 +263,13 @@ impl Fetcher {
     }
 
     /// Truncates the log to `offset`, where it diverges from that of leader `from`.
-    fn truncate_diverged(&mut self, cx: &mut Context<'_>, from: u32, offset: Offset, fetched: &Fetched<'_>) {
+    fn truncate_diverged(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: NodeId,
+        offset: Offset,
+        fetched: &Fetched<'_>,
+    ) {
         let (part, id) = (fetched.part, fetched.part.partition);
         let (Some(view), Some(state)) = (cx.store.view_at(fetched.log), cx.partitions.get_mut(fetched.slot))
         else {
@@ -291,7 +298,7 @@ impl Fetcher {
         };
         tracing::info!(
             partition = %id, from = view.log_end.0, to = offset.0, bytes, own_epoch = view.epoch.0, common_epoch = common,
-            epoch, leader = from, cause = cause.name(), "log diverges from the leader; truncating"
+            epoch, leader = from.0, cause = cause.name(), "log diverges from the leader; truncating"
         );
         cx.stats.cut(cause, bytes);
         cx.record_truncation(id, offset, TruncationCause::Diverged);
@@ -306,7 +313,7 @@ impl Fetcher {
     }
 
     /// Empties a log that has nothing in common with that of leader `from`. It continues at `offset`.
-    fn restart_log(&mut self, cx: &mut Context<'_>, from: u32, offset: Offset, fetched: &Fetched<'_>) {
+    fn restart_log(&mut self, cx: &mut Context<'_>, from: NodeId, offset: Offset, fetched: &Fetched<'_>) {
         let (part, id) = (fetched.part, fetched.part.partition);
         let follower = cx
             .partitions
@@ -320,7 +327,7 @@ impl Fetcher {
             cx.store.bytes_between(id, view.log_start, view.log_end),
         );
         tracing::info!(
-            partition = %id, from = view.log_end.0, to = offset.0, bytes, own_epoch = view.epoch.0, epoch, leader = from,
+            partition = %id, from = view.log_end.0, to = offset.0, bytes, own_epoch = view.epoch.0, epoch, leader = from.0,
             cause = TruncationKind::BegunAnew.name(),
             "no overlap with the leader's log; truncating fully and resyncing"
         );

@@ -9,7 +9,7 @@ use ringfence_protocol::Protocol;
 use ringfence_protocol::native::catch_up::CatchUpCredit;
 use ringfence_protocol::native::push::Registration;
 use ringfence_protocol::native::{
-    self, Ack, Api, FetchAck, FetchRequest, Frame, HelloRequest, NodeId, Request, Response,
+    self, Ack, Api, FetchAck, FetchRequest, Frame, HelloRequest, Request, Response,
 };
 
 use super::feedback::Feedback;
@@ -205,7 +205,7 @@ impl Link {
                 out.send_event(ShardEvent::Dial { node, shard });
             }
             LinkState::Greeting(conn) | LinkState::Open(conn) if is_due => {
-                tracing::warn!(node, %shard, "the broker does not respond");
+                tracing::warn!(node = node.0, %shard, "the broker does not respond");
                 out.net.push(NetOp::Close { conn, abort: true });
             }
             _ => {}
@@ -441,7 +441,7 @@ impl Link {
         let partitions = match Response::decode(api, frame) {
             Ok(Response::Fetch(fetched)) => fetched.partitions,
             Ok(Response::Hello(hello)) => {
-                let is_expected = hello.node == NodeId(self.id.node) && hello.shard == self.id.shard;
+                let is_expected = hello.node == self.id.node && hello.shard == self.id.shard;
                 let (LinkState::Greeting(conn), true) = (self.state, is_expected) else {
                     return None;
                 };
@@ -455,7 +455,7 @@ impl Link {
             }
             // The request stays in the queue, and is retried when the connection closes.
             other => {
-                tracing::warn!(node = self.id.node, response = ?other, "the leader refused a fetch");
+                tracing::warn!(node = self.id.node.0, response = ?other, "the leader refused a fetch");
                 return None;
             }
         };
@@ -488,7 +488,7 @@ mod tests {
             (500, 400, 500, 400),
             (500, 495, 0, 495),
         ] {
-            let mut link = Link::new(LinkId::for_ping(ShardId(0), 2, 1));
+            let mut link = Link::new(LinkId::for_ping(ShardId(0), NodeId(2), 1));
             link.attached = attached;
             (0..deferred).for_each(|_| link.defer(at(0), slot, &Tuning::default()));
             link.poll(at(ms), &Tuning::default(), &mut Outbox::default());
@@ -506,7 +506,7 @@ mod tests {
             mono: ms * 1_000_000,
             wall_ms: 0,
         };
-        let mut link = Link::new(LinkId::for_ping(ShardId(0), 2, 1));
+        let mut link = Link::new(LinkId::for_ping(ShardId(0), NodeId(2), 1));
         link.state = LinkState::Adopting;
         link.call(&Request::ClusterInfo, at(5_500).mono, Call::Fetch);
         link.on_response_started(at(100), 8 << 20);

@@ -1,5 +1,6 @@
 //! The links of a shard, and each followed partition's place on its link.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeSet, VecDeque};
 
 use ringfence_engine::io::{ConnId, NetOp, Socket};
@@ -123,13 +124,13 @@ impl Links {
         self.id_to(metadata, state.id(), state.follower()?.leader()?)
     }
 
-    fn id_to(&self, metadata: &MetadataCache, partition: PartitionId, node: u32) -> Option<LinkId> {
+    fn id_to(&self, metadata: &MetadataCache, partition: PartitionId, node: NodeId) -> Option<LinkId> {
         let shards = metadata.brokers().get(&node)?.shards.max(1);
         Some(LinkId::of(partition, node, shards, self.lanes))
     }
 
     /// Connects the link that a partition will need once `node` leads it. Returns whether that is done.
-    pub(super) fn prepare(&mut self, metadata: &MetadataCache, partition: PartitionId, node: u32) -> bool {
+    pub(super) fn prepare(&mut self, metadata: &MetadataCache, partition: PartitionId, node: NodeId) -> bool {
         let no = self.id_to(metadata, partition, node).map(|id| self.open(id));
         no.is_some_and(|no| self.get(no).prepare())
     }
@@ -372,7 +373,7 @@ impl Links {
     pub(in crate::shard) fn on_dialed(
         &mut self,
         now: Now,
-        node: u32,
+        node: NodeId,
         shard: ShardId,
         socket: Option<Socket>,
         out: &mut Outbox,

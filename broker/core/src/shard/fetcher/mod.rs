@@ -229,13 +229,13 @@ impl Fetcher {
 
     /// Connects to a partition's next leader. Returns whether that is done.
     pub(super) fn prepare_link(&mut self, metadata: &MetadataCache, id: PartitionId, leader: NodeId) -> bool {
-        self.links.prepare(metadata, id, leader.0)
+        self.links.prepare(metadata, id, leader)
     }
 
     pub(super) fn on_dialed(
         &mut self,
         now: Now,
-        node: u32,
+        node: NodeId,
         shard: ShardId,
         socket: Option<Socket>,
         out: &mut Outbox,
@@ -270,7 +270,7 @@ impl Fetcher {
         let (stored, start) = cx.store.view(id).map_or((Offset(0), Offset(0)), |view| {
             (view.high_watermark, view.log_start)
         });
-        let me = cx.metadata.node().node.0;
+        let me = cx.metadata.node().node;
         let state = cx.partitions.get_mut(&id)?;
         let known = state
             .leader()
@@ -558,7 +558,7 @@ impl Fetcher {
         let link = self.links.get(no);
         self.events.extend(
             link.carries_copy_checks()
-                .then_some(ReadEvent::Disconnected(NodeId(link.id.node))),
+                .then_some(ReadEvent::Disconnected(link.id.node)),
         );
         for read in link.on_closed(cx.now) {
             cx.reads.on_ended(&read);

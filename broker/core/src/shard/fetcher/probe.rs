@@ -57,8 +57,8 @@ impl Context<'_> {
 
     /// Whether the leader could repair its log from another follower in the ISR.
     fn has_other_copy(&self) -> bool {
-        let me = self.metadata.node().node.0;
-        let is_other = |node: &u32| *node != me && Some(*node) != self.follower.leader();
+        let me = self.metadata.node().node;
+        let is_other = |node: &NodeId| *node != me && Some(*node) != self.follower.leader();
         let record = self.metadata.partition(self.id);
         record.is_some_and(|record| record.isr.iter().any(is_other))
     }
@@ -219,7 +219,7 @@ impl Probing {
             }
             Next::ReadLeader { token, from, bytes } => {
                 let read = PeerRead {
-                    node: NodeId(leader),
+                    node: leader,
                     partition: id,
                     kind: ReplicaRead::ForkCheck {
                         epoch: cx.follower.epoch(),

@@ -6,6 +6,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::Store;
 use ringfence_engine::types::{Offset, PartitionId};
 use ringfence_protocol::native::FetchedPartition;
+use ringfence_protocol::native::NodeId;
 
 use super::Context;
 use crate::canary::Canary;
@@ -14,7 +15,7 @@ use crate::wire::replication::SpanUpdate;
 
 /// Keeps a span from node `from` for the part that follows it. Returns false if `part` is no span.
 #[inline]
-pub(super) fn take_span(cx: &mut Context<'_>, from: u32, part: &FetchedPartition<BufSlice>) -> bool {
+pub(super) fn take_span(cx: &mut Context<'_>, from: NodeId, part: &FetchedPartition<BufSlice>) -> bool {
     let Some(SpanUpdate(span)) = SpanUpdate::of(part) else {
         return false;
     };

@@ -245,6 +245,7 @@ mod tests {
     use ringfence_engine::types::PartitionId;
     use ringfence_protocol::error::WireError;
     use ringfence_protocol::native::FetchPartition;
+    use ringfence_protocol::native::NodeId;
 
     use super::*;
     use crate::replica::leader::FollowerIdentity;
@@ -253,7 +254,7 @@ mod tests {
     #[test]
     fn a_fetch_without_room_is_remembered_once() {
         let follower_id = FollowerIdentity {
-            node: 2,
+            node: NodeId(2),
             generation: 1,
             session: 9,
         };

@@ -1,5 +1,6 @@
 //! Parks the followers' fetches, reads their records and builds their responses and pushes.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 
 use ringfence_engine::error::ReadError;
@@ -561,7 +562,7 @@ impl FollowerSessions {
 /// Whether the rate limit applies to a replica outside the ISR. The cluster's is for moves. The broker's own is for every
 /// catch-up that producers do not wait for.
 #[cold]
-fn is_throttled(cx: &Context<'_>, leader: &Leader, id: PartitionId, node: u32) -> bool {
+fn is_throttled(cx: &Context<'_>, leader: &Leader, id: PartitionId, node: NodeId) -> bool {
     if cx.metadata.throttle() == 0 {
         return leader.has_min_isr();
     }

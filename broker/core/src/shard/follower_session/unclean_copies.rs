@@ -4,6 +4,7 @@
 //! another change of `purged`, so a follower that has copied only a value cannot tell that it must resync. This state
 //! need not be durable, because no partial copy continues in another leader epoch.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::partition::compaction::Horizon;
@@ -27,7 +28,7 @@ struct Start {
 
 /// How each copy began, by partition and follower.
 #[derive(Debug, Default)]
-pub(super) struct UncleanCopies(BTreeMap<(PartitionId, u32), Start>);
+pub(super) struct UncleanCopies(BTreeMap<(PartitionId, NodeId), Start>);
 
 impl UncleanCopies {
     /// The horizon to send to `node` with the records from `part.next` on, which were read at `horizon`.
@@ -35,7 +36,7 @@ impl UncleanCopies {
     pub(super) fn horizon_for(
         &mut self,
         store: &Store,
-        node: u32,
+        node: NodeId,
         part: &FetchPart,
         horizon: Horizon,
     ) -> Horizon {

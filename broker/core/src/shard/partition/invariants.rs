@@ -40,6 +40,7 @@ impl Partition {
 #[cfg(test)]
 mod tests {
     use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
+    use ringfence_protocol::native::NodeId;
 
     use super::*;
     use crate::invariants::assert_each_breaks;
@@ -51,8 +52,8 @@ mod tests {
 
     fn following() -> Partition {
         let mut partition = Partition::opening(PartitionId::default(), Slot::at(0));
-        let record = PartitionRecord::single(1, LeaderEpoch(1));
-        partition.follow(Follower::new(2, &record, Offset(0), false));
+        let record = PartitionRecord::single(NodeId(1), LeaderEpoch(1));
+        partition.follow(Follower::new(NodeId(2), &record, Offset(0), false));
         partition
     }
 

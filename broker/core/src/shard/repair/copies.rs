@@ -1,5 +1,6 @@
 //! What the responses to repair reads have shown about the other replicas of a damaged log.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -8,21 +9,21 @@ use ringfence_engine::types::Offset;
 #[derive(Debug, Default)]
 pub(super) struct Copies {
     /// Each replica with the offsets that it cannot supply, because of damage or a shorter log.
-    lacking: BTreeSet<(u32, Offset)>,
+    lacking: BTreeSet<(NodeId, Offset)>,
     /// The log ends of the replicas whose copies cannot complete a repair yet.
-    log_ends: BTreeMap<u32, Offset>,
+    log_ends: BTreeMap<NodeId, Offset>,
 }
 
 impl Copies {
-    pub(super) fn note_lacking(&mut self, node: u32, offset: Offset) {
+    pub(super) fn note_lacking(&mut self, node: NodeId, offset: Offset) {
         self.lacking.insert((node, offset));
     }
 
-    pub(super) fn note_log_end(&mut self, node: u32, end: Offset) {
+    pub(super) fn note_log_end(&mut self, node: NodeId, end: Offset) {
         self.log_ends.insert(node, end);
     }
 
-    pub(super) fn lacks(&self, node: u32, offsets: &Range<u64>) -> bool {
+    pub(super) fn lacks(&self, node: NodeId, offsets: &Range<u64>) -> bool {
         let mut within = self
             .lacking
             .range((node, Offset(offsets.start))..(node, Offset(offsets.end)));
@@ -30,12 +31,12 @@ impl Copies {
     }
 
     /// Whether a replica's log is known to end before `offsets`.
-    pub(super) fn ends_before(&self, node: u32, offsets: &Range<u64>) -> bool {
+    pub(super) fn ends_before(&self, node: NodeId, offsets: &Range<u64>) -> bool {
         self.log_ends.get(&node).is_some_and(|end| end.0 <= offsets.start)
     }
 
     /// Whether a replica has the beginning of `offsets`, but cannot complete their repair yet.
-    pub(super) fn is_partial(&self, node: u32, offsets: &Range<u64>) -> bool {
+    pub(super) fn is_partial(&self, node: NodeId, offsets: &Range<u64>) -> bool {
         let held = self
             .log_ends
             .get(&node)

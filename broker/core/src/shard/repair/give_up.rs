@@ -15,8 +15,7 @@ use ringfence_engine::store::{ReadBytes, ReadRequest, Store};
 use ringfence_engine::types::{Offset, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
-    FetchedPartition, Inspected, Inspection, Loss, LossReport, Neighbour, NodeId, RepairCommand, RepairKind,
-    Repaired,
+    FetchedPartition, Inspected, Inspection, Loss, LossReport, Neighbour, RepairCommand, RepairKind, Repaired,
 };
 use ringfence_protocol::ordered::Tree;
 
@@ -233,7 +232,7 @@ impl Repairs {
             Step::Wait => {}
             Step::Send { token, probe } => {
                 let read = PeerRead {
-                    node: NodeId(probe.node),
+                    node: probe.node,
                     partition: id,
                     kind: ReplicaRead::CopyCheck,
                     offset: probe.offset,

@@ -7,6 +7,7 @@ mod restore;
 mod resync;
 mod source;
 
+use ringfence_protocol::native::NodeId;
 use std::collections::VecDeque;
 
 use ringfence_engine::store::Store;
@@ -55,14 +56,14 @@ impl Context<'_> {
     }
 
     /// The other live replicas, in the order in which they are tried.
-    fn sources(&self, id: PartitionId) -> Vec<u32> {
+    fn sources(&self, id: PartitionId) -> Vec<NodeId> {
         let topic = self.metadata.topic(id.topic);
         let Some(record) = topic.and_then(|topic| topic.partitions.get(id.index as usize)) else {
             return Vec::new();
         };
-        let me = self.metadata.node().node.0;
+        let me = self.metadata.node().node;
         let others = record.replicas.iter().copied();
-        let mut others: Vec<u32> = others
+        let mut others: Vec<NodeId> = others
             .filter(|node| *node != me && self.metadata.brokers().contains_key(node))
             .collect();
         others.order_by_key(|node| (record.leader != Some(*node), !record.isr.contains(node)));
@@ -70,7 +71,7 @@ impl Context<'_> {
     }
 
     /// The other live replicas. A follower asks nobody, because it refuses to give up.
-    fn followers_to_ask(&self, id: PartitionId) -> Vec<u32> {
+    fn followers_to_ask(&self, id: PartitionId) -> Vec<NodeId> {
         let follows = self
             .partitions
             .get(&id)
@@ -122,22 +123,22 @@ impl Repairs {
         match event {
             ReadEvent::Response(read, part) => match (read.purpose(), read.token) {
                 (Purpose::Repair, _) => {
-                    self.on_copy(cx, read.node.0, &part);
+                    self.on_copy(cx, read.node, &part);
                     self.resume_repairs(cx);
                 }
                 (Purpose::Resync, _) => {
-                    self.compare_failed_replica(cx, read.node.0, &part);
+                    self.compare_failed_replica(cx, read.node, &part);
                     self.review_resync(cx, part.partition);
                 }
                 (Purpose::CopyCheck, Some(token)) => self.on_copy_check(cx, token, &part),
                 _ => debug_assert!(false, "no repair has asked for {read:?}"),
             },
             ReadEvent::Lost(read) if read.purpose() == Purpose::Repair => {
-                self.on_repair_link_closed(cx, read.node.0, read.partition);
+                self.on_repair_link_closed(cx, read.node, read.partition);
             }
             // The others are repeated after their timeout.
             ReadEvent::Lost(_) => {}
-            ReadEvent::Disconnected(node) => self.copy_checks.on_disconnected(node.0),
+            ReadEvent::Disconnected(node) => self.copy_checks.on_disconnected(node),
         }
     }
 

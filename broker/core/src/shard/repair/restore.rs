@@ -60,7 +60,7 @@ enum RepairState {
     /// Reading from the local log.
     Reading,
     /// Waiting for a response from `node`.
-    Fetching { node: u32 },
+    Fetching { node: NodeId },
     /// The store is writing the copy.
     Writing,
     /// The next attempt starts at this monotonic time.
@@ -83,7 +83,7 @@ struct Attempt {
     /// The replicas that have confirmed that they lack the range too. One that is unreachable, or has just started and
     /// does not know the high watermark, may still have it. Reporting permanent damage then could make an operator give
     /// up recoverable records.
-    denied: BTreeSet<u32>,
+    denied: BTreeSet<NodeId>,
     copies: Copies,
     /// The local log has already been tried.
     tried_local: bool,
@@ -201,7 +201,7 @@ impl Restores {
         }
     }
 
-    fn note_log_end(&mut self, store: &Store, node: u32, part: &FetchedPartition<BufSlice>) {
+    fn note_log_end(&mut self, store: &Store, node: NodeId, part: &FetchedPartition<BufSlice>) {
         let end = SourceLog::of(part).end;
         // A replica that has missed the commit supplies its copy only later.
         let is_held_back = |end: Offset| {
@@ -224,11 +224,11 @@ impl Restores {
         &self,
         metadata: &MetadataCache,
         id: PartitionId,
-        is_ruled_out: impl Fn(&Copies, u32) -> bool,
+        is_ruled_out: impl Fn(&Copies, NodeId) -> bool,
     ) -> bool {
         let attempt = self.attempts.get(&id);
-        let lacks = |node: u32| attempt.is_some_and(|it| is_ruled_out(&it.copies, node));
-        let (me, record) = (metadata.node().node.0, metadata.partition(id));
+        let lacks = |node: NodeId| attempt.is_some_and(|it| is_ruled_out(&it.copies, node));
+        let (me, record) = (metadata.node().node, metadata.partition(id));
         record.is_some_and(|record| record.replicas.iter().any(|node| *node != me && !lacks(*node)))
     }
 }
@@ -281,7 +281,7 @@ impl Repairs {
     /// range, and the other replicas' logs do not all end before it.
     pub(in crate::shard) fn may_repair(&self, cx: &Context<'_>, id: PartitionId) -> bool {
         let attempt = self.restores.attempts.get(&id);
-        let denied = |node: &u32| attempt.is_some_and(|attempt| attempt.denied.contains(node));
+        let denied = |node: &NodeId| attempt.is_some_and(|attempt| attempt.denied.contains(node));
         !cx.sources(id).iter().all(denied)
             && cx.store.repairable_range(id, 0, Offset(u64::MAX)).is_some()
             && self.restores.may_restore_batches(cx.store, cx.metadata, id)
@@ -329,7 +329,7 @@ impl Repairs {
         attempt.stage = RepairState::Fetching { node };
         let clean_to = Some(cx.store.horizon(id).purged).filter(|purged| *purged > attempt.first);
         let read = PeerRead {
-            node: NodeId(node),
+            node,
             partition: id,
             kind: ReplicaRead::Repair { clean_to },
             offset,
@@ -399,7 +399,7 @@ impl Repairs {
     }
 
     /// Fails a repair read whose connection to `node` has closed, unless the attempt has moved on to another replica.
-    pub(super) fn on_repair_link_closed(&mut self, cx: &mut Context<'_>, node: u32, id: PartitionId) {
+    pub(super) fn on_repair_link_closed(&mut self, cx: &mut Context<'_>, node: NodeId, id: PartitionId) {
         let stage = self.restores.attempts.get(&id).map(|attempt| attempt.stage);
         if matches!(stage, Some(RepairState::Fetching { node: asked, .. }) if asked == node) {
             self.on_repair_failed(cx, id);
@@ -433,7 +433,7 @@ impl Repairs {
     }
 
     /// Handles the response to a repair read.
-    pub(super) fn on_copy(&mut self, cx: &mut Context<'_>, from: u32, part: &FetchedPartition<BufSlice>) {
+    pub(super) fn on_copy(&mut self, cx: &mut Context<'_>, from: NodeId, part: &FetchedPartition<BufSlice>) {
         self.restores.note_log_end(cx.store, from, part);
         self.copy_checks.on_repair_response(from, part);
         let id = part.partition;
@@ -480,9 +480,9 @@ impl Repairs {
         }
     }
 
-    fn has_no_copy(&mut self, cx: &mut Context<'_>, from: u32, part: &FetchedPartition<BufSlice>) {
+    fn has_no_copy(&mut self, cx: &mut Context<'_>, from: NodeId, part: &FetchedPartition<BufSlice>) {
         let id = part.partition;
-        tracing::debug!(partition = %id, from, error = ?part.error, "a replica has no copy of damaged offsets");
+        tracing::debug!(partition = %id, from = from.0, error = ?part.error, "a replica has no copy of damaged offsets");
         let was_repairable = self.may_repair(cx, id);
         if let Some(attempt) = self.restores.attempts.get_mut(&id) {
             let is_denial = part.error.is_none_or(|error| error == WireError::DamagedRange);

@@ -40,7 +40,7 @@ impl Repairs {
     pub(super) fn compare_failed_replica(
         &mut self,
         cx: &mut Context<'_>,
-        from: u32,
+        from: NodeId,
         part: &FetchedPartition<BufSlice>,
     ) {
         let id = part.partition;
@@ -48,7 +48,7 @@ impl Repairs {
             && !cx.store.has_stopped(id)
         {
             tracing::error!(
-                partition = %id, leader = from,
+                partition = %id, leader = from.0,
                 "the leader lacks committed records; keeping a failed replica, see 'A replica has stopped' in docs/troubleshooting.md"
             );
             cx.stats.replicas_stopped.add(1);
@@ -57,7 +57,7 @@ impl Repairs {
     }
 
     pub(super) fn review_resync(&mut self, cx: &mut Context<'_>, id: PartitionId) {
-        let me = cx.metadata.node().node.0;
+        let me = cx.metadata.node().node;
         let topic = cx.metadata.topic(id.topic);
         let record = topic.and_then(|topic| topic.partitions.get(id.index as usize));
         let last = self.last_committed(cx, id);
@@ -76,7 +76,7 @@ impl Repairs {
                 scrub_for,
             } => {
                 let read = PeerRead {
-                    node: NodeId(leader),
+                    node: leader,
                     partition: id,
                     kind: ReplicaRead::Verify { scrub_for },
                     offset,

@@ -24,10 +24,10 @@ const RATE: u64 = 1_000_000;
 fn copied(sets: &[&[u32]], partition_epoch: u32) -> Arc<Topic> {
     let mut copied = topic(1, sets.len() as u32, &[("max.message.bytes", "200000")]);
     let partitions = sets.iter().map(|isr| PartitionRecord {
-        replicas: vec![1, 2, 3],
-        isr: isr.to_vec(),
+        replicas: vec![NodeId(1), NodeId(2), NodeId(3)],
+        isr: isr.iter().copied().map(NodeId).collect(),
         partition_epoch,
-        ..PartitionRecord::single(1, LeaderEpoch(1))
+        ..PartitionRecord::single(NodeId(1), LeaderEpoch(1))
     });
     Arc::make_mut(&mut copied).partitions = partitions.collect();
     copied
@@ -37,7 +37,9 @@ fn copied(sets: &[&[u32]], partition_epoch: u32) -> Arc<Topic> {
 fn moving(sets: &[&[u32]]) -> Arc<Topic> {
     let mut topic = copied(sets, 0);
     for record in &mut Arc::make_mut(&mut topic).partitions {
-        record.adding.extend((!record.isr.contains(&3)).then_some(3));
+        record
+            .adding
+            .extend((!record.isr.contains(&NodeId(3))).then_some(NodeId(3)));
     }
     topic
 }
@@ -348,7 +350,7 @@ fn an_isolated_leader_serves_what_it_has_and_redirects_consumers() {
         record_now.leader,
         record_now.leader_epoch,
         record_now.partition_epoch,
-    ) = (Some(2), 2, 1);
+    ) = (Some(NodeId(2)), 2, 1);
     serve(&mut rig, &moved);
     let response = rig.call(client, &produce(Acks::All, vec![(p, record(10))]));
     let Response::Produce(response) = response else {

@@ -2,6 +2,7 @@
 
 use ringfence_engine::io::sim::{Crash, SimDisk};
 use ringfence_engine::types::Offset;
+use ringfence_protocol::native::NodeId;
 
 use super::diverged_tails::{read_errors, saved};
 use super::replica_repair::{rot, spoil};
@@ -75,7 +76,7 @@ fn an_eligible_replica_trusts_no_tail_that_it_cannot_read() {
     let hides_fork = || {
         let mut nodes = forked(&[1], BYTES + 1, |_, _| ());
         nodes.settings[0] = ("min.insync.replicas", "2");
-        nodes.record.eligible = vec![2];
+        nodes.record.eligible = vec![NodeId(2)];
         nodes.lead(1, 1, &[1], &[1, 2]);
         nodes.disk(2).add_fault(read_errors());
         nodes.stalled = None;
@@ -114,7 +115,7 @@ fn a_lower_minimum_releases_a_follower_whose_tail_stays_unreadable() {
         }
     });
     nodes.settings[0] = ("min.insync.replicas", "2");
-    nodes.record.eligible = vec![2];
+    nodes.record.eligible = vec![NodeId(2)];
     nodes.lead(1, 1, &[1], &[1, 2]);
     nodes.stalled = None;
     nodes.write(1, 1, BYTES);
@@ -135,7 +136,7 @@ fn a_follower_that_each_commit_needs_waits_for_no_commit_of_its_unreadable_tail(
     nodes.lead(1, 1, &[1, 2], &[1, 2]);
     nodes.write(1, 2, BYTES);
     nodes.run(300 * MS);
-    nodes.record.eligible = vec![2];
+    nodes.record.eligible = vec![NodeId(2)];
     nodes.lead(1, 1, &[1], &[1, 2]);
     nodes.write(1, 6, BYTES);
     nodes.run_until("it is copied", |n| n.log_end(2) == END);

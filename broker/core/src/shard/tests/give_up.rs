@@ -109,13 +109,14 @@ fn damage_all(nodes: &mut Nodes, mut harm: impl FnMut(u32, &mut SimDisk)) -> Vec
     let (all, mut lost) = (nodes.record.replicas.clone(), Vec::from_iter(0..60));
     for node in all.clone() {
         nodes.record.replicas = vec![node];
-        nodes.lead(node, 1 + node, &[node], &[]);
-        nodes.restart(node, |disk| harm(node, disk));
-        nodes.scrub(node);
-        let damaged = nodes.damaged(node);
+        nodes.lead(node.0, 1 + node.0, &[node.0], &[]);
+        nodes.restart(node.0, |disk| harm(node.0, disk));
+        nodes.scrub(node.0);
+        let damaged = nodes.damaged(node.0);
         lost.retain(|offset| damaged.contains(offset));
     }
     nodes.record.replicas.clone_from(&all);
+    let all = Vec::from_iter(all.iter().map(|it| it.0));
     nodes.lead(1, 9, &all, &all);
     lost
 }

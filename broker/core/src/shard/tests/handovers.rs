@@ -40,7 +40,7 @@ fn list(nodes: &mut Nodes, handovers: &[PlannedHandover]) {
 }
 
 fn elect(nodes: &mut Nodes) {
-    (nodes.record.leader, nodes.record.leader_epoch) = (Some(2), 2);
+    (nodes.record.leader, nodes.record.leader_epoch) = (Some(NodeId(2)), 2);
     nodes.record.partition_epoch += 1;
     let phase = Phase::Ready;
     list(nodes, &[PlannedHandover { phase, ..HANDOVER }]);

@@ -131,8 +131,9 @@ fn a_deposed_leader_refuses_only_what_it_has_not_appended() {
     let elect = |rig: &mut Rig, leader: u32| {
         let mut topic = Topic::clone(&ours);
         let record = &mut topic.partitions[0];
-        (record.replicas, record.isr) = (vec![1, 2], vec![1, 2]);
-        (record.leader, record.leader_epoch) = (Some(leader), leader);
+        record.replicas = vec![NodeId(1), NodeId(2)];
+        record.isr = record.replicas.clone();
+        (record.leader, record.leader_epoch) = (Some(NodeId(leader)), leader);
         rig.command(|token| ControlCommand::Topics {
             token,
             epoch: LeaderEpoch(leader),
@@ -211,7 +212,8 @@ fn offsets_of_a_new_leader_come_later_and_its_successor_is_named() {
     let lead = |rig: &mut Rig, epoch: u32, leader| {
         let mut topic = Topic::clone(&ours);
         let record = &mut topic.partitions[0];
-        (record.replicas, record.isr) = (vec![1, 2], vec![1, 2]);
+        record.replicas = vec![NodeId(1), NodeId(2)];
+        record.isr = record.replicas.clone();
         (record.leader, record.leader_epoch) = (Some(leader), epoch);
         rig.command(|token| ControlCommand::Topics {
             token,
@@ -223,10 +225,10 @@ fn offsets_of_a_new_leader_come_later_and_its_successor_is_named() {
         brokers: vec![broker(1, 9092), broker(2, 9093)].into(),
         controller: NodeId(1),
     });
-    lead(&mut rig, 1, 1);
+    lead(&mut rig, 1, NodeId(1));
     let client = rig.connect(0);
     rig.call(client, &produce(Acks::Leader, vec![(at(ours.id, 0), batch(10))]));
-    lead(&mut rig, 2, 1);
+    lead(&mut rig, 2, NodeId(1));
     let request = ListOffsetsRequest {
         replica: -1,
         topics: vec![TopicTimes {
@@ -246,7 +248,7 @@ fn offsets_of_a_new_leader_come_later_and_its_successor_is_named() {
         let answer: ListOffsetsResponse = rig.call_kafka(Api::ListOffsets, version, &request);
         assert_eq!(answer.topics[0].partitions[0].error, error.code());
     }
-    lead(&mut rig, 3, 2);
+    lead(&mut rig, 3, NodeId(2));
     let moved = produced(&mut rig, 13, ours.id, batch(10));
     assert_eq!(moved.error, WireError::NotLeaderOrFollower.code());
     let leader = moved.leader.expect("clients need not ask who leads");
@@ -468,8 +470,8 @@ fn a_leader_that_clients_cannot_dial_is_none() {
     let mut topic = topic(1, 4, &[]);
     let partitions = &mut Arc::make_mut(&mut topic).partitions;
     for (record, leader) in partitions.iter_mut().zip([Some(2), Some(3), Some(4), None]) {
-        record.replicas = vec![2, 3, 4];
-        record.leader = leader;
+        record.replicas = vec![NodeId(2), NodeId(3), NodeId(4)];
+        record.leader = leader.map(NodeId);
     }
     // Broker 3 is gone, and broker 4 has no Kafka port.
     rig.post(ControlCommand::Brokers {

@@ -137,7 +137,7 @@ fn parked_requests_learn_of_a_new_leader() {
     nodes.lead(2, 2, &[1, 2], &[1]);
     match nodes.response() {
         Some(WorkResult::Fetch(parts)) => {
-            assert_eq!(parts[0].1.fetched.error, Some(WireError::NotLeaderOrFollower))
+            assert_eq!(parts[0].1.fetched.error, Some(WireError::NotLeaderOrFollower));
         }
         other => panic!("{other:?}"),
     }
@@ -154,7 +154,7 @@ fn a_followers_lag_is_reported() {
     nodes.write(1, 7, 1_000);
     nodes.run(1_100 * MS);
     let lag = nodes.stats(1).followers.get()[0];
-    assert_eq!((lag.node, lag.partitions, lag.max_records), (2, 1, 7));
+    assert_eq!((lag.node.0, lag.partitions, lag.max_records), (2, 1, 7));
     assert!(
         (7_000..8_000).contains(&lag.bytes) && lag.max_bytes == lag.bytes,
         "{lag:?}"

@@ -26,6 +26,7 @@ mod stages;
 mod stalls;
 mod validation;
 
+use ringfence_protocol::native::NodeId;
 use std::sync::Arc;
 
 use ringfence_engine::io::buf::BufSlice;
@@ -899,9 +900,9 @@ fn an_append_that_waited_while_another_leader_began_is_not_acknowledged() {
         leader: Some(leader),
         leader_epoch,
         partition_epoch: leader_epoch,
-        replicas: vec![1, 2],
-        isr: vec![1, 2],
-        ..PartitionRecord::single(1, LeaderEpoch(0))
+        replicas: vec![NodeId(1), NodeId(2)],
+        isr: vec![NodeId(1), NodeId(2)],
+        ..PartitionRecord::single(NodeId(1), LeaderEpoch(0))
     };
     let lead = |rig: &mut Rig, leader, epoch| {
         let mut topic = topic(1, 1, &[]);
@@ -914,19 +915,19 @@ fn an_append_that_waited_while_another_leader_began_is_not_acknowledged() {
         assert_eq!(failed, 0);
         topic.id
     };
-    let id = lead(&mut rig, 1, 1);
+    let id = lead(&mut rig, NodeId(1), 1);
     let client = rig.connect(0);
     let hangs = Fault::new(FaultKind::Stall(100 * MS), When::Nth(0)).kind(OpKind::Allocate);
     rig.disk(0).add_fault(hangs);
     rig.send(client, &produce(Acks::Leader, vec![(at(id, 0), batch(10))]));
     rig.run(10 * MS);
     assert!(rig.responses(client).is_empty(), "it waits for its place");
-    lead(&mut rig, 2, 2);
+    lead(&mut rig, NodeId(2), 2);
     rig.run(200 * MS);
     let parts = produced(rig.response(client));
     assert_eq!(parts, [(Some(WireError::NotLeaderOrFollower), None)]);
     // The node leads again. The record is in its log, and counts like any other.
-    lead(&mut rig, 1, 3);
+    lead(&mut rig, NodeId(1), 3);
     let parts = produced(rig.call(client, &produce(Acks::Leader, vec![(at(id, 0), batch(10))])));
     assert_eq!(parts, [(None, Some(1))]);
 }

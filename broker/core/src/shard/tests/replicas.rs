@@ -91,9 +91,9 @@ impl Nodes {
             time: 0,
             record: PartitionRecord {
                 leader: None,
-                replicas: nodes.clone(),
-                isr: nodes.clone(),
-                ..PartitionRecord::single(1, LeaderEpoch(0))
+                replicas: nodes.clone().into_iter().map(NodeId).collect(),
+                isr: nodes.clone().into_iter().map(NodeId).collect(),
+                ..PartitionRecord::single(NodeId(1), LeaderEpoch(0))
             },
             settings: vec![
                 ("min.insync.replicas", "1"),
@@ -145,17 +145,17 @@ impl Nodes {
 
     /// Makes node `leader` the leader of `epoch` with this ISR, and informs the nodes in `hear`.
     pub(super) fn lead(&mut self, leader: u32, epoch: u32, isr: &[u32], hear: &[u32]) {
-        self.record.leader = Some(leader);
+        self.record.leader = Some(NodeId(leader));
         self.record.leader_epoch = epoch;
         self.record.partition_epoch += 1;
-        self.record.isr = isr.to_vec();
+        self.record.isr = isr.iter().copied().map(NodeId).collect();
         hear.iter().for_each(|node| self.send_metadata(*node));
         self.run(3 * MS);
     }
 
     /// Makes the leader treat a replica as the target of a throttled move.
     pub(super) fn throttle_copy(&mut self, leader: u32, node: u32, rate: u64) {
-        self.record.adding = vec![node];
+        self.record.adding = vec![NodeId(node)];
         self.record.partition_epoch += 1;
         self.send_metadata(leader);
         self.command(leader, ControlCommand::Throttle(rate));
@@ -264,7 +264,7 @@ impl Nodes {
         for (_, message) in messages {
             match message {
                 Message::ShardEvent(ShardEvent::Dial { node: to, shard }) => {
-                    let socket = Some(self.connect(node, to));
+                    let socket = Some(self.connect(node, to.0));
                     let command = ControlCommand::Dialed {
                         node: to,
                         shard,
@@ -793,7 +793,7 @@ fn a_log_that_starts_beyond_its_divergence_resyncs() {
         nodes.write(1, 7, 100);
         // Node 2 is away: a deletion waits for live replicas.
         let (brokers, controller) = (
-            vec![nodes.at(1).shard.metadata.brokers()[&1].clone()].into(),
+            vec![nodes.at(1).shard.metadata.brokers()[&NodeId(1)].clone()].into(),
             NodeId(1),
         );
         nodes.command(1, ControlCommand::Brokers { brokers, controller });
@@ -914,7 +914,7 @@ fn idempotent_writes_wait_while_a_replica_that_is_down_may_have_lost_batches() {
             disk.lose_file(&format!("logs/{}/{:020}.log", partition().dir_name(), 0));
         });
         let (brokers, controller) = (
-            vec![nodes.at(1).shard.metadata.brokers()[&1].clone()].into(),
+            vec![nodes.at(1).shard.metadata.brokers()[&NodeId(1)].clone()].into(),
             NodeId(1),
         );
         nodes.command(1, ControlCommand::Brokers { brokers, controller });

@@ -343,7 +343,7 @@ impl Rig {
     /// A topic that needs two replicas in sync, and whose second never fetches.
     pub(super) fn topic_below_min_isr(&mut self, id: u8) -> TopicId {
         let mut topic = topic(id, 1, &[("min.insync.replicas", "2")]);
-        Arc::make_mut(&mut topic).partitions[0].replicas.push(9);
+        Arc::make_mut(&mut topic).partitions[0].replicas.push(NodeId(9));
         self.add_topic(topic)
     }
 
@@ -618,7 +618,7 @@ pub(crate) fn topic(id: u8, partitions: u32, settings: &[(&str, &str)]) -> Arc<T
         name: format!("topic-{id}"),
         settings: config.over(&defaults),
         config,
-        partitions: vec![PartitionRecord::single(1, LeaderEpoch(1)); partitions as usize],
+        partitions: vec![PartitionRecord::single(NodeId(1), LeaderEpoch(1)); partitions as usize],
     })
 }
 

@@ -1,5 +1,6 @@
 //! A shard with a stalled disk rejects new records at once, and keeps serving everything else.
 
+use ringfence_protocol::native::NodeId;
 use std::sync::Arc;
 
 use ringfence_engine::io::sim::{Fault, FaultKind, OpKind, When};
@@ -163,7 +164,7 @@ fn an_epoch_refused_for_space_begins_when_space_returns() {
         .add_fault(no_space.class(FileClass::Checkpoint).kind(OpKind::Write));
     let refused = (2..10_000).map(LeaderEpoch).any(|epoch| {
         let mut next = topic(1, 1, &[]);
-        Arc::make_mut(&mut next).partitions[0] = PartitionRecord::single(1, epoch);
+        Arc::make_mut(&mut next).partitions[0] = PartitionRecord::single(NodeId(1), epoch);
         rig.command(|token| ControlCommand::Topics {
             token,
             epoch,

@@ -50,7 +50,7 @@ impl ShardTransactions {
         let metadata = cx.metadata;
         let record = metadata.partition(call.partition).filter(|_| !cx.is_stopping);
         let leader = record.and_then(|record| record.leader);
-        if leader == Some(metadata.node().node.0) {
+        if leader == Some(metadata.node().node) {
             return Some(Action::Call(self.calls.insert(purpose), call));
         }
         let Some(broker) = leader.and_then(|leader| metadata.brokers().get(&leader)) else {

@@ -191,7 +191,12 @@ mod claims {
                 fingerprint: broker.fingerprint,
                 ..Directory::default()
             };
-            let claimant = Claimant::new(1, broker.incarnations.clone(), directory, broker.site.clone());
+            let claimant = Claimant::new(
+                ringfence_protocol::native::NodeId(1),
+                broker.incarnations.clone(),
+                directory,
+                broker.site.clone(),
+            );
             Some(claimant.standing(self.claim.as_ref(), broker.held, &|| true))
         }
 

@@ -5,6 +5,7 @@ use ringfence_core::security::broker_settings::write_settings;
 use ringfence_core::security::registry::wire::Proposal;
 use ringfence_core::settings::{Durability, TopicSettings};
 use ringfence_engine::io::sim::Crash;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::sasl::Hash;
 
 use super::{FOREVER, Subject, Value};
@@ -83,14 +84,14 @@ pub(in crate::cluster) fn overrule_default(cluster: &mut Cluster) -> Result<(), 
     write_records(cluster)?;
     insist(cluster, &DEFAULT_KEEPS)?;
     let short = [("log.retention.ms".to_owned(), "1".to_owned())];
-    let edits = vec![write_settings(Some(3), short.into()).into()];
+    let edits = vec![write_settings(Some(NodeId(3)), short.into()).into()];
     cluster
         .control
-        .propose_unawaited(cluster.now_at(0), Proposal { base: None, edits });
+        .propose_unawaited(cluster.now_at(NodeId(0)), Proposal { base: None, edits });
     cluster.flush_controller();
     for _ in 0..1_000 {
         cluster.run_for(MS)?;
-        let (_, admin) = cluster.joined(3).expect("it runs");
+        let (_, admin) = cluster.joined(NodeId(3)).expect("it runs");
         if admin
             .topics()
             .expect("it has joined")
@@ -102,7 +103,7 @@ pub(in crate::cluster) fn overrule_default(cluster: &mut Cluster) -> Result<(), 
             ));
         }
     }
-    let (session, _) = cluster.joined(3).expect("it runs");
+    let (session, _) = cluster.joined(NodeId(3)).expect("it runs");
     assert_eq!(
         session.publisher.settings().config().topic_defaults.retention_ms,
         Some(1)
@@ -120,7 +121,7 @@ pub(in crate::cluster) fn miss_retention(cluster: &mut Cluster) -> Result<(), Vi
         ],
     )?;
     cluster.run_for(2 * SECOND)?;
-    cluster.isolated.insert(3);
+    cluster.isolated.insert(NodeId(3));
     acknowledge(cluster, &[(Subject::DefaultRetention, FOREVER)])?;
     cluster.judge.requests.on_nothing_expired();
     cluster.run_for(100 * SECOND)?;
@@ -145,7 +146,9 @@ pub(in crate::cluster) fn merge_late_settings(cluster: &mut Cluster) -> Result<(
     insist(cluster, &retentions[0])?;
     cluster.run_for(SECOND)?;
 
-    (1..=2).for_each(|node| cluster.crash(node, Crash::Kill));
+    (1..=2)
+        .map(NodeId)
+        .for_each(|node| cluster.crash(node, Crash::Kill));
     insist(cluster, &retentions[1])?;
     insist(
         cluster,
@@ -156,9 +159,9 @@ pub(in crate::cluster) fn merge_late_settings(cluster: &mut Cluster) -> Result<(
             (fetched, Some(2)),
         ],
     )?;
-    cluster.crash(3, Crash::Kill);
+    cluster.crash(NodeId(3), Crash::Kill);
 
-    (1..=2).for_each(|node| cluster.start(node));
+    (1..=2).map(NodeId).for_each(|node| cluster.start(node));
     store::restore(&mut environment::Clients(cluster), backup)?;
     // Each shares its record with a change that only broker 3 knows.
     insist(
@@ -171,7 +174,7 @@ pub(in crate::cluster) fn merge_late_settings(cluster: &mut Cluster) -> Result<(
         ],
     )?;
     cluster.run_for(6 * SECOND)?;
-    cluster.start(3);
+    cluster.start(NodeId(3));
     cluster.run_for(20 * SECOND)
 }
 
@@ -204,7 +207,7 @@ fn await_change(
 ) -> Result<(), Violation> {
     acknowledge(cluster, &[(subject, old)])?;
     cluster.run_for(SECOND)?;
-    cluster.isolated.insert(3);
+    cluster.isolated.insert(NodeId(3));
     // Its parked heartbeat expires meanwhile.
     cluster.run_for(300 * MS)?;
     acknowledge(cluster, &[(subject, new)])?;
@@ -230,7 +233,9 @@ fn await_change(
 pub(in crate::cluster) fn revoke_late_grants(cluster: &mut Cluster) -> Result<(), Violation> {
     let [revoked, kept] = Hash::ALL.map(Subject::Credential);
     write_records(cluster)?;
-    (1..=2).for_each(|node| cluster.crash(node, Crash::Kill));
+    (1..=2)
+        .map(NodeId)
+        .for_each(|node| cluster.crash(node, Crash::Kill));
     insist(
         cluster,
         &[
@@ -239,18 +244,18 @@ pub(in crate::cluster) fn revoke_late_grants(cluster: &mut Cluster) -> Result<()
             (kept, Some(5_000)),
         ],
     )?;
-    cluster.crash(3, Crash::Kill);
+    cluster.crash(NodeId(3), Crash::Kill);
 
-    (1..=2).for_each(|node| cluster.start(node));
+    (1..=2).map(NodeId).for_each(|node| cluster.start(node));
     store::restore(&mut environment::Clients(cluster), store::Backup::default())?;
     insist(cluster, &[(Subject::Acl, None), (revoked, None)])?;
-    cluster.start(3);
+    cluster.start(NodeId(3));
     cluster.expect("the late copy is merged", |it| {
-        it.unrequested_value(1, kept).is_none()
+        it.unrequested_value(NodeId(1), kept).is_none()
     })?;
     match [Subject::Acl, revoked]
         .into_iter()
-        .find_map(|subject| cluster.unrequested_value(1, subject))
+        .find_map(|subject| cluster.unrequested_value(NodeId(1), subject))
     {
         Some(problem) => Err(Violation(format!("a revoked right returns: {problem}"))),
         None => Ok(()),
@@ -265,18 +270,20 @@ pub(in crate::cluster) fn repeat_password(cluster: &mut Cluster) -> Result<(), V
     // This change lets every broker reveal the restore.
     insist(cluster, &[(Subject::TopicSetting, Some(50_000))])?;
     cluster.run_for(SECOND)?;
-    (1..=2).for_each(|node| cluster.crash(node, Crash::Kill));
+    (1..=2)
+        .map(NodeId)
+        .for_each(|node| cluster.crash(node, Crash::Kill));
     insist(cluster, &[(password, Some(6_000)), (Subject::Acl, Some(1))])?;
-    cluster.crash(3, Crash::Kill);
+    cluster.crash(NodeId(3), Crash::Kill);
 
-    (1..=2).for_each(|node| cluster.start(node));
+    (1..=2).map(NodeId).for_each(|node| cluster.start(node));
     store::restore(&mut environment::Clients(cluster), backup)?;
     insist(cluster, &[(password, Some(5_000))])?;
-    cluster.start(3);
+    cluster.start(NodeId(3));
     cluster.expect("the late copy is merged", |it| {
-        it.unrequested_value(1, Subject::Acl).is_none()
+        it.unrequested_value(NodeId(1), Subject::Acl).is_none()
     })?;
-    match cluster.unrequested_value(1, password) {
+    match cluster.unrequested_value(NodeId(1), password) {
         Some(problem) => Err(Violation(format!("a replaced password returns: {problem}"))),
         None => Ok(()),
     }

@@ -2,6 +2,7 @@
 
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::NodeId;
 
 pub(super) const PRODUCE_TIMEOUT_MS: u32 = 1_000;
 pub(super) const FETCH_WAIT_MS: u32 = 300;
@@ -46,7 +47,7 @@ pub(super) struct Position {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Leader {
     pub(super) partition: PartitionId,
-    pub(super) node: u32,
+    pub(super) node: NodeId,
     pub(super) epoch: u32,
 }
 

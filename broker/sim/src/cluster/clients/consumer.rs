@@ -1,5 +1,6 @@
 //! A consumer. It follows one partition's leader or stays with one node, and fetches all of its assignment that this node leads.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
@@ -38,11 +39,11 @@ impl Consumer {
         Consumer {
             route: Route::LeaderOf(first),
             first: Some(first),
-            ..Consumer::of_node(0, assignment)
+            ..Consumer::of_node(NodeId(0), assignment)
         }
     }
 
-    pub(super) fn of_node(node: u32, assignment: &[PartitionId]) -> Consumer {
+    pub(super) fn of_node(node: NodeId, assignment: &[PartitionId]) -> Consumer {
         Consumer {
             route: Route::Node(node),
             first: None,

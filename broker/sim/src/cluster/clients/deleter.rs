@@ -75,7 +75,7 @@ impl Role for Deleter {
         };
         match reply {
             Reply::Deleted(low) if low >= min_offset => {
-                tracing::debug!(from = cx.node, partition = %self.partition, low, "deleted");
+                tracing::debug!(from = cx.node.0, partition = %self.partition, low, "deleted");
                 cx.judge
                     .deletions
                     .of(self.partition)

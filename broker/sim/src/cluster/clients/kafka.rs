@@ -2,6 +2,7 @@
 //!
 //! To add an API, add a [`Call`], a [`Reply`] and one function that passes both to [`Kafka::send`].
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 
@@ -122,7 +123,7 @@ impl Kafka {
                                 topic: TopicId(*topic.topic_id.as_bytes()),
                                 index: part.partition_index as u32,
                             },
-                            node: u32::try_from(part.leader_id.0).ok()?,
+                            node: NodeId(u32::try_from(part.leader_id.0).ok()?),
                             epoch: part.leader_epoch as u32,
                         })
                     })

@@ -119,7 +119,7 @@ impl Workload for KeyedRecords {
     ) -> Result<Next, Violation> {
         let batch = self.pending.take().expect("it waits for this response");
         let partition = session.partition;
-        tracing::debug!(from = cx.node, %partition, base, batch.count, "acknowledged");
+        tracing::debug!(from = cx.node.0, %partition, base, batch.count, "acknowledged");
         if base != batch.base {
             return Err(Violation(format!(
                 "{partition}: the batch for offset {} is acknowledged at {base}",

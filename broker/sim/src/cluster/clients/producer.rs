@@ -209,7 +209,7 @@ impl Batch {
         base: u64,
     ) -> Result<(), Violation> {
         let Batch { first, count, .. } = *self;
-        tracing::debug!(from = cx.node, %partition, base, first, "acknowledged");
+        tracing::debug!(from = cx.node.0, %partition, base, first, "acknowledged");
         cx.judge.acknowledged(partition, base, first, count)?;
         cx.judge.deletions.of(partition).produced(base + count);
         cx.summary.acknowledged += count;

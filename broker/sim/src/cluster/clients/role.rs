@@ -3,6 +3,7 @@
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::NodeId;
 
 use super::calls::{Call, Leader, Reply};
 use super::wide::Accumulator;
@@ -15,7 +16,7 @@ pub(super) enum Route {
     AnyNode,
     LeaderOf(PartitionId),
     /// For all the partitions that this node leads.
-    Node(u32),
+    Node(NodeId),
 }
 
 /// What a client does after a response.
@@ -42,7 +43,7 @@ pub(super) struct Context<'a> {
     pub(super) rots: bool,
     pub(super) speaks_kafka: bool,
     /// The connected node, and the partitions that it leads as far as the client knows.
-    pub(super) node: u32,
+    pub(super) node: NodeId,
     pub(super) leads: &'a [Leader],
     /// The latest leader epoch that clients know for the route's partition.
     pub(super) epoch: Option<u32>,

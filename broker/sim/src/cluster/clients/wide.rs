@@ -3,6 +3,7 @@
 //! A sender writes to everything that its node leads in one request. Often a small request follows before the response, and
 //! must not overtake it.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_engine::types::PartitionId;
@@ -112,13 +113,13 @@ fn settle(
 }
 
 pub(super) struct Sender {
-    node: u32,
+    node: NodeId,
     /// The attempts in the last call.
     sent: Vec<(PartitionId, Batch)>,
 }
 
 impl Sender {
-    pub(super) fn new(node: u32) -> Sender {
+    pub(super) fn new(node: NodeId) -> Sender {
         Sender {
             node,
             sent: Vec::new(),

@@ -1,5 +1,6 @@
 //! Runs [`super::Compaction::FailedSplice`].
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::formats::batch;
@@ -13,7 +14,7 @@ use super::scenarios::ATTEMPTS;
 use crate::Violation;
 use crate::cluster::{Cluster, SECOND};
 
-pub(super) fn run(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
+pub(super) fn run(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
     let id = cluster.partitions()[0];
     for _ in 0..ATTEMPTS {
         cluster.fall_behind_in_cleaning(node, id)?;
@@ -48,7 +49,7 @@ pub(super) fn run(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
     Err(Violation("no splice ever failed".to_owned()))
 }
 
-fn failed_resizes(cluster: &Cluster, node: u32) -> u64 {
+fn failed_resizes(cluster: &Cluster, node: NodeId) -> u64 {
     let process = cluster.hosts[&node].process.iter();
     process
         .flat_map(|process| process.disk.fired().clone())

@@ -4,6 +4,7 @@ use ringfence_engine::io::DiskError;
 use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::files::{self, Sealed};
 use crate::Violation;
@@ -43,14 +44,14 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) fn is_mid_swap(&self, node: u32) -> bool {
+    pub(super) fn is_mid_swap(&self, node: NodeId) -> bool {
         let process = self.hosts[&node].process.as_ref();
         let swaps = |id| process.is_some_and(|process| files::mid_swap(&process.disk, id).is_some());
         self.partitions().into_iter().any(swaps)
     }
 
     /// Runs until a node writes cleaned segments, for at most a second; returns whether it does.
-    pub(super) fn await_swap(&mut self, node: u32) -> Result<bool, Violation> {
+    pub(super) fn await_swap(&mut self, node: NodeId) -> Result<bool, Violation> {
         let deadline = self.now + SECOND;
         while self.is_up(node) && self.now < deadline {
             if self.is_mid_swap(node) {
@@ -61,7 +62,7 @@ impl Cluster {
         Ok(false)
     }
 
-    fn crash_in_swap(&mut self, node: u32) -> Result<(), Violation> {
+    fn crash_in_swap(&mut self, node: NodeId) -> Result<(), Violation> {
         if self.await_swap(node)? {
             let steps = self.rng.below(40);
             self.run_for(steps * STEP_NS)?;
@@ -74,7 +75,7 @@ impl Cluster {
     }
 
     /// Fills the disk for a while, often in the middle of a swap.
-    pub(super) fn fill_disk(&mut self, node: u32) -> Result<(), Violation> {
+    pub(super) fn fill_disk(&mut self, node: NodeId) -> Result<(), Violation> {
         if self.rng.odds(1, 2) {
             self.await_swap(node)?;
         }
@@ -93,7 +94,7 @@ impl Cluster {
     }
 
     /// Fails one operation on the cleaner's next output file.
-    fn fail_output(&mut self, node: u32) {
+    fn fail_output(&mut self, node: NodeId) {
         let operation = *self
             .rng
             .pick(&[OpKind::Open, OpKind::Write, OpKind::Sync, OpKind::Rename]);
@@ -108,7 +109,7 @@ impl Cluster {
     }
 
     /// Keeps the cleaner from creating files until the node restarts.
-    pub(super) fn stop_cleaner(&mut self, node: u32) {
+    pub(super) fn stop_cleaner(&mut self, node: NodeId) {
         let fault = Fault::new(FaultKind::Error(DiskError::NoSpace), When::From(0));
         if let Some(process) = self.process(node) {
             process.disk.add_fault(fault.kind(OpKind::Open).path(".cleaning"));
@@ -116,16 +117,16 @@ impl Cluster {
     }
 
     /// Damages a sealed segment whose offsets another ISR member also has, cleaned or not.
-    fn rot_sealed(&mut self, node: u32) {
+    fn rot_sealed(&mut self, node: NodeId) {
         let partitions = self.partitions();
         let id = *self.rng.pick(&partitions);
         let committed = self.keyed().history(id).committed();
         self.rot_sealed_below(node, id, committed);
     }
 
-    pub(in crate::cluster) fn rot_sealed_below(&mut self, node: u32, id: PartitionId, committed: u64) {
+    pub(in crate::cluster) fn rot_sealed_below(&mut self, node: NodeId, id: PartitionId, committed: u64) {
         let has_copy = self.record(id).is_some_and(|record| {
-            let stays = |other: &u32| *other != node && !record.removing.contains(other);
+            let stays = |other: &NodeId| *other != node && !record.removing.contains(other);
             record.isr.iter().any(stays)
         });
         let candidates = self.sealed_below(node, id, committed);
@@ -135,12 +136,12 @@ impl Cluster {
         }
     }
 
-    pub(super) fn committed_segments(&mut self, node: u32, id: PartitionId) -> Vec<Sealed> {
+    pub(super) fn committed_segments(&mut self, node: NodeId, id: PartitionId) -> Vec<Sealed> {
         let committed = self.keyed().history(id).committed();
         self.sealed_below(node, id, committed)
     }
 
-    fn sealed_below(&mut self, node: u32, id: PartitionId, committed: u64) -> Vec<Sealed> {
+    fn sealed_below(&mut self, node: NodeId, id: PartitionId, committed: u64) -> Vec<Sealed> {
         let mut sealed = self
             .disk_of(node)
             .map_or_else(Vec::new, |disk| files::sealed(disk, id));
@@ -149,7 +150,7 @@ impl Cluster {
     }
 
     /// Flips a bit, makes a sector unreadable, or removes the whole file.
-    pub(super) fn damage(&mut self, node: u32, segment: &Sealed) {
+    pub(super) fn damage(&mut self, node: NodeId, segment: &Sealed) {
         let (is_up, kind, random) = (self.is_up(node), self.rng.below(4), self.rng.bits());
         let Some(disk) = self.disk_of(node) else { return };
         let headers = files::headers(disk, &segment.path);
@@ -172,7 +173,7 @@ impl Cluster {
                 "rotten range"
             }
         };
-        tracing::debug!(node, segment.path, position, "damaged");
+        tracing::debug!(node = node.0, segment.path, position, "damaged");
         self.count(fault);
     }
 }

@@ -2,6 +2,7 @@
 
 use ringfence_engine::io::sim::{Crash, SimDisk};
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::{Reading, Scan, files, metric};
 use crate::Violation;
@@ -35,7 +36,7 @@ impl Cluster {
             .try_for_each(|node| self.inspect_node(node).map(drop))
     }
 
-    pub(super) fn inspect_node(&mut self, node: u32) -> Result<Scans, Violation> {
+    pub(super) fn inspect_node(&mut self, node: NodeId) -> Result<Scans, Violation> {
         let is_stale = self.keyed().stale.contains(&node);
         let host = &self.hosts[&node];
         let Some(process) = host
@@ -50,13 +51,13 @@ impl Cluster {
         self.scan_replicas(node, &mut found)
     }
 
-    pub(super) fn recover(&self, node: u32, mut disk: SimDisk) -> Result<Recovered, Violation> {
+    pub(super) fn recover(&self, node: NodeId, mut disk: SimDisk) -> Result<Recovered, Violation> {
         disk.clear_faults();
         disk.set_capacity(None);
         Recovered::new(node, self.hosts[&node].settings.shards, disk)
     }
 
-    pub(super) fn scan_replicas(&mut self, node: u32, found: &mut Recovered) -> Result<Scans, Violation> {
+    pub(super) fn scan_replicas(&mut self, node: NodeId, found: &mut Recovered) -> Result<Scans, Violation> {
         let mut scans = Vec::new();
         for id in self.partitions() {
             let Some(record) = self.record(id).filter(|record| record.replicas.contains(&node)) else {
@@ -66,7 +67,12 @@ impl Cluster {
             let log = match found.read_log(id, u64::MAX) {
                 Ok(log) => log,
                 Err(Violation(why)) if rots => {
-                    tracing::debug!(us = self.now / 1000, node, why, "the judge cannot read a replica");
+                    tracing::debug!(
+                        us = self.now / 1000,
+                        node = node.0,
+                        why,
+                        "the judge cannot read a replica"
+                    );
                     scans.push((id, None));
                     continue;
                 }
@@ -109,7 +115,7 @@ impl Cluster {
         Ok(None)
     }
 
-    pub(super) fn uncleaned_on(&mut self, node: u32) -> Result<Option<String>, Violation> {
+    pub(super) fn uncleaned_on(&mut self, node: NodeId) -> Result<Option<String>, Violation> {
         let scans = self.inspect_node(node)?;
         let host = &self.hosts[&node];
         let Some(process) = host.process.as_ref().filter(|_| host.session.is_some()) else {
@@ -130,7 +136,7 @@ impl Cluster {
     /// Cuts the power of all nodes, then checks that every replica holds the whole table and that all agree on the
     /// epochs.
     pub(super) fn compare_tables(&mut self) -> Result<(), Violation> {
-        let mut replicas: Vec<(u32, PartitionId, Scan)> = Vec::new();
+        let mut replicas: Vec<(NodeId, PartitionId, Scan)> = Vec::new();
         self.rotting = None;
         for node in self.nodes() {
             self.crash(node, Crash::Power);

@@ -1,5 +1,6 @@
 //! Runs [`super::Compaction::OutdatedSettings`].
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 
 use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
@@ -12,7 +13,7 @@ use crate::cluster::{Cluster, MS, SECOND, SESSION_MS};
 /// Enough for a session to expire, or for a setting to arrive.
 const NOTICE_NS: u64 = 2 * SESSION_MS * MS;
 
-pub(super) fn run(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
+pub(super) fn run(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
     hold_pass(cluster, node)?;
     cluster.isolated.insert(node);
     expect_no_swap(cluster, node, "without a session")?;
@@ -30,7 +31,7 @@ pub(super) fn run(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
     expect_no_swap(cluster, node, "within the raised lag")
 }
 
-fn disk(cluster: &Cluster, node: u32) -> &SimDisk {
+fn disk(cluster: &Cluster, node: NodeId) -> &SimDisk {
     &cluster.hosts[&node]
         .process
         .as_ref()
@@ -39,7 +40,7 @@ fn disk(cluster: &Cluster, node: u32) -> &SimDisk {
 }
 
 /// Runs until a pass stalls in creating its output.
-fn hold_pass(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
+fn hold_pass(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
     let fired = |cluster: &Cluster| disk(cluster, node).fired().values().sum::<u64>();
     let stall = Fault::new(FaultKind::Stall(NOTICE_NS + SECOND), When::From(0));
     let before = fired(cluster);
@@ -53,7 +54,7 @@ fn hold_pass(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
     Ok(())
 }
 
-fn cleaned_files(cluster: &Cluster, node: u32) -> BTreeSet<String> {
+fn cleaned_files(cluster: &Cluster, node: NodeId) -> BTreeSet<String> {
     let sealed = cluster
         .partitions()
         .into_iter()
@@ -61,7 +62,7 @@ fn cleaned_files(cluster: &Cluster, node: u32) -> BTreeSet<String> {
     sealed.filter(|it| it.is_cleaned).map(|it| it.path).collect()
 }
 
-fn expect_no_swap(cluster: &mut Cluster, node: u32, when: &str) -> Result<(), Violation> {
+fn expect_no_swap(cluster: &mut Cluster, node: NodeId, when: &str) -> Result<(), Violation> {
     cluster.run_for(NOTICE_NS)?;
     let before = cleaned_files(cluster, node);
     cluster.run_for(6 * SECOND)?;

@@ -2,6 +2,7 @@
 //!
 //! Every record must be the one that was written at its offset, and every absent one needs a reason.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -20,7 +21,7 @@ pub(in crate::cluster) struct Reading {
     pub(in crate::cluster) received_at: u64,
     pub(in crate::cluster) leader_epoch: Option<u32>,
     /// The node that served a consumer; `None` when the judge reads a disk.
-    pub(in crate::cluster) server: Option<u32>,
+    pub(in crate::cluster) server: Option<NodeId>,
     /// Offsets may lie between batches. Each still needs a reason to be absent.
     pub(in crate::cluster) has_gaps: bool,
 }

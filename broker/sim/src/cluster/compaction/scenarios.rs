@@ -1,5 +1,6 @@
 //! Scripted timelines for compacted topics, on three nodes. Each fails if it does not reach the state that it tests.
 
+use ringfence_protocol::native::NodeId;
 use std::ops::Range;
 
 use ringfence_core::stats::TruncationKind;
@@ -80,16 +81,16 @@ impl Cluster {
     }
 
     /// Runs some load, and returns the node that the script is about.
-    fn begin_script(&mut self) -> Result<u32, Violation> {
+    fn begin_script(&mut self) -> Result<NodeId, Violation> {
         // Disable random message loss, so that the script injects the only faults.
         self.healed = true;
         self.await_isr(3)?;
         let load = self.rng.between(500, 2_500) * MS;
         self.run_for(load)?;
-        Ok(self.rotting.unwrap_or(self.rng.between(1, 3) as u32))
+        Ok(self.rotting.unwrap_or(NodeId(self.rng.between(1, 3) as u32)))
     }
 
-    fn compacted_fork(&mut self, _: u32) -> Result<(), Violation> {
+    fn compacted_fork(&mut self, _: NodeId) -> Result<(), Violation> {
         let mut snapshot = Cluster::boot(self.plan)?;
         snapshot.begin_script()?;
         assert_eq!(
@@ -131,41 +132,41 @@ impl Cluster {
         self.partitions()[0]
     }
 
-    fn leader(&self) -> Option<u32> {
+    fn leader(&self) -> Option<NodeId> {
         self.record(self.first_partition())?.leader
     }
 
-    pub(super) fn others(&self, node: u32) -> Vec<u32> {
+    pub(super) fn others(&self, node: NodeId) -> Vec<NodeId> {
         self.nodes().into_iter().filter(|other| *other != node).collect()
     }
 
-    fn view_on(&self, node: u32) -> Option<PartitionView> {
+    fn view_on(&self, node: NodeId) -> Option<PartitionView> {
         self.hosts[&node].process.as_ref()?.view(self.first_partition())
     }
 
-    pub(super) fn end_on(&self, node: u32) -> u64 {
+    pub(super) fn end_on(&self, node: NodeId) -> u64 {
         self.view_on(node).map_or(0, |view| view.log_end.0)
     }
 
-    pub(super) fn metric_on(&self, node: u32, name: &str) -> u64 {
+    pub(super) fn metric_on(&self, node: NodeId, name: &str) -> u64 {
         let process = self.hosts[&node].process.as_ref();
         process.map_or(0, |process| metric(process, name))
     }
 
-    fn resyncs_on(&self, node: u32) -> u64 {
+    fn resyncs_on(&self, node: NodeId) -> u64 {
         let process = self.hosts[&node].process.as_ref();
         process.map_or(0, |process| {
             process.total(|stats| stats.cuts[TruncationKind::BegunAnew as usize].get())
         })
     }
 
-    fn cleaned_end_on(&self, node: u32, id: PartitionId) -> u64 {
+    fn cleaned_end_on(&self, node: NodeId, id: PartitionId) -> u64 {
         let process = self.hosts[&node].process.as_ref();
         process.map_or(0, |process| files::cleaned_end(&process.disk, id))
     }
 
     /// Stops the producers, and waits until these nodes have removed all that they may.
-    pub(super) fn clean_completely(&mut self, nodes: &[u32]) -> Result<(), Violation> {
+    pub(super) fn clean_completely(&mut self, nodes: &[NodeId]) -> Result<(), Violation> {
         self.clients.finish();
         self.expect("all writes are acknowledged", |cluster| {
             cluster.clients.unfinished().is_none()
@@ -185,7 +186,7 @@ impl Cluster {
     }
 
     /// Takes a node down while the others keep writing and purge their tombstones.
-    fn outlast_tombstones(&mut self, node: u32) -> Result<(), Violation> {
+    fn outlast_tombstones(&mut self, node: NodeId) -> Result<(), Violation> {
         self.crash(node, Crash::Power);
         self.await_isr(2)?;
         let load = self.rng.between(1_000, 2_000) * MS;
@@ -195,14 +196,14 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) fn lead_alone(&mut self, node: u32) -> Result<(), Violation> {
+    pub(super) fn lead_alone(&mut self, node: NodeId) -> Result<(), Violation> {
         self.others(node)
             .into_iter()
             .for_each(|other| self.crash(other, Crash::Kill));
         self.await_isr(1)
     }
 
-    fn absent_replica(&mut self, node: u32) -> Result<(), Violation> {
+    fn absent_replica(&mut self, node: NodeId) -> Result<(), Violation> {
         self.outlast_tombstones(node)?;
         self.start(node);
         self.await_isr(3)?;
@@ -213,7 +214,7 @@ impl Cluster {
     }
 
     /// Runs until a node has resynced a part of its leader's cleaned log; returns that leader.
-    fn resync_half(&mut self, node: u32) -> Result<u32, Violation> {
+    fn resync_half(&mut self, node: NodeId) -> Result<NodeId, Violation> {
         for _ in 0..ATTEMPTS {
             self.outlast_tombstones(node)?;
             let leader = self.leader().unwrap_or(node);
@@ -238,7 +239,7 @@ impl Cluster {
         Err(Violation("no resync was ever seen half done".to_owned()))
     }
 
-    fn interrupted_resync(&mut self, node: u32) -> Result<(), Violation> {
+    fn interrupted_resync(&mut self, node: NodeId) -> Result<(), Violation> {
         let leader = self.resync_half(node)?;
         self.count("leader killed during a resync");
         self.crash(leader, Crash::Kill);
@@ -268,12 +269,12 @@ impl Cluster {
     }
 
     /// Returns the log end of a node that is down.
-    fn end_on_disk(&mut self, node: u32, id: PartitionId) -> Result<u64, Violation> {
+    fn end_on_disk(&mut self, node: NodeId, id: PartitionId) -> Result<u64, Violation> {
         let disk = self.hosts[&node].disk.clone().expect("it is down");
         Ok(self.recover(node, disk)?.open(id)?.log_end.0)
     }
 
-    fn inside_filler(&mut self, node: u32) -> Result<(), Violation> {
+    fn inside_filler(&mut self, node: NodeId) -> Result<(), Violation> {
         for _ in 0..ATTEMPTS {
             self.run_for(300 * MS)?;
             self.crash(node, Crash::Power);
@@ -300,7 +301,7 @@ impl Cluster {
         Err(Violation("the follower never ended inside a filler".to_owned()))
     }
 
-    fn uncommitted(&mut self, _: u32) -> Result<(), Violation> {
+    fn uncommitted(&mut self, _: NodeId) -> Result<(), Violation> {
         let id = self.first_partition();
         for _ in 0..ATTEMPTS {
             let Some(leader) = self.leader() else { break };
@@ -326,12 +327,12 @@ impl Cluster {
         Err(Violation("the leader never held an uncommitted batch".to_owned()))
     }
 
-    fn unclean_election(&mut self, node: u32) -> Result<(), Violation> {
+    fn unclean_election(&mut self, node: NodeId) -> Result<(), Violation> {
         self.outlast_tombstones(node)?;
         self.lose_others(node, false)
     }
 
-    fn unclean_partial_copy(&mut self, node: u32) -> Result<(), Violation> {
+    fn unclean_partial_copy(&mut self, node: NodeId) -> Result<(), Violation> {
         self.resync_half(node)?;
         self.crash(node, Crash::Power);
         self.lose_others(node, true)
@@ -339,7 +340,7 @@ impl Cluster {
 
     /// Lets a node that is down win an unclean election. The judge forgets the offsets beyond its log end, and new
     /// clients write other records there. Only a partial copy may lack lower offsets too.
-    fn lose_others(&mut self, node: u32, is_partial: bool) -> Result<(), Violation> {
+    fn lose_others(&mut self, node: NodeId, is_partial: bool) -> Result<(), Violation> {
         let others = self.others(node);
         others.iter().for_each(|other| self.crash(*other, Crash::Kill));
         let disk = self.hosts[&node].disk.clone().expect("it is down");
@@ -363,7 +364,7 @@ impl Cluster {
         self.lead_alone(others[0])
     }
 
-    fn elect_uncleanly(&mut self, node: u32) -> Result<(), Violation> {
+    fn elect_uncleanly(&mut self, node: NodeId) -> Result<(), Violation> {
         let leads = |it: &Cluster, id| it.record(id).is_some_and(|record| record.leader == Some(node));
         for _ in 0..ATTEMPTS {
             let request = Request::Elect(ElectRequest {
@@ -372,7 +373,7 @@ impl Cluster {
                 partitions: (0..self.wanted.partitions).collect(),
             });
             self.control
-                .administer(self.now_at(0), request, TopicId::default());
+                .administer(self.now_at(NodeId(0)), request, TopicId::default());
             self.flush_controller();
             if self.wait(SECOND, |it| it.partitions().into_iter().all(|id| leads(it, id)))? {
                 self.count("unclean election");
@@ -382,7 +383,7 @@ impl Cluster {
         Err(Violation(format!("node {node} is not elected")))
     }
 
-    fn blocked_by_damage(&mut self, node: u32) -> Result<(), Violation> {
+    fn blocked_by_damage(&mut self, node: NodeId) -> Result<(), Violation> {
         let (damaged, healthy) = (self.partitions()[0], self.partitions()[1]);
         // The other replicas must have every record that gets damaged, so writes stop until then.
         self.clean_to(node, damaged)?;
@@ -423,7 +424,7 @@ impl Cluster {
     }
 
     /// Waits until a node has cleaned a segment, and stops the producers with all replicas in the ISR.
-    fn clean_to(&mut self, node: u32, id: PartitionId) -> Result<(), Violation> {
+    fn clean_to(&mut self, node: NodeId, id: PartitionId) -> Result<(), Violation> {
         self.expect("a segment is cleaned", |it| it.cleaned_end_on(node, id) > 0)?;
         self.await_isr(3)?;
         self.clients.finish();
@@ -435,7 +436,7 @@ impl Cluster {
     }
 
     /// Leaves a node down with all records, and with values whose tombstones the others have purged.
-    pub(super) fn fall_behind_in_cleaning(&mut self, node: u32, id: PartitionId) -> Result<(), Violation> {
+    pub(super) fn fall_behind_in_cleaning(&mut self, node: NodeId, id: PartitionId) -> Result<(), Violation> {
         self.expect("a segment is cleaned", |it| it.cleaned_end_on(node, id) > 0)?;
         self.stop_cleaner(node);
         self.run_for(1_500 * MS)?;
@@ -445,7 +446,7 @@ impl Cluster {
         self.clean_completely(&self.others(node))
     }
 
-    fn splice(&mut self, node: u32) -> Result<(), Violation> {
+    fn splice(&mut self, node: NodeId) -> Result<(), Violation> {
         let id = self.first_partition();
         for _ in 0..ATTEMPTS {
             self.fall_behind_in_cleaning(node, id)?;
@@ -467,7 +468,7 @@ impl Cluster {
         Err(Violation("nothing was ever spliced".to_owned()))
     }
 
-    fn swap_steps(&mut self, node: u32) -> Result<(), Violation> {
+    fn swap_steps(&mut self, node: NodeId) -> Result<(), Violation> {
         let changes = |it: &Cluster| {
             it.hosts[&node]
                 .process

@@ -4,6 +4,7 @@ use ringfence_engine::io::DiskError;
 use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_protocol::native::NodeId;
 
 use super::files;
 use crate::Violation;
@@ -11,7 +12,7 @@ use crate::cluster::{Cluster, Process, SECOND};
 
 const RECORDS: u64 = 1_000;
 
-pub(super) fn run(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
+pub(super) fn run(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
     let id = cluster.partitions()[0];
     purge_on_others(cluster, node, id)?;
     fail_repair(cluster, node, id)?;
@@ -42,11 +43,11 @@ pub(super) fn run(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
     cluster.await_isr(2)
 }
 
-fn process(cluster: &Cluster, node: u32) -> &Process {
+fn process(cluster: &Cluster, node: NodeId) -> &Process {
     cluster.hosts[&node].process.as_ref().expect("it is running")
 }
 
-fn purge_on_others(cluster: &mut Cluster, node: u32, id: PartitionId) -> Result<(), Violation> {
+fn purge_on_others(cluster: &mut Cluster, node: NodeId, id: PartitionId) -> Result<(), Violation> {
     cluster.expect("the records are written", |it| it.end_on(node) > RECORDS)?;
     cluster.clients.finish();
     cluster.await_idle_clients()?;
@@ -63,7 +64,7 @@ fn purge_on_others(cluster: &mut Cluster, node: u32, id: PartitionId) -> Result<
 }
 
 /// Leaves a node undamaged and its cleaner stopped, with tombstones and their values below `purged`.
-fn fail_repair(cluster: &mut Cluster, node: u32, id: PartitionId) -> Result<(), Violation> {
+fn fail_repair(cluster: &mut Cluster, node: NodeId, id: PartitionId) -> Result<(), Violation> {
     restart_with_flipped_bit(cluster, node, id)?;
     let full = Fault::new(FaultKind::Error(DiskError::NoSpace), When::From(0));
     cluster.inject_fault(node, full.kind(OpKind::Resize).path(".cleaning"));
@@ -90,7 +91,7 @@ fn fail_repair(cluster: &mut Cluster, node: u32, id: PartitionId) -> Result<(), 
 }
 
 /// The bit is always the same. It is far enough from the log start that a repair replaces the whole segment.
-fn restart_with_flipped_bit(cluster: &mut Cluster, node: u32, id: PartitionId) -> Result<(), Violation> {
+fn restart_with_flipped_bit(cluster: &mut Cluster, node: NodeId, id: PartitionId) -> Result<(), Violation> {
     cluster.crash(node, Crash::Kill);
     cluster.await_isr(2)?;
     let disk = cluster.disk_of(node).expect("it has a disk");

@@ -1,5 +1,6 @@
 //! Checks that a cluster does itself no harm: ISRs keep their zones, writes go on without an operator, and it acts only a few times.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 
 use ringfence_core::metadata::records::PartitionRecord;
@@ -19,9 +20,9 @@ pub(super) struct Observer {
     condition: Condition,
     is_healthy: bool,
     records: Vec<PartitionRecord>,
-    evicted: Option<u32>,
+    evicted: Option<NodeId>,
     /// The broker that the timeline has stopped, until it is ready again.
-    restarting: Option<u32>,
+    restarting: Option<NodeId>,
     /// When either was last the case, or a replica had yet to rejoin.
     disturbed_at: u64,
     actions: Vec<String>,
@@ -77,7 +78,7 @@ impl Observer {
     pub(super) fn await_eviction(
         &mut self,
         cluster: &mut Cluster,
-        node: u32,
+        node: NodeId,
         within: u64,
     ) -> Result<(), Violation> {
         self.await_that(cluster, within, "the broker is evicted", |it| {
@@ -85,7 +86,7 @@ impl Observer {
         })
     }
 
-    pub(super) fn stop(&mut self, cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
+    pub(super) fn stop(&mut self, cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
         self.restarting = Some(node);
         cluster.begin_shutdown(node);
         self.await_that(cluster, 30 * SECOND, "the broker has stopped", |it| {
@@ -94,7 +95,7 @@ impl Observer {
     }
 
     /// By the rule of `/readyz/in-sync`.
-    pub(super) fn await_ready(&mut self, cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
+    pub(super) fn await_ready(&mut self, cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
         // It has to join first.
         self.run_for(cluster, 2 * SECOND, |_| ())?;
         self.await_that(cluster, 60 * SECOND, "the broker is ready", |it| {
@@ -162,7 +163,7 @@ impl Observer {
 
     fn check_zones(&self, record: &PartitionRecord) -> Result<(), Violation> {
         let zones =
-            |nodes: &[u32]| BTreeSet::from_iter(nodes.iter().map(|node| self.condition.zone(*node))).len();
+            |nodes: &[NodeId]| BTreeSet::from_iter(nodes.iter().map(|node| self.condition.zone(*node))).len();
         // A sick broker may take one of three zones along.
         let needed = zones(&record.replicas).min(if self.is_healthy || self.actions.is_empty() {
             usize::MAX

@@ -7,6 +7,7 @@ use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::io::{DiskError, FileClass};
 use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_protocol::native::NodeId;
 
 use super::{bays, disk, replace};
 use crate::Violation;
@@ -18,7 +19,7 @@ type Timeline = fn(&mut Cluster, Target) -> Result<(), Violation>;
 
 #[derive(Debug, Clone, Copy)]
 struct Target {
-    node: u32,
+    node: NodeId,
     drive: u16,
 }
 
@@ -120,7 +121,7 @@ fn settle_with_grace(cluster: &mut Cluster, grace_ns: u64) -> Result<(), Violati
 }
 
 fn is_healthy(cluster: &Cluster) -> bool {
-    let is_live = |node: &u32| cluster.control.is_live(&cluster.info(*node));
+    let is_live = |node: &NodeId| cluster.control.is_live(&cluster.info(*node));
     let has_records = |at: &PartitionId| cluster.judge.has_promised(*at, 0);
     cluster.has_in_sync(3)
         && cluster.nodes().iter().all(is_live)
@@ -194,7 +195,7 @@ fn replace_in_outage(cluster: &mut Cluster, target: Target) -> Result<(), Violat
 }
 
 /// Unlike after a crash, the next start trusts the logs.
-fn stop_cleanly(cluster: &mut Cluster, node: u32) {
+fn stop_cleanly(cluster: &mut Cluster, node: NodeId) {
     cluster.process(node).expect("it runs").shut_down();
     cluster.crash(node, Crash::Kill);
 }
@@ -252,7 +253,7 @@ fn offer_stale_copy(cluster: &mut Cluster, target: Target) -> Result<(), Violati
 }
 
 /// Returns once each partition has exactly these replicas, in sync.
-fn assign(cluster: &mut Cluster, replicas: impl Fn(PartitionId) -> Vec<u32>) -> Result<(), Violation> {
+fn assign(cluster: &mut Cluster, replicas: impl Fn(PartitionId) -> Vec<NodeId>) -> Result<(), Violation> {
     let is_assigned = |cluster: &Cluster, at| {
         cluster
             .record(at)

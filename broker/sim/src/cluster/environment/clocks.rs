@@ -1,6 +1,7 @@
 //! Temporarily wrong wall clocks. The judge detects records, producers and offsets that expire because of them, and
 //! tombstones that expire too early or never.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
@@ -23,7 +24,7 @@ struct Step {
 
 pub(in crate::cluster) struct Clocks {
     /// Node 0 is the controller.
-    wrong: BTreeMap<u32, Step>,
+    wrong: BTreeMap<NodeId, Step>,
     boots_wrong: bool,
 }
 
@@ -35,7 +36,7 @@ impl Clocks {
         }
     }
 
-    pub(in crate::cluster) fn error_ms(&self, node: u32) -> i64 {
+    pub(in crate::cluster) fn error_ms(&self, node: NodeId) -> i64 {
         self.wrong.get(&node).map_or(0, |step| step.error_ms)
     }
 
@@ -64,7 +65,7 @@ pub(super) fn drill(workload: &mut impl Workload, at: PartitionId) -> Result<(),
 }
 
 impl Cluster {
-    pub(super) fn step_clock(&mut self, node: u32, until: u64) {
+    pub(super) fn step_clock(&mut self, node: NodeId, until: u64) {
         let rng = &mut self.environment.rng;
         let error_ms = *rng.pick(&STEPS_MS) * *rng.pick(&[1, -1]);
         self.environment
@@ -79,7 +80,7 @@ impl Cluster {
     }
 
     /// Sets the clock of a node whose broker is about to start.
-    pub(in crate::cluster) fn set_boot_clock(&mut self, node: u32) {
+    pub(in crate::cluster) fn set_boot_clock(&mut self, node: NodeId) {
         if self.is_up(node) {
             return;
         }
@@ -98,7 +99,7 @@ impl Cluster {
             return;
         }
         // No two clocks are wrong by the same amount. They could be a majority.
-        let size = *environment.rng.pick(&BOOT_ERRORS_MS) + i64::from(node) * HOUR_MS / 10;
+        let size = *environment.rng.pick(&BOOT_ERRORS_MS) + i64::from(node.0) * HOUR_MS / 10;
         let step = Step {
             error_ms: size * *environment.rng.pick(&[1, -1]),
             until: self.now + environment.rng.between(100, 20_000) * MS,
@@ -108,7 +109,7 @@ impl Cluster {
     }
 
     /// Sets or corrects a node's clock, also for its next starts.
-    pub(in crate::cluster) fn set_clock_error(&mut self, node: u32, error_ms: Option<i64>) {
+    pub(in crate::cluster) fn set_clock_error(&mut self, node: NodeId, error_ms: Option<i64>) {
         let (wrong, until) = (&mut self.environment.clocks.wrong, u64::MAX);
         wrong.remove(&node);
         wrong.extend(error_ms.map(|error_ms| (node, Step { error_ms, until })));

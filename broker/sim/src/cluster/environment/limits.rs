@@ -1,5 +1,6 @@
 //! Limits that are lowered at a restart, below the size of batches that are already stored.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::io::sim::Crash;
@@ -19,7 +20,7 @@ const SCALE: u64 = 18;
 pub(in crate::cluster) struct Limits {
     is_generous: bool,
     /// The settings for the next start of each node that runs with generous limits.
-    lowered: BTreeMap<u32, NodeSettings>,
+    lowered: BTreeMap<NodeId, NodeSettings>,
 }
 
 fn resize_journal(settings: &mut NodeSettings, blocks: u64) {
@@ -35,7 +36,7 @@ impl Limits {
     }
 
     /// Adjusts the settings of a node that is about to start. Returns whether its journals must be resized.
-    pub(in crate::cluster) fn apply(&mut self, node: u32, settings: &mut NodeSettings) -> bool {
+    pub(in crate::cluster) fn apply(&mut self, node: NodeId, settings: &mut NodeSettings) -> bool {
         if self.is_generous {
             resize_journal(settings, SMALL_BLOCKS);
             self.lowered.insert(node, settings.clone());

@@ -1,5 +1,6 @@
 //! Nodes that run out of space or descriptors, or whose file system refuses new files.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::io::DiskError;
@@ -17,10 +18,10 @@ const WATCH_NS: u64 = 6 * SECOND;
 
 /// The end time of each node's shortage. A restart also ends it.
 #[derive(Default)]
-pub(super) struct Resources(BTreeMap<u32, u64>);
+pub(super) struct Resources(BTreeMap<NodeId, u64>);
 
 impl Cluster {
-    fn has_exhausted_shard(&self, node: u32) -> bool {
+    fn has_exhausted_shard(&self, node: NodeId) -> bool {
         let mut shards = self.hosts[&node]
             .process
             .iter()
@@ -28,7 +29,7 @@ impl Cluster {
         shards.any(|stats| stats.shortage().is_some())
     }
 
-    pub(super) fn exhaust(&mut self, node: u32, until: u64) {
+    pub(super) fn exhaust(&mut self, node: NodeId, until: u64) {
         let (kind, room) = (
             self.environment.rng.below(6),
             self.environment.rng.below(4) * 40_000,
@@ -77,7 +78,7 @@ impl Cluster {
     }
 
     /// Fills the disk so that not even a deletion frees space.
-    fn fill_completely(&mut self, node: u32) {
+    fn fill_completely(&mut self, node: NodeId) {
         if let Some(process) = self.process(node) {
             process.disk.set_capacity(Some(0));
             self.environment.resources.0.insert(node, u64::MAX);

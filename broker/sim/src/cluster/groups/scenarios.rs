@@ -6,6 +6,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::fault::{Fault, FaultKind, When};
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::{CreateTopic, DeleteTopic, ElectRequest, ElectionKind, Request};
 use ringfence_protocol::topic_name::TRANSACTIONS_TOPIC;
 
@@ -92,7 +93,7 @@ impl GroupRun<'_> {
     }
 
     /// Sometimes a writer's metadata is old, and names another replica as its coordinator.
-    pub(super) fn misrouted(&mut self, at: PartitionId) -> Option<u32> {
+    pub(super) fn misrouted(&mut self, at: PartitionId) -> Option<NodeId> {
         if at.topic != STATE_ID || !self.cluster.is_lost(4) {
             return None;
         }
@@ -118,7 +119,7 @@ impl GroupRun<'_> {
     }
 
     /// Waits until a writer is about to send such a request, and returns the node of its coordinator.
-    fn await_writer(&mut self, is_wanted: fn(&Writer) -> bool) -> Result<Option<u32>, Violation> {
+    fn await_writer(&mut self, is_wanted: fn(&Writer) -> bool) -> Result<Option<NodeId>, Violation> {
         self.await_moment(|run| {
             run.clients.iter().find_map(|client| match &client.member {
                 Member::Writer(own) if is_wanted(own) && !client.is_waiting => run.leader(own.coordinator()),
@@ -127,7 +128,7 @@ impl GroupRun<'_> {
         })
     }
 
-    fn restart(&mut self, node: u32, fault: &'static str) {
+    fn restart(&mut self, node: NodeId, fault: &'static str) {
         self.cluster.count(fault);
         let kind = *self.cluster.rng.pick(&[Crash::Kill, Crash::Power]);
         self.cluster.crash(node, kind);
@@ -142,7 +143,7 @@ impl GroupRun<'_> {
     pub(super) fn administer(&mut self, request: Request<BufSlice>, fresh: TopicId) {
         self.cluster
             .control
-            .administer(self.cluster.now_at(0), request, fresh);
+            .administer(self.cluster.now_at(NodeId(0)), request, fresh);
         self.cluster.flush_controller();
     }
 
@@ -203,7 +204,7 @@ impl GroupRun<'_> {
         Ok(())
     }
 
-    fn stall_journal(&mut self, node: u32) {
+    fn stall_journal(&mut self, node: NodeId) {
         let stall = Fault::new(FaultKind::Stall(300 * MS), When::From(0));
         self.cluster.inject_journal_fault(node, stall.at_most(1));
     }

@@ -13,6 +13,7 @@ use ringfence_core::settings::Config;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_protocol::kafka::wire::Field;
 use ringfence_protocol::kafka::{Api, LENGTH};
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::Setting;
 
 use super::members::Member;
@@ -84,7 +85,9 @@ fn configure(cluster: &mut Cluster, reset: &str) -> Result<(), Violation> {
             })
         });
         let Some(proposal) = proposal else { return Ok(()) };
-        cluster.control.propose_unawaited(cluster.now_at(0), proposal);
+        cluster
+            .control
+            .propose_unawaited(cluster.now_at(NodeId(0)), proposal);
         cluster.run_for(100 * MS)?;
     }
     Err(Violation("the share group cannot be configured".to_owned()))

@@ -6,6 +6,7 @@ use kafka_protocol::messages::offset_commit_request::{
 };
 use kafka_protocol::messages::{DeleteGroupsRequest, OffsetCommitRequest};
 use ringfence_engine::types::TopicId;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::{AlterTopic, Request, Setting};
 
 use super::members::{CLASSIC_GROUP, CONSUMER_GROUP};
@@ -66,9 +67,11 @@ impl GroupRun<'_> {
                 .any(|topic| topic.settings.max_message_bytes == LOWERED_BYTES)
         };
         while !is_lowered(self.cluster) {
-            self.cluster
-                .control
-                .administer(self.cluster.now_at(0), request.clone(), TopicId::default());
+            self.cluster.control.administer(
+                self.cluster.now_at(NodeId(0)),
+                request.clone(),
+                TopicId::default(),
+            );
             self.cluster.run_for(SECOND / 2)?;
         }
         self.delete_group(&group)

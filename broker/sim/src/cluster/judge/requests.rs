@@ -1,6 +1,7 @@
 //! What the administrator has asked for. Deletions and the brokers' settings are held against this, and never against
 //! what the cluster believes.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::administrator::{FOREVER, Subject, Value};
@@ -11,7 +12,7 @@ struct Requested {
     /// It was acknowledged, and the store has not been restored since.
     is_stored: bool,
     /// The brokers that were live at its acknowledgement and still have that directory.
-    holders: BTreeSet<u32>,
+    holders: BTreeSet<NodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -61,7 +62,7 @@ impl Requests {
         self.history.entry(subject).or_default().push(requested);
     }
 
-    pub(in crate::cluster) fn on_acknowledged(&mut self, subject: Subject, holders: BTreeSet<u32>) {
+    pub(in crate::cluster) fn on_acknowledged(&mut self, subject: Subject, holders: BTreeSet<NodeId>) {
         if let Some(last) = self
             .history
             .get_mut(&subject)
@@ -88,7 +89,7 @@ impl Requests {
             .for_each(|it| it.is_stored = false);
     }
 
-    pub(in crate::cluster) fn on_directory_lost(&mut self, node: u32) {
+    pub(in crate::cluster) fn on_directory_lost(&mut self, node: NodeId) {
         self.history
             .values_mut()
             .flatten()

@@ -2,6 +2,7 @@
 //!
 //! It retries every error, as librdkafka does by default. A write in doubt therefore shows as a duplicate.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kafka_protocol::messages::ProduceRequest;
@@ -26,7 +27,7 @@ struct Write {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct KnownLeader {
     epoch: u32,
-    node: u32,
+    node: NodeId,
 }
 
 pub(super) struct Producer {
@@ -35,7 +36,7 @@ pub(super) struct Producer {
     acks: i16,
     leaders: BTreeMap<u32, KnownLeader>,
     /// By node, with the writes in flight.
-    connections: BTreeMap<u32, (Connection, VecDeque<Write>)>,
+    connections: BTreeMap<NodeId, (Connection, VecDeque<Write>)>,
     /// By partition.
     offsets: BTreeMap<u32, BTreeSet<i64>>,
     pub(super) longest_ns: u64,
@@ -86,7 +87,7 @@ impl Producer {
     }
 
     /// Asks for metadata only if the known leader is down.
-    fn leader(&mut self, cluster: &Cluster, partition: u32) -> Result<u32, Violation> {
+    fn leader(&mut self, cluster: &Cluster, partition: u32) -> Result<NodeId, Violation> {
         if let Some(known) = self.leaders.get(&partition).filter(|it| cluster.is_up(it.node)) {
             return Ok(known.node);
         }
@@ -152,7 +153,7 @@ impl Producer {
     fn on_response(
         &mut self,
         cluster: &mut Cluster,
-        node: u32,
+        node: NodeId,
         write: Write,
         response: &PartitionProduceResponse,
     ) -> Result<(), Violation> {
@@ -161,7 +162,7 @@ impl Producer {
             cluster.summary.acknowledged += 1;
             if cluster.now - write.began_at > self.longest_ns {
                 let (us, began_us) = (cluster.now / 1_000, write.began_at / 1_000);
-                tracing::debug!(us, began_us, node, %at, "the longest write so far");
+                tracing::debug!(us, began_us, node = node.0, %at, "the longest write so far");
                 self.longest_ns = cluster.now - write.began_at;
             }
             let is_new = self
@@ -181,7 +182,7 @@ impl Producer {
         let hint = &response.current_leader;
         let hint = u32::try_from(hint.leader_epoch)
             .ok()
-            .zip(u32::try_from(hint.leader_id.0).ok());
+            .zip(u32::try_from(hint.leader_id.0).ok().map(NodeId));
         let hint = hint.map(|(epoch, node)| KnownLeader { epoch, node });
         let known = self.leaders.get(&at.index).copied();
         // A hint that is older than an earlier one sends the client back and forth.
@@ -193,7 +194,7 @@ impl Producer {
             format_args!("node {node} refuses a write to {at} with error {error} and {hint:?}"),
         )?;
         let (us, began_us) = (cluster.now / 1_000, write.began_at / 1_000);
-        tracing::debug!(us, began_us, node, %at, "redirected");
+        tracing::debug!(us, began_us, node = node.0, %at, "redirected");
         self.redirections += 1;
         self.leaders.extend(hint.map(|it| (at.index, it)));
         self.send(cluster, write)

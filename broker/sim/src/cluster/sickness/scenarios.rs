@@ -4,6 +4,7 @@ use ringfence_core::metadata::records::PartitionRecord;
 use ringfence_engine::io::sim::{Crash, SimDisk};
 use ringfence_engine::store::PartitionView;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::slow_broker::SlowPart;
 
 use super::{cut_off, pause, set_commit_rule, slow_disk, slow_network};
@@ -38,12 +39,12 @@ pub(in crate::cluster) fn records(cluster: &Cluster) -> Vec<PartitionRecord> {
         .collect()
 }
 
-fn is_out(cluster: &Cluster, node: u32) -> bool {
+fn is_out(cluster: &Cluster, node: NodeId) -> bool {
     (records(cluster).iter()).all(|record| record.leader.is_some() && !record.isr.contains(&node))
 }
 
 /// Returns the first partition's replicas, with the leader first.
-fn settle(cluster: &mut Cluster) -> Result<[u32; 3], Violation> {
+fn settle(cluster: &mut Cluster) -> Result<[NodeId; 3], Violation> {
     cluster.healed = true;
     cluster.await_replicas(first_partition(cluster))?;
     // The preferred leaders take over.
@@ -143,7 +144,7 @@ pub(in crate::cluster) fn isolated_leader(cluster: &mut Cluster) -> Result<(), V
 }
 
 /// Returns the voters, with the leader first and the followers in random order.
-fn await_voters(cluster: &mut Cluster) -> Result<[u32; 3], Violation> {
+fn await_voters(cluster: &mut Cluster) -> Result<[NodeId; 3], Violation> {
     let at = first_partition(cluster);
     cure(cluster);
     cluster.isolated.clear();
@@ -186,7 +187,7 @@ pub(in crate::cluster) fn quorum_failover(cluster: &mut Cluster) -> Result<(), V
 }
 
 /// The next leader does not learn of the last commit, and the skipped voter cannot write what it lacks.
-fn commit_unannounced(cluster: &mut Cluster, [leader, other, skipped]: [u32; 3]) -> Result<(), Violation> {
+fn commit_unannounced(cluster: &mut Cluster, [leader, other, skipped]: [NodeId; 3]) -> Result<(), Violation> {
     let deadline = cluster.now + SECOND;
     while cluster.now < deadline && view(cluster, other)?.log_end <= view(cluster, skipped)?.log_end {
         cluster.run_for(MS / 20)?;
@@ -197,14 +198,14 @@ fn commit_unannounced(cluster: &mut Cluster, [leader, other, skipped]: [u32; 3])
     Ok(())
 }
 
-fn view(cluster: &Cluster, node: u32) -> Result<PartitionView, Violation> {
+fn view(cluster: &Cluster, node: NodeId) -> Result<PartitionView, Violation> {
     let view =
         (cluster.hosts[&node].process.as_ref()).and_then(|process| process.view(first_partition(cluster)));
     view.ok_or_else(|| Violation(format!("node {node} has no replica")))
 }
 
 /// All voters are unverified, and the next leader is asked to end the quorum while the skipped voter cannot write.
-fn restart_and_end(cluster: &mut Cluster, skipped: u32) {
+fn restart_and_end(cluster: &mut Cluster, skipped: NodeId) {
     for node in cluster.nodes() {
         cluster.crash(node, Crash::Power);
         cluster.start(node);
@@ -215,7 +216,7 @@ fn restart_and_end(cluster: &mut Cluster, skipped: u32) {
 }
 
 /// The controller ends the quorum, and the leader does not hear of it.
-fn end_unnoticed(cluster: &mut Cluster, leader: u32, follower: u32) -> Result<(), Violation> {
+fn end_unnoticed(cluster: &mut Cluster, leader: NodeId, follower: NodeId) -> Result<(), Violation> {
     let at = first_partition(cluster);
     set_commit_rule(cluster, Some("isr"));
     cluster.expect("the quorum ends", |cluster| {

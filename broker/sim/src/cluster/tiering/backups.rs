@@ -2,6 +2,7 @@
 
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::checks::replica;
 use super::scenario::{await_replicas, await_tiering, expect, leader};
@@ -16,7 +17,7 @@ pub(super) const OTHER_RECORDS: u64 = 1 << 20;
 
 /// All data directories and the metadata store, as of one moment.
 pub(super) struct Backup {
-    directories: Vec<(u32, operator::Backup)>,
+    directories: Vec<(NodeId, operator::Backup)>,
     store: store::Backup,
 }
 

@@ -3,6 +3,7 @@
 use ringfence_engine::formats::remote_span::RemoteSpan;
 use ringfence_engine::store::PartitionView;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::bucket::Bucket;
 use super::wrong_bucket::{Holdings, WrongBucket};
@@ -23,7 +24,11 @@ pub(in crate::cluster) struct Starts {
 }
 
 /// `None` until a running replica has its settings.
-pub(super) fn replica(cluster: &Cluster, id: PartitionId, node: u32) -> Option<(PartitionView, RemoteSpan)> {
+pub(super) fn replica(
+    cluster: &Cluster,
+    id: PartitionId,
+    node: NodeId,
+) -> Option<(PartitionView, RemoteSpan)> {
     let store = cluster.hosts[&node].process.as_ref()?.store(id);
     store.view(id).zip(store.remote_span(id))
 }

@@ -2,6 +2,7 @@
 
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::TopicId;
+use ringfence_protocol::native::NodeId;
 
 use super::bucket::Bucket;
 use super::service::Refused;
@@ -86,7 +87,7 @@ fn set_paused(cluster: &mut Cluster, is_paused: bool) {
             let request = alteration(&topic.name, &[(COPY_DISABLE, &is_paused.to_string())]);
             cluster
                 .control
-                .administer(cluster.now_at(0), request, TopicId::default());
+                .administer(cluster.now_at(NodeId(0)), request, TopicId::default());
         }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Nothing tells such a leader that earlier records were deleted on purpose, so its sweeps may keep their objects.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::PartitionId;
@@ -12,7 +13,7 @@ use crate::cluster::Cluster;
 #[derive(Default)]
 pub(super) struct InheritedStarts {
     /// Replicas in replaced directories that have not learned of an upload since.
-    uninformed: BTreeSet<(u32, PartitionId)>,
+    uninformed: BTreeSet<(NodeId, PartitionId)>,
     starts: BTreeMap<PartitionId, u64>,
 }
 
@@ -23,7 +24,7 @@ impl InheritedStarts {
     }
 }
 
-pub(in crate::cluster) fn on_directory_replaced(cluster: &mut Cluster, node: u32) {
+pub(in crate::cluster) fn on_directory_replaced(cluster: &mut Cluster, node: NodeId) {
     if cluster.plan.is_tiered() {
         let replicas = cluster.partitions().into_iter().map(|id| (node, id));
         cluster.tiering.inherited.uninformed.extend(replicas);

@@ -3,6 +3,7 @@
 use ringfence_core::settings::tier::{STATE, TierState};
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{Offset, PartitionId, TopicId};
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::{DeleteTopic, RecordDeletion, Request, Setting};
 
 use super::backups::{Backup, OTHER_RECORDS, produce, stop};
@@ -70,7 +71,7 @@ pub(in crate::cluster) fn restored_topic(cluster: &mut Cluster) -> Result<(), Vi
         it.tiering.bucket.end(id) > end
     })?;
     delete_in_failover(cluster, id)?;
-    let node = 1 + cluster.rng.below(3) as u32;
+    let node = NodeId(1 + cluster.rng.below(3) as u32);
     cluster.crash(node, Crash::Kill);
     cluster.start(node);
     cluster.run_for(2 * SECOND)?;

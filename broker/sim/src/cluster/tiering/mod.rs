@@ -20,6 +20,7 @@ use ringfence_core::tuning::TierTuning;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{PartitionId, ShardId};
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::{self, AlterTopic, Setting};
 
 use self::bucket::Bucket;
@@ -92,7 +93,8 @@ impl Tiering {
         Tiering {
             bucket: Bucket::default(),
             service: Service::new(plan),
-            wrong: begins_wrong.then(|| WrongBucket::new(1 + (plan.seed % 3) as u32, Bucket::default())),
+            wrong: begins_wrong
+                .then(|| WrongBucket::new(NodeId(1 + (plan.seed % 3) as u32), Bucket::default())),
             faults: Faults::new(plan),
             inherited: InheritedStarts::default(),
             ledger: Ledger::new(grace_ms),
@@ -106,9 +108,9 @@ impl Tiering {
         self.violation.take().map_or_else(|| self.bucket.verdict(), Err)
     }
 
-    pub(super) fn site(&self, node: u32) -> Site {
+    pub(super) fn site(&self, node: NodeId) -> Site {
         let domain = if self.is_copy { "staging" } else { "production" };
-        let member = if self.has_local_etcd { node } else { 0 };
+        let member = if self.has_local_etcd { node } else { NodeId(0) };
         Site {
             host_name: format!("node-{node}"),
             address: format!("node-{node}.{domain}:9192"),
@@ -133,7 +135,7 @@ impl Tiering {
 
 /// On its way to the bucket. It takes effect even if its process has died.
 pub(super) struct Request {
-    node: u32,
+    node: NodeId,
     generation: u64,
     shard: ShardId,
     token: u64,
@@ -141,7 +143,7 @@ pub(super) struct Request {
     fate: Fate,
 }
 
-pub(super) fn submit(cluster: &mut Cluster, (node, shard): (u32, ShardId), token: u64, op: Op) {
+pub(super) fn submit(cluster: &mut Cluster, (node, shard): (NodeId, ShardId), token: u64, op: Op) {
     if op.is_change() {
         ledger::observe(cluster);
         if cluster.tiering.is_copy {
@@ -207,7 +209,7 @@ pub(super) fn complete(
 }
 
 /// Restarts a broker with another bucket than the cluster's.
-fn restart_with(cluster: &mut Cluster, node: u32, bucket: Bucket) {
+fn restart_with(cluster: &mut Cluster, node: NodeId, bucket: Bucket) {
     cluster.crash(node, Crash::Kill);
     cluster.tiering.wrong = Some(WrongBucket::new(node, bucket));
     cluster.start(node);

@@ -2,6 +2,7 @@
 
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{Offset, PartitionId, TopicId};
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::{ElectRequest, ElectionKind, RecordDeletion, Request};
 
 use super::bucket::Bucket;
@@ -96,7 +97,7 @@ pub(in crate::cluster) fn full_bucket(cluster: &mut Cluster) -> Result<(), Viola
     read_again(cluster)?;
     // One follower learns of the trim late, but stays in the ISR.
     let node = leader(cluster, id);
-    cluster.network.fail_link(node, node % 3 + 1);
+    cluster.network.fail_link(node, NodeId(node.0 % 3 + 1));
     trim(cluster, id, end);
     cluster.run_for(400 * MS)?;
     cluster.network.heal(cluster.now);
@@ -247,7 +248,7 @@ pub(super) fn request_until(
     for _ in 0..40 {
         cluster
             .control
-            .administer(cluster.now_at(0), request.clone(), TopicId::default());
+            .administer(cluster.now_at(NodeId(0)), request.clone(), TopicId::default());
         if cluster.wait(500 * MS, &condition)? {
             break;
         }
@@ -255,7 +256,7 @@ pub(super) fn request_until(
     expect(cluster, what, condition)
 }
 
-pub(super) fn leader(cluster: &Cluster, id: PartitionId) -> u32 {
+pub(super) fn leader(cluster: &Cluster, id: PartitionId) -> NodeId {
     cluster
         .record(id)
         .and_then(|it| it.leader)
@@ -327,7 +328,7 @@ fn replace_follower(cluster: &mut Cluster, id: PartitionId) -> Result<(), Violat
     };
     let (expected, node) = (
         producers(cluster, leader(cluster, id)),
-        leader(cluster, id) % 3 + 1,
+        NodeId(leader(cluster, id).0 % 3 + 1),
     );
     assert!(!expected.is_empty());
     cluster.crash(node, Crash::Kill);

@@ -3,6 +3,7 @@
 use ringfence_core::tier::{Op, Reply, TierError};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::rng::Rng;
+use ringfence_protocol::native::NodeId;
 
 use super::bucket::Bucket;
 use crate::cluster::{MS, Plan, SECOND};
@@ -35,7 +36,7 @@ pub(super) struct Service {
     trouble_until: u64,
     stalled_until: u64,
     /// The stall holds up only this node.
-    stalled_node: Option<u32>,
+    stalled_node: Option<NodeId>,
     refused: Refused,
 }
 
@@ -61,12 +62,12 @@ impl Service {
         (self.stalled_until, self.stalled_node) = (until, None);
     }
 
-    pub(super) fn stall_node(&mut self, node: u32, until: u64) {
+    pub(super) fn stall_node(&mut self, node: NodeId, until: u64) {
         (self.stalled_until, self.stalled_node) = (until, Some(node));
     }
 
     /// The fate and the delay of a new request.
-    pub(super) fn draw(&mut self, now: u64, node: u32, is_healed: bool) -> (Fate, u64) {
+    pub(super) fn draw(&mut self, now: u64, node: NodeId, is_healed: bool) -> (Fate, u64) {
         if self.trouble_until <= now {
             self.trouble = (
                 *self.trouble_rng.pick(&[

@@ -1,5 +1,6 @@
 //! A bucket that one broker sees instead of the cluster's: an empty one, or an outdated copy.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -13,7 +14,7 @@ use crate::Violation;
 pub(super) type Holdings = BTreeMap<PartitionId, (Range<u64>, u64)>;
 
 pub(super) struct WrongBucket {
-    node: u32,
+    node: NodeId,
     bucket: Bucket,
     initial_changes: u64,
     /// As of the last check, with the generation of the broker's process.
@@ -21,7 +22,7 @@ pub(super) struct WrongBucket {
 }
 
 impl WrongBucket {
-    pub(super) fn new(node: u32, bucket: Bucket) -> WrongBucket {
+    pub(super) fn new(node: NodeId, bucket: Bucket) -> WrongBucket {
         WrongBucket {
             node,
             initial_changes: bucket.partition_changes(),
@@ -30,7 +31,7 @@ impl WrongBucket {
         }
     }
 
-    pub(super) fn node(&self) -> u32 {
+    pub(super) fn node(&self) -> NodeId {
         self.node
     }
 

@@ -64,11 +64,11 @@ impl Greeter {
                     &address,
                     hello.clone(),
                     &config,
-                    &gateway.credentials(Some(peer.node)),
+                    &gateway.credentials(Some(peer.node.0)),
                 )
                 .await;
                 // Another broker may have the old address by now.
-                if opened.is_ok_and(|it| it.hello().node.0 == peer.node) {
+                if opened.is_ok_and(|it| it.hello().node == peer.node) {
                     // Fails only while the thread shuts down.
                     return drop(session_events.send(SessionEvent::Reached(peer)));
                 }

@@ -1,5 +1,6 @@
 //! Fills clusters with topics, and judges the totals.
 
+use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
@@ -14,7 +15,7 @@ struct Cluster {
     shards: u16,
     drives: u16,
     load: Load,
-    topics: Vec<(TopicId, Vec<Vec<u32>>)>,
+    topics: Vec<(TopicId, Vec<Vec<NodeId>>)>,
     random: u128,
 }
 
@@ -30,12 +31,16 @@ fn spread(counts: impl IntoIterator<Item = u32>) -> u32 {
 impl Cluster {
     fn new(racks: &'static str, shards: u16, drives: u16, seed: u64) -> Cluster {
         let broker = |at: usize| Candidate {
-            node: at as u32,
+            node: NodeId(at as u32),
             rack: &racks[at..=at],
             shards,
             availability: Availability::Open,
         };
-        let shapes = (0..racks.len() as u32).map(|node| BrokerShape { node, shards, drives });
+        let shapes = (0..racks.len() as u32).map(|node| BrokerShape {
+            node: NodeId(node),
+            shards,
+            drives,
+        });
         Cluster {
             brokers: (0..racks.len()).map(broker).collect(),
             shards,
@@ -77,7 +82,7 @@ impl Cluster {
     }
 
     /// The partitions of the topics from number `first` on.
-    fn partitions(&self, first: usize) -> impl Iterator<Item = (PartitionId, &Vec<u32>)> {
+    fn partitions(&self, first: usize) -> impl Iterator<Item = (PartitionId, &Vec<NodeId>)> {
         self.topics[first..].iter().flat_map(|(topic, places)| {
             (0..)
                 .map(|index| PartitionId { topic: *topic, index })
@@ -90,7 +95,7 @@ impl Cluster {
         let mut counts = vec![vec![0; parts.into()]; self.brokers.len()];
         for (at, replicas) in self.partitions(first) {
             for node in replicas.iter().take(counted) {
-                counts[*node as usize][usize::from(at.shard(parts).0)] += 1;
+                counts[node.0 as usize][usize::from(at.shard(parts).0)] += 1;
             }
         }
         counts
@@ -115,7 +120,7 @@ impl Cluster {
         let size = |of: &Candidate<'_>| self.brokers.iter().filter(|it| it.rack == of.rack).count();
         let among_like = |of: &Candidate<'_>| {
             let alike = self.brokers.iter().filter(|it| size(it) == size(of));
-            spread(alike.map(|it| held[it.node as usize]))
+            spread(alike.map(|it| held[it.node.0 as usize]))
         };
         self.brokers.iter().map(among_like).max().unwrap()
     }
@@ -123,8 +128,8 @@ impl Cluster {
     /// By broker: the partitions that it would take over from `leader`.
     fn successions(&self, leader: u32) -> Vec<u32> {
         let mut counts = vec![0; self.brokers.len()];
-        for (_, replicas) in self.partitions(0).filter(|(_, it)| it[0] == leader) {
-            counts[replicas[1] as usize] += 1;
+        for (_, replicas) in self.partitions(0).filter(|(_, it)| it[0] == NodeId(leader)) {
+            counts[replicas[1].0 as usize] += 1;
         }
         counts
     }
@@ -138,7 +143,7 @@ impl Cluster {
             availability: it.availability,
             outage: Outage::NONE,
         };
-        let partition = |(id, replicas): (PartitionId, &Vec<u32>)| Partition {
+        let partition = |(id, replicas): (PartitionId, &Vec<NodeId>)| Partition {
             id,
             replicas: replicas.clone(),
             factor: replicas.len(),
@@ -292,7 +297,7 @@ fn fill(cluster: &mut Cluster, templates: &[(u32, usize, u32)], topics: usize) {
 fn check_racks(cluster: &Cluster) {
     let all = BTreeSet::from_iter(cluster.brokers.iter().map(|it| it.rack));
     for (_, replicas) in cluster.partitions(0) {
-        let racks = BTreeSet::from_iter(replicas.iter().map(|node| cluster.brokers[*node as usize].rack));
+        let racks = BTreeSet::from_iter(replicas.iter().map(|node| cluster.brokers[node.0 as usize].rack));
         assert_eq!(BTreeSet::from_iter(replicas).len(), replicas.len());
         assert_eq!(racks.len(), replicas.len().min(all.len()), "{replicas:?}");
     }
