@@ -172,16 +172,88 @@ impl PartitionId {
     }
 }
 
+/// A reading of a monotonic clock that does not stop while the host is suspended. Durations are nanoseconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+pub struct MonoTime(pub u64);
+
+impl MonoTime {
+    pub const ZERO: MonoTime = MonoTime(0);
+    pub const MAX: MonoTime = MonoTime(u64::MAX);
+
+    #[inline]
+    #[must_use]
+    pub fn saturating_add(self, nanos: u64) -> MonoTime {
+        MonoTime(self.0.saturating_add(nanos))
+    }
+
+    #[inline]
+    #[must_use]
+    pub fn saturating_sub(self, nanos: u64) -> MonoTime {
+        MonoTime(self.0.saturating_sub(nanos))
+    }
+
+    #[inline]
+    #[must_use]
+    pub fn after_ms(self, ms: u64) -> MonoTime {
+        self.saturating_add(ms.saturating_mul(1_000_000))
+    }
+
+    /// The nanoseconds since `earlier`, or 0 if that is later.
+    #[inline]
+    pub fn since(self, earlier: MonoTime) -> u64 {
+        self.0.saturating_sub(earlier.0)
+    }
+}
+
+impl std::ops::Add<u64> for MonoTime {
+    type Output = MonoTime;
+
+    #[inline]
+    fn add(self, nanos: u64) -> MonoTime {
+        MonoTime(self.0 + nanos)
+    }
+}
+
+impl std::ops::Add<u64> for &MonoTime {
+    type Output = MonoTime;
+
+    #[inline]
+    fn add(self, nanos: u64) -> MonoTime {
+        *self + nanos
+    }
+}
+
+impl std::ops::AddAssign<u64> for MonoTime {
+    #[inline]
+    fn add_assign(&mut self, nanos: u64) {
+        self.0 += nanos;
+    }
+}
+
+impl std::ops::Sub for MonoTime {
+    type Output = u64;
+
+    #[inline]
+    fn sub(self, earlier: MonoTime) -> u64 {
+        self.0 - earlier.0
+    }
+}
+
 /// The current time, which the driver passes to the core. The core never reads a clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Now {
-    /// Nanoseconds of a monotonic clock that does not stop while the host is suspended; for deadlines and latencies.
+    /// The nanoseconds of a [`MonoTime`]; for deadlines and latencies.
     pub mono: u64,
     /// Milliseconds since 1970 of the wall clock; only for timestamps and retention.
     pub wall_ms: i64,
 }
 
 impl Now {
+    #[inline]
+    pub fn instant(self) -> MonoTime {
+        MonoTime(self.mono)
+    }
+
     /// The monotonic time `ms` milliseconds from now.
     #[must_use]
     pub fn after_ms(self, ms: u64) -> u64 {

@@ -1,5 +1,6 @@
 //! The control thread's commands to shards, and the shards' events in return.
 
+use ringfence_engine::types::MonoTime;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -57,7 +58,7 @@ pub enum ControlCommand {
     /// elect other leaders. The first such command precedes listening, and tells the shard that it is part of a
     /// cluster.
     InSession {
-        until: u64,
+        until: MonoTime,
     },
     /// See [`Clock::direct`](ringfence_engine::clock::Clock::direct).
     DirectClock {
@@ -96,7 +97,7 @@ pub enum ShardEvent {
     /// A client request that the control thread serves.
     AdminRequest {
         /// The monotonic time until which its client waits for a controller, if it has named one.
-        deadline: Option<u64>,
+        deadline: Option<MonoTime>,
         call: u64,
         request: Box<Request<BufSlice>>,
     },

@@ -1,5 +1,6 @@
 //! What a shard knows about its node, the cluster's brokers and its topics.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -106,7 +107,7 @@ pub(crate) struct MetadataCache {
     /// The topics with a disputed cleanup policy.
     disputed: BTreeSet<TopicId>,
     brokers: BTreeMap<NodeId, BrokerInfo>,
-    brokers_changed_at: u64,
+    brokers_changed_at: MonoTime,
     slow_broker: Option<SlowBroker>,
     unreached: UnreachedBrokers,
     failed_drives: FailedDrives,
@@ -147,7 +148,7 @@ impl MetadataCache {
             topic_weight: None,
             disputed: BTreeSet::new(),
             brokers: BTreeMap::new(),
-            brokers_changed_at: 0,
+            brokers_changed_at: MonoTime::ZERO,
             slow_broker: None,
             unreached: UnreachedBrokers::default(),
             failed_drives: FailedDrives::default(),
@@ -344,7 +345,7 @@ impl MetadataCache {
 
     pub(crate) fn set_brokers(&mut self, now: Now, brokers: BTreeMap<NodeId, BrokerInfo>) {
         self.brokers = brokers;
-        self.brokers_changed_at = now.mono;
+        self.brokers_changed_at = now.instant();
     }
 
     pub(crate) fn slow_broker(&self) -> Option<SlowBroker> {
@@ -392,7 +393,7 @@ impl MetadataCache {
     }
 
     /// When a broker last joined or left, this one included; `None` on a single node.
-    pub(crate) fn brokers_changed_at(&self) -> Option<u64> {
+    pub(crate) fn brokers_changed_at(&self) -> Option<MonoTime> {
         self.is_clustered.then_some(self.brokers_changed_at)
     }
 

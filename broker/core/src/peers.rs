@@ -2,6 +2,7 @@
 //!
 //! Nothing is repeated here. A call whose connection fails or is too slow ends with [`UNAVAILABLE`].
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::Api;
 use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, VecDeque};
@@ -132,7 +133,7 @@ impl Route {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     /// Until this time, calls fail at once.
-    Down(u64),
+    Down(MonoTime),
     Dialing,
     Adopting,
     Open(ConnId),
@@ -148,8 +149,8 @@ struct Call {
 }
 
 impl Call {
-    fn deadline(&self) -> u64 {
-        self.sent_at.after_ms(TIMEOUT_MS)
+    fn deadline(&self) -> MonoTime {
+        self.sent_at.instant().after_ms(TIMEOUT_MS)
     }
 }
 
@@ -175,12 +176,12 @@ impl Peers {
     pub(crate) fn call(&mut self, now: Now, to: &BrokerInfo, token: u64, call: PeerCall, out: &mut Outbox) {
         let (route, partition, kind) = (self.route_for(now, to, &call), call.partition(), call.kind());
         let link = self.links.entry(route).or_insert_with(|| Link {
-            state: State::Down(0),
+            state: State::Down(MonoTime::ZERO),
             assembler: Assembler::trusting(Protocol::Native),
             unsent: Vec::new(),
             calls: VecDeque::new(),
         });
-        let is_backing_off = matches!(link.state, State::Down(until) if now.mono < until);
+        let is_backing_off = matches!(link.state, State::Down(until) if now.instant() < until);
         let Some(frame) = call.encode(self.correlation + 1).filter(|_| !is_backing_off) else {
             return self.results.push_back((token, kind.result(None)));
         };
@@ -213,7 +214,7 @@ impl Peers {
         let flows = |route: &Route| {
             calls(route)
                 .next()
-                .is_none_or(|it| now.mono < it.sent_at.after_ms(STALL_MS))
+                .is_none_or(|it| now.instant() < it.sent_at.instant().after_ms(STALL_MS))
         };
         let routes = || (0..STRIPES).map(route);
         (routes().find(has_partition).or_else(|| routes().find(flows))).unwrap_or(route(0))
@@ -358,19 +359,19 @@ impl Peers {
                 .map(|call| (call.token, call.kind.result(None))),
         );
         if let State::Open(conn) = link.state {
-            link.state = State::Down(0);
+            link.state = State::Down(MonoTime::ZERO);
             if self.conns.contains_key(&conn) {
                 out.net.push(NetOp::Close { conn, abort: true });
             }
         }
         if let Some(now) = now {
-            link.state = State::Down(now.after_ms(RECONNECT_BACKOFF_MS));
+            link.state = State::Down(now.instant().after_ms(RECONNECT_BACKOFF_MS));
         }
     }
 
-    pub(crate) fn next_wake(&self) -> Option<u64> {
+    pub(crate) fn next_wake(&self) -> Option<MonoTime> {
         let wake = |link: &Link| match link.state {
-            State::Open(_) if !link.unsent.is_empty() => Some(0),
+            State::Open(_) if !link.unsent.is_empty() => Some(MonoTime::ZERO),
             _ => link.calls.front().map(Call::deadline),
         };
         self.links.values().filter_map(wake).min()
@@ -380,7 +381,9 @@ impl Peers {
     pub(crate) fn turn_end(&mut self, now: Now, is_live: impl Fn(NodeId) -> bool, out: &mut Outbox) {
         let mut overdue = Vec::new();
         for (route, link) in &mut self.links {
-            if (link.calls.front()).is_some_and(|call| call.deadline() <= now.mono || !is_live(route.node)) {
+            if (link.calls.front())
+                .is_some_and(|call| call.deadline() <= now.instant() || !is_live(route.node))
+            {
                 overdue.push(*route);
             } else if let (State::Open(conn), false) = (link.state, link.unsent.is_empty()) {
                 let bufs = std::mem::take(&mut link.unsent);

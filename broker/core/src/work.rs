@@ -4,6 +4,7 @@
 //! one [`Work`] per shard that owns some of its partitions, and each *owner* responds with [`WorkDone`]. The home
 //! shard's own partitions use the same structures without a mailbox.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ pub struct Work {
     /// The request that this is a part of.
     pub(crate) call: CallRef,
     /// The deadline for any wait, in monotonic nanoseconds.
-    pub(crate) deadline: u64,
+    pub(crate) deadline: MonoTime,
     /// The operation.
     pub(crate) kind: WorkKind,
 }

@@ -1,5 +1,6 @@
 //! Bugs that need so many things to meet that a timeline is told to one leader, follower or election.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::sync::Arc;
 
@@ -32,7 +33,7 @@ fn leader(log_end: u64, high_watermark: u64) -> Leader {
         ..TopicSettings::default()
     };
     let leader = Leader::new(LeaderEpoch(6), Offset(log_end), Offset(log_end), &settings);
-    leader.with_replicas(0, NodeId(1), &record, Offset(high_watermark))
+    leader.with_replicas(MonoTime::ZERO, NodeId(1), &record, Offset(high_watermark))
 }
 
 /// A follower has everything below `end` on its disk.
@@ -42,14 +43,14 @@ fn has(leader: &mut Leader, now: u64, node: u32, end: u64) {
         generation: 1,
         session: u64::from(node),
     };
-    leader.fetched(now, asker, Offset(end), Offset(end));
+    leader.fetched(MonoTime(now), asker, Offset(end), Offset(end));
 }
 
 /// The leader before committed 100..110, of which the new one was not told. Node 3 lacks it: in the set, it could be elected.
 fn joins_below_epoch_start() -> Result<(), String> {
     let mut leader = leader(110, 100);
     has(&mut leader, 1, 3, 100);
-    match leader.propose_isr(2, LAG) {
+    match leader.propose_isr(MonoTime(2), LAG) {
         Some(isr) if isr.contains(&NodeId(3)) => Err("node 3 joins without 100..110".to_owned()),
         _ => Ok(()),
     }
@@ -61,7 +62,7 @@ fn forgotten_proposal() -> Result<(), String> {
     let mut leader = leader(100, 100);
     has(&mut leader, 1, 2, 100);
     has(&mut leader, 1, 3, 100);
-    let asked = leader.propose_isr(2, LAG);
+    let asked = leader.propose_isr(MonoTime(2), LAG);
     assert_eq!(
         asked,
         Some(vec![NodeId(1), NodeId(2), NodeId(3)]),
@@ -69,7 +70,7 @@ fn forgotten_proposal() -> Result<(), String> {
     );
     leader.durable(Offset(120));
     has(&mut leader, 2 * LAG, 2, 120);
-    let asked = leader.propose_isr(2 * LAG, LAG);
+    let asked = leader.propose_isr(MonoTime(2 * LAG), LAG);
     assert_eq!(
         asked,
         Some(vec![NodeId(1), NodeId(2)]),
@@ -93,7 +94,7 @@ fn unmatched_ack() -> Result<(), String> {
         generation: 1,
         session: 2,
     };
-    leader.acked(2, late, LeaderEpoch(5), Offset(110));
+    leader.acked(MonoTime(2), late, LeaderEpoch(5), Offset(110));
     match leader.high_watermark() {
         Offset(100) => Ok(()),
         moved => Err(format!(
@@ -123,7 +124,7 @@ fn dropped_copy_counts() -> Result<(), String> {
     let mut leader = leader(100, 100);
     has(&mut leader, 1, 3, 100);
     has(&mut leader, 2, 3, 0);
-    match leader.propose_isr(3, LAG) {
+    match leader.propose_isr(MonoTime(3), LAG) {
         Some(isr) if isr.contains(&NodeId(3)) => Err("node 3 joins with an empty copy".to_owned()),
         _ => Ok(()),
     }
@@ -152,13 +153,13 @@ fn watermark_outlives_cut() -> Result<(), String> {
 fn strangers_at_once() -> Result<(), String> {
     let (at, first, second) = (PartitionId::default(), (7, 0), (7, 10));
     let mut strangers = UnknownProducers::default();
-    if strangers.may_start_at(1, at, second) {
+    if strangers.may_start_at(MonoTime(1), at, second) {
         return Err("the second batch shuts out the first".to_owned());
     }
-    strangers.on_rejected(1, at, second);
+    strangers.on_rejected(MonoTime(1), at, second);
     // The first one begins anyway; were it refused here, too, the second would go on waiting.
-    strangers.on_rejected(2, at, first);
-    match strangers.may_start_at(3 * LAG, at, second) {
+    strangers.on_rejected(MonoTime(2), at, first);
+    match strangers.may_start_at(MonoTime(3 * LAG), at, second) {
         true => Err("the second batch shuts out the first, later".to_owned()),
         false => Ok(()),
     }

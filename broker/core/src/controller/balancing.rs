@@ -1,5 +1,6 @@
 //! Connects the [balancer](super::balancer) to requests, the store and the driver.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::collections::VecDeque;
 
@@ -50,7 +51,7 @@ impl Controller {
         }
     }
 
-    pub(super) fn drive_balancer(&mut self, now: u64, out: &mut Outbox) {
+    pub(super) fn drive_balancer(&mut self, now: MonoTime, out: &mut Outbox) {
         if !self.has_taken_over() {
             return;
         }

@@ -3,6 +3,7 @@
 //! Only [`Broker::enter`] changes a broker's [`BrokerState`]. What a new incarnation has lost is tracked only until its
 //! admission; from then on the partition records reflect it.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::{LeaderEpoch, PartitionId};
@@ -73,9 +74,9 @@ pub(super) struct Broker {
     /// The version of its record; 0 before it has one.
     pub(super) version: Version,
     /// The last heartbeat, in monotonic nanoseconds.
-    last_heartbeat_at: u64,
+    last_heartbeat_at: MonoTime,
     /// The first heartbeat of this incarnation in this term.
-    first_heartbeat_at: Option<u64>,
+    first_heartbeat_at: Option<MonoTime>,
     /// The highest [count](crate::metadata::rollback) that any broker has reported for this incarnation.
     heartbeat_count: Option<u32>,
     /// Its session's connection closed after its last heartbeat.
@@ -110,7 +111,7 @@ impl Broker {
     }
 
     /// Whether `request` comes from another process while this incarnation may still be running.
-    fn excludes(&self, now: u64, session: u64, request: &Heartbeat) -> bool {
+    fn excludes(&self, now: MonoTime, session: u64, request: &Heartbeat) -> bool {
         let may_be_running = match self.state {
             BrokerState::Known => true,
             BrokerState::Gone => false,
@@ -233,7 +234,7 @@ impl Brokers {
             incarnation: record.life,
             state: BrokerState::Known,
             version,
-            last_heartbeat_at: 0,
+            last_heartbeat_at: MonoTime::ZERO,
             first_heartbeat_at: None,
             heartbeat_count: None,
             disconnected: false,
@@ -247,7 +248,12 @@ impl Brokers {
     }
 
     /// Refuses a second process beside one that has been heard in this term.
-    pub(super) fn check_duplicate(&self, now: u64, session: u64, request: &Heartbeat) -> Result<(), Refusal> {
+    pub(super) fn check_duplicate(
+        &self,
+        now: MonoTime,
+        session: u64,
+        request: &Heartbeat,
+    ) -> Result<(), Refusal> {
         match self.get(request.broker.node) {
             Some(known) if known.first_heartbeat_at.is_some() && known.excludes(now, session, request) => {
                 Err(Refusal::because(
@@ -260,7 +266,12 @@ impl Brokers {
     }
 
     /// Handles a heartbeat. `now` and the timeout `session` are in monotonic nanoseconds.
-    pub(super) fn on_heartbeat(&mut self, now: u64, session: u64, request: &Heartbeat) -> HeartbeatOutcome {
+    pub(super) fn on_heartbeat(
+        &mut self,
+        now: MonoTime,
+        session: u64,
+        request: &Heartbeat,
+    ) -> HeartbeatOutcome {
         let node = request.broker.node;
         if let Some(known) = self.all.get_mut(&node) {
             if known.state == BrokerState::Forgotten {
@@ -296,7 +307,7 @@ impl Brokers {
     }
 
     /// Replaces whatever incarnation was known with the one that sent `request`.
-    fn register(&mut self, now: u64, request: &Heartbeat) {
+    fn register(&mut self, now: MonoTime, request: &Heartbeat) {
         let node = request.broker.node;
         let earlier = self.all.remove(&node);
         let version = earlier.as_ref().map_or(Version(0), |earlier| earlier.version);
@@ -458,7 +469,7 @@ impl Brokers {
     }
 
     /// Brokers without a heartbeat since `before`, in monotonic nanoseconds.
-    pub(super) fn expired(&self, before: u64) -> Vec<(NodeId, u64)> {
+    pub(super) fn expired(&self, before: MonoTime) -> Vec<(NodeId, u64)> {
         let expired = self.all.iter().filter(|(_, broker)| {
             broker.is_alive() && broker.state != BrokerState::Known && broker.last_heartbeat_at < before
         });
@@ -475,7 +486,7 @@ impl Brokers {
     }
 
     /// Whether fewer than half of the brokers were heard since `since`, in monotonic nanoseconds. Lost ones count if they are `expected` back.
-    pub(super) fn hears_minority(&self, since: u64, expected: &[NodeId]) -> bool {
+    pub(super) fn hears_minority(&self, since: MonoTime, expected: &[NodeId]) -> bool {
         let alive = || self.all.values().filter(|broker| broker.is_alive());
         let heard = alive().filter(|broker| broker.last_heartbeat_at >= since);
         let lost = expected.iter().filter(|node| !self.is_alive(**node));
@@ -563,7 +574,7 @@ impl Brokers {
     }
 
     /// When this controller first heard the broker's current incarnation.
-    pub(super) fn first_heartbeat_at(&self, node: NodeId) -> Option<u64> {
+    pub(super) fn first_heartbeat_at(&self, node: NodeId) -> Option<MonoTime> {
         self.get(node)?.first_heartbeat_at
     }
 
@@ -675,7 +686,7 @@ impl Brokers {
         &self.newcomers
     }
 
-    pub(super) fn on_reach(&mut self, now: u64, request: &mut Heartbeat) {
+    pub(super) fn on_reach(&mut self, now: MonoTime, request: &mut Heartbeat) {
         let sender = Incarnation {
             node: request.broker.node,
             id: request.incarnation(),
@@ -685,7 +696,7 @@ impl Brokers {
     }
 
     /// See [`Newcomers::review`].
-    pub(super) fn review_newcomers(&mut self, now: u64) -> BTreeSet<NodeId> {
+    pub(super) fn review_newcomers(&mut self, now: MonoTime) -> BTreeSet<NodeId> {
         let is_alive = |node| self.all.get(&node).is_some_and(Broker::is_alive);
         let is_witness = |node| is_alive(node) && self.slow.is_none_or(|it| it.node != node);
         self.newcomers.review(now, is_alive, is_witness)

@@ -125,7 +125,7 @@ impl Deletion {
 impl Controller {
     /// Whether a request to delete the topic must wait for its leaders' [last uploads](crate::metadata::closing).
     pub(super) fn awaits_uploads(&mut self, id: TopicId) -> bool {
-        let (topic, now_ms) = (&self.topics[&id].topic, self.stepped_at / MS);
+        let (topic, now_ms) = (&self.topics[&id].topic, self.stepped_at.0 / MS);
         if self.closings.close(topic, now_ms) {
             self.changes.note(Item::Topic(id));
         }
@@ -135,7 +135,7 @@ impl Controller {
     pub(super) fn on_tail_report(&mut self, name: &str, report: TailReport) -> Result<Outcome> {
         let id = self.find(name)?.topic.id;
         self.closings
-            .on_report(&self.topics[&id].topic, report, self.stepped_at / MS);
+            .on_report(&self.topics[&id].topic, report, self.stepped_at.0 / MS);
         Ok(Outcome::Ready(Response::AlterTopic))
     }
 

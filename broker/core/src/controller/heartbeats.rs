@@ -4,6 +4,7 @@
 //! change, when its wait expires, or when the broker sends the next one. A broker can therefore get one update per round trip.
 //! During a planned handover writes would wait for that, so the broker then sends *spare* heartbeats, each good for one more response.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, VecDeque};
 
 use ringfence_engine::types::{Offset, PartitionId, TopicId};
@@ -28,7 +29,7 @@ const REPORT_RETRY_NS: u64 = 500 * MS;
 #[derive(Debug)]
 struct ParkedHeartbeat {
     /// Those of its spares and its own, each with the end of its wait. They get their responses in this order.
-    calls: VecDeque<(u64, u64)>,
+    calls: VecDeque<(u64, MonoTime)>,
     /// The broker's revision; `None` if it has no metadata of this term.
     known: Option<u64>,
     wants_time: bool,
@@ -41,7 +42,7 @@ struct SentPage {
     /// The controller's at that time.
     latest: u64,
     /// It counts as lost from then on.
-    until: u64,
+    until: MonoTime,
 }
 
 /// Parked heartbeats, and what each broker has been sent.
@@ -51,7 +52,7 @@ pub(super) struct Sessions {
     /// What is on its way to each broker. Sending it again would use up the spares.
     sent: BTreeMap<NodeId, SentPage>,
     /// Replicas that brokers shall report on, when they were asked, and the log start to adopt first.
-    asked: BTreeMap<(NodeId, PartitionId), (u64, Option<Offset>)>,
+    asked: BTreeMap<(NodeId, PartitionId), (MonoTime, Option<Offset>)>,
     /// The revision at which each broker's last full update of this term began.
     full_update_at: BTreeMap<NodeId, u64>,
     /// Per broker, the last reported revision that could not be updated incrementally. If the full update is lost, the
@@ -87,7 +88,10 @@ impl Sessions {
     /// Ends the wait of a broker's parked heartbeat, so that it sends the next one.
     pub(super) fn request_heartbeat(&mut self, node: NodeId) {
         if let Some(heartbeat) = self.parked.get_mut(&node) {
-            heartbeat.calls.iter_mut().for_each(|(_, until)| *until = 0);
+            heartbeat
+                .calls
+                .iter_mut()
+                .for_each(|(_, until)| *until = MonoTime::ZERO);
         }
     }
 
@@ -98,7 +102,7 @@ impl Sessions {
 
     /// Requests that a broker raise a replica's log start and report again.
     pub(super) fn demand_start(&mut self, node: NodeId, at: PartitionId, start: Offset) {
-        self.asked.insert((node, at), (0, Some(start)));
+        self.asked.insert((node, at), (MonoTime::ZERO, Some(start)));
     }
 
     /// Removes the request for a report that has arrived.
@@ -109,12 +113,13 @@ impl Sessions {
     /// Makes these requests due again.
     fn mark_unsent(&mut self, node: NodeId, requests: &[LogRequest]) {
         for request in requests {
-            self.asked.insert((node, request.partition), (0, request.start));
+            self.asked
+                .insert((node, request.partition), (MonoTime::ZERO, request.start));
         }
     }
 
     /// The report requests that are due for a broker.
-    fn due_report_requests(&mut self, node: NodeId, now: u64) -> Vec<LogRequest> {
+    fn due_report_requests(&mut self, node: NodeId, now: MonoTime) -> Vec<LogRequest> {
         let first = PartitionId {
             topic: TopicId([0; 16]),
             index: 0,
@@ -124,9 +129,9 @@ impl Sessions {
             index: u32::MAX,
         };
         let requested = self.asked.range_mut((node, first)..=(node, last));
-        let due = requested.filter(|(_, (at, _))| *at == 0 || now >= *at + REPORT_RETRY_NS);
+        let due = requested.filter(|(_, (at, _))| *at == MonoTime::ZERO || now >= *at + REPORT_RETRY_NS);
         due.map(|((_, partition), (at, start))| {
-            *at = now.max(1);
+            *at = now.max(MonoTime(1));
             LogRequest {
                 partition: *partition,
                 start: *start,
@@ -159,14 +164,14 @@ impl Controller {
     }
 
     /// Parks a heartbeat until there is something to send, and completes the broker's previous one.
-    pub(super) fn park(&mut self, now: u64, call: u64, request: Heartbeat, out: &mut Outbox) {
+    pub(super) fn park(&mut self, now: MonoTime, call: u64, request: Heartbeat, out: &mut Outbox) {
         let mut heartbeat = ParkedHeartbeat {
             calls: VecDeque::new(),
             known: (request.controller_epoch == self.epoch).then_some(request.known),
             wants_time: request.clock.is_some(),
         };
         if let Some(vote) = request.clock {
-            let now_ms = (now / MS).cast_signed();
+            let now_ms = (now.0 / MS).cast_signed();
             self.sessions.clocks.on_vote(now_ms, request.broker.node, vote);
         }
         self.registrar.on_report(request.broker.node, request.registry);
@@ -206,7 +211,7 @@ impl Controller {
             response.counts = self.brokers.heartbeat_counts();
         }
         if heartbeat.wants_time && self.has_taken_over() {
-            let now_ms = (self.stepped_at / MS).cast_signed();
+            let now_ms = (self.stepped_at.0 / MS).cast_signed();
             response.time = self.sessions.clocks.agreed(now_ms, self.brokers.nodes());
         }
         respond(call, Response::Session(response.into()), out);
@@ -234,7 +239,7 @@ impl Controller {
     }
 
     /// Completes the parked heartbeats that have something to carry or have expired.
-    pub(super) fn complete_heartbeats(&mut self, now: u64, out: &mut Outbox) {
+    pub(super) fn complete_heartbeats(&mut self, now: MonoTime, out: &mut Outbox) {
         let nodes: Vec<NodeId> = self.sessions.parked.keys().copied().collect();
         for node in nodes {
             let state = self.brokers.get(node).map(|broker| broker.state);

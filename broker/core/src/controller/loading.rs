@@ -131,8 +131,8 @@ impl Controller {
 
     /// Starts the takeover's timeouts now, so that the time spent loading records does not count against the brokers.
     pub fn start_timeouts(&mut self, now: Now) {
-        self.takeover.begin_at(now.mono);
-        self.stepped_at = now.mono;
+        self.takeover.begin_at(now.instant());
+        self.stepped_at = now.instant();
     }
 
     /// Names the previous controller's broker. It is probably dead, so the takeover waits only briefly for it.

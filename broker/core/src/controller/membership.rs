@@ -1,5 +1,6 @@
 //! Brokers joining and leaving: heartbeats, new incarnations and expired sessions.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeSet;
 use std::mem::take;
 
@@ -21,7 +22,13 @@ use crate::settings::tier::GRACE;
 use crate::wire::{Heartbeat, Profile};
 
 impl Controller {
-    pub(super) fn on_heartbeat(&mut self, now: u64, call: u64, mut request: Heartbeat, out: &mut Outbox) {
+    pub(super) fn on_heartbeat(
+        &mut self,
+        now: MonoTime,
+        call: u64,
+        mut request: Heartbeat,
+        out: &mut Outbox,
+    ) {
         let node = request.broker.node;
         if self.brokers.is_superseded(&request) {
             return self.respond_with_counts(call, out);
@@ -88,7 +95,7 @@ impl Controller {
     }
 
     /// Checks that the sender of a heartbeat may belong to this cluster.
-    fn check_sender(&mut self, now: u64, request: &Heartbeat) -> Result<(), Refusal> {
+    fn check_sender(&mut self, now: MonoTime, request: &Heartbeat) -> Result<(), Refusal> {
         let node = request.broker.node;
         self.check_level(node, FeatureLevel::of(request.incarnation()))?;
         self.check_history(now, request)?;
@@ -111,7 +118,7 @@ impl Controller {
     }
 
     /// Waits for the takeover, by which all witnesses have reported.
-    pub(super) fn review_newcomers(&mut self, now: u64) {
+    pub(super) fn review_newcomers(&mut self, now: MonoTime) {
         if self.has_taken_over() {
             for node in self.brokers.review_newcomers(now) {
                 self.changes.note(Item::Brokers);
@@ -121,7 +128,7 @@ impl Controller {
     }
 
     /// Acts on a changed verdict. A broker that ends or restarts starts over.
-    pub(super) fn review_slow_brokers(&mut self, now: u64) {
+    pub(super) fn review_slow_brokers(&mut self, now: MonoTime) {
         if !self.has_taken_over() {
             return;
         }
@@ -253,7 +260,7 @@ impl Controller {
     }
 
     /// Completes the takeover once it is known which brokers are alive.
-    pub(super) fn try_complete_takeover(&mut self, now: u64, out: &mut Outbox) {
+    pub(super) fn try_complete_takeover(&mut self, now: MonoTime, out: &mut Outbox) {
         if self.has_taken_over() || !self.lineage.is_stored() || self.is_term_over {
             return;
         }
@@ -276,7 +283,7 @@ impl Controller {
     }
 
     /// Declares brokers dead whose session has timed out, or resigns if this controller may be the one that is cut off.
-    pub(super) fn expire_sessions(&mut self, now: u64, out: &mut Outbox) {
+    pub(super) fn expire_sessions(&mut self, now: MonoTime, out: &mut Outbox) {
         let expired = self.brokers.expired(now.saturating_sub(self.session_ns()));
         if expired.is_empty() {
             return;
@@ -292,7 +299,7 @@ impl Controller {
 
     /// Whether fewer than half of the expected brokers are sending heartbeats. Brokers that are cut off together stop
     /// within one heartbeat interval of each other, so half a session timeout of silence is enough here.
-    fn is_isolated(&self, now: u64) -> bool {
+    fn is_isolated(&self, now: MonoTime) -> bool {
         let since = now.saturating_sub(self.session_ns() / 2);
         self.brokers.hears_minority(since, &self.absent_brokers()) && !Canary::DecidesAlone.is_on()
     }

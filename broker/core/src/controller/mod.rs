@@ -53,6 +53,7 @@ mod topics;
 mod writes;
 
 use crate::settings::Config;
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -260,10 +261,10 @@ pub struct Controller {
     /// Admin requests that wait for the takeover to complete or for a conflicting write.
     delayed: Vec<(u64, Request<BufSlice>, TopicId)>,
     metrics: ControllerMetrics,
-    stepped_at: u64,
+    stepped_at: MonoTime,
     takeover: Takeover,
     /// The revision of the last change, and its monotonic time.
-    changed: (u64, u64),
+    changed: (u64, MonoTime),
     preferred: PreferredLeaders,
     /// All partitions, with those being written, on the brokers that were registered at the last placement.
     load: placement::Load,
@@ -275,7 +276,7 @@ pub struct Controller {
     balancer_throttle: u64,
     shortfalls: shortfall::Shortfalls,
     /// The store is full; writes pause until this time.
-    paused_until: u64,
+    paused_until: MonoTime,
     /// Bytes per second that each broker may send to replicas outside the ISR; 0 leaves it to the broker's setting.
     throttle: u64,
     /// The store's revision at the latest write of this term.
@@ -335,9 +336,9 @@ impl Controller {
             waiters: Vec::new(),
             delayed: Vec::new(),
             metrics: ControllerMetrics::default(),
-            stepped_at: now.mono,
+            stepped_at: now.instant(),
             takeover: Takeover::default(),
-            changed: (0, 0),
+            changed: (0, MonoTime::ZERO),
             preferred: PreferredLeaders::default(),
             load: placement::Load::default(),
             balancer: Balancer::default(),
@@ -345,7 +346,7 @@ impl Controller {
             is_storing_goals: false,
             balancer_throttle: 0,
             shortfalls: shortfall::Shortfalls::default(),
-            paused_until: 0,
+            paused_until: MonoTime::ZERO,
             throttle: 0,
             latest_revision: Version(0),
             lineage,
@@ -413,7 +414,8 @@ impl Controller {
         if self.registrar.take_changed() {
             self.changes.note(Item::Registry);
         }
-        let is_late = Canary::TopicChangeOvertakesDefault.is_on() && self.stepped_at % (1_000 * MS) > 50 * MS;
+        let is_late =
+            Canary::TopicChangeOvertakesDefault.is_on() && self.stepped_at.0 % (1_000 * MS) > 50 * MS;
         if !is_late && self.registrar.take_new_settings() {
             let node = self
                 .live
@@ -432,16 +434,16 @@ impl Controller {
             self.registrar.drop_removed_settings();
         }
         let serial = Serial::at(self.epoch, now.wall_ms.unsigned_abs());
-        if let Some(transaction) = self
-            .registrar
-            .next_write(now.mono, serial, self.unreconciled() == 0, out)
+        if let Some(transaction) =
+            self.registrar
+                .next_write(now.instant(), serial, self.unreconciled() == 0, out)
         {
             self.writes.commit(transaction, Write::Registry, out);
         }
         self.registrar
             .set_rewriting_topics(self.min_isr_review.has_pending());
         // A broker that has stopped responding leaves the live ones well before.
-        let overdue = now.mono.saturating_sub(2 * self.session_ns());
+        let overdue = now.instant().saturating_sub(2 * self.session_ns());
         let is_live = |node| self.brokers.is_alive(node) && !self.brokers.is_arriving(node);
         self.registrar.respond(overdue, is_live, out);
     }
@@ -521,7 +523,7 @@ impl Controller {
         if self.is_term_over {
             return;
         }
-        let pause = now.mono.saturating_sub(self.stepped_at);
+        let pause = now.instant().since(self.stepped_at);
         if pause > MAX_STEP_GAP_NS {
             tracing::warn!(
                 ms = pause / MS,
@@ -529,7 +531,7 @@ impl Controller {
             );
             self.brokers.extend_sessions(pause);
         }
-        self.stepped_at = now.mono;
+        self.stepped_at = now.instant();
         match event {
             Event::Tick => {}
             Event::Balance { call, request } => self.balance_requests.push_back((call, request)),
@@ -552,7 +554,7 @@ impl Controller {
             return;
         }
         if self.restore.is_reconciling() {
-            return self.reconcile(now.mono, out);
+            return self.reconcile(now.instant(), out);
         }
         let (elections, cx) = self.elections();
         elections.review_waits(&cx);
@@ -561,16 +563,16 @@ impl Controller {
             self.on_admin_request(now, call, request, fresh, out);
         }
         self.reopen_topics();
-        self.expire_sessions(now.mono, out);
-        self.try_complete_takeover(now.mono, out);
+        self.expire_sessions(now.instant(), out);
+        self.try_complete_takeover(now.instant(), out);
         if self.is_term_over {
             return;
         }
-        self.review_slow_brokers(now.mono);
-        self.review_newcomers(now.mono);
-        self.rebalance(now.mono);
-        self.make_up_shortfalls(now.mono, out);
-        self.drive_balancer(now.mono, out);
+        self.review_slow_brokers(now.instant());
+        self.review_newcomers(now.instant());
+        self.rebalance(now.instant());
+        self.make_up_shortfalls(now.instant(), out);
+        self.drive_balancer(now.instant(), out);
         self.drive_surveys();
         self.write_records(out);
         self.announce_handovers();
@@ -581,9 +583,9 @@ impl Controller {
         self.drive_registrar(now, out);
         self.count_reconciled(out);
         if self.changed.0 != self.changes.last() {
-            self.changed = (self.changes.last(), now.mono);
+            self.changed = (self.changes.last(), now.instant());
         }
-        self.complete_heartbeats(now.mono, out);
+        self.complete_heartbeats(now.instant(), out);
     }
 
     fn on_request(
@@ -595,7 +597,7 @@ impl Controller {
         out: &mut Outbox,
     ) {
         match request {
-            Request::Session(request) => self.on_heartbeat(now.mono, call, (*request).into(), out),
+            Request::Session(request) => self.on_heartbeat(now.instant(), call, (*request).into(), out),
             other => self.on_admin_request(now, call, other, fresh, out),
         }
     }

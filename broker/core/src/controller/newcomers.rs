@@ -1,5 +1,6 @@
 //! Decides when a broker that has started is no longer [unreached](crate::metadata::unreached).
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ const SILENCE_NS: u64 = 1_000 * MS;
 #[derive(Debug, Default)]
 struct Wait {
     /// When the others were first told.
-    since: Option<u64>,
+    since: Option<MonoTime>,
     is_overdue: bool,
 }
 
@@ -28,7 +29,7 @@ struct Wait {
 struct Reporter {
     incarnation: Incarnation,
     connected: BTreeSet<Incarnation>,
-    heard_at: u64,
+    heard_at: MonoTime,
     /// `None` once it is reached.
     wait: Option<Wait>,
 }
@@ -40,7 +41,7 @@ pub(super) struct Newcomers {
 }
 
 impl Newcomers {
-    pub(super) fn on_heartbeat(&mut self, now: u64, incarnation: Incarnation, reach: Reach) {
+    pub(super) fn on_heartbeat(&mut self, now: MonoTime, incarnation: Incarnation, reach: Reach) {
         let known = self.reporters.remove(&incarnation.node);
         let wait = known
             .filter(|it| it.incarnation == incarnation)
@@ -57,7 +58,7 @@ impl Newcomers {
     /// Returns the brokers whose state has changed. `is_witness` selects those that can be expected to connect.
     pub(super) fn review(
         &mut self,
-        now: u64,
+        now: MonoTime,
         is_alive: impl Fn(NodeId) -> bool,
         is_witness: impl Fn(NodeId) -> bool,
     ) -> BTreeSet<NodeId> {
@@ -119,14 +120,14 @@ mod tests {
     /// Whether broker 1 still waits. Each peer has connected to this incarnation of it.
     fn waits(now: u64, peers: &[u64]) -> bool {
         let mut newcomers = Newcomers::default();
-        newcomers.on_heartbeat(0, NEW, Reach::default());
+        newcomers.on_heartbeat(MonoTime::ZERO, NEW, Reach::default());
         for (node, id) in (2..).zip(peers) {
             let reach = Reach {
                 is_reached: true,
                 connected: [Incarnation { id: *id, ..NEW }].into(),
             };
             newcomers.on_heartbeat(
-                now,
+                MonoTime(now),
                 Incarnation {
                     node: NodeId(node),
                     id: 1,
@@ -134,8 +135,8 @@ mod tests {
                 reach,
             );
         }
-        newcomers.review(0, |_| true, |_| true);
-        newcomers.review(now, |_| true, |_| true);
+        newcomers.review(MonoTime::ZERO, |_| true, |_| true);
+        newcomers.review(MonoTime(now), |_| true, |_| true);
         newcomers.unreached().contains(NEW.node)
     }
 

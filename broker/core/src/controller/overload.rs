@@ -1,5 +1,6 @@
 //! Tells load from sickness by what evictions achieve. A sick broker stays slow, while load moves on with the leadership.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use ringfence_protocol::slow_broker::{SlowBroker, SlowPart};
 
@@ -14,8 +15,8 @@ const MEMORY_NS: u64 = 600_000 * MS;
 #[derive(Debug, Clone, Copy)]
 struct Eviction {
     node: NodeId,
-    at: u64,
-    last_slow_at: u64,
+    at: MonoTime,
+    last_slow_at: MonoTime,
 }
 
 impl Eviction {
@@ -29,7 +30,7 @@ impl Eviction {
 pub(super) struct Overload {
     /// The newest first.
     evictions: [Option<Eviction>; 2],
-    last_slow_at: u64,
+    last_slow_at: MonoTime,
     is_active: bool,
 }
 
@@ -38,7 +39,7 @@ impl Overload {
         self.is_active
     }
 
-    pub(super) fn on_eviction(&mut self, now: u64, node: NodeId) {
+    pub(super) fn on_eviction(&mut self, now: MonoTime, node: NodeId) {
         self.evictions = [
             Some(Eviction {
                 node,
@@ -56,7 +57,7 @@ impl Overload {
     }
 
     /// `slow` is a lasting outlier, and `evicted` the broker under the present verdict.
-    pub(super) fn review(&mut self, now: u64, slow: Option<SlowBroker>, evicted: Option<NodeId>) {
+    pub(super) fn review(&mut self, now: MonoTime, slow: Option<SlowBroker>, evicted: Option<NodeId>) {
         if now > self.last_slow_at + MEMORY_NS {
             *self = Overload::default();
         }
@@ -77,7 +78,7 @@ impl Overload {
         }
     }
 
-    fn is_load(&self, now: u64, slow: SlowBroker) -> bool {
+    fn is_load(&self, now: MonoTime, slow: SlowBroker) -> bool {
         let [Some(last), earlier] = self.evictions else {
             return false;
         };

@@ -2,6 +2,7 @@
 //!
 //! Without the delay, a flapping broker would move its partitions and their clients each time.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::{PartitionId, TopicId};
@@ -16,13 +17,13 @@ const CHECKS_PER_DELAY: u64 = 16;
 #[derive(Debug, Default)]
 pub(super) struct PreferredLeaders {
     /// When each entered that state, in monotonic nanoseconds.
-    since: BTreeMap<PartitionId, u64>,
-    next_check_at: u64,
+    since: BTreeMap<PartitionId, MonoTime>,
+    next_check_at: MonoTime,
 }
 
 impl PreferredLeaders {
     /// Tracks a partition's new record.
-    pub(super) fn track(&mut self, now: u64, at: PartitionId, record: &PartitionRecord) {
+    pub(super) fn track(&mut self, now: MonoTime, at: PartitionId, record: &PartitionRecord) {
         let preferred = record.replicas.first();
         let waits = record.leader.is_some() && record.leader.as_ref() != preferred;
         if waits && preferred.is_some_and(|node| record.isr.contains(node)) {
@@ -38,7 +39,7 @@ impl PreferredLeaders {
     }
 
     /// Returns the partitions that have waited for `pause`, and restarts their wait in case the election fails.
-    fn due(&mut self, now: u64, pause: u64) -> Vec<PartitionId> {
+    fn due(&mut self, now: MonoTime, pause: u64) -> Vec<PartitionId> {
         if now < self.next_check_at {
             return Vec::new();
         }
@@ -54,7 +55,7 @@ impl PreferredLeaders {
 
 impl Controller {
     /// Requests the preferred elections that are due.
-    pub(super) fn rebalance(&mut self, now: u64) {
+    pub(super) fn rebalance(&mut self, now: MonoTime) {
         let pause = self.settings.rebalance_ms * MS;
         if !self.has_taken_over() || pause == 0 {
             return;

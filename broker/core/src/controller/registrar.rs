@@ -1,6 +1,7 @@
 //! The controller's side of the [registry](crate::security::registry): it commits changes one transaction at a time,
 //! sends them to the brokers with the topics, and responds once every live broker has applied them.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -55,7 +56,7 @@ struct InFlight {
 struct Committed {
     call: u64,
     position: Position,
-    at: u64,
+    at: MonoTime,
 }
 
 #[derive(Debug, Default)]
@@ -83,7 +84,7 @@ pub(super) struct Registrar {
     removed: Vec<NodeId>,
     /// What the record [`DRAINED`] shall be.
     drained: Option<Vec<u8>>,
-    paused_until: u64,
+    paused_until: MonoTime,
 }
 
 impl Registrar {
@@ -185,7 +186,7 @@ impl Registrar {
 
     /// Responds to a committed change of a topic once the brokers have applied it. A broker confirms a position only
     /// with all earlier changes of topics.
-    pub(super) fn respond_when_applied(&mut self, now: u64, call: u64) {
+    pub(super) fn respond_when_applied(&mut self, now: MonoTime, call: u64) {
         self.index.advance();
         let position = self.position();
         self.committed.push(Committed {
@@ -217,7 +218,7 @@ impl Registrar {
             return;
         }
         self.version = listing.version.map(|found| found.version).unwrap_or_default();
-        (self.lacks_head, self.paused_until) = (listing.lacks_head, 0);
+        (self.lacks_head, self.paused_until) = (listing.lacks_head, MonoTime::ZERO);
         self.apply(self.registry.changes_to(&listing.registry));
     }
 
@@ -240,7 +241,7 @@ impl Registrar {
     /// The next transaction, if none is in flight. `is_reconciled` says that no broker's copy is outstanding.
     pub(super) fn next_write(
         &mut self,
-        now: u64,
+        now: MonoTime,
         serial: Serial,
         is_reconciled: bool,
         out: &mut Outbox,
@@ -277,7 +278,7 @@ impl Registrar {
     }
 
     /// Removes the first proposals that have nothing left to write or are outdated.
-    fn settle_queue(&mut self, now: u64, out: &mut Outbox) {
+    fn settle_queue(&mut self, now: MonoTime, out: &mut Outbox) {
         while let Some(Queued { origin, proposal }) = self.queue.front() {
             if proposal.edits.is_empty() {
                 let position = self.position();
@@ -355,7 +356,12 @@ impl Registrar {
     }
 
     /// Handles the outcome of the write in flight. An error must mean that nothing was written.
-    pub(super) fn on_written(&mut self, now: u64, result: Result<Commit, MetadataError>, out: &mut Outbox) {
+    pub(super) fn on_written(
+        &mut self,
+        now: MonoTime,
+        result: Result<Commit, MetadataError>,
+        out: &mut Outbox,
+    ) {
         let Some(InFlight { batch, edits }) = self.in_flight.take() else {
             return;
         };
@@ -384,7 +390,7 @@ impl Registrar {
     }
 
     /// Responds to the proposals that all live brokers have applied, and fails those committed before `overdue`.
-    pub(super) fn respond(&mut self, overdue: u64, is_live: impl Fn(NodeId) -> bool, out: &mut Outbox) {
+    pub(super) fn respond(&mut self, overdue: MonoTime, is_live: impl Fn(NodeId) -> bool, out: &mut Outbox) {
         self.committed.retain(|committed| {
             let lags = |report: &Report| {
                 report

@@ -6,6 +6,7 @@
 //! compaction wait until every broker has been heard, because a missing one may know newer settings.
 
 use crate::metadata::quorum::Quorum;
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, VecDeque};
@@ -95,7 +96,7 @@ enum Restore {
     /// Waits for a broker's copy, but not beyond `until`, and for the writes in flight.
     Collecting {
         followed: ControllerEpoch,
-        until: u64,
+        until: MonoTime,
         best: Option<Box<SentCopy>>,
     },
     /// Commits these transactions one by one, then resigns.
@@ -246,7 +247,7 @@ fn floor_above(epoch: u32) -> u32 {
 
 impl Controller {
     /// Refuses a heartbeat while restored metadata is reconciled, or because it shows that this is necessary.
-    pub(super) fn check_history(&mut self, now: u64, request: &Heartbeat) -> Result<(), Refusal> {
+    pub(super) fn check_history(&mut self, now: MonoTime, request: &Heartbeat) -> Result<(), Refusal> {
         let (node, stamp) = (request.broker.node, request.stamp);
         let is_behind = self.is_store_behind(request) && !Canary::BackupUnnoticed.is_on();
         let is_stranger = self.is_stranger(request);
@@ -288,7 +289,7 @@ impl Controller {
     }
 
     /// Refuses the copy of a broker that would be refused itself, or that belongs to a clone of the cluster.
-    fn check_clone(&mut self, now: u64, request: &Heartbeat, is_stranger: bool) -> Result<(), Refusal> {
+    fn check_clone(&mut self, now: MonoTime, request: &Heartbeat, is_stranger: bool) -> Result<(), Refusal> {
         let node = request.broker.node;
         self.brokers.check_duplicate(now, self.session_ns(), request)?;
         if !is_stranger || !self.is_refuted(node) {
@@ -346,7 +347,7 @@ impl Controller {
     }
 
     /// Suspends decisions, and keeps the newest copy that brokers send. A stranger's comes last.
-    fn collect(&mut self, now: u64, request: &Heartbeat, is_stranger: bool) {
+    fn collect(&mut self, now: MonoTime, request: &Heartbeat, is_stranger: bool) {
         self.takeover.revoke();
         let timeout = self.session_ns();
         let restore = self.restore.phase.get_or_insert(Restore::Collecting {
@@ -394,7 +395,7 @@ impl Controller {
     }
 
     /// Takes the next step of a reconciliation, once the writes in flight are done.
-    pub(super) fn reconcile(&mut self, now: u64, out: &mut Outbox) {
+    pub(super) fn reconcile(&mut self, now: MonoTime, out: &mut Outbox) {
         if self.writes.in_flight() > 0 {
             return;
         }

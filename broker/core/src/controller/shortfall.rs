@@ -2,6 +2,7 @@
 //!
 //! It starts ordinary reassignments, and keeps no state but the [`ReplicaGoal`] in the topic's record.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::native::NodeId;
 use ringfence_protocol::topic_name::is_internal_topic;
@@ -20,12 +21,12 @@ const CHECK_INTERVAL_NS: u64 = 1_000 * MS;
 /// together.
 #[derive(Debug, Default)]
 pub(super) struct Shortfalls {
-    next_check_at: u64,
+    next_check_at: MonoTime,
     live: Vec<NodeId>,
 }
 
 impl Shortfalls {
-    fn is_due(&mut self, now: u64, live: impl FnOnce() -> Vec<NodeId>) -> bool {
+    fn is_due(&mut self, now: MonoTime, live: impl FnOnce() -> Vec<NodeId>) -> bool {
         if now < self.next_check_at {
             return false;
         }
@@ -50,7 +51,7 @@ pub(super) fn overruled(topic: &Topic) -> Option<ReplicaGoal> {
 }
 
 impl Controller {
-    pub(super) fn make_up_shortfalls(&mut self, now: u64, out: &mut Outbox) {
+    pub(super) fn make_up_shortfalls(&mut self, now: MonoTime, out: &mut Outbox) {
         let live = || self.brokers.live().map(|broker| broker.info.node).collect();
         if !self.has_taken_over() || !self.shortfalls.is_due(now, live) {
             return;

@@ -3,6 +3,7 @@
 //! Only an outlier against *all* other brokers is slow, so load that slows several moves nothing. The verdict only triggers
 //! ordinary elections and ISR changes, and is not stored.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,30 +39,36 @@ const LOSS_MEMORY_NS: u64 = 30_000 * MS;
 
 #[derive(Debug, Clone, Copy)]
 struct Offense {
-    last_slow_at: u64,
+    last_slow_at: MonoTime,
     relapses: u32,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct SlowBrokers {
     /// By broker, with the time of arrival.
-    reports: BTreeMap<NodeId, (u64, Latencies)>,
+    reports: BTreeMap<NodeId, (MonoTime, Latencies)>,
     /// The outliers, and since when.
-    suspects: Vec<(SlowBroker, u64)>,
+    suspects: Vec<(SlowBroker, MonoTime)>,
     offenses: BTreeMap<NodeId, Offense>,
     verdict: Option<SlowBroker>,
     /// Since when the slow broker's link has been worse than a full one.
-    sick_since: Option<u64>,
+    sick_since: Option<MonoTime>,
     /// By [`SlowPart`].
     overloads: [Overload; 2],
-    ignores_losses_until: u64,
+    ignores_losses_until: MonoTime,
     /// It outlasts their reports, because a starved broker sends none.
     spared: BTreeSet<NodeId>,
 }
 
 impl SlowBrokers {
     /// `is_takeover` means that the previous controller's verdict still stands.
-    pub(super) fn on_report(&mut self, now: u64, node: NodeId, mut latencies: Latencies, is_takeover: bool) {
+    pub(super) fn on_report(
+        &mut self,
+        now: MonoTime,
+        node: NodeId,
+        mut latencies: Latencies,
+        is_takeover: bool,
+    ) {
         if let Some(slow) = latencies
             .verdict
             .filter(|_| is_takeover && self.verdict.is_none())
@@ -85,7 +92,11 @@ impl SlowBrokers {
     }
 
     /// Returns the verdict. `may_be_slow` selects the brokers that it can apply to.
-    pub(super) fn review(&mut self, now: u64, may_be_slow: impl Fn(NodeId) -> bool) -> Option<SlowBroker> {
+    pub(super) fn review(
+        &mut self,
+        now: MonoTime,
+        may_be_slow: impl Fn(NodeId) -> bool,
+    ) -> Option<SlowBroker> {
         self.reports.retain(|_, (at, _)| now < *at + REPORT_LIFETIME_NS);
         let spared = self.spared.clone();
         let may_be_slow = |node| may_be_slow(node) && !spared.contains(&node);
@@ -128,7 +139,7 @@ impl SlowBrokers {
     }
 
     /// Gives up the slow broker's rack once load is ruled out.
-    fn review_rack(&mut self, now: u64, confirmed: &[SlowBroker]) {
+    fn review_rack(&mut self, now: MonoTime, confirmed: &[SlowBroker]) {
         let Some(verdict) = &mut self.verdict else { return };
         let node = verdict.node;
         let is_slow = |part| confirmed.iter().any(|it| (it.node, it.part) == (node, part));
@@ -147,7 +158,7 @@ impl SlowBrokers {
     }
 
     /// The lasting outliers that load does not explain.
-    fn confirm(&mut self, now: u64) -> Vec<SlowBroker> {
+    fn confirm(&mut self, now: MonoTime) -> Vec<SlowBroker> {
         let lasting = self
             .suspects
             .iter()
@@ -169,7 +180,7 @@ impl SlowBrokers {
     }
 
     /// Restarts the probation if its broker is still slow. Returns whether that is an outlier at all.
-    fn review_probation(&mut self, now: u64) -> bool {
+    fn review_probation(&mut self, now: MonoTime) -> bool {
         let Some(SlowBroker { node, .. }) = self.verdict else {
             return false;
         };
@@ -184,7 +195,7 @@ impl SlowBrokers {
     }
 
     /// A suspicion starts over when it spreads to other drives.
-    fn suspected_since(&self, outlier: SlowBroker) -> Option<u64> {
+    fn suspected_since(&self, outlier: SlowBroker) -> Option<MonoTime> {
         let covers =
             |it: &SlowBroker| it.node == outlier.node && it.drives.union(outlier.drives) == it.drives;
         self.suspects
@@ -194,7 +205,7 @@ impl SlowBrokers {
             .min()
     }
 
-    fn convict(&mut self, now: u64, slow: SlowBroker) {
+    fn convict(&mut self, now: MonoTime, slow: SlowBroker) {
         tracing::debug!(node = slow.node.0, reports = ?self.reports, "the evidence against a slow broker");
         self.offenses
             .retain(|_, it| now < it.last_slow_at + RELAPSE_WINDOW_NS);
@@ -324,8 +335,11 @@ mod tests {
             let mut verdict = None;
             for _ in 0..ms / 100 {
                 self.now += 100 * MS;
-                (1..=3).for_each(|node| self.slow.on_report(self.now, NodeId(node), report(node), false));
-                verdict = self.slow.review(self.now, |_| true);
+                (1..=3).for_each(|node| {
+                    self.slow
+                        .on_report(MonoTime(self.now), NodeId(node), report(node), false)
+                });
+                verdict = self.slow.review(MonoTime(self.now), |_| true);
             }
             verdict.map(|it| (it.node.0, it.part))
         }
@@ -503,8 +517,8 @@ mod tests {
                 verdict,
                 ..Latencies::default()
             };
-            slow.on_report(1, NodeId(1), latencies, is_takeover);
-            assert_eq!(slow.review(2, |_| true), expected);
+            slow.on_report(MonoTime(1), NodeId(1), latencies, is_takeover);
+            assert_eq!(slow.review(MonoTime(2), |_| true), expected);
         }
     }
 }

@@ -8,6 +8,7 @@
 //! Otherwise one long-dead host would delay every controller failover. If it is merely late, it rejoins like any returning
 //! broker. It cannot lead anything that the records omit, because they are read after the previous term's last write.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeSet;
 
 use ringfence_protocol::native::NodeId;
@@ -29,7 +30,7 @@ pub(super) enum Readiness {
 #[derive(Debug, Default)]
 pub(super) struct Takeover {
     /// In monotonic nanoseconds.
-    began_at: u64,
+    began_at: MonoTime,
     is_complete: bool,
     /// Its session is only [`SHORT_SESSION_NS`] long.
     previous_controller: Option<NodeId>,
@@ -42,12 +43,12 @@ pub(super) struct Takeover {
 }
 
 impl Takeover {
-    pub(super) fn begin_at(&mut self, now: u64) {
+    pub(super) fn begin_at(&mut self, now: MonoTime) {
         self.began_at = now;
     }
 
-    pub(super) fn age_ns(&self, now: u64) -> u64 {
-        now.saturating_sub(self.began_at)
+    pub(super) fn age_ns(&self, now: MonoTime) -> u64 {
+        now.since(self.began_at)
     }
 
     pub(super) fn set_previous_controller(&mut self, node: NodeId) {
@@ -77,7 +78,7 @@ impl Takeover {
         self.is_complete = false;
     }
 
-    pub(super) fn review(&self, now: u64, session_ns: u64, brokers: &Brokers) -> Readiness {
+    pub(super) fn review(&self, now: MonoTime, session_ns: u64, brokers: &Brokers) -> Readiness {
         // After a cluster-wide power cut, the first broker back may have lost records that its disk had acknowledged.
         // It must not lead alone while brokers with longer logs are still starting.
         let has_survivor = self.has_survivor && !self.has_unverified_survivor;

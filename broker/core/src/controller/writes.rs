@@ -3,6 +3,7 @@
 //! A chunk of partitions is in at most one transaction at a time; other chunks proceed. Transactions stay within etcd's
 //! limits.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -68,7 +69,7 @@ const FIRST_GROUP_WAIT_NS: u64 = 300 * MS;
 struct WriteGroup {
     writes: Range<u64>,
     /// The monotonic time until which updates are held back; 0 until the first transaction completes.
-    until: u64,
+    until: MonoTime,
 }
 
 /// Transactions in flight.
@@ -80,7 +81,7 @@ pub(super) struct Writes {
     open: BTreeMap<u64, Write>,
     groups: Vec<WriteGroup>,
     /// Monotonic time of the term's first decision.
-    began_at: Option<u64>,
+    began_at: Option<MonoTime>,
     /// Chunks with a write in flight.
     busy_chunks: BTreeSet<ChunkId>,
     tuning: Tuning,
@@ -122,18 +123,20 @@ impl Writes {
     }
 
     /// Groups the writes from `first` on into a [`WriteGroup`], with the given [`WriteGroup::until`].
-    fn group_writes(&mut self, first: u64, until: u64) {
+    fn group_writes(&mut self, first: u64, until: MonoTime) {
         let writes = first..self.next + 1;
-        let least = if until == 0 { 2 } else { 1 };
+        let least = if until == MonoTime::ZERO { 2 } else { 1 };
         if writes.end - writes.start >= least {
             self.groups.push(WriteGroup { writes, until });
         }
     }
 
-    fn take(&mut self, now: u64, number: u64) -> Option<Write> {
+    fn take(&mut self, now: MonoTime, number: u64) -> Option<Write> {
         let write = self.open.remove(&number)?;
         let mut groups = self.groups.iter_mut();
-        if let Some(group) = groups.find(|group| group.writes.contains(&number) && group.until == 0) {
+        if let Some(group) =
+            groups.find(|group| group.writes.contains(&number) && group.until == MonoTime::ZERO)
+        {
             group.until = now + GROUP_WAIT_NS;
         }
         let open = &self.open;
@@ -143,7 +146,7 @@ impl Writes {
     }
 
     /// Whether metadata updates are held back for the rest of a decision.
-    pub(super) fn is_group_incomplete(&self, now: u64) -> bool {
+    pub(super) fn is_group_incomplete(&self, now: MonoTime) -> bool {
         self.groups.iter().any(|group| group.until > now)
     }
 
@@ -359,7 +362,7 @@ impl Controller {
             if is_first {
                 began_at + FIRST_GROUP_WAIT_NS
             } else {
-                0
+                MonoTime::ZERO
             },
         );
     }
@@ -453,7 +456,7 @@ impl Controller {
         result: Result<Commit, MetadataError>,
         out: &mut Outbox,
     ) {
-        let Some(write) = self.writes.take(now.mono, write) else {
+        let Some(write) = self.writes.take(now.instant(), write) else {
             return;
         };
         let version = match result {
@@ -463,7 +466,7 @@ impl Controller {
             }
             // Brokers that are starting write the registry too.
             Ok(Commit::Conflict { .. }) if matches!(write, Write::Registry) => {
-                return self.registrar.on_written(now.mono, result, out);
+                return self.registrar.on_written(now.instant(), result, out);
             }
             Ok(Commit::Conflict { key }) => {
                 return self.resign(format!("conflicting write to metadata record '{key}'"), out);
@@ -490,14 +493,14 @@ impl Controller {
             Write::Reconcile => {}
             Write::Registry => self
                 .registrar
-                .on_written(now.mono, Ok(Commit::Applied(version)), out),
+                .on_written(now.instant(), Ok(Commit::Applied(version)), out),
         }
     }
 
     /// Handles a write that a full store rejected. Nothing was changed; required writes are retried later.
     fn on_store_full(&mut self, now: Now, write: Write, error: &MetadataError, out: &mut Outbox) {
         tracing::error!(%error, "the controller cannot write its decisions");
-        self.paused_until = now.mono + PAUSE_NS;
+        self.paused_until = now.instant() + PAUSE_NS;
         match write {
             Write::Chunks(changes) => {
                 let chunks: BTreeSet<ChunkId> = changes.iter().map(|change| change.chunk).collect_tree();
@@ -513,7 +516,7 @@ impl Controller {
             Write::Defaults => self.defaults.on_written(false),
             // The next controller repeats the cleanup.
             Write::Sweep => {}
-            Write::Registry => self.registrar.on_written(now.mono, Err(error.clone()), out),
+            Write::Registry => self.registrar.on_written(now.instant(), Err(error.clone()), out),
             Write::Lineage(_) | Write::Reconcile => self.resign(error.to_string(), out),
         }
     }
@@ -673,14 +676,14 @@ mod tests {
         let mut commit = |count: u64| {
             let first = writes.next + 1;
             (0..count).for_each(|_| writes.commit(Transaction::default(), Write::Sweep, &mut Outbox::new()));
-            writes.group_writes(first, 0);
-            assert!(!writes.is_group_incomplete(1), "nothing of it is done");
+            writes.group_writes(first, MonoTime::ZERO);
+            assert!(!writes.is_group_incomplete(MonoTime(1)), "nothing of it is done");
         };
         commit(1);
         commit(3);
         let mut done = |number| {
-            writes.take(1, number).expect("it is under way");
-            [1, GROUP_WAIT_NS + 1].map(|now| writes.is_group_incomplete(now))
+            writes.take(MonoTime(1), number).expect("it is under way");
+            [1, GROUP_WAIT_NS + 1].map(|now| writes.is_group_incomplete(MonoTime(now)))
         };
         assert_eq!(done(1), [false, false]);
         assert_eq!(done(3), [true, false]);

@@ -5,6 +5,7 @@
 
 use ringfence_engine::formats::batch::{self, BatchHeader};
 use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::log::RETRY_MS;
@@ -34,7 +35,7 @@ pub(crate) struct Loader {
     /// 0 until the first read has returned.
     end: Offset,
     /// `None` while a read is in flight.
-    read_at: Option<u64>,
+    read_at: Option<MonoTime>,
     has_failed: bool,
 }
 
@@ -44,12 +45,12 @@ impl Loader {
             partition,
             next: Offset(0),
             end: Offset(0),
-            read_at: Some(0),
+            read_at: Some(MonoTime::ZERO),
             has_failed: false,
         }
     }
 
-    pub(crate) fn next_wake(&self) -> Option<u64> {
+    pub(crate) fn next_wake(&self) -> Option<MonoTime> {
         self.read_at
     }
 
@@ -63,7 +64,7 @@ impl Loader {
 
     /// Returns whether everything is loaded.
     pub(crate) fn complete<R: Replay>(&mut self, now: Now, result: LogResult, state: &mut R) -> bool {
-        self.read_at = Some(0);
+        self.read_at = Some(MonoTime::ZERO);
         let cause = match result {
             LogResult::Read { records, start, end } => match self.replay(&records, start, end, state) {
                 Ok(is_done) => return is_done,
@@ -82,7 +83,7 @@ impl Loader {
                 R::TOPIC
             );
         }
-        self.read_at = Some(now.after_ms(RETRY_MS));
+        self.read_at = Some(now.instant().after_ms(RETRY_MS));
         false
     }
 

@@ -3,6 +3,7 @@
 //! One batch is in flight; what is decided meanwhile forms the next. A refused batch is submitted again: its records
 //! only set keys, so storing it twice is harmless, and the log never skips a change that memory has.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 
 use ringfence_engine::formats::batch::marker::Marker;
@@ -55,7 +56,7 @@ pub(crate) struct LogWriter {
     /// How many of them are in flight.
     in_flight: usize,
     committed: u64,
-    retry_at: u64,
+    retry_at: MonoTime,
 }
 
 fn size(change: &[Record]) -> usize {
@@ -105,12 +106,12 @@ impl LogWriter {
         position.0 <= self.committed
     }
 
-    pub(crate) fn next_wake(&self) -> Option<u64> {
+    pub(crate) fn next_wake(&self) -> Option<MonoTime> {
         (self.in_flight == 0 && !self.queue.is_empty()).then_some(self.retry_at)
     }
 
     pub(crate) fn next_batch(&mut self, now: Now, timestamp: i64, max_bytes: usize) -> Option<BufSlice> {
-        self.next_wake().filter(|wake| *wake <= now.mono)?;
+        self.next_wake().filter(|wake| *wake <= now.instant())?;
         let bytes = match *self.queue.front()? {
             Change::Records(owner, _) => self.take_records(owner, timestamp, max_bytes)?,
             Change::Marker(marker) => {
@@ -159,6 +160,6 @@ impl LogWriter {
 
     pub(crate) fn refused(&mut self, now: Now) {
         self.in_flight = 0;
-        self.retry_at = now.after_ms(RETRY_MS);
+        self.retry_at = now.instant().after_ms(RETRY_MS);
     }
 }

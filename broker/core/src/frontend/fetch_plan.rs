@@ -6,6 +6,7 @@
 //! A later round continues where the last one ended.
 
 use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::{Offset, ShardId};
 use ringfence_protocol::native::FetchPartition;
 use ringfence_protocol::native::NodeId;
@@ -31,7 +32,7 @@ pub(super) struct FetchLimits {
     pub(super) min_bytes: usize,
     pub(super) max_bytes: usize,
     /// Monotonic nanoseconds at which the wait for `min_bytes` ends.
-    pub(super) deadline: u64,
+    pub(super) deadline: MonoTime,
     /// Reads end at the last stable offset.
     pub(super) is_committed: bool,
 }
@@ -109,7 +110,7 @@ impl FetchPlan {
         FetchPlan { nearby, ..self }
     }
 
-    pub(super) fn deadline(&self) -> u64 {
+    pub(super) fn deadline(&self) -> MonoTime {
         self.limits.deadline
     }
 
@@ -119,7 +120,7 @@ impl FetchPlan {
     }
 
     /// Returns the next round's work, once all owners have responded; empty when the response is complete.
-    pub(super) fn next_round(&mut self, now: u64) -> RoundWork {
+    pub(super) fn next_round(&mut self, now: MonoTime) -> RoundWork {
         let bytes: usize = self
             .results
             .iter()

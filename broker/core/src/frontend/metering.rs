@@ -1,5 +1,6 @@
 //! Counts requests and responses, and mutes the connections that exceed a quota.
 
+use ringfence_engine::types::MonoTime;
 use std::sync::Arc;
 
 use ringfence_engine::io::ConnId;
@@ -37,7 +38,7 @@ fn account(listener: &Listener, conn: ConnId) -> Option<&Arc<Account>> {
 /// The quota of a produce or a fetch, and its Kafka frame if it has one.
 fn metered_request(incoming: &Incoming) -> Option<(Resource, Option<&[u8]>)> {
     let (api, frame) = (
-        Timer::start(0, incoming.protocol, &incoming.frame)?.api(),
+        Timer::start(MonoTime::ZERO, incoming.protocol, &incoming.frame)?.api(),
         &incoming.frame[..],
     );
     let apis = [
@@ -69,7 +70,7 @@ impl Metering {
             .metadata
             .security()
             .is_some_and(|state| !state.quotas().entries().is_empty());
-        listener.unmute(cx.now, u64::MAX, &mut cx.out.net);
+        listener.unmute(cx.now, MonoTime::MAX, &mut cx.out.net);
     }
 
     pub(super) fn topic_deleted(&mut self, topic: TopicId) {
@@ -179,11 +180,11 @@ impl Metering {
         {
             self.stopwatch.time(cx.now.mono, conn, account);
             let wait = account.take_wait(cx.now.mono);
-            self.mute(listener, conn, wait);
+            self.mute(listener, conn, wait.map(MonoTime));
         }
     }
 
-    fn mute(&self, listener: &mut Listener, conn: ConnId, until: Option<u64>) {
+    fn mute(&self, listener: &mut Listener, conn: ConnId, until: Option<MonoTime>) {
         if let Some(until) = until {
             self.stats.quota_throttles.add(1);
             listener.mute(conn, until);
@@ -191,16 +192,16 @@ impl Metering {
     }
 
     #[inline]
-    pub(super) fn begin_step(&mut self, now: u64, listener: &mut Listener) {
+    pub(super) fn begin_step(&mut self, now: MonoTime, listener: &mut Listener) {
         if self.stopwatch.is_running() {
             self.charge_time(now, listener);
         }
     }
 
     #[cold]
-    fn charge_time(&mut self, now: u64, listener: &mut Listener) {
-        for (conn, account) in self.stopwatch.stop(now) {
-            self.mute(listener, conn, account.take_wait(now));
+    fn charge_time(&mut self, now: MonoTime, listener: &mut Listener) {
+        for (conn, account) in self.stopwatch.stop(now.0) {
+            self.mute(listener, conn, account.take_wait(now.0).map(MonoTime));
         }
     }
 

@@ -27,6 +27,7 @@ mod submission;
 mod tests;
 mod withheld;
 
+use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -199,7 +200,7 @@ impl Frontend {
     /// Ends the measurement of the previous step's request time.
     #[inline]
     pub(crate) fn begin_step(&mut self, now: Now) {
-        self.metering.begin_step(now.mono, &mut self.listener);
+        self.metering.begin_step(now.instant(), &mut self.listener);
     }
 
     /// Whether no request is in progress.
@@ -216,13 +217,13 @@ impl Frontend {
         self.kafka.next_deadline().is_some()
     }
 
-    pub(crate) fn next_wake(&self) -> Option<u64> {
+    pub(crate) fn next_wake(&self) -> Option<MonoTime> {
         self.listener
             .next_deadline()
             .into_iter()
             .chain(self.kafka.next_deadline())
             .chain(self.withheld.next_wake())
-            .chain(self.has_work_for_next_turn().then_some(0))
+            .chain(self.has_work_for_next_turn().then_some(MonoTime::ZERO))
             .min()
     }
 
@@ -449,7 +450,7 @@ impl Frontend {
         Some(Access::new(
             self.authorizer.as_ref(),
             self.listener.caller(conn)?,
-            now.mono,
+            now.instant(),
         ))
     }
 
@@ -596,7 +597,7 @@ impl Frontend {
                 && let Some(incoming) = self.listener.next_frame()
             {
                 match self.metering.entry_wait(cx, &mut self.listener, &incoming) {
-                    Some(until) => self.listener.postpone(incoming, until),
+                    Some(until) => self.listener.postpone(incoming, MonoTime(until)),
                     None => self.on_frame(cx, incoming),
                 }
             } else {
@@ -732,7 +733,7 @@ impl Frontend {
         if state.session.has_expired(cx.now) {
             self.close_expired(cx, conn, seq);
         } else if let Some(caller) = state.session.caller() {
-            let access = Access::new(self.authorizer.as_ref(), caller, cx.now.mono);
+            let access = Access::new(self.authorizer.as_ref(), caller, cx.now.instant());
             let account = self
                 .metering
                 .on_kafka_request(cx, &mut state.account, caller, &incoming.frame);

@@ -2,6 +2,7 @@
 
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::group_error::GroupError;
@@ -43,7 +44,7 @@ pub(crate) enum Operation {
     },
     /// Served by the control thread, which may forward it to the controller in the native protocol. It tries that until
     /// this monotonic deadline, if the client has named one.
-    Admin(Box<native::Request<BufSlice>>, Option<u64>),
+    Admin(Box<native::Request<BufSlice>>, Option<MonoTime>),
     /// With its name and replication factor.
     CreateInternalTopic(&'static str, u16),
     Group(Box<GroupCall>),

@@ -1,5 +1,6 @@
 //! Splits operations into work for the shards that own their partitions, and gathers the results. It knows no listener.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -71,7 +72,7 @@ pub(super) enum Output {
 #[derive(Debug)]
 struct Call {
     reply_to: ReplyTo,
-    started: u64,
+    started: MonoTime,
     /// Owners whose result is missing, and the bytes that count against their quota.
     owners: SmallVec<[(ShardId, Option<usize>); 1]>,
     state: CallState,
@@ -169,7 +170,7 @@ fn inspect(batches: &[(u32, ProduceBatch<BufSlice>)], metadata: &MetadataCache) 
 struct Scatter<F> {
     /// The items that have failed so far.
     results: WorkResult,
-    deadline: u64,
+    deadline: MonoTime,
     work: F,
 }
 
@@ -177,12 +178,12 @@ impl<F> Scatter<F> {
     fn new<R>(results: fn(Vec<R>) -> WorkResult, work: F) -> Self {
         Scatter {
             results: results(Vec::new()),
-            deadline: u64::MAX,
+            deadline: MonoTime::MAX,
             work,
         }
     }
 
-    fn until(self, deadline: u64) -> Self {
+    fn until(self, deadline: MonoTime) -> Self {
         Scatter { deadline, ..self }
     }
 }
@@ -252,7 +253,7 @@ impl Router {
     pub(super) fn submit(&mut self, cx: &mut Context<'_>, operation: Operation, reply_to: ReplyTo) {
         let key = self.calls.insert_with(|_| Call {
             reply_to,
-            started: cx.now.mono,
+            started: cx.now.instant(),
             owners: SmallVec::new(),
             state: CallState::Single,
             route: Route::None,
@@ -336,8 +337,9 @@ impl Router {
         }
     }
 
-    fn deadline(&self, cx: &Context<'_>, timeout_ms: u32) -> u64 {
+    fn deadline(&self, cx: &Context<'_>, timeout_ms: u32) -> MonoTime {
         cx.now
+            .instant()
             .after_ms(u64::from(timeout_ms).min(self.limits.max_request_timeout_ms))
     }
 
@@ -399,7 +401,7 @@ impl Router {
             self.send(
                 key,
                 (part.partition.shard(self.shards), None),
-                u64::MAX,
+                MonoTime::MAX,
                 WorkKind::RepairRead(index, part),
                 out,
             );
@@ -432,7 +434,7 @@ impl Router {
         let limits = FetchLimits {
             min_bytes: request.min_bytes.min(request.max_bytes) as usize,
             max_bytes: request.max_bytes as usize,
-            deadline: cx.now.after_ms(request.max_wait_ms.into()),
+            deadline: cx.now.instant().after_ms(request.max_wait_ms.into()),
             is_committed: request.isolation == Isolation::Committed,
         };
         let rotation = match reply_to {
@@ -530,7 +532,7 @@ impl Router {
         &mut self,
         key: u64,
         (owner, bytes): (ShardId, Option<usize>),
-        deadline: u64,
+        deadline: MonoTime,
         kind: WorkKind,
         out: &mut Outbox,
     ) {
@@ -544,7 +546,7 @@ impl Router {
         &mut self,
         key: u64,
         (owner, bytes): (ShardId, Option<usize>),
-        deadline: u64,
+        deadline: MonoTime,
         kind: WorkKind,
     ) -> Work {
         if let Some(call) = self.route(key, owner) {
@@ -629,7 +631,7 @@ impl Router {
             return;
         };
         if let CallState::Fetch(plan) = &mut call.state {
-            let (round, deadline) = (plan.next_round(cx.now.mono), plan.deadline());
+            let (round, deadline) = (plan.next_round(cx.now.instant()), plan.deadline());
             if !round.is_empty() {
                 return round
                     .into_iter()
@@ -655,7 +657,7 @@ impl Router {
         {
             self.stats
                 .produce_latency
-                .record(cx.now.mono.saturating_sub(call.started));
+                .record(cx.now.instant().since(call.started));
         }
         self.complete(key, result);
     }
@@ -811,7 +813,7 @@ impl Router {
         &mut self,
         call: u64,
         request: Box<Request<BufSlice>>,
-        deadline: Option<u64>,
+        deadline: Option<MonoTime>,
         out: &mut Outbox,
     ) {
         if self.begin_admin_call(call) {

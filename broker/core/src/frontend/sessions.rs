@@ -1,5 +1,6 @@
 //! The identity of a connection's peer: its certificate and its SASL login.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -48,9 +49,9 @@ struct Peer {
 
 #[derive(Debug, Clone, Copy)]
 struct LoginTerm {
-    expires_at: u64,
+    expires_at: MonoTime,
     /// A renewal costs a password check, so they are spaced. The first may come at once.
-    renewable_at: u64,
+    renewable_at: MonoTime,
 }
 
 pub(super) enum Progress {
@@ -138,7 +139,7 @@ impl Session {
 
     pub(super) fn has_expired(&self, now: Now) -> bool {
         let term = self.authenticated().and_then(|peer| peer.term);
-        term.is_some_and(|term| term.expires_at <= now.mono)
+        term.is_some_and(|term| term.expires_at <= now.instant())
     }
 
     /// Ends a login whose password has changed, or whose user is deleted. Returns whether it did.
@@ -151,7 +152,7 @@ impl Session {
     pub(super) fn begin_renewal(&mut self, now: Now) {
         if let Some(peer) = &mut self.0
             && matches!(peer.stage, Stage::Authenticated)
-            && peer.term.is_some_and(|term| term.renewable_at <= now.mono)
+            && peer.term.is_some_and(|term| term.renewable_at <= now.instant())
         {
             peer.stage = Stage::AwaitsHandshake;
         }
@@ -253,10 +254,11 @@ impl Session {
             .min()
             .unwrap_or(0);
         peer.term = (lifetime_ms > 0).then(|| LoginTerm {
-            expires_at: now.after_ms(lifetime_ms),
-            renewable_at: peer
-                .term
-                .map_or(0, |_| now.after_ms(MIN_RENEWAL_INTERVAL_MS.min(lifetime_ms / 2))),
+            expires_at: now.instant().after_ms(lifetime_ms),
+            renewable_at: peer.term.map_or(MonoTime::ZERO, |_| {
+                now.instant()
+                    .after_ms(MIN_RENEWAL_INTERVAL_MS.min(lifetime_ms / 2))
+            }),
         });
         let caller = Arc::make_mut(&mut peer.caller);
         (caller.principal, caller.alias) = (principal, None);

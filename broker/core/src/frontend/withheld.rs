@@ -1,5 +1,6 @@
 //! The responses that scenarios keep from their clients, for a time or for good.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ struct Delayed {
 #[derive(Debug, Default)]
 pub(super) struct Withheld {
     /// By the monotonic time at which they are sent.
-    delayed: BTreeMap<(u64, ConnId, Seq), Delayed>,
+    delayed: BTreeMap<(MonoTime, ConnId, Seq), Delayed>,
     /// Connections whose requests are dropped. A later one must not overtake the request that hangs.
     hung: BTreeMap<ConnId, Arc<Armed>>,
     /// Connections whose scenario has ended. Their clients have to start over.
@@ -36,7 +37,7 @@ impl Withheld {
         scenario: Arc<Armed>,
     ) {
         let is_armed = cx.metadata.scenarios().is_some_and(|it| it.has(&scenario));
-        let due = cx.now.mono + if is_armed { scenario.delay_ns() } else { 0 };
+        let due = cx.now.instant() + if is_armed { scenario.delay_ns() } else { 0 };
         self.delayed.insert((due, conn, seq), Delayed { frame, scenario });
     }
 
@@ -60,17 +61,21 @@ impl Withheld {
     /// Lets the next tick release what belongs to other scenarios than these.
     pub(super) fn keep_only(&mut self, scenarios: &ArmedScenarios) {
         for ((due, conn, seq), it) in std::mem::take(&mut self.delayed) {
-            let due = if scenarios.has(&it.scenario) { due } else { 0 };
+            let due = if scenarios.has(&it.scenario) {
+                due
+            } else {
+                MonoTime::ZERO
+            };
             self.delayed.insert((due, conn, seq), it);
         }
         let ended = self.hung.iter().filter(|(_, it)| !scenarios.has(it));
         self.closing = ended.map(|(conn, _)| *conn).collect();
     }
 
-    pub(super) fn next_wake(&self) -> Option<u64> {
+    pub(super) fn next_wake(&self) -> Option<MonoTime> {
         match self.closing.is_empty() {
             true => self.delayed.keys().next().map(|(due, ..)| *due),
-            false => Some(0),
+            false => Some(MonoTime::ZERO),
         }
     }
 
@@ -79,7 +84,11 @@ impl Withheld {
             self.hung.remove(&conn);
             listener.close(conn, false, &mut cx.out.net);
         }
-        while let Some(entry) = self.delayed.first_entry().filter(|it| it.key().0 <= cx.now.mono) {
+        while let Some(entry) = self
+            .delayed
+            .first_entry()
+            .filter(|it| it.key().0 <= cx.now.instant())
+        {
             let ((_, conn, seq), it) = entry.remove_entry();
             listener.answer(cx.now, conn, seq, it.frame, &mut cx.out.net);
         }

@@ -7,6 +7,7 @@
 mod invariants;
 mod member;
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeBounds};
 
@@ -40,8 +41,8 @@ enum Phase {
     Empty,
     /// Waits for joins until `deadline`. A group that was empty waits for more members, at most until `gather_until`.
     Preparing {
-        deadline: u64,
-        gather_until: Option<u64>,
+        deadline: MonoTime,
+        gather_until: Option<MonoTime>,
     },
     /// Waits for the leader's assignment.
     Completing,
@@ -63,7 +64,7 @@ pub(super) struct ClassicGroup {
     /// Member ids by instance id.
     instances: BTreeMap<String, String>,
     /// Member ids that were handed out and have not joined yet, and when they expire.
-    pending: BTreeMap<String, u64>,
+    pending: BTreeMap<String, MonoTime>,
     protocols: Protocols,
     /// The members that the rebalance in preparation waits for.
     awaited: BTreeSet<String>,
@@ -552,7 +553,7 @@ impl ClassicGroup {
         self.complete_join_if_due(cx);
     }
 
-    fn rebalance_deadline(&self, env: Env<'_>) -> u64 {
+    fn rebalance_deadline(&self, env: Env<'_>) -> MonoTime {
         env.after(
             self.members
                 .values()
@@ -601,7 +602,7 @@ impl ClassicGroup {
         };
         let has_joined = |member: &Member| member.parked.is_some();
         let is_complete = gather_until.is_none() && self.pending.is_empty() && self.awaited.is_empty();
-        if !is_complete && cx.env.now.mono < deadline {
+        if !is_complete && cx.env.now.instant() < deadline {
             return;
         }
         // Static members stay until their sessions expire.
@@ -765,7 +766,7 @@ impl ClassicGroup {
         self.prepare_rebalance(cx, reason);
     }
 
-    pub(super) fn next_deadline(&self) -> Option<u64> {
+    pub(super) fn next_deadline(&self) -> Option<MonoTime> {
         let rebalance = match self.phase {
             Phase::Preparing { deadline, .. } => Some(deadline),
             _ => None,
@@ -779,7 +780,7 @@ impl ClassicGroup {
     }
 
     pub(super) fn tick(&mut self, cx: &mut Context<'_>) {
-        let now = cx.env.now.mono;
+        let now = cx.env.now.instant();
         self.pending.retain(|_, expires_at| now < *expires_at);
         let expired = self
             .members

@@ -11,6 +11,7 @@ mod member;
 pub(super) mod pattern;
 pub(super) mod subscription;
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::Poll;
 
@@ -65,7 +66,7 @@ pub(super) struct ConsumerGroup {
     /// A member has left or changed its protocol since the group was last checked for a downgrade.
     may_downgrade: bool,
     /// Changes wait until then, so that one assignment covers many.
-    next_assignment_at: u64,
+    next_assignment_at: MonoTime,
     assigning: Option<Assigning>,
     /// No target has changed since this coordinator completed an assignment.
     are_targets_settled: bool,
@@ -416,7 +417,7 @@ impl ConsumerGroup {
     fn update_target(&mut self, cx: &mut Context<'_>) {
         let version = cx.env.metadata.topics_version();
         if self.is_assigning()
-            || cx.env.now.mono < self.next_assignment_at
+            || cx.env.now.instant() < self.next_assignment_at
             || (self.topics_version.replace(version) == Some(version) && self.epoch == self.target_epoch)
         {
             return;
@@ -429,14 +430,16 @@ impl ConsumerGroup {
         let sizes = topics
             .values()
             .map(|topic| topic.partitions as usize + topic.subscribers.len());
-        self.next_assignment_at = cx.env.now.mono + pause_after(ranked.len() + sizes.sum::<usize>());
+        self.next_assignment_at = cx.env.now.instant() + pause_after(ranked.len() + sizes.sum::<usize>());
         if hash == self.metadata_hash && self.epoch == self.target_epoch {
             return;
         }
         // A new topic can enlarge many groups at once. Without room, their members keep what they have.
         let size: usize = topics.values().map(|topic| topic.partitions as usize).sum();
         if !cx.may_grow(self.partitions_weight(), size * weight::ASSIGNED_PARTITION) {
-            self.next_assignment_at = self.next_assignment_at.max(cx.env.now.after_ms(MEMORY_RETRY_MS));
+            self.next_assignment_at = self
+                .next_assignment_at
+                .max(cx.env.now.instant().after_ms(MEMORY_RETRY_MS));
             self.topics_version = None;
             return;
         }
@@ -572,7 +575,7 @@ impl ConsumerGroup {
         GroupError::STALE_MEMBER_EPOCH.unless(member.epoch == request.member_epoch)
     }
 
-    pub(super) fn next_deadline(&self) -> Option<u64> {
+    pub(super) fn next_deadline(&self) -> Option<MonoTime> {
         self.members.values().map(Member::deadline).min()
     }
 
@@ -580,7 +583,7 @@ impl ConsumerGroup {
         let expired = self
             .members
             .iter()
-            .filter(|(_, member)| member.deadline() <= cx.env.now.mono);
+            .filter(|(_, member)| member.deadline() <= cx.env.now.instant());
         for id in expired.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
             tracing::info!(group = ?cx.group, member = ?id, "group member timed out");
             self.remove(cx, &id);

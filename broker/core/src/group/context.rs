@@ -1,5 +1,6 @@
 //! What a group sees and may do while it handles one event.
 
+use ringfence_engine::types::MonoTime;
 use std::cell::Cell;
 
 use ringfence_engine::clock::WallTime;
@@ -36,13 +37,13 @@ pub(super) struct Env<'a> {
     /// With the settings of the group that handles the event.
     pub(super) timing: ConsumerTiming,
     /// The earliest deadline that a group has set during the event.
-    pub(super) earliest: Option<&'a Cell<u64>>,
+    pub(super) earliest: Option<&'a Cell<MonoTime>>,
 }
 
 impl Env<'_> {
     /// A deadline. All of a group's come from here, so that its timer is set without a pass over its members.
-    pub(super) fn after(&self, ms: i32) -> u64 {
-        let deadline = self.now.after_ms(u64::try_from(ms).unwrap_or(0));
+    pub(super) fn after(&self, ms: i32) -> MonoTime {
+        let deadline = self.now.instant().after_ms(u64::try_from(ms).unwrap_or(0));
         if let Some(earliest) = self.earliest {
             earliest.set(earliest.get().min(deadline));
         }

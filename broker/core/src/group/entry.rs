@@ -3,6 +3,7 @@
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::clock::Correction;
@@ -43,9 +44,9 @@ pub(super) struct Group {
     account: Account,
     stored: Stored,
     state: State,
-    timer: Option<u64>,
+    timer: Option<MonoTime>,
     /// A tick visits all members, so the next one waits until then.
-    rests_until: u64,
+    rests_until: MonoTime,
 }
 
 #[derive(Debug, Default)]
@@ -75,7 +76,7 @@ impl Group {
             stored: Stored::default(),
             state: State::default(),
             timer: None,
-            rests_until: 0,
+            rests_until: MonoTime::ZERO,
         }
     }
 
@@ -146,11 +147,11 @@ impl Group {
     }
 
     /// When [`Self::tick`] is due. No deadline is earlier, but renewals may have made all later.
-    pub(super) fn timer(&self) -> Option<u64> {
+    pub(super) fn timer(&self) -> Option<MonoTime> {
         self.timer
     }
 
-    pub(super) fn wake_by(&mut self, deadline: u64) {
+    pub(super) fn wake_by(&mut self, deadline: MonoTime) {
         let at = deadline.max(self.rests_until);
         self.timer = Some(self.timer.map_or(at, |timer| timer.min(at)));
     }
@@ -168,7 +169,7 @@ impl Group {
             Membership::Consumer(group) => (group.next_deadline(), group.len()),
             Membership::Share(group) => (group.next_deadline(), group.len()),
         };
-        (self.timer, self.rests_until) = (None, env.now.mono + pause_after(members));
+        (self.timer, self.rests_until) = (None, env.now.instant() + pause_after(members));
         next.into_iter().for_each(|deadline| self.wake_by(deadline));
     }
 

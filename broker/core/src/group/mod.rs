@@ -25,6 +25,7 @@ mod stored;
 mod tests;
 mod weight;
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
 use ringfence_engine::clock::Clock;
@@ -52,7 +53,7 @@ pub(crate) struct GroupCoordinator {
     partitions: BTreeMap<u32, OffsetsPartition>,
     responses: Vec<(Ticket, GroupResult)>,
     /// No partition has anything to do before this.
-    wake_at: Option<u64>,
+    wake_at: Option<MonoTime>,
 }
 
 impl GroupCoordinator {
@@ -96,7 +97,7 @@ impl GroupCoordinator {
                 .entry(term.partition.index)
                 .or_insert_with(load)
                 .set_max_batch_bytes(max_batch_bytes);
-            self.wake_at = Some(0);
+            self.wake_at = Some(MonoTime::ZERO);
         }
     }
 
@@ -120,18 +121,18 @@ impl GroupCoordinator {
     pub(crate) fn topic_deleted(&mut self, topic: TopicId, grace_ms: u64) {
         for partition in self.partitions.values_mut() {
             partition.topic_deleted(topic, grace_ms);
-            self.wake_at = Some(0);
+            self.wake_at = Some(MonoTime::ZERO);
         }
     }
 
     /// When [`Self::poll`] has work, in monotonic nanoseconds.
-    pub(crate) fn next_wake(&self) -> Option<u64> {
+    pub(crate) fn next_wake(&self) -> Option<MonoTime> {
         self.wake_at
     }
 
     /// Fires timers and returns the log operations to run. Called once per loop turn, so that its requests share a batch.
     pub(crate) fn poll(&mut self, now: Now, metadata: &MetadataCache) -> Vec<(Term, LogOperation)> {
-        let is_due = |wake: Option<u64>| wake.is_some_and(|wake| wake <= now.mono);
+        let is_due = |wake: Option<MonoTime>| wake.is_some_and(|wake| wake <= now.instant());
         let mut operations = Vec::new();
         let clock = self.clock.get_or_insert_with(|| Clock::new(now));
         if clock.observe(now).is_some() {

@@ -4,6 +4,7 @@ mod groups;
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 
+use ringfence_engine::types::MonoTime;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -31,7 +32,7 @@ type Responses = Vec<(Ticket, GroupResult)>;
 #[derive(Debug)]
 struct Held {
     position: Position,
-    deadline: u64,
+    deadline: MonoTime,
     ticket: Ticket,
     result: GroupResult,
 }
@@ -46,16 +47,16 @@ pub(super) struct OffsetsPartition {
     held: VecDeque<Held>,
     /// The log refuses or delays writes: requests are refused, and no session expires.
     is_stalled: bool,
-    timers: BTreeSet<(u64, String)>,
+    timers: BTreeSet<(MonoTime, String)>,
     /// Groups with an assignment in progress. They take turns, one slice in each poll.
     assigning: VecDeque<String>,
-    expire_offsets_at: u64,
+    expire_offsets_at: MonoTime,
     /// Starts with the first event of this term: the stored times are from other hosts.
     clock: Option<Clock>,
     /// With their grace periods, until the next sweep.
     deleted_topics: BTreeMap<TopicId, u64>,
     /// When the share groups' states in each go, unless it has returned. They are stored by topic id, and so can stay in place.
-    restorable_topics: BTreeMap<TopicId, u64>,
+    restorable_topics: BTreeMap<TopicId, MonoTime>,
 }
 
 impl OffsetsPartition {
@@ -78,7 +79,7 @@ impl OffsetsPartition {
             is_stalled: false,
             timers: BTreeSet::new(),
             assigning: VecDeque::new(),
-            expire_offsets_at: 0,
+            expire_offsets_at: MonoTime::ZERO,
             clock: None,
             deleted_topics: BTreeMap::new(),
             restorable_topics: BTreeMap::new(),
@@ -200,7 +201,7 @@ impl OffsetsPartition {
             .by_id
             .entry(id.to_owned())
             .or_insert_with(|| Group::new(id.to_owned()));
-        let (old, deadline) = (group.timer(), Cell::new(u64::MAX));
+        let (old, deadline) = (group.timer(), Cell::new(MonoTime::MAX));
         let own = Env {
             timing: env.config.values(env.metadata.group_settings(id)).consumer,
             earliest: Some(&deadline),
@@ -211,7 +212,7 @@ impl OffsetsPartition {
         if group.is_assigning() && !self.assigning.iter().any(|other| other == id) {
             self.assigning.push_back(id.to_owned());
         }
-        if deadline.get() < u64::MAX {
+        if deadline.get() < MonoTime::MAX {
             group.wake_by(deadline.get());
         }
         let new = group.timer().filter(|_| group.exists());
@@ -235,7 +236,10 @@ impl OffsetsPartition {
     }
 
     fn hold_responses(&mut self, env: Env<'_>) {
-        let (position, deadline) = (self.log.pushed(), env.now.after_ms(env.config.commit_timeout_ms));
+        let (position, deadline) = (
+            self.log.pushed(),
+            env.now.instant().after_ms(env.config.commit_timeout_ms),
+        );
         let budget = self.effects.charge.budget();
         let responses = self.effects.responses.drain(..);
         self.held.extend(responses.map(|(ticket, result)| Held {
@@ -267,11 +271,11 @@ impl OffsetsPartition {
         out.extend(self.held.drain(..ready).map(|held| (held.ticket, held.result)));
     }
 
-    pub(super) fn next_wake(&self) -> Option<u64> {
+    pub(super) fn next_wake(&self) -> Option<MonoTime> {
         match &self.loader {
             Some(loader) => loader.next_wake(),
             None if self.is_stalled => self.log.next_wake(),
-            None if !self.deleted_topics.is_empty() || !self.assigning.is_empty() => Some(0),
+            None if !self.deleted_topics.is_empty() || !self.assigning.is_empty() => Some(MonoTime::ZERO),
             None => {
                 let timer = self.timers.first().map(|(at, _)| *at);
                 let timeout = self.held.front().map(|held| held.deadline);
@@ -296,14 +300,14 @@ impl OffsetsPartition {
         if self
             .held
             .front()
-            .is_some_and(|held| held.deadline <= env.now.mono)
+            .is_some_and(|held| held.deadline <= env.now.instant())
         {
             self.stall(WireError::RequestTimedOut, out);
         }
         let max_bytes = self.effects.max_batch_bytes;
         if !self.is_stalled {
             self.fire_timers(env);
-            let is_due = !self.deleted_topics.is_empty() || self.expire_offsets_at <= env.now.mono;
+            let is_due = !self.deleted_topics.is_empty() || self.expire_offsets_at <= env.now.instant();
             env.metadata
                 .tuning()
                 .count_if(Threshold::SweptGroups, is_due && *room == 0);
@@ -322,7 +326,7 @@ impl OffsetsPartition {
     }
 
     fn fire_timers(&mut self, env: Env<'_>) {
-        let due = self.timers.iter().take_while(|(at, _)| *at <= env.now.mono);
+        let due = self.timers.iter().take_while(|(at, _)| *at <= env.now.instant());
         for (_, id) in due.cloned().collect::<Vec<_>>() {
             self.update(env, &id, |group, env, effects| group.tick(env, effects));
         }
@@ -338,11 +342,11 @@ impl OffsetsPartition {
         }
         let ends = deleted
             .iter()
-            .map(|(id, grace_ms)| (*id, env.now.after_ms(*grace_ms)));
+            .map(|(id, grace_ms)| (*id, env.now.instant().after_ms(*grace_ms)));
         self.restorable_topics.extend(ends);
         let mut gone = Vec::new();
         self.restorable_topics.retain(|id, end| {
-            let is_over = *end <= env.now.mono;
+            let is_over = *end <= env.now.instant();
             gone.extend((is_over && env.metadata.topic(*id).is_none()).then_some(*id));
             !is_over
         });
@@ -351,8 +355,8 @@ impl OffsetsPartition {
                 group.forget_share_states(env, effects, &gone);
             });
         }
-        if self.expire_offsets_at <= env.now.mono {
-            self.expire_offsets_at = env.now.after_ms(env.config.retention_check_ms);
+        if self.expire_offsets_at <= env.now.instant() {
+            self.expire_offsets_at = env.now.instant().after_ms(env.config.retention_check_ms);
             // `env` has the time from before a correction, so the next sweep looks for expired offsets.
             match self.clock.as_mut().and_then(|clock| clock.settle(env.now)) {
                 Some(correction) => self.update_all(env, |group, env, effects| {
@@ -368,7 +372,8 @@ impl OffsetsPartition {
         let grace_ms = env.metadata.default_grace_ms();
         let topics = self.groups.by_id.values().flat_map(Group::shared_topics);
         for id in topics.filter(|id| grace_ms > 0 && env.metadata.topic(*id).is_none()) {
-            self.restorable_topics.insert(id, env.now.after_ms(grace_ms));
+            self.restorable_topics
+                .insert(id, env.now.instant().after_ms(grace_ms));
         }
     }
 
@@ -386,7 +391,7 @@ impl OffsetsPartition {
                 if loader.complete(env.now, result, &mut self.groups) {
                     self.loader = None;
                     self.find_restorable_topics(env);
-                    self.expire_offsets_at = env.now.after_ms(env.config.retention_check_ms);
+                    self.expire_offsets_at = env.now.instant().after_ms(env.config.retention_check_ms);
                     self.update_all(env, |group, env, _| group.renew_sessions(env));
                     self.effects.charge.budget().on_loaded();
                 }

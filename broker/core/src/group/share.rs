@@ -5,6 +5,7 @@ mod assignor;
 mod member;
 pub(super) mod states;
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
@@ -43,9 +44,9 @@ pub(super) struct ShareGroup {
     /// The version of the topics that the members' targets are for; `None` once a subscription has changed.
     assigned_version: Option<u64>,
     /// A large group computes no targets until then.
-    rests_until: u64,
+    rests_until: MonoTime,
     /// When to look for partitions without a start offset again.
-    check_starts_at: u64,
+    check_starts_at: MonoTime,
 }
 
 fn timing(env: Env<'_>, group: &str) -> ConsumerTiming {
@@ -88,7 +89,7 @@ impl ShareGroup {
         if self.is_empty() { "Empty" } else { "Stable" }
     }
 
-    pub(super) fn next_deadline(&self) -> Option<u64> {
+    pub(super) fn next_deadline(&self) -> Option<MonoTime> {
         self.members.values().map(|member| member.deadline).min()
     }
 
@@ -103,7 +104,7 @@ impl ShareGroup {
         let expired = self
             .members
             .iter()
-            .filter(|(_, it)| it.deadline <= cx.env.now.mono);
+            .filter(|(_, it)| it.deadline <= cx.env.now.instant());
         for id in Vec::from_iter(expired.map(|(id, _)| id.clone())) {
             tracing::info!(group = ?cx.group, member = ?id, "the session of a share group's member has expired");
             self.remove(cx, &id);
@@ -146,16 +147,16 @@ impl ShareGroup {
     fn load_or_store(&mut self, cx: &mut Context<'_>, request: StateRequest) -> GroupResult {
         let own = request.partition();
         let response = states::load_or_store(cx, request)?;
-        if cx.env.now.mono < self.check_starts_at || Canary::ShareStartsOnlyFetched.is_on() {
+        if cx.env.now.instant() < self.check_starts_at || Canary::ShareStartsOnlyFetched.is_on() {
             return Ok(response);
         }
-        self.check_starts_at = cx.env.now.after_ms(START_RETRY_MS) + pause_after(cx.stored.len());
+        self.check_starts_at = cx.env.now.instant().after_ms(START_RETRY_MS) + pause_after(cx.stored.len());
         if cx.env.metadata.share_settings(cx.group).reset != OffsetReset::Latest {
             return Ok(response);
         }
         let mut partitions = states::unstarted(cx);
         if partitions.is_empty() {
-            self.check_starts_at = u64::MAX;
+            self.check_starts_at = MonoTime::MAX;
         }
         partitions.retain(|(at, _)| *at != own);
         Ok(GroupResponse::WithUnstarted {
@@ -168,7 +169,7 @@ impl ShareGroup {
     fn reset(&mut self, cx: &mut Context<'_>, starts: Vec<(PartitionId, i64)>) {
         for (at, start) in starts {
             states::reset(cx, at, start);
-            self.check_starts_at = 0;
+            self.check_starts_at = MonoTime::ZERO;
         }
     }
 
@@ -287,7 +288,7 @@ impl ShareGroup {
     /// Returns whether the targets are up to date.
     fn update_targets(&mut self, env: Env<'_>) -> bool {
         let version = Some(env.metadata.topics_version());
-        if self.assigned_version != version && self.rests_until <= env.now.mono {
+        if self.assigned_version != version && self.rests_until <= env.now.instant() {
             let subscribers = self.members.values().map(|it| Subscriber {
                 topics: &it.info.topics,
                 previous: &it.target,
@@ -299,7 +300,7 @@ impl ShareGroup {
                 member.target = target;
             }
             self.members_weight = self.members.values().map(Member::weight).sum();
-            (self.assigned_version, self.rests_until) = (version, env.now.mono + pause_after(items));
+            (self.assigned_version, self.rests_until) = (version, env.now.instant() + pause_after(items));
         }
         self.assigned_version == version
     }

@@ -4,6 +4,7 @@ mod crowds;
 mod memory;
 mod migration;
 
+use ringfence_engine::types::MonoTime;
 use std::sync::Arc;
 
 use ringfence_engine::formats::batch;
@@ -109,9 +110,13 @@ impl Rig {
         };
         self.now = at(self.now.mono);
         // A shard polls in every turn.
-        self.coordinator.wake_at = Some(0);
-        while let Some(wake) = self.coordinator.next_wake().filter(|wake| *wake <= until) {
-            self.now = at(wake.max(self.now.mono));
+        self.coordinator.wake_at = Some(MonoTime::ZERO);
+        while let Some(wake) = self
+            .coordinator
+            .next_wake()
+            .filter(|wake| *wake <= MonoTime(until))
+        {
+            self.now = at(wake.max(self.now.instant()).0);
             for (term, operation) in self.coordinator.poll(self.now, &self.metadata) {
                 if let Some(result) = self.execute(operation) {
                     self.coordinator.complete(self.now, &self.metadata, term, result);

@@ -1,5 +1,6 @@
 //! What one shard's tier and its transfers have seen of the bucket.
 
+use ringfence_engine::types::MonoTime;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ringfence_protocol::health::Impact;
@@ -12,7 +13,7 @@ const OVERDUE: &str = "the bucket is slow to respond; check it with `ringfence d
 struct State {
     tier_problem: Option<(Impact, String)>,
     /// With its time.
-    last_error: Option<(u64, String)>,
+    last_error: Option<(MonoTime, String)>,
     has_succeeded_since: bool,
     overdue_requests: usize,
 }
@@ -30,7 +31,7 @@ impl BucketHealth {
         self.state().overdue_requests += 1;
     }
 
-    pub fn on_response(&self, now: u64, was_overdue: bool, error: Option<String>) {
+    pub fn on_response(&self, now: MonoTime, was_overdue: bool, error: Option<String>) {
         let mut state = self.state();
         state.overdue_requests -= usize::from(was_overdue);
         state.has_succeeded_since = error.is_none();
@@ -39,12 +40,12 @@ impl BucketHealth {
         }
     }
 
-    pub fn problem(&self, now: u64) -> Option<(Impact, String)> {
+    pub fn problem(&self, now: MonoTime) -> Option<(Impact, String)> {
         let state = self.state();
         let error = state
             .last_error
             .as_ref()
-            .filter(|(at, _)| now.saturating_sub(*at) < ERROR_LIFETIME_NS);
+            .filter(|(at, _)| now.since(*at) < ERROR_LIFETIME_NS);
         match (&state.tier_problem, error) {
             (Some(problem), _) => Some(problem.clone()),
             (None, Some((_, error))) if !state.has_succeeded_since => Some((Impact::Warning, error.clone())),
@@ -64,16 +65,16 @@ mod tests {
     #[test]
     fn a_problem_lasts_while_requests_hang_or_fail_or_the_tier_has_one() {
         let health = BucketHealth::default();
-        assert_eq!(health.problem(0), None);
+        assert_eq!(health.problem(MonoTime::ZERO), None);
         health.on_overdue();
-        health.on_response(0, false, None);
-        assert_eq!(health.problem(0).unwrap().1, OVERDUE);
-        health.on_response(0, true, Some("denied".to_owned()));
-        assert_eq!(health.problem(0).unwrap().1, "denied");
-        assert_eq!(health.problem(ERROR_LIFETIME_NS), None);
-        health.on_response(0, false, None);
-        assert_eq!(health.problem(0), None);
+        health.on_response(MonoTime::ZERO, false, None);
+        assert_eq!(health.problem(MonoTime::ZERO).unwrap().1, OVERDUE);
+        health.on_response(MonoTime::ZERO, true, Some("denied".to_owned()));
+        assert_eq!(health.problem(MonoTime::ZERO).unwrap().1, "denied");
+        assert_eq!(health.problem(MonoTime(ERROR_LIFETIME_NS)), None);
+        health.on_response(MonoTime::ZERO, false, None);
+        assert_eq!(health.problem(MonoTime::ZERO), None);
         health.set_tier_problem(Some((Impact::Critical, "uploads fail: denied".to_owned())));
-        assert_eq!(health.problem(0).unwrap().1, "uploads fail: denied");
+        assert_eq!(health.problem(MonoTime::ZERO).unwrap().1, "uploads fail: denied");
     }
 }

@@ -1,5 +1,6 @@
 //! One connection: its stage, queues, deadlines and limits.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
@@ -31,7 +32,7 @@ const UNREAD_NS: u64 = 60_000_000_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     /// Waiting for Hello until the deadline.
-    Greeting { deadline: u64 },
+    Greeting { deadline: MonoTime },
     /// Accepting requests.
     Open,
     /// Being handed over to another shard.
@@ -48,13 +49,13 @@ pub(super) enum Slot {
         reserved: usize,
         timer: Option<Timer>,
         /// When the response stage of a produce began.
-        acknowledged: Option<u64>,
+        acknowledged: Option<MonoTime>,
     },
     /// The response is complete, but waits for an earlier one.
     Ready {
         bufs: Vec<BufSlice>,
         bytes: usize,
-        acknowledged: Option<u64>,
+        acknowledged: Option<MonoTime>,
     },
     /// The request has no response (acks=0).
     NoResponse,
@@ -78,17 +79,17 @@ pub(super) struct Connection<S> {
     /// Bytes reserved for requests, held by responses, and in the backlog.
     pub(super) held: Share,
     /// Set until TLS and SASL are complete.
-    pub(super) login_deadline: Option<u64>,
+    pub(super) login_deadline: Option<MonoTime>,
     /// A renewal of the login waits behind earlier requests, so its deadline has not begun.
     pub(super) is_login_queued: bool,
     /// It has chosen OAUTHBEARER.
     pub(super) expects_token: bool,
     /// Bytes passed to the network but not yet sent, and the time of the last progress.
-    pub(super) unsent: (usize, u64),
+    pub(super) unsent: (usize, MonoTime),
     /// All bytes sent so far.
     pub(super) sent: u64,
     /// For each produce among the unsent responses: `sent` at its end, and when its response stage began.
-    pub(super) unsent_produces: VecDeque<(u64, u64)>,
+    pub(super) unsent_produces: VecDeque<(u64, MonoTime)>,
     /// Input goes to the backlog.
     pub(super) paused: bool,
     pub(super) reads_stopped: bool,
@@ -101,18 +102,18 @@ pub(super) struct Connection<S> {
     pub(super) response_bytes: usize,
     /// Dispatch is suspended because `busy` exceeds the connection's budget, or because it is muted.
     pub(super) dispatch_paused: bool,
-    pub(super) muted_until: Option<u64>,
+    pub(super) muted_until: Option<MonoTime>,
     /// It is muted before its request, for the debt of other connections.
     pub(super) is_postponed: bool,
     /// No more bytes will be read.
     pub(super) eof: bool,
     /// Counts towards `max.connections`; `None` if the connection was refused.
     pub(super) permit: Option<Permit>,
-    pub(super) last_activity: u64,
+    pub(super) last_activity: MonoTime,
     /// Deadline of the frame being received.
-    pub(super) frame_deadline: Option<u64>,
+    pub(super) frame_deadline: Option<MonoTime>,
     /// The time of the connection's entry in `timers`.
-    pub(super) armed: u64,
+    pub(super) armed: MonoTime,
 }
 
 impl<S> Connection<S> {
@@ -137,7 +138,7 @@ impl<S> Connection<S> {
             login_deadline: None,
             is_login_queued: false,
             expects_token: false,
-            unsent: (0, 0),
+            unsent: (0, MonoTime::ZERO),
             sent: 0,
             unsent_produces: VecDeque::new(),
             paused: false,
@@ -151,9 +152,9 @@ impl<S> Connection<S> {
             is_postponed: false,
             eof: false,
             permit: None,
-            last_activity: now.mono,
+            last_activity: now.instant(),
             frame_deadline: None,
-            armed: 0,
+            armed: MonoTime::ZERO,
         }
     }
 
@@ -166,7 +167,7 @@ impl<S> Connection<S> {
         self.stage = stage;
     }
 
-    pub(super) fn deadline(&self, limits: &Limits) -> u64 {
+    pub(super) fn deadline(&self, limits: &Limits) -> MonoTime {
         let idle = self
             .last_activity
             .saturating_add(limits.idle_ms.saturating_mul(1_000_000));
@@ -187,16 +188,16 @@ impl<S> Connection<S> {
     }
 
     /// The deadline that applies even while requests are in progress.
-    pub(super) fn hard_deadline(&self) -> u64 {
+    pub(super) fn hard_deadline(&self) -> MonoTime {
         let unread = (self.unsent.0 > 0).then(|| self.unsent.1 + UNREAD_NS);
         self.login_deadline
             .filter(|_| !self.is_login_queued)
-            .unwrap_or(u64::MAX)
-            .min(unread.unwrap_or(u64::MAX))
+            .unwrap_or(MonoTime::MAX)
+            .min(unread.unwrap_or(MonoTime::MAX))
     }
 
     /// Gives a login that could not proceed before this monotonic time its full timeout from then on.
-    pub(super) fn delay_login(&mut self, until: u64, limits: &Limits) {
+    pub(super) fn delay_login(&mut self, until: MonoTime, limits: &Limits) {
         let deadline = until.saturating_add(limits.handshake_ms.saturating_mul(1_000_000));
         self.login_deadline = self.login_deadline.map(|earlier| earlier.max(deadline));
     }
@@ -250,7 +251,7 @@ impl<S> Connection<S> {
     #[inline]
     pub(super) fn add_unsent(&mut self, now: Now, bytes: usize) {
         let (before, since) = self.unsent;
-        self.unsent = (before + bytes, if before == 0 { now.mono } else { since });
+        self.unsent = (before + bytes, if before == 0 { now.instant() } else { since });
     }
 
     /// Takes the responses that wait for no earlier one, and counts them as unsent.

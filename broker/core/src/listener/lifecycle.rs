@@ -33,7 +33,7 @@ impl<S> Listener<S> {
         state: S,
         net: &mut Vec<NetOp>,
     ) {
-        let deadline = now.after_ms(self.limits.handshake_ms);
+        let deadline = now.instant().after_ms(self.limits.handshake_ms);
         let stage = match protocol {
             Protocol::Native => Stage::Greeting { deadline },
             // Kafka has no handshake: a client may send any request first, or stay idle.
@@ -65,7 +65,7 @@ impl<S> Listener<S> {
         conn.in_flight += 1;
         conn.slots.push_back(Slot::Waiting {
             reserved: 0,
-            timer: Some(Timer::hello(now.mono)),
+            timer: Some(Timer::hello(now.instant())),
             acknowledged: None,
         });
         let seq = Seq(conn.first);
@@ -78,8 +78,8 @@ impl<S> Listener<S> {
         conn.permit = self.quota.acquire(protocol).filter(|_| self.accepting);
         if conn.permit.is_none() {
             self.stats.connections_refused.add(1);
-            if self.accepting && self.refusals_muted_until <= now.mono {
-                self.refusals_muted_until = now.after_ms(WARNING_INTERVAL_MS);
+            if self.accepting && self.refusals_muted_until <= now.instant() {
+                self.refusals_muted_until = now.instant().after_ms(WARNING_INTERVAL_MS);
                 tracing::warn!(
                     peer = %conn.peer, most = self.quota.limit(protocol),
                     "connection refused: max.connections is reached (this message is rate-limited)"
@@ -105,7 +105,7 @@ impl<S> Listener<S> {
             conn.is_login_queued = !is_authenticated && conn.slots.len() > 1;
             conn.login_deadline = (!is_authenticated).then(|| {
                 conn.login_deadline
-                    .unwrap_or(now.after_ms(self.limits.handshake_ms))
+                    .unwrap_or(now.instant().after_ms(self.limits.handshake_ms))
             });
             self.arm(id);
         }
@@ -226,10 +226,15 @@ impl<S> Listener<S> {
 
     /// Closes connections whose deadline passed, and resumes throttled ones.
     pub(crate) fn tick(&mut self, now: Now, net: &mut Vec<NetOp>) {
-        self.unmute(now, now.mono, net);
+        self.unmute(now, now.instant(), net);
         let is_full = self.is_full_of_responses();
         self.listings.tick(now, is_full, &mut self.runnable);
-        while let Some((due, id)) = self.timers.first().copied().filter(|(due, _)| *due <= now.mono) {
+        while let Some((due, id)) = self
+            .timers
+            .first()
+            .copied()
+            .filter(|(due, _)| *due <= now.instant())
+        {
             self.timers.remove(&(due, id));
             let Some(conn) = self.conns.get_mut(&id) else {
                 continue;
@@ -238,10 +243,10 @@ impl<S> Listener<S> {
                 && conn.frame_deadline.is_none()
                 && conn.stage == Stage::Open;
             let deadline = conn.deadline(&self.limits);
-            let expired = deadline <= now.mono && (!busy || conn.hard_deadline() <= now.mono);
+            let expired = deadline <= now.instant() && (!busy || conn.hard_deadline() <= now.instant());
             let idle = self.limits.idle_ms.max(1);
-            conn.armed = if deadline <= now.mono {
-                now.after_ms(idle)
+            conn.armed = if deadline <= now.instant() {
+                now.instant().after_ms(idle)
             } else {
                 deadline
             };

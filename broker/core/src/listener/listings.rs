@@ -3,6 +3,7 @@
 //! Such a response counts against the shard's budget only when it arrives, and by then hundreds more could have begun.
 //! So a listing is not dispatched until there is room for its estimated size.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, VecDeque};
 
 use ringfence_engine::io::ConnId;
@@ -72,7 +73,7 @@ pub(super) struct Listings {
     unsent: Vec<ListingPermit>,
     /// Connections whose next request is a listing without room.
     waiting: VecDeque<ConnId>,
-    retry_at: Option<u64>,
+    retry_at: Option<MonoTime>,
 }
 
 impl Listings {
@@ -107,7 +108,7 @@ impl Listings {
     fn reserve(&mut self, api: ApiIndex, source: Source, request: (ConnId, Seq)) -> bool {
         let Some(reservation) = self.find_room(api, source) else {
             self.waiting.push_back(request.0);
-            self.retry_at.get_or_insert(0);
+            self.retry_at.get_or_insert(MonoTime::ZERO);
             return false;
         };
         self.bytes += reservation.bytes;
@@ -158,24 +159,24 @@ impl Listings {
         self.bytes -= reservation.bytes;
         if let Some(permit) = reservation.permit {
             self.unsent.push(permit);
-            self.retry_at = Some(0);
+            self.retry_at = Some(MonoTime::ZERO);
         }
         runnable.append(&mut self.waiting);
     }
 
-    pub(super) fn next_deadline(&self) -> Option<u64> {
+    pub(super) fn next_deadline(&self) -> Option<MonoTime> {
         self.retry_at
     }
 
     pub(super) fn tick(&mut self, now: Now, is_full_of_responses: bool, runnable: &mut VecDeque<ConnId>) {
-        if self.retry_at.is_none_or(|due| due > now.mono) {
+        if self.retry_at.is_none_or(|due| due > now.instant()) {
             return;
         }
         if !is_full_of_responses {
             self.unsent.clear();
         }
         let is_done = self.waiting.is_empty() && self.unsent.is_empty();
-        self.retry_at = (!is_done).then(|| now.after_ms(RETRY_MS));
+        self.retry_at = (!is_done).then(|| now.instant().after_ms(RETRY_MS));
         runnable.append(&mut self.waiting);
     }
 }

@@ -25,6 +25,7 @@ mod responses;
 #[cfg(test)]
 mod tests;
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -79,12 +80,12 @@ pub(crate) struct Listener<S = ()> {
     /// Connections waiting for the shard's budget.
     starved: VecDeque<ConnId>,
     /// Warnings about malformed requests are suppressed until this time.
-    malformed_muted_until: u64,
+    malformed_muted_until: MonoTime,
     /// Warnings about `max.connections` are suppressed until this time.
-    refusals_muted_until: u64,
-    timers: BTreeSet<(u64, ConnId)>,
+    refusals_muted_until: MonoTime,
+    timers: BTreeSet<(MonoTime, ConnId)>,
     /// Connections over their quota, by the end of their wait.
-    muted: BTreeSet<(u64, ConnId)>,
+    muted: BTreeSet<(MonoTime, ConnId)>,
     /// Bytes held by all connections, and how many of those are in backlogs.
     held: usize,
     backlog_bytes: usize,
@@ -111,8 +112,8 @@ impl<S> Listener<S> {
             listings: Listings::default(),
             large: Vec::new(),
             starved: VecDeque::new(),
-            malformed_muted_until: 0,
-            refusals_muted_until: 0,
+            malformed_muted_until: MonoTime::ZERO,
+            refusals_muted_until: MonoTime::ZERO,
             timers: BTreeSet::new(),
             muted: BTreeSet::new(),
             held: 0,
@@ -188,7 +189,7 @@ impl<S> Listener<S> {
 
     /// The next deadline, in monotonic nanoseconds.
     #[must_use]
-    pub(crate) fn next_deadline(&self) -> Option<u64> {
+    pub(crate) fn next_deadline(&self) -> Option<MonoTime> {
         let retry = self.listings.next_deadline();
         let Some((timer, _)) = self.timers.first() else {
             return retry;

@@ -1,6 +1,7 @@
 //! A connection over its quota is muted: nothing of it is dispatched, and no further request is parsed.
 
 use ringfence_engine::io::{ConnId, NetOp};
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::Now;
 
 use super::connection::Slot;
@@ -10,7 +11,7 @@ impl<S> Listener<S> {
     /// Mutes a connection until a monotonic time. Its responses are still sent.
     ///
     /// A peer that has stopped sending would only keep its place, so its last requests are served at once.
-    pub(crate) fn mute(&mut self, id: ConnId, until: u64) {
+    pub(crate) fn mute(&mut self, id: ConnId, until: MonoTime) {
         if self
             .conns
             .get(&id)
@@ -22,7 +23,7 @@ impl<S> Listener<S> {
 
     /// Takes back the request that was just dispatched, and dispatches it again at a monotonic time. This wait outlasts the
     /// peer's input, or a client would escape its quota by closing early.
-    pub(crate) fn postpone(&mut self, incoming: Incoming, until: u64) {
+    pub(crate) fn postpone(&mut self, incoming: Incoming, until: MonoTime) {
         let Some(conn) = self.conns.get_mut(&incoming.conn) else {
             return;
         };
@@ -42,11 +43,11 @@ impl<S> Listener<S> {
             .get(&id)
             .is_some_and(|conn| conn.muted_until.is_some() && !conn.is_postponed)
         {
-            self.set_muted_until(id, 0);
+            self.set_muted_until(id, MonoTime::ZERO);
         }
     }
 
-    fn set_muted_until(&mut self, id: ConnId, until: u64) {
+    fn set_muted_until(&mut self, id: ConnId, until: MonoTime) {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
         };
@@ -58,7 +59,7 @@ impl<S> Listener<S> {
     }
 
     /// Resumes the connections that are muted until `due` or earlier.
-    pub(crate) fn unmute(&mut self, now: Now, due: u64, net: &mut Vec<NetOp>) {
+    pub(crate) fn unmute(&mut self, now: Now, due: MonoTime, net: &mut Vec<NetOp>) {
         while self.muted.first().is_some_and(|(until, _)| *until <= due)
             && let Some((_, id)) = self.muted.pop_first()
         {

@@ -2,6 +2,7 @@
 
 use ringfence_engine::io::buf::{AppendBuf, BufSlice};
 use ringfence_engine::io::{ConnId, NetOp};
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::Now;
 use ringfence_protocol::native::FrameError;
 
@@ -16,9 +17,10 @@ use crate::stats::latency::Timer;
 /// The slowest tolerated sender: a frame's deadline is the base timeout plus one second per this many bytes.
 const SLOWEST_BYTES_PER_SECOND: u64 = 1 << 20;
 
-fn frame_deadline(now: Now, limits: &Limits, len: usize) -> u64 {
+fn frame_deadline(now: Now, limits: &Limits, len: usize) -> MonoTime {
     let seconds = (len as u64).div_ceil(SLOWEST_BYTES_PER_SECOND);
-    now.after_ms(limits.handshake_ms.saturating_add(seconds * 1000))
+    now.instant()
+        .after_ms(limits.handshake_ms.saturating_add(seconds * 1000))
 }
 
 impl<S> Listener<S> {
@@ -28,7 +30,7 @@ impl<S> Listener<S> {
             return;
         };
         self.stats.received_bytes.add(data.len() as u64);
-        conn.last_activity = now.mono;
+        conn.last_activity = now.instant();
         if conn.stage == Stage::Closing || conn.eof {
             return;
         }
@@ -48,7 +50,7 @@ impl<S> Listener<S> {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
         };
-        conn.last_activity = now.mono;
+        conn.last_activity = now.instant();
         if conn.stage == Stage::Closing {
             return;
         }
@@ -86,7 +88,7 @@ impl<S> Listener<S> {
         if conn.frames.is_empty() {
             self.runnable.push_back(id);
         }
-        let timer = Timer::start(now.mono, conn.assembler.protocol(), &frame);
+        let timer = Timer::start(now.instant(), conn.assembler.protocol(), &frame);
         conn.frames.push_back((frame, timer));
         self.count(self.in_flight + 1);
     }
@@ -190,9 +192,9 @@ impl<S> Listener<S> {
         if let Some(conn) = self
             .conns
             .get(&id)
-            .filter(|_| self.malformed_muted_until <= now.mono)
+            .filter(|_| self.malformed_muted_until <= now.instant())
         {
-            self.malformed_muted_until = now.after_ms(WARNING_INTERVAL_MS);
+            self.malformed_muted_until = now.instant().after_ms(WARNING_INTERVAL_MS);
             let cause = match (conn.login_deadline, conn.expects_token) {
                 (None, _) => "invalid request length, or above socket.request.max.bytes",
                 (_, true) => "its token is too large; let the identity provider put fewer claims into it",

@@ -70,7 +70,7 @@ impl<S> Listener<S> {
             return;
         };
         if let Some(timer) = timer {
-            self.stats.request_latencies.record(timer, now.mono);
+            self.stats.request_latencies.record(timer, now.instant());
         }
         *slot = match response {
             Some(bufs) => Slot::Ready {
@@ -86,11 +86,11 @@ impl<S> Listener<S> {
         conn.busy = conn.busy - reserved + bytes;
         conn.response_bytes += bytes;
         self.response_bytes += bytes;
-        conn.last_activity = now.mono;
+        conn.last_activity = now.instant();
         let ready = conn.take_ready(now);
         if conn.is_login_queued && conn.slots.is_empty() {
             conn.is_login_queued = false;
-            conn.delay_login(now.mono, &self.limits);
+            conn.delay_login(now.instant(), &self.limits);
         }
         if !ready.is_empty() {
             if conn.armed > conn.hard_deadline() {
@@ -134,16 +134,16 @@ impl<S> Listener<S> {
             && end <= conn.sent
         {
             conn.unsent_produces.pop_front();
-            self.stats.produce_stages.on_sent(acknowledged, now.mono);
+            self.stats.produce_stages.on_sent(acknowledged, now.instant());
         }
         let freed = bytes.min(conn.held.own());
-        conn.unsent = (conn.unsent.0.saturating_sub(bytes), now.mono);
+        conn.unsent = (conn.unsent.0.saturating_sub(bytes), now.instant());
         conn.held -= freed;
         conn.busy = conn.busy.saturating_sub(freed);
         let of_responses = bytes.min(conn.response_bytes);
         conn.response_bytes -= of_responses;
         self.response_bytes -= of_responses;
-        conn.last_activity = now.mono;
+        conn.last_activity = now.instant();
         self.resume_dispatch(id);
         self.stats.sent_bytes.add(bytes as u64);
         self.release(freed);

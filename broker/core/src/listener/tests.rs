@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 use ringfence_engine::io::NetOp;
 use ringfence_engine::io::buf::AppendBuf;
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::Now;
 use ringfence_protocol::native::{HELLO_MAX_FRAME, Request, Response};
 
@@ -700,9 +701,9 @@ fn the_response_stage_of_a_produce_lasts_until_its_last_byte_is_sent() {
     bench.receive(CONN, &[request(0), request(1)].concat());
     let (frames, time) = (bench.frames(), at(2).mono);
     let times = ProduceTimes {
-        appended: time,
-        synced: time,
-        acknowledged: time,
+        appended: MonoTime(time),
+        synced: MonoTime(time),
+        acknowledged: MonoTime(time),
     };
     bench.listener.time_produce(CONN, frames[1].seq, times);
     let bytes = bench.answer(frames[1].seq, 1) + bench.answer(frames[0].seq, 0);
@@ -759,7 +760,7 @@ fn only_two_shards_hold_a_listing_that_exceeds_their_budget() {
         .answer(at(2), CONN, Seq(0), response, &mut Vec::new());
     assert_eq!(served(&mut shards, 20), [0, 0, 0]);
     shards[0].closed(CONN);
-    assert_eq!(shards[0].listener.next_deadline(), Some(at(30).mono));
+    assert_eq!(shards[0].listener.next_deadline(), Some(MonoTime(at(30).mono)));
     assert_eq!(served(&mut shards, 30), [0, 0, 1]);
 }
 
@@ -792,7 +793,7 @@ fn the_deadline_of_a_renewal_begins_after_the_requests_before_it() {
 fn a_muted_connection_ends_with_its_peer_and_loses_no_request() {
     let mut bench = bench(limits());
     bench.open(CONN);
-    bench.listener.mute(CONN, 1_000 * SECOND);
+    bench.listener.mute(CONN, MonoTime(1_000 * SECOND));
     bench.receive(CONN, &request(1));
     assert!(
         bench.frames().is_empty() && bench.net.is_empty(),
@@ -809,7 +810,7 @@ fn a_muted_connection_ends_with_its_peer_and_loses_no_request() {
 fn a_muted_connection_buffers_little() {
     let mut bench = bench(limits());
     bench.open(CONN);
-    bench.listener.mute(CONN, SECOND);
+    bench.listener.mute(CONN, MonoTime(SECOND));
     for pauses in [0, 1, 1] {
         bench.receive(CONN, &frame_of(40_000));
         assert_eq!(bench.count(|op| matches!(op, NetOp::Pause { .. })), pauses);
@@ -826,7 +827,7 @@ fn a_postponed_request_waits_even_if_its_peer_closes() {
     bench.receive(CONN, &request(1));
     let first = bench.frames().remove(0);
     let seq = first.seq;
-    bench.listener.postpone(first, SECOND);
+    bench.listener.postpone(first, MonoTime(SECOND));
     bench.listener.end_of_input(CONN, &mut bench.net);
     for (ms, expected) in [(999, None), (1_000, Some(seq))] {
         bench.listener.tick(at(ms), &mut bench.net);

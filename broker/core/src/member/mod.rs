@@ -10,6 +10,7 @@ mod reports;
 mod session;
 
 use crate::settings::TopicSettings;
+use ringfence_engine::types::MonoTime;
 use std::sync::Arc;
 
 use ringfence_engine::types::{Now, ShardId};
@@ -65,7 +66,7 @@ pub struct Accepted {
     /// For [`Member::apply`].
     pub update: Option<Update>,
     /// With that update, the broker has all metadata that the controller had at this monotonic time.
-    pub current_as_of: Option<u64>,
+    pub current_as_of: Option<MonoTime>,
 }
 
 #[derive(Debug)]
@@ -85,9 +86,9 @@ pub struct Member {
     awaits_topics: bool,
     is_copy_wanted: bool,
     /// Until this monotonic time it reports that it is catching up after its start; `None` before the first heartbeat.
-    rejoins_until: Option<u64>,
+    rejoins_until: Option<MonoTime>,
     /// The monotonic deadline of a controlled shutdown.
-    leaves_at: Option<u64>,
+    leaves_at: Option<MonoTime>,
 }
 
 impl Member {
@@ -121,7 +122,9 @@ impl Member {
 
     /// Tells the shards that they are part of a cluster, without a session so far. It must precede listening.
     pub fn first_commands(shards: u16) -> Commands {
-        to_all(shards, || ControlCommand::InSession { until: 0 })
+        to_all(shards, || ControlCommand::InSession {
+            until: MonoTime::ZERO,
+        })
     }
 
     /// Adopts changed topic defaults, and asks for all topics again: the controller adds to each where they are overruled.
@@ -224,7 +227,7 @@ impl Member {
         admin: &AdminService<impl MetadataStore>,
         publisher: &Publisher,
     ) -> (HeartbeatId, Heartbeat) {
-        let (vote, now) = (clock.vote(now), now.mono);
+        let (vote, now) = (clock.vote(now), now.instant());
         let id = self.session.on_send(now);
         let (identity, reports) = (&self.identity, self.reports.take(id));
         let ((controller_epoch, known), followed) = (self.session.known(), self.session.followed());
@@ -283,9 +286,9 @@ impl Member {
             rollback.on_response(std::mem::take(&mut update.counts))?;
         }
         self.reports.confirm(id);
-        let progress = self.session.on_response(now.mono, id, &update);
+        let progress = self.session.on_response(now.instant(), id, &update);
         // The time in a response that was held up is outdated.
-        let is_prompt = |sent_at| (now.mono - sent_at) / 1_000_000 < AGREEMENT_MS.unsigned_abs() / 3;
+        let is_prompt = |sent_at| (now.instant() - sent_at) / 1_000_000 < AGREEMENT_MS.unsigned_abs() / 3;
         let time = update
             .time
             .filter(|_| progress.current_as_of.is_some_and(is_prompt));
@@ -303,7 +306,7 @@ impl Member {
         })
     }
 
-    fn renewal(&self, deadline: Option<u64>) -> Commands {
+    fn renewal(&self, deadline: Option<MonoTime>) -> Commands {
         let extend = |until| to_all(self.stats.len() as u16, || ControlCommand::InSession { until });
         deadline.map(extend).unwrap_or_default()
     }
@@ -347,8 +350,8 @@ impl Member {
             let deadline = self.session.resume();
             commands.extend(self.renewal(deadline));
         }
-        if self.rejoins_until != Some(0) && !self.awaits_topics && admin.is_in_sync() {
-            self.rejoins_until = Some(0);
+        if self.rejoins_until != Some(MonoTime::ZERO) && !self.awaits_topics && admin.is_in_sync() {
+            self.rejoins_until = Some(MonoTime::ZERO);
         }
         if let Some(settings) = changed {
             self.configure(settings, admin);
@@ -357,7 +360,7 @@ impl Member {
     }
 
     /// Begins a controlled shutdown that lasts until the monotonic time `deadline` at most.
-    pub fn leave(&mut self, deadline: u64) -> Commands {
+    pub fn leave(&mut self, deadline: MonoTime) -> Commands {
         debug_assert!(!self.is_leaving());
         self.leaves_at = Some(deadline);
         self.reports.hurry();
@@ -369,7 +372,7 @@ impl Member {
     }
 
     /// Whether a controlled shutdown is over, so that the shards must stop.
-    pub fn has_left(&self, now: u64, is_handed_over: impl FnOnce() -> bool) -> bool {
+    pub fn has_left(&self, now: MonoTime, is_handed_over: impl FnOnce() -> bool) -> bool {
         self.leaves_at
             .is_some_and(|deadline| now >= deadline || is_handed_over())
     }
@@ -389,7 +392,7 @@ impl Member {
     }
 
     /// The monotonic time until which the shards may act as leaders on their own.
-    pub fn deadline(&self) -> u64 {
+    pub fn deadline(&self) -> MonoTime {
         self.session.deadline()
     }
 }

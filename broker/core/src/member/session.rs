@@ -1,5 +1,6 @@
 //! The heartbeats in flight, how long the session lasts, and which responses are news.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
 use ringfence_protocol::native::ControllerEpoch;
@@ -29,10 +30,10 @@ type Revision = (ControllerEpoch, u64);
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Progress {
     /// A new deadline for the shards.
-    pub(super) deadline: Option<u64>,
+    pub(super) deadline: Option<MonoTime>,
     pub(super) is_news: bool,
     /// When the heartbeat was sent, if its response leaves nothing to fetch.
-    pub(super) current_as_of: Option<u64>,
+    pub(super) current_as_of: Option<MonoTime>,
 }
 
 #[derive(Debug)]
@@ -42,12 +43,12 @@ pub(super) struct Session {
     is_controller_local: bool,
     last_sent: HeartbeatId,
     /// With the monotonic time at which each was sent.
-    in_flight: BTreeMap<HeartbeatId, u64>,
+    in_flight: BTreeMap<HeartbeatId, MonoTime>,
     /// The responses up to this one precede the request for a full update, or a page that was applied.
     outdated_until: HeartbeatId,
-    deadline: u64,
+    deadline: MonoTime,
     /// While the session is expired: when the heartbeat was sent whose response is being applied.
-    resumes_from: Option<u64>,
+    resumes_from: Option<MonoTime>,
     followed: FollowedRecord,
     known: Revision,
     /// The last page on this connection. A restored etcd issues epochs again, so another connection may go back.
@@ -64,7 +65,7 @@ impl Session {
             last_sent: HeartbeatId::default(),
             in_flight: BTreeMap::new(),
             outdated_until: HeartbeatId::default(),
-            deadline: 0,
+            deadline: MonoTime::ZERO,
             resumes_from: None,
             followed,
             known: Revision::default(),
@@ -103,7 +104,7 @@ impl Session {
     }
 
     #[cfg(feature = "sim")]
-    pub(super) fn deadline(&self) -> u64 {
+    pub(super) fn deadline(&self) -> MonoTime {
         self.deadline
     }
 
@@ -122,17 +123,18 @@ impl Session {
         (self.known, self.outdated_until) = (Revision::default(), self.last_sent);
     }
 
-    pub(super) fn on_send(&mut self, now: u64) -> HeartbeatId {
+    pub(super) fn on_send(&mut self, now: MonoTime) -> HeartbeatId {
         self.last_sent.0 += 1;
         self.in_flight.insert(self.last_sent, now);
         self.last_sent
     }
 
-    pub(super) fn on_response(&mut self, now: u64, id: HeartbeatId, update: &Update) -> Progress {
+    pub(super) fn on_response(&mut self, now: MonoTime, id: HeartbeatId, update: &Update) -> Progress {
         let sent_at = self.in_flight.get(&id).copied();
         self.in_flight.retain(|other, _| sent_at.is_none() || *other > id);
         // Others may have been elected since, so the session resumes only with current roles. Before the first one, there are no roles.
-        let is_expired = (1..now).contains(&self.deadline) && !Canary::SessionResumesWithOldRoles.is_on();
+        let is_expired =
+            (MonoTime(1)..now).contains(&self.deadline) && !Canary::SessionResumesWithOldRoles.is_on();
         self.resumes_from = sent_at.filter(|_| is_expired);
         let mut deadline = sent_at.filter(|_| !is_expired).and_then(|at| self.extend(at));
         let page = &update.metadata;
@@ -172,12 +174,12 @@ impl Session {
     }
 
     /// The last response has made the broker's roles current. Returns the new deadline of an expired session.
-    pub(super) fn resume(&mut self) -> Option<u64> {
+    pub(super) fn resume(&mut self) -> Option<MonoTime> {
         self.resumes_from.take().and_then(|at| self.extend(at))
     }
 
     /// The session counts from when the heartbeat was sent, so it expires here no later than at the controller.
-    fn extend(&mut self, sent_at: u64) -> Option<u64> {
+    fn extend(&mut self, sent_at: MonoTime) -> Option<MonoTime> {
         // A controller that is cut off still responds to its own broker, for which its successor waits only this long.
         let session_ns = match self.is_controller_local && !Canary::ControllersBrokerHasFullSession.is_on() {
             true => self.timing.session_ns.min(SHORT_SESSION_NS),
@@ -218,8 +220,8 @@ mod tests {
     }
 
     fn exchange(session: &mut Session, sent_at: u64, update: &Update) -> Progress {
-        let id = session.on_send(sent_at);
-        session.on_response(sent_at, id, update)
+        let id = session.on_send(MonoTime(sent_at));
+        session.on_response(MonoTime(sent_at), id, update)
     }
 
     #[test]
@@ -231,19 +233,23 @@ mod tests {
         assert!(!renews(6_000, Update::default()));
         assert!(!renews(6_001, update(1, 3, Some(false))));
         assert!(!renews(6_002, update(1, 4, Some(true))), "it is not applied yet");
-        assert_eq!(session.resume(), Some(9_002 * MS));
+        assert_eq!(session.resume(), Some(MonoTime(9_002 * MS)));
         let unchanged = exchange(&mut session, 10_000 * MS, &update(1, 4, None));
-        assert_eq!(unchanged.deadline, Some(13_000 * MS));
+        assert_eq!(unchanged.deadline, Some(MonoTime(13_000 * MS)));
     }
 
     #[test]
     fn a_page_that_a_later_response_has_overtaken_is_no_news() {
         let mut session = session();
-        let (earlier, later) = (session.on_send(0), session.on_send(0));
-        assert!(session.on_response(0, later, &update(1, 7, Some(true))).is_news);
+        let (earlier, later) = (session.on_send(MonoTime::ZERO), session.on_send(MonoTime::ZERO));
+        assert!(
+            session
+                .on_response(MonoTime::ZERO, later, &update(1, 7, Some(true)))
+                .is_news
+        );
         assert!(
             !session
-                .on_response(0, earlier, &update(1, 6, Some(false)))
+                .on_response(MonoTime::ZERO, earlier, &update(1, 6, Some(false)))
                 .is_news
         );
     }
@@ -258,7 +264,7 @@ mod tests {
             session.on_connected(is_local);
             let deadlines =
                 [0, 100, 400].map(|ms| exchange(&mut session, ms * MS, &Update::default()).deadline);
-            assert_eq!(deadlines.map(|it| it.map(|nanos| nanos / MS)), expected);
+            assert_eq!(deadlines.map(|it| it.map(|nanos| nanos.0 / MS)), expected);
         }
     }
 
@@ -271,13 +277,15 @@ mod tests {
             (Some(true), false, Some(7)),
         ] {
             let mut session = session();
-            let id = session.on_send(7);
+            let id = session.on_send(MonoTime(7));
             if !is_latest {
-                session.on_send(8);
+                session.on_send(MonoTime(8));
             }
             assert_eq!(
-                session.on_response(9, id, &update(1, 1, is_last)).current_as_of,
-                expected
+                session
+                    .on_response(MonoTime(9), id, &update(1, 1, is_last))
+                    .current_as_of,
+                expected.map(MonoTime)
             );
         }
     }
@@ -305,9 +313,9 @@ mod tests {
     fn topics_that_were_requested_with_other_defaults_are_ignored() {
         let (mut session, page) = (session(), update(2, 9, Some(true)));
         exchange(&mut session, 0, &page);
-        let earlier = session.on_send(0);
+        let earlier = session.on_send(MonoTime::ZERO);
         session.request_full_update();
-        assert!(!session.on_response(0, earlier, &page).is_news);
+        assert!(!session.on_response(MonoTime::ZERO, earlier, &page).is_news);
         assert_eq!(
             (session.known(), session.followed().epoch),
             (Revision::default(), 2)

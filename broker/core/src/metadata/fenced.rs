@@ -1,5 +1,6 @@
 //! Brokers that are registered but not in session.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::Now;
 use ringfence_protocol::native::BrokerInfo;
 
@@ -8,7 +9,7 @@ const RECENT_MS: u64 = 30_000;
 
 /// Each with the time until which it counts as recently fenced.
 #[derive(Debug, Default)]
-pub(crate) struct FencedBrokers(Vec<(BrokerInfo, u64)>);
+pub(crate) struct FencedBrokers(Vec<(BrokerInfo, MonoTime)>);
 
 impl FencedBrokers {
     pub(crate) fn set(&mut self, now: Now, brokers: Vec<BrokerInfo>) {
@@ -17,7 +18,10 @@ impl FencedBrokers {
                 .0
                 .iter()
                 .find(|(known, _)| (known.node, known.generation) == (broker.node, broker.generation));
-            (broker, known.map_or(now.after_ms(RECENT_MS), |(_, until)| *until))
+            (
+                broker,
+                known.map_or(now.instant().after_ms(RECENT_MS), |(_, until)| *until),
+            )
         });
         self.0 = dated.collect();
     }
@@ -26,7 +30,7 @@ impl FencedBrokers {
         self.0.iter().map(|(broker, _)| broker)
     }
 
-    pub(crate) fn recent(&self, mono: u64) -> impl Iterator<Item = &BrokerInfo> {
+    pub(crate) fn recent(&self, mono: MonoTime) -> impl Iterator<Item = &BrokerInfo> {
         self.0
             .iter()
             .filter(move |(_, until)| mono < *until)

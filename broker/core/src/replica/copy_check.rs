@@ -6,6 +6,7 @@
 
 mod round;
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +32,7 @@ const LASTING_PAUSE_MS: u64 = 60_000;
 struct FailingRead {
     failures: ReadFailures,
     is_lasting: bool,
-    failed_at: u64,
+    failed_at: MonoTime,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -47,8 +48,8 @@ struct Check {
     round: Option<Round>,
     in_flight: Option<InFlight>,
     /// Monotonic times at which the latest round began, and at which it ended.
-    began_at: u64,
-    ended_at: Option<u64>,
+    began_at: MonoTime,
+    ended_at: Option<MonoTime>,
     /// Of the last complete round since the latest request.
     findings: Option<Findings>,
     failing: BTreeMap<Probe, FailingRead>,
@@ -64,7 +65,7 @@ impl Check {
         self.round.is_none()
             && self
                 .ended_at
-                .is_none_or(|at| at + pause_ms * 1_000_000 <= now.mono)
+                .is_none_or(|at| at + pause_ms * 1_000_000 <= now.instant())
     }
 
     fn forget_responses(&mut self) {
@@ -73,7 +74,7 @@ impl Check {
 
     fn end_round(&mut self, now: Now) {
         self.findings = self.round.take().map(Round::into_findings);
-        (self.in_flight, self.ended_at) = (None, Some(now.mono));
+        (self.in_flight, self.ended_at) = (None, Some(now.instant()));
         self.failing.retain(|_, read| read.failed_at >= self.began_at);
     }
 
@@ -84,7 +85,7 @@ impl Check {
             return false;
         }
         let read = self.failing.entry(probe).or_default();
-        read.failed_at = now.mono;
+        read.failed_at = now.instant();
         read.is_lasting = read.failures.record(now) == Failure::Lasting;
         read.is_lasting || Canary::GivesUpDuringOutage.is_on()
     }
@@ -166,7 +167,7 @@ impl CopyChecks {
             check.followers.extend(&scope.followers);
             scope.followers = check.followers.iter().copied().collect();
         }
-        (check.round, check.began_at, check.ended_at) = (Some(Round::new(scope)), now.mono, None);
+        (check.round, check.began_at, check.ended_at) = (Some(Round::new(scope)), now.instant(), None);
     }
 
     pub(crate) fn poll(&mut self, now: Now, id: PartitionId, has_timed_out: bool) -> Step {

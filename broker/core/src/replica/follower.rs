@@ -9,6 +9,7 @@
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::ops::Range;
 
@@ -41,7 +42,7 @@ pub enum Stage {
     /// The store is appending the fetched batches, or truncating.
     Busy,
     /// Backing off until this monotonic time.
-    Resting(u64),
+    Resting(MonoTime),
     /// Following would truncate committed records. Within this leader epoch, replication resumes only if an operator
     /// accepts their loss.
     Stopped,

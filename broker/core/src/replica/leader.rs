@@ -19,6 +19,7 @@ mod joining;
 mod progress;
 mod quorum;
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -69,7 +70,7 @@ pub struct Leader {
     isr: Vec<NodeId>,
     /// The ISRs proposed since the last partition record. The controller may already have committed any of them.
     proposals: Vec<Vec<NodeId>>,
-    proposed_at: u64,
+    proposed_at: MonoTime,
     durability: Durability,
     min_insync: u32,
     /// See [`PartitionRecord::min_isr`].
@@ -79,15 +80,15 @@ pub struct Leader {
     high_watermark: Offset,
     /// The log end offset and the monotonic time at the start of the epoch.
     epoch_start: Offset,
-    since: u64,
+    since: MonoTime,
     followers: BTreeMap<NodeId, Progress>,
     pub(crate) log_starts: LogStarts,
     /// When a failed replica requested the scrub that its resync waits for.
     pub(crate) scrub_since_ms: Option<i64>,
     /// When each node recently left the ISR.
-    isr_removals: BTreeMap<NodeId, Vec<u64>>,
+    isr_removals: BTreeMap<NodeId, Vec<MonoTime>>,
     /// For lag metrics: each removed follower's counted end at its removal, and when it was last caught up.
-    at_removal: BTreeMap<NodeId, (Offset, u64)>,
+    at_removal: BTreeMap<NodeId, (Offset, MonoTime)>,
     /// [Slow](crate::metadata::slowness) and [unreached](crate::metadata::unreached) followers, which may not join the ISR.
     pub(crate) kept_out: Vec<NodeId>,
     joiner: Option<joining::Joiner>,
@@ -107,7 +108,7 @@ impl Leader {
             replicas: vec![NodeId(0)],
             isr: vec![NodeId(0)],
             proposals: Vec::new(),
-            proposed_at: 0,
+            proposed_at: MonoTime::ZERO,
             durability: settings.durability,
             min_insync: settings.min_insync_replicas,
             full_replicas: 1,
@@ -115,7 +116,7 @@ impl Leader {
             durable_end: durable_end.min(log_end),
             high_watermark: durable_end.min(log_end),
             epoch_start: log_end,
-            since: 0,
+            since: MonoTime::ZERO,
             followers: BTreeMap::new(),
             log_starts: LogStarts::default(),
             scrub_since_ms: None,
@@ -136,7 +137,7 @@ impl Leader {
     #[must_use]
     pub fn with_replicas(
         mut self,
-        now: u64,
+        now: MonoTime,
         me: NodeId,
         record: &PartitionRecord,
         high_watermark: Offset,
@@ -268,9 +269,8 @@ impl Leader {
     }
 
     /// Whether a follower cannot raise its log start. One that has to clear its log first, but lacks the space, does not even fetch.
-    pub(crate) fn is_start_stuck(&self, now: u64, node: NodeId, lag: u64) -> bool {
-        self.log_starts.is_stuck(node)
-            || (!self.log_starts.knows(node) && now.saturating_sub(self.since) > lag)
+    pub(crate) fn is_start_stuck(&self, now: MonoTime, node: NodeId, lag: u64) -> bool {
+        self.log_starts.is_stuck(node) || (!self.log_starts.knows(node) && now.since(self.since) > lag)
     }
 
     /// Whether the ISR has at least `min.insync.replicas` members.

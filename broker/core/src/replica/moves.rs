@@ -1,5 +1,6 @@
 //! The leader's view of reassignments: which copies may be throttled, and whether they make progress.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::Now;
 use ringfence_protocol::native::NodeId;
 
@@ -19,15 +20,16 @@ pub(crate) fn is_optional_copy(
     is_live: impl Fn(NodeId) -> bool,
 ) -> bool {
     // A live broker may have a failed disk.
-    let recovers =
-        |other| is_live(other) && leader.has_progressed_since(other, now.mono.saturating_sub(RESTART_NS));
+    let recovers = |other| {
+        is_live(other) && leader.has_progressed_since(other, now.instant().saturating_sub(RESTART_NS))
+    };
     let is_lost =
         |other: NodeId| !record.adding.contains(&other) && !leader.isr().contains(&other) && !recovers(other);
     // A new replica may learn of its move before the leader does.
     let is_new = record.adding.contains(&node) || !record.replicas.contains(&node);
     is_new
         && !leader
-            .replica_lags(now.mono)
+            .replica_lags(now.instant())
             .any(|lag| lag.lasts > RESTART_NS && is_lost(lag.node))
 }
 
@@ -42,16 +44,16 @@ pub(crate) struct Backlog {
 #[derive(Debug, Default)]
 pub(crate) struct MoveProgress {
     least: Backlog,
-    since: u64,
+    since: MonoTime,
 }
 
 impl MoveProgress {
     /// Returns how many new replicas are stalled.
     pub(crate) fn observe(&mut self, now: Now, backlog: Backlog) -> u64 {
         if backlog.replicas != self.least.replicas || backlog.bytes < self.least.bytes {
-            (self.least, self.since) = (backlog, now.mono);
+            (self.least, self.since) = (backlog, now.instant());
         }
-        match now.mono.saturating_sub(self.since) > STALL_NS {
+        match now.instant().since(self.since) > STALL_NS {
             true => backlog.replicas,
             false => 0,
         }
@@ -83,13 +85,13 @@ mod tests {
             ..PartitionRecord::single(NodeId(1), LeaderEpoch(1))
         };
         let leader = Leader::new(LeaderEpoch(1), Offset(9), Offset(9), &TopicSettings::default());
-        let mut leader = leader.with_replicas(0, NodeId(1), &record, Offset(9));
+        let mut leader = leader.with_replicas(MonoTime::ZERO, NodeId(1), &record, Offset(9));
         let follower = FollowerIdentity {
             node: NodeId(2),
             generation: 1,
             session: 1,
         };
-        leader.fetched(second(55).mono, follower, Offset(1), Offset(1));
+        leader.fetched(second(55).instant(), follower, Offset(1), Offset(1));
         for (what, node, seconds, down, is_optional) in [
             ("an old replica catches up", 2, 1, 0, false),
             ("beside one that catches up", 3, 60, 0, true),

@@ -1,5 +1,6 @@
 //! Tells unreadable records from an outage of their disk.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::Now;
 
 /// Linux's default timeout of a disk command, within which a device is expected to come back from a reset.
@@ -17,16 +18,16 @@ pub(crate) enum Failure {
 /// An unbroken series of failed reads.
 #[derive(Debug, Default)]
 pub(crate) struct ReadFailures {
-    lasting_from: Option<u64>,
+    lasting_from: Option<MonoTime>,
 }
 
 impl ReadFailures {
     pub(crate) fn record(&mut self, now: Now) -> Failure {
         match self.lasting_from {
-            Some(from) if from <= now.mono => Failure::Lasting,
+            Some(from) if from <= now.instant() => Failure::Lasting,
             Some(_) => Failure::Repeated,
             None => {
-                self.lasting_from = Some(now.after_ms(OUTAGE_MS));
+                self.lasting_from = Some(now.instant().after_ms(OUTAGE_MS));
                 Failure::First
             }
         }

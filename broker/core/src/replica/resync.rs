@@ -9,6 +9,7 @@
 //!
 //! A failed replica does not fetch, so no leader learns its offset while it waits.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
@@ -51,7 +52,7 @@ struct Verification {
     leader: NodeId,
     next: Offset,
     /// Monotonic time of the next read; never while one is awaited.
-    due: u64,
+    due: MonoTime,
     has_failed: bool,
     is_scrubbed: bool,
     has_last_committed: bool,
@@ -95,8 +96,8 @@ impl ResyncGuard {
 
     pub(crate) fn on_timeout(&mut self, id: PartitionId) {
         let verification = self.deferred.get_mut(&id).and_then(|it| it.verification.as_mut());
-        if let Some(verification) = verification.filter(|it| it.due == u64::MAX) {
-            verification.due = 0;
+        if let Some(verification) = verification.filter(|it| it.due == MonoTime::MAX) {
+            verification.due = MonoTime::ZERO;
         }
     }
 
@@ -137,18 +138,20 @@ impl ResyncGuard {
         {
             let evidence = last.compare(part);
             match evidence {
-                Evidence::Matches => (verification.has_last_committed, verification.due) = (true, 0),
-                Evidence::Inconclusive => verification.due = now.after_ms(BACKOFF_MS),
-                Evidence::Lacks => verification.due = now.after_ms(LACKING_PAUSE_MS),
+                Evidence::Matches => {
+                    (verification.has_last_committed, verification.due) = (true, MonoTime::ZERO)
+                }
+                Evidence::Inconclusive => verification.due = now.instant().after_ms(BACKOFF_MS),
+                Evidence::Lacks => verification.due = now.instant().after_ms(LACKING_PAUSE_MS),
             }
             return Some(evidence);
         }
         if let Some(next) = verified_end(part, verification.next) {
-            (verification.next, verification.due) = (next, 0);
+            (verification.next, verification.due) = (next, MonoTime::ZERO);
             verification.is_scrubbed = true;
             return None;
         }
-        verification.due = now.after_ms(BACKOFF_MS);
+        verification.due = now.instant().after_ms(BACKOFF_MS);
         if part.error == Some(WireError::DamagedRange)
             && !std::mem::replace(&mut verification.has_failed, true)
         {
@@ -187,7 +190,7 @@ impl Deferred {
         let verification = self.verification.insert(current.unwrap_or(Verification {
             leader,
             next: view.log_start,
-            due: 0,
+            due: MonoTime::ZERO,
             has_failed: false,
             has_last_committed: false,
             is_scrubbed: Canary::ResyncTrustsLeaderCache.is_on(),
@@ -197,10 +200,10 @@ impl Deferred {
         if !is_needed || Canary::ResyncTrustsLoneLeader.is_on() {
             return ResyncStep::Delete(std::mem::take(commands));
         }
-        if verification.due > now.mono {
+        if verification.due > now.instant() {
             return ResyncStep::Wait;
         }
-        verification.due = u64::MAX;
+        verification.due = MonoTime::MAX;
         ResyncStep::Read {
             leader,
             offset: unconfirmed.map_or(verification.next, |last| last.offset),

@@ -3,6 +3,7 @@
 //! Each read adds a debt in time, and no read starts until the debt is paid. A read may exceed the budget, so a batch
 //! of any size passes at any rate, followed by a proportionally long pause.
 
+use ringfence_engine::types::MonoTime;
 /// Maximum credit that builds up while idle, which bounds a burst. A burst delays acknowledgements on the same disks.
 const BURST_NS: u64 = 20_000_000;
 
@@ -17,14 +18,17 @@ const MIN_PORTION_BYTES: usize = 64 << 10;
 pub(crate) struct Throttle {
     rate: u64,
     /// Monotonic time at which the debt is paid.
-    paid_at: u64,
+    paid_at: MonoTime,
 }
 
 impl Throttle {
     /// Creates a throttle of `rate` bytes per second; 0 is unlimited.
     #[must_use]
     pub(crate) fn new(rate: u64) -> Throttle {
-        Throttle { rate, paid_at: 0 }
+        Throttle {
+            rate,
+            paid_at: MonoTime::ZERO,
+        }
     }
 
     /// Changes the rate and clears the debt. Otherwise one batch sent at a byte per second would block reads for days.
@@ -36,13 +40,13 @@ impl Throttle {
 
     /// Whether a read may start.
     #[must_use]
-    pub(crate) fn is_open(&self, now: u64) -> bool {
+    pub(crate) fn is_open(&self, now: MonoTime) -> bool {
         self.rate == 0 || self.paid_at <= now
     }
 
     /// Monotonic time at which the next read may start.
     #[must_use]
-    pub(crate) fn opens_at(&self) -> u64 {
+    pub(crate) fn opens_at(&self) -> MonoTime {
         self.paid_at
     }
 
@@ -58,7 +62,7 @@ impl Throttle {
     }
 
     /// Charges `bytes` to the throttle.
-    pub(crate) fn charge(&mut self, now: u64, bytes: usize) {
+    pub(crate) fn charge(&mut self, now: MonoTime, bytes: usize) {
         let saved = now.saturating_sub(BURST_NS);
         self.paid_at = self.paid_at.max(saved).saturating_add(self.time(bytes));
     }
@@ -87,13 +91,13 @@ mod tests {
     fn passes(throttle: &mut Throttle, begin: u64, batch: usize) -> usize {
         let (mut now, mut bytes) = (begin, 0);
         while now < begin + 10 * SECOND {
-            match throttle.is_open(now) {
+            match throttle.is_open(MonoTime(now)) {
                 true => {
-                    throttle.charge(now, 2 * batch);
+                    throttle.charge(MonoTime(now), 2 * batch);
                     throttle.refund(batch);
                     bytes += batch;
                 }
-                false => now = throttle.opens_at(),
+                false => now = throttle.opens_at().0,
             }
         }
         bytes
@@ -123,11 +127,11 @@ mod tests {
     #[test]
     fn a_new_pace_owes_nothing_of_the_old_one() {
         let mut throttle = Throttle::new(1);
-        throttle.charge(SECOND, 1 << 20);
+        throttle.charge(MonoTime(SECOND), 1 << 20);
         throttle.set_rate(1);
-        assert!(!throttle.is_open(100 * SECOND));
+        assert!(!throttle.is_open(MonoTime(100 * SECOND)));
         throttle.set_rate(1_000_000);
-        assert!(throttle.is_open(SECOND));
+        assert!(throttle.is_open(MonoTime(SECOND)));
         let passed = passes(&mut throttle, SECOND, 1_000);
         assert!((9_900_000..=10_200_000).contains(&passed), "{passed}");
     }
@@ -135,7 +139,7 @@ mod tests {
     #[test]
     fn without_a_rate_it_is_always_open() {
         let mut throttle = Throttle::new(0);
-        throttle.charge(5, usize::MAX);
-        assert!(throttle.is_open(5));
+        throttle.charge(MonoTime(5), usize::MAX);
+        assert!(throttle.is_open(MonoTime(5)));
     }
 }

@@ -6,6 +6,7 @@
 //! therefore rejected for [`REJECT_PERIOD_NS`], during which it retries its earlier batches, and then starts at the lowest
 //! sequence seen. While the table is full, further producers wait for a free entry.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
@@ -24,20 +25,20 @@ const MAX_PRODUCERS: usize = 100_000;
 pub struct UnknownProducers {
     refused: BTreeMap<(PartitionId, i64), UnknownProducer>,
     /// When expired entries are next removed.
-    sweep_at: u64,
+    sweep_at: MonoTime,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct UnknownProducer {
     /// The lowest rejected sequence, and when it was last rejected.
     lowest: i32,
-    lowest_at: u64,
-    since: u64,
+    lowest_at: MonoTime,
+    since: MonoTime,
 }
 
 impl UnknownProducers {
     /// Records that a batch with this producer id and base sequence was rejected, for any reason.
-    pub fn on_rejected(&mut self, now: u64, partition: PartitionId, (producer, sequence): (i64, i32)) {
+    pub fn on_rejected(&mut self, now: MonoTime, partition: PartitionId, (producer, sequence): (i64, i32)) {
         if now >= self.sweep_at {
             self.sweep_at = now + REJECT_PERIOD_NS;
             self.refused.retain(|_, state| now <= state.lowest_at + EXPIRY_NS);
@@ -60,7 +61,12 @@ impl UnknownProducers {
 
     /// Whether the producer may start at this sequence if the partition does not know it.
     #[must_use]
-    pub fn may_start_at(&self, now: u64, partition: PartitionId, (producer, sequence): (i64, i32)) -> bool {
+    pub fn may_start_at(
+        &self,
+        now: MonoTime,
+        partition: PartitionId,
+        (producer, sequence): (i64, i32),
+    ) -> bool {
         let state = self.refused.get(&(partition, producer));
         Canary::StrangersAtOnce.is_on()
             || state.is_some_and(|state| {
@@ -86,10 +92,10 @@ mod tests {
         let mut unknown = UnknownProducers::default();
         let mut waiting: Vec<i64> = (0..MAX_PRODUCERS as i64 + 10).collect();
         for now in (0..20).map(|second| second * REJECT_PERIOD_NS) {
-            waiting.retain(|id| !unknown.may_start_at(now, at, (*id, 5)));
+            waiting.retain(|id| !unknown.may_start_at(MonoTime(now), at, (*id, 5)));
             waiting
                 .iter()
-                .for_each(|id| unknown.on_rejected(now, at, (*id, 5)));
+                .for_each(|id| unknown.on_rejected(MonoTime(now), at, (*id, 5)));
         }
         assert_eq!(waiting, [0; 0]);
     }
@@ -98,9 +104,9 @@ mod tests {
     fn sequences_go_on_at_0() {
         let at = PartitionId::default();
         let mut unknown = UnknownProducers::default();
-        unknown.on_rejected(1, at, (7, 3));
-        unknown.on_rejected(2, at, (7, i32::MAX - 1));
-        assert!(unknown.may_start_at(REJECT_PERIOD_NS + 1, at, (7, i32::MAX - 1)));
-        assert!(!unknown.may_start_at(REJECT_PERIOD_NS + 1, at, (7, 3)));
+        unknown.on_rejected(MonoTime(1), at, (7, 3));
+        unknown.on_rejected(MonoTime(2), at, (7, i32::MAX - 1));
+        assert!(unknown.may_start_at(MonoTime(REJECT_PERIOD_NS + 1), at, (7, i32::MAX - 1)));
+        assert!(!unknown.may_start_at(MonoTime(REJECT_PERIOD_NS + 1), at, (7, 3)));
     }
 }

@@ -1,5 +1,6 @@
 //! The one authorizer of all ports. A decision costs a few lookups, however many ACLs there are.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -230,11 +231,11 @@ impl Authorizer {
 pub struct Access {
     authorizer: Option<Arc<Authorizer>>,
     caller: Arc<Caller>,
-    now: u64,
+    now: MonoTime,
 }
 
 impl Access {
-    pub fn new(authorizer: Option<&Arc<Authorizer>>, caller: &Arc<Caller>, now: u64) -> Access {
+    pub fn new(authorizer: Option<&Arc<Authorizer>>, caller: &Arc<Caller>, now: MonoTime) -> Access {
         Access {
             authorizer: authorizer.cloned(),
             caller: Arc::clone(caller),
@@ -305,7 +306,7 @@ impl Access {
             .filter(|it| !is_allowed && it.injected.is_none())
         {
             authorizer.stats.authorization_denials.add(1);
-            if authorizer.log.take(self.now) {
+            if authorizer.log.take(self.now.0) {
                 let (
                     Caller {
                         principal, address, ..

@@ -1,5 +1,6 @@
 //! Tests and fuzzing of SASL and the authorizer.
 
+use ringfence_engine::types::MonoTime;
 use std::sync::{Arc, LazyLock};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -166,13 +167,13 @@ proptest! {
         let settings = [("authorizer.class.name", "StandardAuthorizer".into()), ("allow.everyone.if.no.acl.found", open.to_string())];
         let mut authorizer = Authorizer::new(&crate::settings::Config::of(&settings.map(|(key, value)| (key.to_owned(), value)).into()), Arc::default()).unwrap();
         let caller = Arc::new(Caller { principal: "User:u".into(), alias: None, address: [10, 0, 0, 1].into(), listener: 0, is_broker: false });
-        prop_assert!(!Access::new(Some(&authorizer), &caller, 0).sees(&topic), "nothing is allowed before the ACLs are known");
+        prop_assert!(!Access::new(Some(&authorizer), &caller, MonoTime::ZERO).sees(&topic), "nothing is allowed before the ACLs are known");
         authorizer.update(&Arc::new(state_of(acls.iter().map(|acl| write_acl(acl, true)))));
         let listed: Vec<_> = acls.iter().filter(|acl| acl.matches(&topic)).collect();
         for &operation in ResourceType::Topic.operations() {
             let own = listed.iter().filter(|acl| acl.principal != "User:v" && !acl.host.starts_with("10.0.0.2") && acl.covers(operation));
             let expected = own.map(|acl| acl.permission).min() == Some(ALLOW) || (open && listed.is_empty());
-            prop_assert_eq!(Access::new(Some(&authorizer), &caller, 0).topic(operation, &topic), expected);
+            prop_assert_eq!(Access::new(Some(&authorizer), &caller, MonoTime::ZERO).topic(operation, &topic), expected);
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Whether a shard's followers outside their ISRs are catching up, or already keep pace with their leaders.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::{Offset, PartitionId};
@@ -13,8 +14,8 @@ const LIFETIME_NS: u64 = 3_000_000_000;
 struct Goal {
     /// The high watermark that the leader had at `set_at`.
     offset: Offset,
-    set_at: u64,
-    fetched_at: u64,
+    set_at: MonoTime,
+    fetched_at: MonoTime,
 }
 
 #[derive(Debug, Default)]
@@ -23,7 +24,13 @@ pub(super) struct Backlog(BTreeMap<PartitionId, Goal>);
 impl Backlog {
     /// `log_end` is from before the response's records are appended.
     #[cold]
-    pub(super) fn on_fetched(&mut self, now: u64, at: PartitionId, log_end: Offset, high_watermark: Offset) {
+    pub(super) fn on_fetched(
+        &mut self,
+        now: MonoTime,
+        at: PartitionId,
+        log_end: Offset,
+        high_watermark: Offset,
+    ) {
         match self.0.get_mut(&at).filter(|goal| log_end < goal.offset) {
             Some(goal) => goal.fetched_at = now,
             None => {
@@ -39,7 +46,7 @@ impl Backlog {
         }
     }
 
-    pub(super) fn expire(&mut self, now: u64) {
+    pub(super) fn expire(&mut self, now: MonoTime) {
         self.0.retain(|_, goal| now < goal.fetched_at + LIFETIME_NS);
     }
 
@@ -69,7 +76,12 @@ mod tests {
             },
         );
         for (second, (end, committed)) in (0..).zip(responses) {
-            backlog.on_fetched(second * 1_000_000_000, at, Offset(end), Offset(committed));
+            backlog.on_fetched(
+                MonoTime(second * 1_000_000_000),
+                at,
+                Offset(end),
+                Offset(committed),
+            );
         }
         (backlog.is_catching_up(), backlog.keeps_pace())
     }

@@ -1,5 +1,6 @@
 //! Finds the partitions that cause most of a shard's traffic.
 
+use ringfence_engine::types::MonoTime;
 use std::cmp::Reverse;
 
 use ringfence_engine::types::Now;
@@ -13,7 +14,7 @@ const LISTED: usize = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct BusiestPartitions {
-    measured_at: u64,
+    measured_at: MonoTime,
 }
 
 impl BusiestPartitions {
@@ -25,8 +26,8 @@ impl BusiestPartitions {
         metadata: &MetadataCache,
     ) -> Option<Vec<PartitionLoad>> {
         let elapsed_ms =
-            Some(now.mono.saturating_sub(self.measured_at) / 1_000_000).filter(|ms| *ms >= INTERVAL_MS)?;
-        self.measured_at = now.mono;
+            Some(now.instant().since(self.measured_at) / 1_000_000).filter(|ms| *ms >= INTERVAL_MS)?;
+        self.measured_at = now.instant();
         let served = partitions
             .iter()
             .map(|(id, state)| (Reverse(state.take_traffic()), *id));

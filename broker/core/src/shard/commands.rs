@@ -1,6 +1,7 @@
 //! Dispatches the control thread's commands, and reports each once its effects are durable.
 
 use ringfence_engine::error::CommandError;
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::{Now, PartitionId};
 
 use super::sweeps::{Job, Sweep};
@@ -116,8 +117,8 @@ impl Shard {
             ControlCommand::InSession { until } => {
                 self.session_expires_at = Some(until);
                 // 0 precedes the first session, when there are no settings that could be outdated.
-                if until > 0 && !Canary::RetentionOutlivesSession.is_on() {
-                    self.store.lease_settings(now, until);
+                if until > MonoTime::ZERO && !Canary::RetentionOutlivesSession.is_on() {
+                    self.store.lease_settings(now, until.0);
                 }
                 self.metadata.set_clustered();
             }

@@ -287,7 +287,12 @@ impl Shard {
         } else {
             Acks::All
         };
-        let task = ProduceTask::new(ticket, now.after_ms(MARKER_TIMEOUT_MS), Writer::Marker, acks);
+        let task = ProduceTask::new(
+            ticket,
+            now.instant().after_ms(MARKER_TIMEOUT_MS),
+            Writer::Marker,
+            acks,
+        );
         self.begin_produce(now, task, vec![(0, batch)], Box::default(), out);
     }
 }

@@ -5,6 +5,7 @@
 //! error leaves the outcome open. A tiered log first uploads the records, so that the bucket's grace period covers them.
 
 use ringfence_engine::error::CommandError;
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::NodeId;
@@ -22,7 +23,7 @@ use crate::work::{ProducersResult, WorkResult};
 #[derive(Debug)]
 pub(super) struct DeleteRecordsTask {
     call: CallRef,
-    deadline: u64,
+    deadline: MonoTime,
     left: usize,
     parts: Vec<DeleteRecordsPart>,
 }
@@ -46,7 +47,7 @@ struct AwaitedUpload {
     epoch: LeaderEpoch,
     /// The offset that was to be uploaded next when the wait began.
     first: Offset,
-    gives_up_at: u64,
+    gives_up_at: MonoTime,
 }
 
 impl Shard {
@@ -54,7 +55,7 @@ impl Shard {
         &mut self,
         now: Now,
         call: CallRef,
-        deadline: u64,
+        deadline: MonoTime,
         deletions: Vec<(u32, RecordDeletion)>,
         out: &mut Outbox,
     ) {
@@ -101,7 +102,7 @@ impl Shard {
         let upload = AwaitedUpload {
             epoch: leader.epoch(),
             first,
-            gives_up_at: now.after_ms(UPLOAD_PATIENCE_MS),
+            gives_up_at: now.instant().after_ms(UPLOAD_PATIENCE_MS),
         };
         self.set_upload(task, part, Some(upload));
         self.follower_sessions.parked_deletions.insert((id, task, part))
@@ -131,7 +132,7 @@ impl Shard {
         let tail = self.tail_of(id, before, upload);
         match tail {
             Ok(Tail::Uploading(_)) => {
-                let gives_up_at = now.after_ms(UPLOAD_PATIENCE_MS);
+                let gives_up_at = now.instant().after_ms(UPLOAD_PATIENCE_MS);
                 return self.set_upload(
                     task,
                     part,
@@ -141,7 +142,7 @@ impl Shard {
                     }),
                 );
             }
-            Ok(Tail::Stuck(_)) if now.mono < upload.gives_up_at => return,
+            Ok(Tail::Stuck(_)) if now.instant() < upload.gives_up_at => return,
             _ => self.set_upload(task, part, None),
         }
         self.follower_sessions.parked_deletions.remove(&(id, task, part));
@@ -279,7 +280,7 @@ impl Shard {
                 .metadata
                 .brokers()
                 .get(node)
-                .filter(|_| !leader.is_start_stuck(now.mono, *node, lag))
+                .filter(|_| !leader.is_start_stuck(now.instant(), *node, lag))
                 .map(|_| leader.log_starts.deleted_by(*node)),
         };
         let followers = record

@@ -7,6 +7,7 @@ mod source;
 mod task;
 mod waiters;
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeSet, VecDeque};
 
 use ringfence_engine::error::ReadError;
@@ -56,7 +57,7 @@ pub(super) struct Fetches {
     tasks: Table<(Stage, FetchTask)>,
     by_call: Map<CallRef, u64>,
     /// (deadline, key).
-    deadlines: BTreeSet<(u64, u64)>,
+    deadlines: BTreeSet<(MonoTime, u64)>,
     waiters: Waiters,
     /// Fetches with many partitions take turns.
     sliced: VecDeque<(u64, Step)>,
@@ -76,7 +77,7 @@ impl Fetches {
         self.by_call.keys().copied().collect()
     }
 
-    pub(super) fn next_wake(&self) -> Option<u64> {
+    pub(super) fn next_wake(&self) -> Option<MonoTime> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 

@@ -21,6 +21,7 @@ mod shipment;
 mod unclean_copies;
 mod window;
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 
@@ -55,7 +56,7 @@ pub(super) struct PendingRequest {
     pub(super) call: u64,
     pub(super) registration: Registration,
     /// Monotonic time at which the response is sent even if it is empty.
-    pub(super) deadline: u64,
+    pub(super) deadline: MonoTime,
     /// Approximate size limit of the response.
     pub(super) max_bytes: usize,
 }
@@ -109,9 +110,10 @@ impl Shard {
     ) {
         // The follower derived its wait from its own `replica.lag.time.max.ms`, but the leader's value decides ISR
         // membership.
-        pending.deadline = pending
-            .deadline
-            .min(now.after_ms(self.limits.replica_lag_ms / FETCHES_PER_LAG));
+        pending.deadline = pending.deadline.min(
+            now.instant()
+                .after_ms(self.limits.replica_lag_ms / FETCHES_PER_LAG),
+        );
         let registration = Some(pending.registration);
         self.follower_sessions.on_request(now, follower_id, pending);
         for requested in requested {
@@ -190,8 +192,8 @@ impl Shard {
             self.follower_sessions.wake(slot);
         }
         let has_advanced = match ack {
-            FollowerAck::Synced { epoch, end } => leader.acked(now.mono, follower_id, epoch, end),
-            FollowerAck::Appended(end) => leader.appended(now.mono, follower_id, end),
+            FollowerAck::Synced { epoch, end } => leader.acked(now.instant(), follower_id, epoch, end),
+            FollowerAck::Appended(end) => leader.appended(now.instant(), follower_id, end),
             FollowerAck::LogStart(start) => {
                 leader.log_starts.reported(follower_id, start);
                 self.follower_sessions

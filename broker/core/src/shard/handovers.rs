@@ -3,6 +3,7 @@
 //! The leader *holds* new writes of clients, and waits until the whole ISR has the earlier ones. The other replicas connect to the
 //! successor in advance. A hold ends with the election, with a withdrawal, or by itself if the controller stays silent.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
@@ -34,7 +35,7 @@ enum Stage {
 struct Tracked {
     handover: PlannedHandover,
     stage: Stage,
-    announced_at: u64,
+    announced_at: MonoTime,
     is_listed: bool,
     /// It has replaced one with a hold, which lasts until the update is applied.
     inherits_hold: bool,
@@ -42,7 +43,7 @@ struct Tracked {
 
 /// What [`Handovers::review`] borrows from its shard.
 pub(super) struct Context<'a, F> {
-    pub(super) now: u64,
+    pub(super) now: MonoTime,
     pub(super) partitions: &'a Partitions,
     /// The partitions with a batch that is admitted, and not in the log yet.
     pub(super) appending: BTreeSet<Slot>,
@@ -55,7 +56,7 @@ pub(super) struct Handovers {
     tracked: BTreeMap<PartitionId, Tracked>,
     /// Of the last update. One that has ended here does not begin again.
     known: BTreeSet<HandoverId>,
-    wake_at: Option<u64>,
+    wake_at: Option<MonoTime>,
 }
 
 impl Handovers {
@@ -64,12 +65,12 @@ impl Handovers {
         self.tracked.is_empty()
     }
 
-    pub(super) fn next_wake(&self) -> Option<u64> {
+    pub(super) fn next_wake(&self) -> Option<MonoTime> {
         self.wake_at.filter(|_| !self.is_empty())
     }
 
     /// Precedes the topics of an update. Returns the new handovers.
-    pub(super) fn on_listed(&mut self, now: u64, listed: Vec<PlannedHandover>) -> Vec<PlannedHandover> {
+    pub(super) fn on_listed(&mut self, now: MonoTime, listed: Vec<PlannedHandover>) -> Vec<PlannedHandover> {
         self.tracked.values_mut().for_each(|it| it.is_listed = false);
         let known = std::mem::replace(&mut self.known, listed.iter().map(|it| it.id).collect_tree());
         let mut new = Vec::new();
@@ -117,7 +118,7 @@ impl Handovers {
             cx.now < it.announced_at + lifetime
                 && !state.is_some_and(|state| has_succeeded(state, &it.handover))
         });
-        let (mut ready, mut wake_at) = (Vec::new(), u64::MAX);
+        let (mut ready, mut wake_at) = (Vec::new(), MonoTime::MAX);
         for (id, it) in &mut self.tracked {
             wake_at = wake_at.min(it.announced_at + lifetime);
             let Some(state) = cx.partitions.get(id).filter(|_| it.stage != Stage::Ready) else {

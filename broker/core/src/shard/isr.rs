@@ -1,5 +1,6 @@
 //! The leader's periodic check that shrinks and expands ISRs. The other periodic replication work shares its timer.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::{Now, PartitionId};
 use ringfence_protocol::native::NodeId;
 
@@ -32,7 +33,7 @@ impl Shard {
         }
         let lag = self.limits.replica_lag_ms.saturating_mul(1_000_000);
         let unstable_isrs = std::mem::take(&mut self.unstable_isrs);
-        if self.full_isr_check_at > now.mono {
+        if self.full_isr_check_at > now.instant() {
             return self.sweep(
                 now,
                 Sweep::new(Job::CheckIsrs { is_full: false }, unstable_isrs),
@@ -40,7 +41,7 @@ impl Shard {
             );
         }
         let pause = (lag / ISR_CHECKS_PER_LAG).min(MAX_ISR_CHECK_INTERVAL_NS);
-        self.full_isr_check_at = now.mono.saturating_add(pause);
+        self.full_isr_check_at = now.instant().saturating_add(pause);
         let led = |(id, state): (&PartitionId, &Partition)| (state.role() == Role::Leading).then_some(*id);
         self.sweep(
             now,
@@ -89,7 +90,7 @@ impl Shard {
 
     /// Spares the broker its probation after a fault scenario, so that an application's next test finds a healthy cluster.
     pub fn forget_slowness(&mut self, now: Now) {
-        self.latency_probe.clear(now.mono);
+        self.latency_probe.clear(now.instant());
     }
 
     /// Whether a test's host, and no injected fault, would be the cause if this broker were slow.
@@ -122,7 +123,7 @@ impl Shard {
 
     /// Publishes the shard's latencies for the next heartbeats, and pings its peers.
     pub(super) fn measure_latencies(&mut self, now: Now) {
-        if !self.latency_probe.begin_interval(now.mono) {
+        if !self.latency_probe.begin_interval(now.instant()) {
             return;
         }
         let (is_spared, probe) = (self.is_spared(), &mut self.latency_probe);
@@ -130,26 +131,28 @@ impl Shard {
         let (journal, files) = (self.store.commit_stats(), self.store.stats());
         let written = journal.bytes + files.extent_bytes + files.written_back_bytes;
         let (me, oldest_write) = (self.metadata.node().node, self.store.oldest_journal_write());
-        let disk = probe.disk(now.mono, written, oldest_write);
+        let disk = probe.disk(now.instant(), written, oldest_write.map(MonoTime));
         let is_evicted = self.metadata.slow_broker().is_some_and(|it| it.node == me);
-        self.stats
-            .evicted_keeps_up
-            .set(probe.keeps_up(now.mono, is_evicted, oldest_write).into());
+        self.stats.evicted_keeps_up.set(
+            probe
+                .keeps_up(now.instant(), is_evicted, oldest_write.map(MonoTime))
+                .into(),
+        );
         self.stats.set_latencies(Latencies {
             disk: disk.filter(|_| is_on),
             lacks_cpu: disk.is_some_and(|nanos| probe.lacks_cpu(nanos)),
-            slow_peers: probe.pings.slow_peers(now.mono),
-            congested_peers: probe.pings.congested_peers(now.mono),
+            slow_peers: probe.pings.slow_peers(now.instant()),
+            congested_peers: probe.pings.congested_peers(now.instant()),
             lossy_peers: probe.pings.lossy_peers(),
             is_catching_up: probe.backlog.is_catching_up(),
             verdict: self.metadata.slow_broker(),
-            is_cleared: probe.is_cleared(now.mono),
+            is_cleared: probe.is_cleared(now.instant()),
             is_spared,
             ..Latencies::default()
         });
         let brokers = self.metadata.brokers();
         let live = Vec::from_iter(brokers.values().filter(|_| is_on));
-        let peers = probe.pings.begin_round(now.mono, me, &live);
+        let peers = probe.pings.begin_round(now.instant(), me, &live);
         let link = |node: NodeId| LinkId::for_ping(self.id, node, brokers[&node].shards);
         self.fetcher.ping(&Vec::from_iter(peers.into_iter().map(link)));
     }
@@ -178,12 +181,14 @@ impl Shard {
         let min_isr = record.min_isr(&topic.settings);
         leader.kept_out = kept_out(&self.metadata, id, record, min_isr);
         leader.record_idle_sessions(|follower_id| self.follower_sessions.heard_at(follower_id));
-        leader.review_confirmations(now.mono, record, |node| patience(&self.metadata, node, id, lag));
+        leader.review_confirmations(now.instant(), record, |node| {
+            patience(&self.metadata, node, id, lag)
+        });
         // Judge liveness by the session, because the throttle can delay a single partition for a long time.
         let is_live = |follower_id| {
             self.follower_sessions
                 .heard_at(follower_id)
-                .is_some_and(|at| now.mono.saturating_sub(at) <= lag)
+                .is_some_and(|at| now.instant().since(at) <= lag)
         };
         self.store.limit_purge(id, leader.slowest_fetch(is_live));
         if (leader.is_under_replicated() || leader.has_voters())
@@ -191,9 +196,11 @@ impl Shard {
         {
             leader.log_starts.require(view.log_start);
         }
-        has_advanced |= leader.review_joiner(now.mono);
+        has_advanced |= leader.review_joiner(now.instant());
         let is_isolated = may_be_isolated
-            && leader.is_isolated(now.mono, record, is_up, |it| self.follower_sessions.heard_at(it));
+            && leader.is_isolated(now.instant(), record, is_up, |it| {
+                self.follower_sessions.heard_at(it)
+            });
         let blocks_isr =
             (record.isr.len() as u32) < min_isr && self.repairs.wants_successor(&self.store, id, record);
         if let Some(event) = next_request(
@@ -249,10 +256,10 @@ fn next_request(
     leader: &mut Leader,
     should_yield: bool,
 ) -> Option<ShardEvent> {
-    let isr = match leader.propose_isr(now.mono, lag) {
+    let isr = match leader.propose_isr(now.instant(), lag) {
         Some(isr) => IsrRequest::Set(leader.members(&isr)),
-        None if leader.yields(now.mono, should_yield) => IsrRequest::Yield(leader.members(leader.isr())),
-        None => leader.propose_quorum(now.mono)?,
+        None if leader.yields(now.instant(), should_yield) => IsrRequest::Yield(leader.members(leader.isr())),
+        None => leader.propose_quorum(now.instant())?,
     };
     Some(ShardEvent::AlterIsr {
         partition,

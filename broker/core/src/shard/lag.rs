@@ -43,7 +43,7 @@ impl PartitionCounts {
         self.with_quorum += u64::from(leader.has_voters());
         self.under_replicated += u64::from(leader.is_under_replicated());
         self.under_min += u64::from(!leader.has_min_isr());
-        for behind in leader.replica_lags(now.mono) {
+        for behind in leader.replica_lags(now.instant()) {
             let end = leader.accepted_end();
             let log_start = store.view(id).map_or(end, |view| view.log_start);
             let from = behind.end.max(log_start).min(end);

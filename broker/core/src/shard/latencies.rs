@@ -1,5 +1,6 @@
 //! Measures a shard's disk and the round trips to its peers, for the controller's verdict on [slow brokers](crate::metadata::slowness).
 
+use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 
 use super::backlog::Backlog;
@@ -39,51 +40,51 @@ impl Writes {
 
 #[derive(Debug)]
 pub(super) struct LatencyProbe {
-    due_at: u64,
+    due_at: MonoTime,
     current: Writes,
     /// The intervals that had writes, newest first, each with its end.
-    recent: VecDeque<(u64, Writes)>,
+    recent: VecDeque<(MonoTime, Writes)>,
     /// The shard's total at the end of the last interval.
     written_bytes: u64,
     /// Until then, the size of a write may explain why it has not ended.
-    busy_until: u64,
+    busy_until: MonoTime,
     pub(super) pings: Pings,
     pub(super) backlog: Backlog,
     /// The nanoseconds that waiting for a CPU may add to a write.
     pub(super) cpu_delay: u64,
-    keeps_up_since: u64,
-    cleared_until: u64,
+    keeps_up_since: MonoTime,
+    cleared_until: MonoTime,
 }
 
 impl LatencyProbe {
     pub(super) fn new() -> LatencyProbe {
         LatencyProbe {
-            due_at: 0,
+            due_at: MonoTime::ZERO,
             current: Writes::NONE,
             recent: VecDeque::new(),
             written_bytes: 0,
-            busy_until: 0,
+            busy_until: MonoTime::ZERO,
             pings: Pings::default(),
             backlog: Backlog::default(),
             cpu_delay: 0,
-            keeps_up_since: 0,
-            cleared_until: 0,
+            keeps_up_since: MonoTime::ZERO,
+            cleared_until: MonoTime::ZERO,
         }
     }
 
     /// Notes that an injected fault has ended.
-    pub(super) fn clear(&mut self, now: u64) {
-        (self.due_at, self.cleared_until) = (0, now + CLEARED_NS);
+    pub(super) fn clear(&mut self, now: MonoTime) {
+        (self.due_at, self.cleared_until) = (MonoTime::ZERO, now + CLEARED_NS);
         self.current = Writes::NONE;
         self.recent.clear();
     }
 
     /// Ends the interval early.
     pub(super) fn hurry(&mut self) {
-        self.due_at = 0;
+        self.due_at = MonoTime::ZERO;
     }
 
-    pub(super) fn is_cleared(&self, now: u64) -> bool {
+    pub(super) fn is_cleared(&self, now: MonoTime) -> bool {
         now < self.cleared_until
     }
 
@@ -94,7 +95,7 @@ impl LatencyProbe {
     }
 
     /// Returns whether a new interval begins.
-    pub(super) fn begin_interval(&mut self, now: u64) -> bool {
+    pub(super) fn begin_interval(&mut self, now: MonoTime) -> bool {
         // The caller's timer has jitter.
         let is_due = now + INTERVAL_NS / 4 >= self.due_at;
         if is_due {
@@ -105,7 +106,12 @@ impl LatencyProbe {
     }
 
     /// Ends the interval's writes, and returns the disk's latency. `oldest` is the start of the oldest write in flight.
-    pub(super) fn disk(&mut self, now: u64, written_bytes: u64, oldest: Option<u64>) -> Option<u64> {
+    pub(super) fn disk(
+        &mut self,
+        now: MonoTime,
+        written_bytes: u64,
+        oldest: Option<MonoTime>,
+    ) -> Option<u64> {
         let bytes = written_bytes.saturating_sub(std::mem::replace(&mut self.written_bytes, written_bytes));
         let Writes { count, fastest } = std::mem::replace(&mut self.current, Writes::NONE);
         if let Some(each) = bytes.checked_div(count) {
@@ -121,7 +127,7 @@ impl LatencyProbe {
         if count == 0 && oldest.is_some() && now < self.busy_until {
             return None;
         }
-        let waited = oldest.map(|at| now.saturating_sub(at.max(self.busy_until)));
+        let waited = oldest.map(|at| now.since(at.max(self.busy_until)));
         waited.filter(|it| *it >= STALL_NS).max(self.fastest_write(now))
     }
 
@@ -130,13 +136,13 @@ impl LatencyProbe {
         is_outlier(nanos, 0) && nanos <= self.cpu_delay
     }
 
-    fn fastest_write(&self, now: u64) -> Option<u64> {
+    fn fastest_write(&self, now: MonoTime) -> Option<u64> {
         let mut all = Writes::NONE;
         for (at, writes) in &self.recent {
             all.count += writes.count;
             all.fastest = all.fastest.min(writes.fastest);
             // Until the next write has had time to stall too.
-            let lasted = all.fastest.min(at.saturating_sub(self.busy_until));
+            let lasted = all.fastest.min(at.since(self.busy_until));
             let has_stalled = lasted >= STALL_NS && now <= at + STALL_NS;
             if all.count >= WRITES || has_stalled {
                 return Some(all.fastest);
@@ -147,7 +153,12 @@ impl LatencyProbe {
     }
 
     /// Whether the broker is evicted, but could rejoin its ISRs as soon as they need it.
-    pub(super) fn keeps_up(&mut self, now: u64, is_evicted: bool, oldest_write: Option<u64>) -> bool {
+    pub(super) fn keeps_up(
+        &mut self,
+        now: MonoTime,
+        is_evicted: bool,
+        oldest_write: Option<MonoTime>,
+    ) -> bool {
         let hangs = oldest_write
             .into_iter()
             .chain(self.pings.oldest())
@@ -169,7 +180,7 @@ mod tests {
         let latencies = (1..).zip(intervals).map(|(number, writes)| {
             writes.iter().for_each(|ms| probe.on_write(ms * MS));
             total += bytes * writes.len() as u64;
-            probe.disk(number * INTERVAL_NS, total, None)
+            probe.disk(MonoTime(number * INTERVAL_NS), total, None)
         });
         Vec::from_iter(latencies).pop()?.map(|nanos| nanos / MS)
     }
@@ -186,13 +197,16 @@ mod tests {
     fn one_stall_counts_only_for_a_moment() {
         assert_eq!(disk(&[&[1; 9], &[900], &[]], 0), Some(900));
         assert_eq!(disk(&[&[1; 9], &[900], &[], &[]], 0), Some(1));
-        assert_eq!(LatencyProbe::new().disk(STALL_NS, 0, Some(0)), Some(STALL_NS));
+        assert_eq!(
+            LatencyProbe::new().disk(MonoTime(STALL_NS), 0, Some(MonoTime::ZERO)),
+            Some(STALL_NS)
+        );
     }
 
     #[test]
     fn a_large_write_stalls_only_after_the_time_that_its_size_explains() {
         let (mut probe, bytes) = (LatencyProbe::new(), 10_000_000);
-        let stalls = [200, 1_200, 1_300].map(|ms| probe.disk(ms * MS, bytes, Some(0)));
+        let stalls = [200, 1_200, 1_300].map(|ms| probe.disk(MonoTime(ms * MS), bytes, Some(MonoTime::ZERO)));
         assert_eq!(stalls, [None, None, Some(STALL_NS)]);
     }
 
@@ -200,7 +214,7 @@ mod tests {
     fn slow_writes_count_no_longer_for_a_large_one_that_follows() {
         let (mut probe, bytes) = (LatencyProbe::new(), 10_000_000);
         (0..WRITES).for_each(|_| probe.on_write(80 * MS));
-        let latencies = [200, 400].map(|ms| probe.disk(ms * MS, bytes, Some(100 * MS)));
+        let latencies = [200, 400].map(|ms| probe.disk(MonoTime(ms * MS), bytes, Some(MonoTime(100 * MS))));
         assert_eq!(latencies.map(|it| it.is_some()), [true, false]);
     }
 

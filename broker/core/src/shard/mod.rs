@@ -53,6 +53,7 @@ mod topic_updates;
 mod transactions;
 mod watches;
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -114,7 +115,7 @@ pub struct Shard {
     fetches: Fetches,
     store_calls: Table<StoreCall>,
     /// (deadline, task).
-    deadlines: BTreeSet<(u64, u64)>,
+    deadlines: BTreeSet<(MonoTime, u64)>,
     budgets: Budgets,
     produces: Produces,
     frontend: Frontend,
@@ -127,7 +128,7 @@ pub struct Shard {
     /// Leadership may have changed since the coordinators and the watches were last updated.
     roles_changed: bool,
     /// Monotonic time at which the controller session expires. `None` on a standalone node.
-    session_expires_at: Option<u64>,
+    session_expires_at: Option<MonoTime>,
     /// See [`crate::command::ControlCommand::ControlledShutdown`].
     in_controlled_shutdown: bool,
     follower_sessions: FollowerSessions,
@@ -139,9 +140,9 @@ pub struct Shard {
     peer_reads: PeerReads,
     move_progress: MoveProgress,
     /// When the next ISR check is due.
-    isr_check_at: u64,
+    isr_check_at: MonoTime,
     /// When the next check of all partitions and of repairs is due, and the partitions whose ISR is checked sooner.
-    full_isr_check_at: u64,
+    full_isr_check_at: MonoTime,
     unstable_isrs: BTreeSet<PartitionId>,
     /// The partitions that a scenario makes it hand over.
     yielding: BTreeSet<PartitionId>,
@@ -156,10 +157,10 @@ pub struct Shard {
     epochs_to_retry: Vec<(u64, LeaderEpoch, PartitionId)>,
     run_state: RunState,
     /// When shutdown aborts the connections that are still open.
-    abort_at: u64,
-    publish_at: u64,
-    metrics_at: u64,
-    topic_sizes_at: u64,
+    abort_at: MonoTime,
+    publish_at: MonoTime,
+    metrics_at: MonoTime,
+    topic_sizes_at: MonoTime,
     sync_latency: RecentLatency,
     recent_stages: RecentStages,
     busiest: busiest::BusiestPartitions,
@@ -252,8 +253,8 @@ impl Shard {
             repairs: Repairs::default(),
             peer_reads: PeerReads::default(),
             move_progress: MoveProgress::default(),
-            isr_check_at: 0,
-            full_isr_check_at: 0,
+            isr_check_at: MonoTime::ZERO,
+            full_isr_check_at: MonoTime::ZERO,
             unstable_isrs: BTreeSet::new(),
             yielding: BTreeSet::new(),
             has_disk_rules: false,
@@ -263,10 +264,10 @@ impl Shard {
             drops_to_retry: Vec::new(),
             epochs_to_retry: Vec::new(),
             run_state: RunState::Running,
-            abort_at: u64::MAX,
-            publish_at: 0,
-            metrics_at: 0,
-            topic_sizes_at: 0,
+            abort_at: MonoTime::MAX,
+            publish_at: MonoTime::ZERO,
+            metrics_at: MonoTime::ZERO,
+            topic_sizes_at: MonoTime::ZERO,
             sync_latency: RecentLatency::default(),
             recent_stages: RecentStages::default(),
             busiest: busiest::BusiestPartitions::default(),
@@ -283,7 +284,7 @@ impl Shard {
 
     /// When the next [`Event::Tick`] is due, in monotonic nanoseconds.
     #[must_use]
-    pub fn next_wake(&self) -> Option<u64> {
+    pub fn next_wake(&self) -> Option<MonoTime> {
         let deadline = self.deadlines.first().map(|(deadline, _)| *deadline);
         [
             deadline,
@@ -297,8 +298,8 @@ impl Shard {
                 || self.topic_updates.is_applying()
                 || !self.sweeps.is_empty()
                 || self.fetches.has_slices())
-            .then_some(0),
-            self.store.next_wake(),
+            .then_some(MonoTime::ZERO),
+            self.store.next_wake().map(MonoTime),
             self.produces.next_wake(),
             Some(self.publish_at.min(self.tier.wake_at())),
             self.follower_sessions.next_wake(),
@@ -352,7 +353,7 @@ impl Shard {
     pub fn turn_end(&mut self, now: Now, out: &mut Outbox) {
         self.frontend.begin_step(now);
         self.review_leader_changes(now, out);
-        if self.shares.next_wake().is_some_and(|due| due <= now.mono) {
+        if self.shares.next_wake().is_some_and(|due| due <= now.instant()) {
             self.with_shares(now, Shares::poll);
             self.pump(now, out);
         }
@@ -464,7 +465,7 @@ impl Shard {
                 let pending = PendingRequest {
                     call,
                     registration,
-                    deadline: now.after_ms(request.max_wait_ms.into()),
+                    deadline: now.instant().after_ms(request.max_wait_ms.into()),
                     max_bytes: request.max_bytes as usize,
                 };
                 self.on_follower_fetch(now, peer, pending, &request.partitions, out);
@@ -593,7 +594,7 @@ impl Shard {
         if let Some(sweep) = self.sweeps.pop() {
             self.sweep(now, sweep, out);
         }
-        if self.tier.wake_at() <= now.mono {
+        if self.tier.wake_at() <= now.instant() {
             self.with_tier(now, out, Tier::poll);
         }
         self.with_frontend(now, out, Frontend::tick);
@@ -605,36 +606,36 @@ impl Shard {
             .deadlines
             .first()
             .copied()
-            .filter(|(due, _)| *due <= now.mono)
+            .filter(|(due, _)| *due <= now.instant())
         {
             self.deadlines.remove(&(due, task));
             self.on_deadline(now, task, out);
         }
-        while self.fetches.next_wake().is_some_and(|due| due <= now.mono) {
+        while self.fetches.next_wake().is_some_and(|due| due <= now.instant()) {
             self.with_fetches(now, out, Fetches::expire_first);
         }
         self.with_produces(now, out, |produces, cx, _| produces.expire(cx));
-        if self.abort_at <= now.mono {
-            self.abort_at = u64::MAX;
+        if self.abort_at <= now.instant() {
+            self.abort_at = MonoTime::MAX;
             self.frontend.close_all(true, out);
         }
-        if !self.metadata.brokers().is_empty() && self.is_owner() && self.isr_check_at <= now.mono {
+        if !self.metadata.brokers().is_empty() && self.is_owner() && self.isr_check_at <= now.instant() {
             // After a failover every ISR is changing. At a fixed rate the checks would crowd out all other work.
             let many = 1 + self.extra_intervals(self.unstable_isrs.len());
-            self.isr_check_at = now.mono.saturating_add(many * ISR_CHECK_INTERVAL_NS);
+            self.isr_check_at = now.instant().saturating_add(many * ISR_CHECK_INTERVAL_NS);
             self.check_isrs(now, out);
             self.measure_latencies(now);
         }
-        if self.publish_at <= now.mono {
-            self.publish_at = now.mono.saturating_add(PUBLISH_INTERVAL_NS);
+        if self.publish_at <= now.instant() {
+            self.publish_at = now.instant().saturating_add(PUBLISH_INTERVAL_NS);
             self.roles_changed |= self.is_session_expired(now);
             self.transactions.sweep(now, &self.partitions);
             self.retry_drops(now, out);
             self.retry_epochs(now, out);
             self.publish_disk_health(now);
-            if self.metrics_at <= now.mono {
+            if self.metrics_at <= now.instant() {
                 let many = self.extra_intervals(self.partitions.len());
-                self.metrics_at = now.mono.saturating_add(many * PUBLISH_INTERVAL_NS);
+                self.metrics_at = now.instant().saturating_add(many * PUBLISH_INTERVAL_NS);
                 self.publish(now, out);
                 for key in self.transactions.overdue(now, &self.partitions, &self.store) {
                     self.with_transactions(now, out, |it, cx| it.inquire_if_open(cx, key));

@@ -170,7 +170,7 @@ impl Shard {
             return;
         };
         let (deadline, remote) = (
-            task.began.after_ms(MARKER_WAIT_MS),
+            task.began.instant().after_ms(MARKER_WAIT_MS),
             std::mem::take(&mut task.remote),
         );
         for (part, lookup, readable) in std::mem::take(&mut task.deferred) {
@@ -179,11 +179,12 @@ impl Shard {
                 .is_none_or(|end| Some(end) >= readable)
             {
                 self.begin_part_lookup(now, (key, part), Isolation::Committed, &lookup, out);
-            } else if deadline <= now.mono {
+            } else if deadline <= now.instant() {
                 self.settle_lookup(now, key, part, Err(WireError::OffsetNotAvailable), None, out);
             } else if let Some(Task::Lookup(task)) = self.tasks.get_mut(key) {
                 task.deferred.push((part, lookup, readable));
-                self.deadlines.insert((now.after_ms(MARKER_POLL_MS), key));
+                self.deadlines
+                    .insert((now.instant().after_ms(MARKER_POLL_MS), key));
             }
         }
         for part in remote {
@@ -208,11 +209,12 @@ impl Shard {
         match self.tasks.get_mut(key) {
             Some(Task::Lookup(task))
                 if miss == Miss::Pending
-                    && now.mono < task.began.after_ms(BUCKET_WAIT_MS)
+                    && now.instant() < task.began.instant().after_ms(BUCKET_WAIT_MS)
                     && self.run_state == RunState::Running =>
             {
                 task.remote.push(part);
-                self.deadlines.insert((now.after_ms(BUCKET_POLL_MS), key));
+                self.deadlines
+                    .insert((now.instant().after_ms(BUCKET_POLL_MS), key));
             }
             _ => self.settle_lookup(now, key, part, Err(WireError::StorageError), None, out),
         }

@@ -1,5 +1,6 @@
 //! Requests that wait for a change of leader to end, instead of failing with an error that would send their client back here.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::{LeaderEpoch, PartitionId};
@@ -44,7 +45,7 @@ pub(super) enum Request {
 /// What decides whether a request waits.
 #[derive(Clone, Copy)]
 pub(super) struct Outlook<'a> {
-    pub(super) now: u64,
+    pub(super) now: MonoTime,
     pub(super) me: NodeId,
     pub(super) is_stopping: bool,
     pub(super) handovers: &'a Handovers,
@@ -56,7 +57,7 @@ struct Queue {
     writes: Vec<Request>,
     reads: Vec<(Need, Request)>,
     /// The epoch whose start is awaited, and until when.
-    epoch_start: Option<(LeaderEpoch, u64)>,
+    epoch_start: Option<(LeaderEpoch, MonoTime)>,
 }
 
 impl Queue {
@@ -64,12 +65,12 @@ impl Queue {
         self.writes.is_empty() && self.reads.is_empty()
     }
 
-    fn has_given_up(&self, now: u64, state: &Partition) -> bool {
+    fn has_given_up(&self, now: MonoTime, state: &Partition) -> bool {
         self.epoch_start
             .is_some_and(|(epoch, until)| epoch == state.assigned_epoch() && until <= now)
     }
 
-    fn watch_epoch(&mut self, now: u64, state: &Partition) {
+    fn watch_epoch(&mut self, now: MonoTime, state: &Partition) {
         let epoch = state.assigned_epoch();
         let known = self.epoch_start.filter(|(known, _)| *known == epoch);
         self.epoch_start = (state.role() == Role::BecomingLeader)
@@ -86,7 +87,7 @@ impl Parking {
         self.0.is_empty()
     }
 
-    pub(super) fn next_wake(&self) -> Option<u64> {
+    pub(super) fn next_wake(&self) -> Option<MonoTime> {
         let waiting = self.0.values().filter(|queue| !queue.is_empty());
         waiting.filter_map(|queue| Some(queue.epoch_start?.1)).min()
     }
@@ -155,7 +156,7 @@ impl Parking {
             if let Request::Work(work) = request
                 && work.call == call
             {
-                work.deadline = 0;
+                work.deadline = MonoTime::ZERO;
             }
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! A partition has at most one current read per purpose. The fetcher's links carry them.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::{Now, Offset, PartitionId};
@@ -70,7 +71,7 @@ struct Current {
 #[derive(Debug)]
 struct Queue {
     reads: BTreeMap<PartitionId, PeerRead>,
-    lingers_until: u64,
+    lingers_until: MonoTime,
 }
 
 #[derive(Debug, Default)]
@@ -94,7 +95,7 @@ impl PeerReads {
         if let Some(link) = link {
             let empty = || Queue {
                 reads: BTreeMap::new(),
-                lingers_until: now.after_ms(LINGER_MS),
+                lingers_until: now.instant().after_ms(LINGER_MS),
             };
             self.queues
                 .entry(link)
@@ -134,12 +135,12 @@ impl PeerReads {
         };
         self.current
             .get(&(purpose, id))
-            .is_none_or(|it| it.began.after_ms(timeout_ms) <= now.mono)
+            .is_none_or(|it| it.began.instant().after_ms(timeout_ms) <= now.instant())
     }
 
     pub(super) fn forget_expired(&mut self, now: Now) {
         self.current
-            .retain(|_, it| now.mono < it.began.after_ms(TIMEOUT_MS));
+            .retain(|_, it| now.instant() < it.began.instant().after_ms(TIMEOUT_MS));
     }
 
     #[inline]
@@ -160,7 +161,7 @@ impl PeerReads {
     pub(super) fn may_linger(&self, now: Now, link: LinkId) -> bool {
         self.queues
             .get(&link)
-            .is_some_and(|it| it.reads.len() < MAX_BATCHED_READS && now.mono < it.lingers_until)
+            .is_some_and(|it| it.reads.len() < MAX_BATCHED_READS && now.instant() < it.lingers_until)
     }
 
     /// The reads of one request.

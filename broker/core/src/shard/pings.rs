@@ -1,5 +1,6 @@
 //! The round trips from a shard to some other brokers. Each link is judged against its own usual round trip, so distance is no fault.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -26,7 +27,7 @@ const LOSSES: u32 = 7;
 struct Peer {
     generation: u64,
     /// When the ping without a response was first due.
-    pinged_at: Option<u64>,
+    pinged_at: Option<MonoTime>,
     round_trips: VecDeque<u64>,
     rack: String,
     /// The fastest round trip since it is in this rack. It outlasts a restart, which does not repair a link.
@@ -37,12 +38,12 @@ struct Peer {
 
 impl Peer {
     /// How much longer than usual it takes to respond.
-    fn delay(&self, now: u64) -> Option<u64> {
+    fn delay(&self, now: MonoTime) -> Option<u64> {
         // The first ping also waits for DNS and the handshakes.
         let usual = self.usual.filter(|_| !self.round_trips.is_empty())?;
         let waited = self
             .pinged_at
-            .map(|at| now.saturating_sub(at + usual))
+            .map(|at| now.since(at + usual))
             .filter(|it| *it >= STALL_NS);
         let fastest = self
             .round_trips
@@ -63,7 +64,7 @@ pub(super) struct Pings(BTreeMap<NodeId, Peer>);
 
 impl Pings {
     /// Returns whom to ping among the `live` brokers. Fewer than three cannot tell which is slow.
-    pub(super) fn begin_round(&mut self, now: u64, me: NodeId, live: &[&BrokerInfo]) -> Vec<NodeId> {
+    pub(super) fn begin_round(&mut self, now: MonoTime, me: NodeId, live: &[&BrokerInfo]) -> Vec<NodeId> {
         let own = live
             .iter()
             .position(|it| it.node == me)
@@ -97,12 +98,12 @@ impl Pings {
         near.into_iter().map(|it| it.node).collect()
     }
 
-    pub(super) fn on_pong(&mut self, now: u64, node: NodeId, sent_at: u64) {
+    pub(super) fn on_pong(&mut self, now: MonoTime, node: NodeId, sent_at: MonoTime) {
         if let Some(peer) = self.0.get_mut(&node)
             && let Some(at) = peer.pinged_at.take()
         {
             // A peer's restart renews `pinged_at`, also while a ping is on its way. Too short a time would become the usual one.
-            let nanos = now.saturating_sub(at.min(sent_at));
+            let nanos = now.since(at.min(sent_at));
             let usual = if Canary::DistanceIsSlowness.is_on() {
                 0
             } else {
@@ -118,12 +119,12 @@ impl Pings {
     }
 
     /// When the oldest ping without a response was due.
-    pub(super) fn oldest(&self) -> Option<u64> {
+    pub(super) fn oldest(&self) -> Option<MonoTime> {
         self.0.values().filter_map(|peer| peer.pinged_at).min()
     }
 
     /// The peers that take more than twice as long as usual, while another is not delayed like that.
-    pub(super) fn slow_peers(&self, now: u64) -> BTreeSet<NodeId> {
+    pub(super) fn slow_peers(&self, now: MonoTime) -> BTreeSet<NodeId> {
         let delays = || {
             self.0
                 .iter()
@@ -135,7 +136,7 @@ impl Pings {
         slow.map(|(node, _)| node).collect_tree()
     }
 
-    pub(super) fn congested_peers(&self, now: u64) -> BTreeSet<NodeId> {
+    pub(super) fn congested_peers(&self, now: MonoTime) -> BTreeSet<NodeId> {
         let mut peers = self.slow_peers(now);
         peers.retain(|node| self.0[node].delay(now) <= Some(MAX_QUEUE_NS));
         peers
@@ -171,7 +172,7 @@ mod tests {
             })
         }));
         pings
-            .begin_round(now, NodeId(1), &Vec::from_iter(&live))
+            .begin_round(MonoTime(now), NodeId(1), &Vec::from_iter(&live))
             .into_iter()
             .map(|it| it.0)
             .collect()
@@ -182,14 +183,14 @@ mod tests {
         let mut pings = Pings::default();
         for (now, round) in (0..).map(|round| round * INTERVAL_NS).zip(rounds) {
             for (node, ms) in begin(&mut pings, now, 3).into_iter().zip(round) {
-                ms.inspect(|ms| pings.on_pong(now + ms * MS, NodeId(node), now));
+                ms.inspect(|ms| pings.on_pong(MonoTime(now + ms * MS), NodeId(node), MonoTime(now)));
             }
         }
         pings
     }
 
     fn slow_peers(usual: [u64; 2], now: [Option<u64>; 2]) -> Vec<u32> {
-        (Vec::from_iter(after(&[usual.map(Some), now, now, now]).slow_peers(4 * INTERVAL_NS)))
+        (Vec::from_iter(after(&[usual.map(Some), now, now, now]).slow_peers(MonoTime(4 * INTERVAL_NS))))
             .into_iter()
             .map(|it| it.0)
             .collect()
@@ -216,7 +217,7 @@ mod tests {
     fn a_ping_that_crosses_a_restart_does_not_shorten_the_usual_round_trip() {
         let mut pings = Pings::default();
         begin(&mut pings, 29 * MS, 3);
-        pings.on_pong(30 * MS, NodeId(2), 0);
+        pings.on_pong(MonoTime(30 * MS), NodeId(2), MonoTime::ZERO);
         assert_eq!(pings.0[&NodeId(2)].usual, Some(30 * MS));
     }
 

@@ -336,7 +336,7 @@ impl Shard {
         if self.metadata.settings().evicts_slow_brokers {
             // The usual round trips must be known before a test injects its first fault.
             self.latency_probe.hurry();
-            self.isr_check_at = self.isr_check_at.min(now.mono);
+            self.isr_check_at = self.isr_check_at.min(now.instant());
         }
         for state in self.partitions.values_mut() {
             let slot = state.slot();
@@ -357,7 +357,7 @@ impl Shard {
         let hosted = listed
             .iter()
             .filter(|it| self.partitions.get(&it.partition).is_some());
-        for new in self.handovers.on_listed(now.mono, hosted.copied().collect()) {
+        for new in self.handovers.on_listed(now.instant(), hosted.copied().collect()) {
             if new.successor != self.metadata.node().node {
                 self.fetcher
                     .prepare_link(&self.metadata, new.partition, new.successor);
@@ -372,7 +372,7 @@ impl Shard {
             _ => None,
         });
         let ready = self.handovers.review(handovers::Context {
-            now: now.mono,
+            now: now.instant(),
             partitions: &self.partitions,
             appending: appending.collect_tree(),
             connect: |id, node| self.fetcher.prepare_link(&self.metadata, id, node),
@@ -498,7 +498,7 @@ impl Shard {
             self.stats.isr_expands.add(1);
         }
         let altered = leader.alter(&topic.settings);
-        let moved = leader.update(now.mono, record) || altered;
+        let moved = leader.update(now.instant(), record) || altered;
         let (short, ends_quorum) = (
             !leader.has_min_isr(),
             leader.has_voters() && leader.may_change_quorum(),
@@ -576,7 +576,7 @@ impl Shard {
                     {
                         leader.expect_writes();
                     }
-                    state.lead(leader.with_replicas(now.mono, me, record, known));
+                    state.lead(leader.with_replicas(now.instant(), me, record, known));
                     self.store.set_stopped(id, false);
                     self.unstable_isrs.insert(id);
                 }

@@ -1,5 +1,6 @@
 //! Fences a leader whose controller session has expired, because another broker may have been elected.
 
+use ringfence_engine::types::MonoTime;
 use std::cmp::Ordering;
 
 use ringfence_engine::store::Store;
@@ -21,7 +22,7 @@ const FOLLOWER_CONTACT_NS: u64 = 1_000_000_000;
 /// What tells whether this broker may still act in the roles that it was given.
 pub(super) struct Authority<'a> {
     pub(super) now: Now,
-    pub(super) session_expires_at: Option<u64>,
+    pub(super) session_expires_at: Option<MonoTime>,
     pub(super) metadata: &'a MetadataCache,
     pub(super) followers: &'a FollowerSessions,
 }
@@ -63,7 +64,8 @@ impl Authority<'_> {
 
     /// Whether the controller has not responded for a session timeout, and so may have elected other leaders.
     pub(super) fn is_session_expired(&self) -> bool {
-        self.session_expires_at.is_some_and(|until| self.now.mono > until)
+        self.session_expires_at
+            .is_some_and(|until| self.now.instant() > until)
     }
 
     /// Whether another broker may lead the partition by now, so that records synced only here could be lost.
@@ -72,7 +74,7 @@ impl Authority<'_> {
     /// that has been silent for [`FOLLOWER_CONTACT_NS`]. Active followers send several requests in that time.
     #[inline]
     pub(super) fn may_be_deposed(&self, at: PartitionId, leader: &Leader) -> bool {
-        let since = self.now.mono.saturating_sub(FOLLOWER_CONTACT_NS);
+        let since = self.now.instant().saturating_sub(FOLLOWER_CONTACT_NS);
         self.is_session_expired()
             && (self.may_be_deposed_uncleanly(at, leader)
                 || !leader.has_heard_from_isr(since, |follower_id| self.followers.heard_at(follower_id)))

@@ -43,7 +43,7 @@ impl Shard {
         {
             self.run_state = RunState::Stopping;
             self.store.begin_stop();
-            self.abort_at = now.after_ms(SHUTDOWN_TIMEOUT_MS);
+            self.abort_at = now.instant().after_ms(SHUTDOWN_TIMEOUT_MS);
             self.frontend.close_all(false, out);
         }
     }

@@ -58,7 +58,9 @@ impl Shard {
 
     pub(super) fn publish(&mut self, now: Now, out: &mut Outbox) {
         if !self.is_owner() {
-            return self.recent_stages.update(now.mono, &self.stats.produce_stages);
+            return self
+                .recent_stages
+                .update(now.instant(), &self.stats.produce_stages);
         }
         if let Some(partitions) = self.busiest.measure(now, &self.partitions, &self.metadata) {
             self.stats.set_busiest_partitions(partitions);
@@ -77,9 +79,9 @@ impl Shard {
                 out,
             );
         }
-        if self.topic_sizes_at <= now.mono {
+        if self.topic_sizes_at <= now.instant() {
             self.topic_sizes_at = now
-                .mono
+                .instant()
                 .saturating_add(TopicSizes::interval_ns(self.partitions.len()));
             let job = Job::Measure(TopicSizes::default());
             self.sweep(now, Sweep::new(job, self.partitions.keys().copied()), out);
@@ -102,10 +104,11 @@ impl Shard {
             .publish(now, &self.partitions, &self.store, &self.stats);
         let (mean, p99) = self
             .sync_latency
-            .update(now.mono, &self.stats.journal_write_latency);
+            .update(now.instant(), &self.stats.journal_write_latency);
         self.stats.journal_write_mean_us.set(mean / 1000);
         self.stats.journal_write_p99_us.set(p99 / 1000);
-        self.recent_stages.update(now.mono, &self.stats.produce_stages);
+        self.recent_stages
+            .update(now.instant(), &self.stats.produce_stages);
         self.stats.bucket.set_tier_problem(self.tier.problem(now));
         self.stats.publish_store(&self.store, &gauges);
         self.publish_disk_health(now);

@@ -116,7 +116,7 @@ impl Shard {
 
     fn outlook(&self, now: Now) -> Outlook<'_> {
         Outlook {
-            now: now.mono,
+            now: now.instant(),
             me: self.metadata.node().node,
             is_stopping: self.is_stopping(),
             handovers: &self.handovers,
@@ -271,7 +271,7 @@ impl Shard {
         call: impl FnOnce(&mut Produces, &mut produce::Context<'_>, &mut Partitions) -> T,
     ) -> T {
         let outlook = self.may_park().then_some(Outlook {
-            now: now.mono,
+            now: now.instant(),
             me: self.metadata.node().node,
             is_stopping: self.is_stopping(),
             handovers: &self.handovers,
@@ -317,7 +317,7 @@ impl Shard {
                 let times = times.map(|(appended, synced)| ProduceTimes {
                     appended,
                     synced,
-                    acknowledged: now.mono,
+                    acknowledged: now.instant(),
                 });
                 let (call, result) = (task.call, WorkResult::Produce(results));
                 self.send_home(now, WorkDone { call, result, times }, out);

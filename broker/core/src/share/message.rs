@@ -1,5 +1,6 @@
 //! The messages between the shards that have a request's connection, its session and its partitions.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -94,7 +95,7 @@ pub struct Interest {
     pub(super) key: SessionKey,
     pub(super) partitions: Vec<PartitionId>,
     /// When the session last gained a partition. A token that was not checked since then may have missed a reset.
-    pub(super) since: u64,
+    pub(super) since: MonoTime,
 }
 
 #[derive(Debug)]

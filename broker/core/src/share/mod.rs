@@ -17,6 +17,7 @@ mod sessions;
 mod starts;
 mod window;
 
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::PartitionId;
 
 use crate::budget::Budgets;
@@ -41,7 +42,7 @@ pub struct Shares {
     lags: LagLookups,
     effects: Effects,
     /// Cached, because the shard asks in every turn.
-    wake_at: Option<u64>,
+    wake_at: Option<MonoTime>,
 }
 
 impl Shares {
@@ -108,7 +109,7 @@ impl Shares {
 
     /// When [`Self::poll`] has work, in monotonic nanoseconds.
     #[inline]
-    pub(crate) fn next_wake(&self) -> Option<u64> {
+    pub(crate) fn next_wake(&self) -> Option<MonoTime> {
         self.wake_at
     }
 

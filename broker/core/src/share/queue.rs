@@ -3,6 +3,7 @@
 mod storage;
 mod waiters;
 
+use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -59,7 +60,7 @@ pub(super) struct Identity {
 struct Unconfirmed {
     request: CallRef,
     version: i64,
-    deadline: u64,
+    deadline: MonoTime,
 }
 
 /// What a fetch finds.
@@ -80,8 +81,8 @@ pub(super) struct Queue {
     unconfirmed: VecDeque<Unconfirmed>,
     /// One fetch reads at a time, because a second would read the same records.
     is_reading: bool,
-    paused_until: Option<u64>,
-    idle_at: u64,
+    paused_until: Option<MonoTime>,
+    idle_at: MonoTime,
     charge: Charge,
 }
 
@@ -100,7 +101,7 @@ impl Queue {
             unconfirmed: VecDeque::new(),
             is_reading: false,
             paused_until: None,
-            idle_at: now.after_ms(IDLE_MS),
+            idle_at: now.instant().after_ms(IDLE_MS),
             charge: Charge::new(budget),
         })
     }
@@ -128,20 +129,20 @@ impl Queue {
             self.window.advance_to(log.start.0);
             self.window.assume_epoch(log.epoch.0.cast_signed());
         }
-        if self.window.next_expiry().is_some_and(|at| at <= cx.now.mono) {
-            self.release_where(|lock| lock.deadline <= cx.now.mono);
+        if self.window.next_expiry().is_some_and(|at| at <= cx.now.instant()) {
+            self.release_where(|lock| lock.deadline <= cx.now.instant());
         }
-        self.paused_until.take_if(|until| *until <= cx.now.mono);
+        self.paused_until.take_if(|until| *until <= cx.now.instant());
         Ok(log)
     }
 
     /// Called for each request, so that changed settings apply to a running group.
     pub(super) fn on_use(&mut self, now: Now, settings: ShareSettings) {
-        (self.settings, self.idle_at) = (settings, now.after_ms(IDLE_MS));
+        (self.settings, self.idle_at) = (settings, now.instant().after_ms(IDLE_MS));
     }
 
     /// Carries out what an event has made possible. Returns when [`Self::poll`] is due.
-    pub(super) fn review(&mut self, cx: &mut Context<'_>, log: LogView) -> u64 {
+    pub(super) fn review(&mut self, cx: &mut Context<'_>, log: LogView) -> MonoTime {
         self.confirm(cx);
         self.charge
             .set(QUEUE_BYTES + self.identity.group.len() + self.window.weight());
@@ -162,20 +163,20 @@ impl Queue {
             self.paused_until,
             timeout,
         ];
-        timers.into_iter().flatten().fold(self.idle_at, u64::min)
+        timers.into_iter().flatten().fold(self.idle_at, MonoTime::min)
     }
 
     /// Makes the call that is due. Returns false if the queue is no longer needed.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, id: u64, log: LogView) -> bool {
-        if self.idle_at <= cx.now.mono {
+        if self.idle_at <= cx.now.instant() {
             let is_dirty = self.storage.is_loaded() && !self.storage.has_stored(self.window.version());
             if !is_dirty && !self.window.has_locks() && self.waiters.is_empty() {
                 return false;
             }
-            self.idle_at = cx.now.after_ms(IDLE_MS);
+            self.idle_at = cx.now.instant().after_ms(IDLE_MS);
         }
         match self.storage.next_wake(&self.window) {
-            Some(due) if due > cx.now.mono => {}
+            Some(due) if due > cx.now.instant() => {}
             Some(_) if log.is_served || self.storage.is_loaded() => {
                 let call = self
                     .storage
@@ -223,7 +224,10 @@ impl Queue {
             .acknowledge(all, &renewed, self.settings.delivery_limit)?;
         let version = self.window.version();
         self.storage.want_stored(version);
-        let deadline = cx.now.after_ms(cx.metadata.group_config().commit_timeout_ms);
+        let deadline = cx
+            .now
+            .instant()
+            .after_ms(cx.metadata.group_config().commit_timeout_ms);
         self.unconfirmed.push_back(Unconfirmed {
             request,
             version,
@@ -237,7 +241,7 @@ impl Queue {
             let error =
                 match self.storage.has_stored(first.version) || Canary::ShareConfirmsBeforeStore.is_on() {
                     true => None,
-                    false if first.deadline > cx.now.mono => return,
+                    false if first.deadline > cx.now.instant() => return,
                     false => Some(GroupError::from(WireError::RequestTimedOut).because(UNCONFIRMED)),
                 };
             cx.tell_session(
@@ -339,7 +343,7 @@ impl Queue {
             .map_or(from, |last| last.next_offset().0);
         let room = self.room_for_locks(now, end.saturating_sub(from));
         if room == 0 {
-            self.paused_until = Some(now.after_ms(PAUSE_MS));
+            self.paused_until = Some(now.instant().after_ms(PAUSE_MS));
             // Clients discard records that come with an error.
             let is_reported = |error: &WireError| !TRANSIENT.contains(error) && outcome.acquired.is_empty();
             outcome.error = read.fetched.error.filter(is_reported).map(GroupError::from);
@@ -377,7 +381,9 @@ impl Queue {
     fn new_lock(&self, now: Now, member: &Arc<str>) -> Lock {
         Lock {
             member: Arc::clone(member),
-            deadline: now.after_ms(self.settings.lock_ms.unsigned_abs().into()),
+            deadline: now
+                .instant()
+                .after_ms(self.settings.lock_ms.unsigned_abs().into()),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The queues of the partitions that one shard leads, their timers, and the fetches that visit them.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -44,9 +45,9 @@ impl Visit {
 #[derive(Debug)]
 pub(super) struct Queues {
     /// Each with its entry in `timers`.
-    queues: Table<(Queue, u64)>,
+    queues: Table<(Queue, MonoTime)>,
     ids: BTreeMap<PartitionId, BTreeMap<Arc<str>, u64>>,
-    timers: BTreeSet<(u64, u64)>,
+    timers: BTreeSet<(MonoTime, u64)>,
     /// The visits that wait for a read, each with the id of its queue.
     reading: Table<(Visit, u64)>,
     budget: Budget,
@@ -68,19 +69,19 @@ impl Queues {
         self.ids.is_empty()
     }
 
-    pub(super) fn next_wake(&self) -> Option<u64> {
+    pub(super) fn next_wake(&self) -> Option<MonoTime> {
         self.timers.first().map(|(at, _)| *at)
     }
 
     pub(super) fn touch(&mut self, at: Option<PartitionId>) {
         let partitions = at.map_or_else(|| self.ids.range(..), |at| self.ids.range(at..=at));
         for id in Vec::from_iter(partitions.flat_map(|(_, groups)| groups.values().copied())) {
-            self.schedule(id, 0);
+            self.schedule(id, MonoTime::ZERO);
         }
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) {
-        for (_, id) in Vec::from_iter(self.timers.range(..=(cx.now.mono, u64::MAX)).copied()) {
+        for (_, id) in Vec::from_iter(self.timers.range(..=(cx.now.instant(), u64::MAX)).copied()) {
             if self.update(cx, id, |queue, cx, log| queue.poll(cx, id, log)) == Some(false) {
                 self.close(cx, id, WireError::NotLeaderOrFollower);
             }
@@ -251,7 +252,7 @@ impl Queues {
         };
         let id = self
             .queues
-            .insert((Queue::new(cx.now, identity, &self.budget)?, u64::MAX));
+            .insert((Queue::new(cx.now, identity, &self.budget)?, MonoTime::MAX));
         self.ids
             .entry(partition)
             .or_default()
@@ -280,7 +281,7 @@ impl Queues {
         }
     }
 
-    fn schedule(&mut self, id: u64, due: u64) {
+    fn schedule(&mut self, id: u64, due: MonoTime) {
         if let Some((_, timer)) = self.queues.get_mut(id).filter(|(_, timer)| *timer != due) {
             self.timers.remove(&(std::mem::replace(timer, due), id));
             self.timers.insert((due, id));

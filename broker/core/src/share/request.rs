@@ -3,6 +3,7 @@
 //! Its acknowledgements are confirmed first, so that it holds no new lock while it waits for a sync. It then visits one owner
 //! at a time with what is left of its allowance, and so acquires only what it will send.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -37,9 +38,9 @@ struct Owner {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     /// For records, until this time.
-    Waiting(u64),
+    Waiting(MonoTime),
     /// Only for queues that load.
-    Overdue(u64),
+    Overdue(MonoTime),
     /// It visits the owners that are due, and waits for nothing.
     Finishing,
     /// It acquires nothing more.
@@ -127,7 +128,7 @@ impl Request {
         cx: &Context<'_>,
         (key, access): (&SessionKey, &Access),
         options: &FetchOptions,
-        (partitions, since): (&[PartitionId], u64),
+        (partitions, since): (&[PartitionId], MonoTime),
     ) {
         let mut owned: Vec<(ShardId, Vec<PartitionId>)> = Vec::new();
         for &at in partitions {
@@ -162,11 +163,11 @@ impl Request {
                 min_bytes,
                 ..options.allowance
             };
-            self.phase = Phase::Waiting(cx.now.after_ms(options.max_wait_ms.into()));
+            self.phase = Phase::Waiting(cx.now.instant().after_ms(options.max_wait_ms.into()));
         }
     }
 
-    pub(super) fn deadline(&self) -> Option<u64> {
+    pub(super) fn deadline(&self) -> Option<MonoTime> {
         match self.phase {
             Phase::Waiting(until) | Phase::Overdue(until) => Some(until),
             _ => None,
@@ -175,7 +176,7 @@ impl Request {
 
     pub(super) fn on_deadline(&mut self, cx: &Context<'_>) {
         self.phase = match self.phase {
-            Phase::Waiting(_) => Phase::Overdue(cx.now.after_ms(LOAD_PATIENCE_MS)),
+            Phase::Waiting(_) => Phase::Overdue(cx.now.instant().after_ms(LOAD_PATIENCE_MS)),
             _ => Phase::Finishing,
         };
         self.owners

@@ -1,5 +1,6 @@
 //! Share sessions and their requests. A session and its locks end with the connection that opened it.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::{PartitionId, ShardId};
@@ -27,7 +28,7 @@ struct Session {
     /// That of the next request.
     epoch: i32,
     partitions: BTreeSet<PartitionId>,
-    grown_at: u64,
+    grown_at: MonoTime,
     /// The shards on which it may have locks.
     owners: BTreeSet<ShardId>,
     /// Its latest fetch, and how many came before.
@@ -54,7 +55,7 @@ impl Session {
             .iter()
             .for_each(|at| _ = self.partitions.remove(at));
         for &at in added.into_iter().filter(|at| self.partitions.contains(at)) {
-            self.grown_at = cx.now.mono;
+            self.grown_at = cx.now.instant();
             self.owners.insert(cx.owner_of(at));
             if !options.only_renews {
                 request.mention(at);
@@ -71,7 +72,7 @@ impl Session {
 pub(super) struct Sessions {
     sessions: BTreeMap<SessionKey, Session>,
     requests: Table<Request>,
-    deadlines: BTreeSet<(u64, u64)>,
+    deadlines: BTreeSet<(MonoTime, u64)>,
     budget: Budget,
 }
 
@@ -167,7 +168,7 @@ impl Sessions {
             connection: call.connection,
             epoch: OPEN + 1,
             partitions: BTreeSet::new(),
-            grown_at: cx.now.mono,
+            grown_at: cx.now.instant(),
             owners,
             fetch,
             fetches: 0,
@@ -208,12 +209,12 @@ impl Sessions {
         self.update(cx, id, |request, _| request.on_event(event));
     }
 
-    pub(super) fn next_wake(&self) -> Option<u64> {
+    pub(super) fn next_wake(&self) -> Option<MonoTime> {
         self.deadlines.first().map(|(at, _)| *at)
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) {
-        while let Some(&(_, id)) = self.deadlines.first().filter(|(at, _)| *at <= cx.now.mono) {
+        while let Some(&(_, id)) = self.deadlines.first().filter(|(at, _)| *at <= cx.now.instant()) {
             self.update(cx, id, Request::on_deadline);
         }
     }

@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod tests;
 
+use ringfence_engine::types::MonoTime;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ const PAST_END: GroupError = GroupError::INVALID_REQUEST.because("these offsets 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Lock {
     pub(super) member: Arc<str>,
-    pub(super) deadline: u64,
+    pub(super) deadline: MonoTime,
 }
 
 /// The numbers count failed deliveries.
@@ -156,7 +157,7 @@ impl Window {
         Window::SPAN_BYTES * (self.spans.len() + self.counts.in_flight as usize)
     }
 
-    pub(super) fn next_expiry(&self) -> Option<u64> {
+    pub(super) fn next_expiry(&self) -> Option<MonoTime> {
         let deadlines = self.spans.iter().filter_map(|span| Some(span.lock()?.deadline));
         deadlines.min().filter(|_| !Canary::ShareLocksNeverExpire.is_on())
     }

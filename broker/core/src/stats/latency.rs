@@ -1,5 +1,6 @@
 //! Request latency by API. A request's histogram is found by its number on the wire, without allocation or hashing.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::{self, Header};
 use ringfence_protocol::{Protocol, kafka};
 
@@ -38,12 +39,12 @@ impl ApiIndex {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timer {
     histogram: usize,
-    started: u64,
+    started: MonoTime,
 }
 
 impl Timer {
     /// Starts timing a complete frame; `None` if its API number is beyond all that are served.
-    pub(crate) fn start(now: u64, protocol: Protocol, frame: &[u8]) -> Option<Timer> {
+    pub(crate) fn start(now: MonoTime, protocol: Protocol, frame: &[u8]) -> Option<Timer> {
         let (table, number) = match protocol {
             Protocol::Kafka => (KAFKA, kafka_key(frame)?),
             Protocol::Native => match Header::peek(frame, usize::MAX).ok()?? {
@@ -61,12 +62,12 @@ impl Timer {
         ApiIndex(self.histogram)
     }
 
-    pub(crate) fn started(self) -> u64 {
+    pub(crate) fn started(self) -> MonoTime {
         self.started
     }
 
     /// Starts timing a Hello that another shard handed over.
-    pub(crate) fn hello(now: u64) -> Timer {
+    pub(crate) fn hello(now: MonoTime) -> Timer {
         Timer {
             histogram: NATIVE + usize::from(native::Api::Hello.number()),
             started: now,
@@ -96,8 +97,8 @@ impl Default for RequestLatencies {
 }
 
 impl RequestLatencies {
-    pub(crate) fn record(&self, timer: Timer, now: u64) {
-        self.0[timer.histogram].record(now.saturating_sub(timer.started));
+    pub(crate) fn record(&self, timer: Timer, now: MonoTime) {
+        self.0[timer.histogram].record(now.since(timer.started));
     }
 
     /// Protocol, API name and histogram of every API that has been used. A native API and an enveloped one can share a name.
@@ -137,8 +138,8 @@ mod tests {
     /// What is exported after one request that took 5 ns.
     fn exported(protocol: Protocol, frame: &[u8]) -> Vec<String> {
         let latencies = RequestLatencies::default();
-        if let Some(timer) = Timer::start(10, protocol, frame) {
-            latencies.record(timer, 15);
+        if let Some(timer) = Timer::start(MonoTime(10), protocol, frame) {
+            latencies.record(timer, MonoTime(15));
         }
         let used = latencies.used();
         used.map(|(protocol, api, histogram)| format!("{protocol} {api} {}", histogram.read().1))

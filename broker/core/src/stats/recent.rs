@@ -1,6 +1,7 @@
 //! Mean and p99 of the last few seconds of a histogram, for readers that keep no history themselves.
 
 use super::{BOUNDS, Histogram};
+use ringfence_engine::types::MonoTime;
 
 const WINDOW_NS: u64 = 5_000_000_000;
 
@@ -11,12 +12,12 @@ type Reading = ([u64; BOUNDS.len() + 1], u64);
 pub(crate) struct RecentLatency {
     older: Reading,
     newer: Reading,
-    rotates_at: u64,
+    rotates_at: MonoTime,
 }
 
 impl RecentLatency {
     /// Mean and p99 in nanoseconds; zeros when nothing was recorded. The p99 is interpolated within its bucket.
-    pub(crate) fn update(&mut self, now: u64, histogram: &Histogram) -> (u64, u64) {
+    pub(crate) fn update(&mut self, now: MonoTime, histogram: &Histogram) -> (u64, u64) {
         let (buckets, sum) = histogram.read();
         if now >= self.rotates_at {
             self.older = std::mem::replace(&mut self.newer, (buckets, sum));
@@ -46,12 +47,15 @@ mod tests {
     #[test]
     fn old_durations_leave_the_window() {
         let (histogram, mut recent) = (Histogram::default(), RecentLatency::default());
-        assert_eq!(recent.update(0, &histogram), (0, 0));
+        assert_eq!(recent.update(MonoTime::ZERO, &histogram), (0, 0));
         (0..98).for_each(|_| histogram.record(100_000));
         (0..2).for_each(|_| histogram.record(1_000_000));
-        assert_eq!(recent.update(WINDOW_NS, &histogram), (118_000, 786_432));
+        assert_eq!(recent.update(MonoTime(WINDOW_NS), &histogram), (118_000, 786_432));
         histogram.record(10_000);
-        assert_eq!(recent.update(2 * WINDOW_NS, &histogram), (10_000, BOUNDS[0]));
-        assert_eq!(recent.update(3 * WINDOW_NS, &histogram), (0, 0));
+        assert_eq!(
+            recent.update(MonoTime(2 * WINDOW_NS), &histogram),
+            (10_000, BOUNDS[0])
+        );
+        assert_eq!(recent.update(MonoTime(3 * WINDOW_NS), &histogram), (0, 0));
     }
 }

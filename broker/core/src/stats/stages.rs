@@ -1,6 +1,7 @@
 //! Where the time of a produce request goes. Its stages follow each other without a gap.
 
 use super::{Histogram, RecentLatency};
+use ringfence_engine::types::MonoTime;
 
 /// The labels of the stages, in their order.
 pub const STAGES: [&str; 4] = ["queue", "journal", "replication", "response"];
@@ -8,10 +9,10 @@ pub const STAGES: [&str; 4] = ["queue", "journal", "replication", "response"];
 /// When the last of a request's batches on one shard reached each point, in monotonic nanoseconds.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ProduceTimes {
-    pub(crate) appended: u64,
+    pub(crate) appended: MonoTime,
     /// Not after `appended` if the request has waited for no sync of the leader.
-    pub(crate) synced: u64,
-    pub(crate) acknowledged: u64,
+    pub(crate) synced: MonoTime,
+    pub(crate) acknowledged: MonoTime,
 }
 
 /// The histograms of the requests that arrive on one shard.
@@ -21,18 +22,18 @@ pub struct ProduceStages([Histogram; STAGES.len()]);
 impl ProduceStages {
     /// Records all stages but the response.
     #[inline]
-    pub(crate) fn on_acknowledged(&self, received: u64, times: ProduceTimes) {
+    pub(crate) fn on_acknowledged(&self, received: MonoTime, times: ProduceTimes) {
         let [queue, journal, replication, _] = &self.0;
         let synced = times.synced.max(times.appended);
-        queue.record(times.appended.saturating_sub(received));
+        queue.record(times.appended.since(received));
         journal.record(synced - times.appended);
-        replication.record(times.acknowledged.saturating_sub(synced));
+        replication.record(times.acknowledged.since(synced));
     }
 
     #[inline]
-    pub fn on_sent(&self, acknowledged: u64, now: u64) {
+    pub fn on_sent(&self, acknowledged: MonoTime, now: MonoTime) {
         let [.., response] = &self.0;
-        response.record(now.saturating_sub(acknowledged));
+        response.record(now.since(acknowledged));
     }
 
     pub fn histograms(&self) -> &[Histogram; STAGES.len()] {
@@ -50,7 +51,7 @@ pub fn figure_names(stage: &str) -> [String; 2] {
 pub(crate) struct RecentStages([(RecentLatency, (u64, u64)); STAGES.len()]);
 
 impl RecentStages {
-    pub(crate) fn update(&mut self, now: u64, stages: &ProduceStages) {
+    pub(crate) fn update(&mut self, now: MonoTime, stages: &ProduceStages) {
         for ((recent, figures), histogram) in self.0.iter_mut().zip(&stages.0) {
             *figures = recent.update(now, histogram);
         }
@@ -79,14 +80,14 @@ mod tests {
         for (synced, expected) in [(13, [1, 2, 4, 8]), (17, [1, 6, 0, 8]), (0, [1, 0, 6, 8])] {
             let stages = ProduceStages::default();
             stages.on_acknowledged(
-                10,
+                MonoTime(10),
                 ProduceTimes {
-                    appended: 11,
-                    synced,
-                    acknowledged: 17,
+                    appended: MonoTime(11),
+                    synced: MonoTime(synced),
+                    acknowledged: MonoTime(17),
                 },
             );
-            stages.on_sent(17, 25);
+            stages.on_sent(MonoTime(17), MonoTime(25));
             assert_eq!(stages.0.each_ref().map(|it| it.read().1), expected);
         }
     }
@@ -94,8 +95,8 @@ mod tests {
     #[test]
     fn a_stage_without_a_wait_differs_from_one_without_requests() {
         let (stages, mut recent) = (ProduceStages::default(), RecentStages::default());
-        stages.on_sent(5, 5);
-        recent.update(0, &stages);
+        stages.on_sent(MonoTime(5), MonoTime(5));
+        recent.update(MonoTime::ZERO, &stages);
         assert_eq!(
             recent.figures().collect::<Vec<_>>(),
             figure_names("response").map(|name| (name, 0))

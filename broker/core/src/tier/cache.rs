@@ -3,6 +3,7 @@
 //! A download is *protected* until it has been used up or has waited for a while. Surplus readers therefore queue, instead of
 //! evicting what the others are about to read.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -63,19 +64,19 @@ struct Item<T> {
     weight: usize,
     used_at: Now,
     /// For a failure: until when it stands.
-    protected_until: u64,
+    protected_until: MonoTime,
 }
 
 impl<T> Item<T> {
     fn is_protected(&self, now: Now) -> bool {
-        now.mono < self.protected_until
+        now.instant() < self.protected_until
     }
 
     fn is_expected(&self, now: Now) -> bool {
         self.is_protected(now)
-            || (self.protected_until > 0
+            || (self.protected_until > MonoTime::ZERO
                 && self.content.is_ok()
-                && now.mono < self.used_at.after_ms(EXPECTATION_MS))
+                && now.instant() < self.used_at.instant().after_ms(EXPECTATION_MS))
     }
 }
 
@@ -131,7 +132,9 @@ impl<T: Clone> Cache<T> {
 
     /// Ends a download's protection.
     pub(super) fn release(&mut self, at: Location) {
-        self.items.entry(at).and_modify(|it| it.protected_until = 0);
+        self.items
+            .entry(at)
+            .and_modify(|it| it.protected_until = MonoTime::ZERO);
     }
 
     fn begin(
@@ -162,7 +165,7 @@ impl<T: Clone> Cache<T> {
                 .items
                 .iter()
                 .filter(|(_, it)| !is_spared(it, now))
-                .min_by_key(|(_, it)| (it.is_expected(now), it.used_at.mono))
+                .min_by_key(|(_, it)| (it.is_expected(now), it.used_at.instant()))
         {
             self.remove(&oldest);
         }
@@ -172,7 +175,7 @@ impl<T: Clone> Cache<T> {
                 content: Err(Miss::Pending),
                 weight,
                 used_at: now,
-                protected_until: u64::MAX,
+                protected_until: MonoTime::MAX,
             },
         );
         self.wanted.push(at);
@@ -195,7 +198,7 @@ impl<T: Clone> Cache<T> {
 
     pub(super) fn on_downloaded(&mut self, now: Now, at: Location, content: Option<T>) {
         let item = self.items.get_mut(&at).expect("a download is protected");
-        item.protected_until = now.after_ms(if content.is_some() {
+        item.protected_until = now.instant().after_ms(if content.is_some() {
             PROTECTION_MS
         } else {
             FAILURE_MS

@@ -4,6 +4,7 @@
 //! it runs. A broker may renew it if it follows the same controller as the holders, if it continues the recorded incarnation, or if it
 //! was restored in its place. Any other only reads.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -219,7 +220,7 @@ struct Progress {
     held: Option<Version>,
     term: Option<Term>,
     /// The monotonic time from which the shards may change the bucket; `None` until the first has tried to renew the claim.
-    ready_at: Option<u64>,
+    ready_at: Option<MonoTime>,
 }
 
 /// A broker's process. Its shards share it.
@@ -285,11 +286,11 @@ impl Claimant {
     }
 
     /// The claim is renewed, or the bucket refuses writes. A full one must still be freed.
-    pub(super) fn on_renewal_ended(&self, ready_at: u64) {
+    pub(super) fn on_renewal_ended(&self, ready_at: MonoTime) {
         self.progress().ready_at.get_or_insert(ready_at);
     }
 
-    pub(super) fn is_ready(&self, mono: u64) -> bool {
+    pub(super) fn is_ready(&self, mono: MonoTime) -> bool {
         self.progress().ready_at.is_some_and(|at| at <= mono)
     }
 

@@ -1,5 +1,6 @@
 //! What tiering sees of its shard, and what it asks of it.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 use std::fmt::Display;
 
@@ -188,21 +189,21 @@ pub(super) type Outputs = VecDeque<Output>;
 #[derive(Debug, Default)]
 pub(super) struct Backoff {
     failures: u32,
-    until: u64,
+    until: MonoTime,
     error: Option<Box<TierError>>,
 }
 
 impl Backoff {
     pub(super) fn is_over(&self, now: Now) -> bool {
-        self.until <= now.mono
+        self.until <= now.instant()
     }
 
-    pub(super) fn until(&self) -> u64 {
+    pub(super) fn until(&self) -> MonoTime {
         self.until
     }
 
     pub(super) fn hurry(&mut self, now: Now) {
-        self.until = self.until.min(now.after_ms(MIN_BACKOFF_MS));
+        self.until = self.until.min(now.instant().after_ms(MIN_BACKOFF_MS));
     }
 
     pub(super) fn has_failed(&self) -> bool {
@@ -219,7 +220,7 @@ impl Backoff {
 
     /// Waits a little, without a failure.
     pub(super) fn pause(&mut self, now: Now) {
-        self.until = now.after_ms(PAUSE_MS);
+        self.until = now.instant().after_ms(PAUSE_MS);
     }
 
     /// The job is held back because others have failed.
@@ -233,6 +234,7 @@ impl Backoff {
             self.until = self.until.max(
                 cx.env
                     .now
+                    .instant()
                     .after_ms((MIN_BACKOFF_MS * cx.partitions as u64).min(MAX_STRETCH_MS)),
             );
         }
@@ -248,6 +250,7 @@ impl Backoff {
     ) {
         self.until = env
             .now
+            .instant()
             .after_ms((MIN_BACKOFF_MS << self.failures.min(10)).min(MAX_BACKOFF_MS));
         self.failures = self.failures.saturating_add(1);
         self.error = Some(Box::new(error.clone()));

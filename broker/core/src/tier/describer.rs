@@ -3,6 +3,7 @@
 //! The descriptor gets new settings only under a *revision* that the metadata has recorded first. A descriptor with a higher one
 //! therefore shows that the metadata comes from a backup.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::ordered::CollectTree;
 
 use super::bucket::{Op, Reply, TierError, TopicPrefix};
@@ -25,13 +26,13 @@ pub(super) struct Describer {
     register: Register<Descriptor>,
     is_busy: bool,
     /// When the descriptor is next compared with the topic.
-    due: u64,
+    due: MonoTime,
     /// The revision that was requested for these settings.
     reserved: Option<(u32, Settings)>,
     /// Until the next look, while the metadata lacks what was reported.
     pause_ms: u64,
     /// When the topic's [stand-ins](TierState::stand_ins) may next be reported as needless.
-    stand_ins_due: u64,
+    stand_ins_due: MonoTime,
     backoff: Backoff,
 }
 
@@ -41,10 +42,10 @@ impl Describer {
             prefix,
             register: Register::keeping_versions(prefix.descriptors()),
             is_busy: false,
-            due: 0,
+            due: MonoTime::ZERO,
             reserved: None,
             pause_ms: REPORT_RETRY_MS,
-            stand_ins_due: 0,
+            stand_ins_due: MonoTime::ZERO,
             backoff: Backoff::default(),
         }
     }
@@ -58,7 +59,7 @@ impl Describer {
     }
 
     pub(super) fn on_topic_changed(&mut self) {
-        (self.due, self.pause_ms) = (0, REPORT_RETRY_MS);
+        (self.due, self.pause_ms) = (MonoTime::ZERO, REPORT_RETRY_MS);
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Option<Op> {
@@ -67,11 +68,11 @@ impl Describer {
         self.review_stand_ins(cx, topic);
         // The other cluster may change the descriptor before this one holds the bucket again.
         if cx.identity.displacement().is_some() {
-            self.due = 0;
+            self.due = MonoTime::ZERO;
         }
         // A deposed leader would bring back old settings.
         if self.is_busy
-            || env.now.mono < self.due
+            || env.now.instant() < self.due
             || !self.backoff.is_over(env.now)
             || !env.store.has_current_settings(env.now)
         {
@@ -82,7 +83,7 @@ impl Describer {
         if self.backoff.has_failed() {
             cx.gates.writes.admit(env.now).ok()?;
         }
-        (self.is_busy, self.due) = (true, env.now.after_ms(cx.tuning.sweep_ms));
+        (self.is_busy, self.due) = (true, env.now.instant().after_ms(cx.tuning.sweep_ms));
         Some(self.register.load())
     }
 
@@ -92,10 +93,10 @@ impl Describer {
             TierSupport::of(cx.env.metadata.settings())
         });
         if state.stand_ins != Limits::default()
-            && self.stand_ins_due <= cx.env.now.mono
+            && self.stand_ins_due <= cx.env.now.instant()
             && topic.config.needless_stand_ins(broker()) != Limits::default()
         {
-            self.stand_ins_due = cx.env.now.after_ms(STAND_IN_RETRY_MS);
+            self.stand_ins_due = cx.env.now.instant().after_ms(STAND_IN_RETRY_MS);
             cx.outputs.push_back(Output::report(topic, state));
         }
     }
@@ -103,7 +104,7 @@ impl Describer {
     fn on_error(&mut self, env: &Env<'_>, error: &TierError) {
         self.backoff
             .on_failure(env, Some(self.prefix.topic), "describe the topic", error);
-        self.due = 0;
+        self.due = MonoTime::ZERO;
     }
 
     pub(super) fn on_result(&mut self, cx: &mut Context<'_>, result: Result<Reply, TierError>) -> Option<Op> {
@@ -157,7 +158,7 @@ impl Describer {
     /// Asks for a change of the metadata, and looks again later.
     fn request(&mut self, cx: &mut Context<'_>, changes: impl IntoIterator<Item = Output>) {
         cx.outputs.extend(changes);
-        self.due = self.due.min(cx.env.now.after_ms(self.pause_ms));
+        self.due = self.due.min(cx.env.now.instant().after_ms(self.pause_ms));
         self.pause_ms = (2 * self.pause_ms).min(MAX_REPORT_RETRY_MS);
     }
 

@@ -1,5 +1,6 @@
 //! A follower drops what its leader has dropped only after it has found those records in the bucket that its own broker sees.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::{Now, Offset};
 
 use super::bucket::{Prefix, TierError};
@@ -21,7 +22,7 @@ pub(super) struct Follower {
     sought: Option<Offset>,
     /// The bucket has all records below this that are not deleted.
     covered: Offset,
-    next_load: u64,
+    next_load: MonoTime,
     backoff: Backoff,
 }
 
@@ -34,7 +35,7 @@ impl Follower {
             wanted_since: Now::default(),
             sought: None,
             covered: Offset(0),
-            next_load: 0,
+            next_load: MonoTime::ZERO,
             backoff: Backoff::default(),
         }
     }
@@ -58,7 +59,7 @@ impl Follower {
 
     /// An outage must not keep a replica out of the ISR. A wrong bucket does.
     pub(super) fn has_waited_in_vain(&self, now: Now) -> bool {
-        self.wanted_since.after_ms(PATIENCE_MS) <= now.mono
+        self.wanted_since.instant().after_ms(PATIENCE_MS) <= now.instant()
             && self
                 .backoff
                 .error()
@@ -99,14 +100,14 @@ impl Follower {
                 self.covered.min(self.wanted).min(view.high_watermark),
             )));
         }
-        if now.mono < self.next_load
+        if now.instant() < self.next_load
             || (state.generation, state.is_created) != (self.prefix.topic.generation, true)
             || !cx.identity.admits(id.topic)?
             || cx.gates.loads.admit(now).is_err()
         {
             return Ok(None);
         }
-        self.next_load = now.after_ms(cx.tuning.settle_ms);
+        self.next_load = now.instant().after_ms(cx.tuning.settle_ms);
         Ok(Some(Io::Bucket(self.register.load())))
     }
 

@@ -1,5 +1,6 @@
 //! Spaces a shard's attempts while the bucket fails, so that their number does not follow that of its partitions.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::Now;
 
 use super::bucket::TierError;
@@ -36,23 +37,23 @@ pub(super) struct Gate {
     max_spacing_ms: u64,
     failures: u32,
     cause: Option<TierError>,
-    next_attempt: u64,
+    next_attempt: MonoTime,
     /// The failures are forgotten then.
-    lapses_at: u64,
+    lapses_at: MonoTime,
 }
 
 impl Gate {
     pub(super) fn is_closed(&self, now: Now) -> bool {
-        self.failures >= TOLERATED && now.mono < self.lapses_at
+        self.failures >= TOLERATED && now.instant() < self.lapses_at
     }
 
     /// Lets an attempt begin, or returns why the last one failed.
     pub(super) fn admit(&mut self, now: Now) -> Result<(), &TierError> {
         match self.cause.as_ref().filter(|_| self.is_closed(now)) {
-            Some(cause) if now.mono < self.next_attempt => return Err(cause),
+            Some(cause) if now.instant() < self.next_attempt => return Err(cause),
             Some(_) => {
                 let spacing = MIN_SPACING_MS << (self.failures - TOLERATED).min(10);
-                self.next_attempt = now.after_ms(spacing.min(self.max_spacing_ms));
+                self.next_attempt = now.instant().after_ms(spacing.min(self.max_spacing_ms));
             }
             None => {}
         }
@@ -60,18 +61,18 @@ impl Gate {
     }
 
     pub(super) fn on_success(&mut self) {
-        (self.failures, self.next_attempt) = (0, 0);
+        (self.failures, self.next_attempt) = (0, MonoTime::ZERO);
     }
 
     pub(super) fn on_failure(&mut self, now: Now, error: &TierError) {
         if error.is_outage() {
-            let earlier = if now.mono < self.lapses_at {
+            let earlier = if now.instant() < self.lapses_at {
                 self.failures
             } else {
                 0
             };
             (self.failures, self.cause) = (earlier.saturating_add(1), Some(error.clone()));
-            self.lapses_at = now.after_ms(3 * self.max_spacing_ms);
+            self.lapses_at = now.instant().after_ms(3 * self.max_spacing_ms);
         }
     }
 }

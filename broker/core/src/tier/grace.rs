@@ -29,7 +29,7 @@ pub(super) fn age_ms(env: &Env<'_>, released_ms: i64) -> u64 {
 }
 
 pub(super) fn elapsed_ms(since: Now, now: Now) -> u64 {
-    now.mono.saturating_sub(since.mono) / 1_000_000
+    now.instant().since(since.instant()) / 1_000_000
 }
 
 /// Objects that a manifest has dropped, and that may still exist.

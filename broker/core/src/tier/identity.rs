@@ -4,6 +4,7 @@
 //! The bucket has an object that is named after its identity, and each tiered topic records that identity in the metadata. Until one
 //! does, the cluster's bucket is the one in which most of its brokers have left their marks.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
@@ -85,14 +86,14 @@ pub(super) struct Identity {
     absent: BTreeSet<BucketId>,
     /// Why the last listing allows no change, and until when it counts as recent.
     objection: Option<TierError>,
-    recent_until: u64,
+    recent_until: MonoTime,
     /// The holder of the claim, if that is not this cluster.
     displaced_by: Option<String>,
     /// Until then, a claim that does not know this broker's controller may only be late.
-    doubt_until: Option<u64>,
+    doubt_until: Option<MonoTime>,
     to_create: Option<BucketId>,
     step: Step,
-    due: u64,
+    due: MonoTime,
     backoff: Backoff,
     /// A bucket that refuses writes is still listed, so that objects can be deleted.
     write_backoff: Backoff,
@@ -120,13 +121,13 @@ impl Identity {
     }
 
     /// When it is due, on a shard that has no other work.
-    pub(super) fn wake_at(&self, env: &Env<'_>) -> u64 {
+    pub(super) fn wake_at(&self, env: &Env<'_>) -> MonoTime {
         let is_needed =
             self.is_first_shard && (env.metadata.settings().tier.url.is_some() || !self.topics.is_empty());
         if is_needed && !self.is_busy() {
             self.due
         } else {
-            u64::MAX
+            MonoTime::MAX
         }
     }
 
@@ -138,7 +139,7 @@ impl Identity {
         let recorded = topic.config.tier_state().bucket;
         if self.topics.insert(topic.id, recorded) != Some(recorded) && recorded.is_none_or(|id| !self.has(id))
         {
-            (self.due, self.recent_until) = (0, 0);
+            (self.due, self.recent_until) = (MonoTime::ZERO, MonoTime::ZERO);
         }
         true
     }
@@ -147,14 +148,14 @@ impl Identity {
     pub(super) fn on_term(&mut self, term: Term) {
         self.claimant.on_term(term);
         if self.is_first_shard {
-            self.due = 0;
+            self.due = MonoTime::ZERO;
         }
     }
 
     pub(super) fn forget_topic(&mut self, topic: TopicId) -> bool {
         let was_tiered = self.topics.remove(&topic).is_some();
         if was_tiered && self.topics.is_empty() && !self.absent.is_empty() {
-            (self.backoff, self.recent_until) = (Backoff::default(), 0);
+            (self.backoff, self.recent_until) = (Backoff::default(), MonoTime::ZERO);
         }
         was_tiered
     }
@@ -182,18 +183,18 @@ impl Identity {
 
     /// What a recent listing says: this is the cluster's bucket, and no copy of the cluster holds it. `Ok(false)` until there is one.
     pub(super) fn verify(&mut self, now: Now) -> Result<bool, TierError> {
-        if now.mono < self.recent_until {
+        if now.instant() < self.recent_until {
             return self.objection.clone().map_or(Ok(true), Err);
         }
         if !self.is_busy() {
-            self.due = self.due.min(now.mono);
+            self.due = self.due.min(now.instant());
         }
         Ok(false)
     }
 
     /// Whether an object may be created or deleted now.
     pub(super) fn permits_change(&mut self, now: Now) -> Result<bool, TierError> {
-        Ok(self.verify(now)? && self.claimant.is_ready(now.mono))
+        Ok(self.verify(now)? && self.claimant.is_ready(now.instant()))
     }
 
     /// As of the last listing, however old.
@@ -220,7 +221,7 @@ impl Identity {
         let others = Vec::from_iter(brokers.difference(&found.brokers).copied().filter(|it| *it != me));
         match 2 * others.len() < brokers.len() {
             true => Ok(true),
-            false if self.is_busy() || self.due == 0 => Ok(false),
+            false if self.is_busy() || self.due == MonoTime::ZERO => Ok(false),
             false => Err(TierError::Unshared(others)),
         }
     }
@@ -229,7 +230,7 @@ impl Identity {
     pub(super) fn on_descriptor(&mut self, topic: TopicId) {
         let id = self.identity_for(topic);
         if !self.has(id) && self.found.is_some() && self.to_create.is_none() {
-            (self.to_create, self.due) = (Some(id), 0);
+            (self.to_create, self.due) = (Some(id), MonoTime::ZERO);
         }
     }
 
@@ -250,14 +251,14 @@ impl Identity {
 
     pub(super) fn poll(&mut self, env: &Env<'_>, tuning: TierTuning) -> Option<Op> {
         if self.is_busy()
-            || env.now.mono < self.due
+            || env.now.instant() < self.due
             || !self.backoff.is_over(env.now)
             || env.metadata.is_joining()
         {
             return None;
         }
         let is_settled = self.topics.values().all(Option::is_some);
-        self.due = env.now.after_ms(if is_settled {
+        self.due = env.now.instant().after_ms(if is_settled {
             tuning.purge_ms
         } else {
             tuning.settle_ms
@@ -298,14 +299,14 @@ impl Identity {
     fn object(&mut self, env: &Env<'_>, tuning: TierTuning, error: &TierError) {
         self.backoff.on_failure(env, None, "use the bucket", error);
         self.conclude(env, tuning, Some(error.clone()));
-        self.due = env.now.mono;
+        self.due = env.now.instant();
     }
 
     fn conclude(&mut self, env: &Env<'_>, tuning: TierTuning, objection: Option<TierError>) {
         self.objection = objection;
         // Otherwise a topic has appeared since the listing began.
-        if self.due > 0 {
-            self.recent_until = env.now.after_ms(tuning.proof_ms());
+        if self.due > MonoTime::ZERO {
+            self.recent_until = env.now.instant().after_ms(tuning.proof_ms());
         }
     }
 
@@ -372,11 +373,15 @@ impl Identity {
             .claim
             .as_ref()
             .is_some_and(|(_, it)| self.claimant.is_ahead_of(it));
-        let awaits = is_behind && now.mono < *self.doubt_until.get_or_insert(now.after_ms(tuning.settle_ms));
+        let awaits = is_behind
+            && now.instant()
+                < *self
+                    .doubt_until
+                    .get_or_insert(now.instant().after_ms(tuning.settle_ms));
         if awaits {
-            self.recent_until = 0;
+            self.recent_until = MonoTime::ZERO;
             self.backoff.pause(now);
-            self.due = now.mono;
+            self.due = now.instant();
         }
         awaits
     }
@@ -396,7 +401,7 @@ impl Identity {
             && self.is_first_shard
         {
             self.claimant.on_held(claim, *number);
-            self.claimant.on_renewal_ended(env.now.mono);
+            self.claimant.on_renewal_ended(env.now.instant());
         }
         let is_due =
             self.to_create.is_some() || (self.is_first_shard && (lacks_mark || standing != Standing::Holds));
@@ -438,7 +443,8 @@ impl Identity {
         if !matches!(progress, Err(TierError::Conflict)) {
             // A former holder goes on until its last listing is no longer recent.
             let wait_ms = if is_restart { 0 } else { tuning.proof_ms() };
-            self.claimant.on_renewal_ended(env.now.after_ms(wait_ms));
+            self.claimant
+                .on_renewal_ended(env.now.instant().after_ms(wait_ms));
         }
         let Ok(Progress::Confirmed(claim, obsolete)) = progress else {
             return self.after_write(env, progress.map(drop));

@@ -38,6 +38,7 @@ mod usage;
 mod wait;
 
 use crate::settings::compaction::DeletionHold;
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -109,12 +110,12 @@ pub(crate) struct Tier {
     outputs: Outputs,
     /// As of each log's last turn.
     usage: BTreeMap<PartitionId, Usage>,
-    review_at: u64,
+    review_at: MonoTime,
     /// When the bucket is next searched for deleted topics; never on other shards than the first.
-    search_at: u64,
+    search_at: MonoTime,
     /// This is the shard that does so for the cluster, as of the last review.
     is_searcher: bool,
-    wake_at: u64,
+    wake_at: MonoTime,
 }
 
 impl Tier {
@@ -127,7 +128,7 @@ impl Tier {
         let (is_first_shard, has_bucket) = (shard.0 == 0, is_owner && config.url.is_some());
         let half = config.memory_bytes / 2;
         tuning.object_bytes = tuning.object_bytes.min(half as u64);
-        let at_once_if = |condition: bool| if condition { 0 } else { u64::MAX };
+        let at_once_if = |condition: bool| if condition { MonoTime::ZERO } else { MonoTime::MAX };
         Tier {
             tuning,
             incarnation: None,
@@ -152,7 +153,7 @@ impl Tier {
             download_failures: Backoff::default(),
             outputs: Outputs::new(),
             usage: BTreeMap::new(),
-            review_at: 0,
+            review_at: MonoTime::ZERO,
             search_at: at_once_if(is_first_shard && has_bucket),
             is_searcher: false,
             wake_at: at_once_if(has_bucket),
@@ -161,7 +162,7 @@ impl Tier {
 
     /// When [`Self::poll`] is due.
     #[inline]
-    pub(crate) fn wake_at(&self) -> u64 {
+    pub(crate) fn wake_at(&self) -> MonoTime {
         self.wake_at
     }
 
@@ -173,7 +174,7 @@ impl Tier {
         for topic in Vec::from_iter(self.rollback.open_topics()) {
             self.rollback.forget(topic, &mut self.outputs);
         }
-        self.wake_at = u64::MAX;
+        self.wake_at = MonoTime::MAX;
     }
 
     pub(crate) fn next_output(&mut self) -> Option<Output> {
@@ -182,7 +183,7 @@ impl Tier {
 
     fn queue(&mut self, job: Job) {
         self.jobs.queue(job);
-        self.wake_at = 0;
+        self.wake_at = MonoTime::ZERO;
     }
 
     /// The shard has a replica of this topic, with this span if it is tiered.
@@ -314,7 +315,7 @@ impl Tier {
         }
         self.closed.on_topic_changed(topic);
         if topic.config.closing.is_some() {
-            (self.review_at, self.wake_at) = (0, 0);
+            (self.review_at, self.wake_at) = (MonoTime::ZERO, MonoTime::ZERO);
         }
         self.purges
             .entry(topic.id)
@@ -326,7 +327,7 @@ impl Tier {
 
     pub(crate) fn on_term(&mut self, term: Term) {
         self.identity.on_term(term);
-        self.wake_at = 0;
+        self.wake_at = MonoTime::ZERO;
     }
 
     fn stop_describing(&mut self, topic: TopicId) {
@@ -358,8 +359,8 @@ impl Tier {
 
     /// A topic's objects are released. The searcher reports their size, although it may have had no replica of them.
     fn search_soon(&mut self) {
-        if self.search_at != u64::MAX {
-            (self.search_at, self.wake_at) = (0, 0);
+        if self.search_at != MonoTime::MAX {
+            (self.search_at, self.wake_at) = (MonoTime::ZERO, MonoTime::ZERO);
         }
     }
 
@@ -369,7 +370,7 @@ impl Tier {
             self.jobs.abandon(Job::Log(id));
             self.usage.remove(&id);
             self.sweeper.take_if(|it| *it == id);
-            self.wake_at = 0;
+            self.wake_at = MonoTime::ZERO;
         }
     }
 
@@ -453,7 +454,7 @@ impl Tier {
         local_start: Offset,
     ) -> History<'_> {
         // It may want downloads.
-        self.wake_at = 0;
+        self.wake_at = MonoTime::ZERO;
         History {
             now,
             span: self.span(store, id, local_start),
@@ -470,7 +471,7 @@ impl Tier {
         offsets: std::ops::Range<Offset>,
         max_bytes: usize,
     ) -> Result<RemoteRead, Miss> {
-        self.wake_at = 0;
+        self.wake_at = MonoTime::ZERO;
         let log = self.logs.get(&id).ok_or(Miss::Failed)?;
         let read = log
             .reader(now, &mut self.caches)?
@@ -501,7 +502,7 @@ impl Tier {
     }
 
     pub(crate) fn poll(&mut self, env: Env<'_>) {
-        if self.review_at <= env.now.mono {
+        if self.review_at <= env.now.instant() {
             self.review(&env);
         }
         let tuning = env.metadata.tuning();
@@ -536,7 +537,7 @@ impl Tier {
             self.publish(&env);
         }
         self.wake_at = match self.jobs.has_next() {
-            true => 0,
+            true => MonoTime::ZERO,
             false if is_idle => self
                 .search_at
                 .min(self.identity.wake_at(&env))
@@ -586,7 +587,7 @@ impl Tier {
             .metadata
             .tuning()
             .multiples(Threshold::LogsPerReview, self.logs.len() + self.followers.len());
-        self.review_at = env.now.after_ms(REVIEW_MS * (1 + extra));
+        self.review_at = env.now.instant().after_ms(REVIEW_MS * (1 + extra));
         self.logs
             .values_mut()
             .for_each(|it| it.review_wait(env.now, &mut self.outputs));
@@ -599,8 +600,8 @@ impl Tier {
         let first_broker = env.metadata.brokers().keys().next();
         self.is_searcher =
             self.is_first_shard && first_broker.is_none_or(|it| *it == env.metadata.node().node);
-        if self.search_at <= env.now.mono {
-            self.search_at = env.now.after_ms(self.tuning.purge_ms);
+        if self.search_at <= env.now.instant() {
+            self.search_at = env.now.instant().after_ms(self.tuning.purge_ms);
             if self.is_searcher {
                 self.submit(Purpose::Search, Op::Directories(String::new()));
             }
@@ -646,7 +647,7 @@ impl Tier {
                 self.identity
                     .on_result(env, self.tuning, result.map(Outcome::into_reply))
             }
-            None if self.is_idle() && self.identity.wake_at(env) == u64::MAX => None,
+            None if self.is_idle() && self.identity.wake_at(env) == MonoTime::MAX => None,
             None => self.identity.poll(env, self.tuning),
         }
     }
@@ -733,7 +734,7 @@ impl Tier {
     }
 
     pub(crate) fn on_result(&mut self, env: Env<'_>, token: u64, result: Result<Outcome, TierError>) {
-        self.wake_at = 0;
+        self.wake_at = MonoTime::ZERO;
         match self.jobs.end(token) {
             Some(Purpose::Job { job, .. }) => {
                 self.run(env, job, Some(result))
@@ -755,7 +756,7 @@ impl Tier {
             }
             Some(Purpose::FirstListing) => {
                 self.rollback.on_listed(&env, result.map(Outcome::into_reply));
-                self.review_at = 0;
+                self.review_at = MonoTime::ZERO;
             }
             Some(Purpose::Search) => self.on_searched(&env, result),
             None => {}
@@ -775,7 +776,9 @@ impl Tier {
             Err(error) => {
                 env.stats.remote_errors.add(1);
                 tracing::warn!("tiered storage cannot list the bucket: {error}");
-                self.search_at = self.search_at.min(env.now.after_ms(20 * self.tuning.settle_ms));
+                self.search_at = self
+                    .search_at
+                    .min(env.now.instant().after_ms(20 * self.tuning.settle_ms));
             }
         }
     }

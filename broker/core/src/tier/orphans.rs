@@ -1,5 +1,6 @@
 //! Deletes a partition's objects that no manifest names: released ones after their grace period, and those of failed uploads.
 
+use ringfence_engine::types::MonoTime;
 use std::mem::take;
 use std::ops::Range;
 
@@ -33,7 +34,7 @@ pub(super) struct Orphans {
     /// Where the sweep continues.
     after: Option<String>,
     is_sweeping: bool,
-    sweep_at: u64,
+    sweep_at: MonoTime,
     /// Deleted records below this have left the bucket ahead of their manifest.
     freed: u64,
     grace: Grace,
@@ -51,7 +52,7 @@ impl Orphans {
         ));
         let least = tuning.sweep_ms / 24;
         Orphans {
-            sweep_at: now.after_ms(least + draw % (tuning.sweep_ms - least)),
+            sweep_at: now.instant().after_ms(least + draw % (tuning.sweep_ms - least)),
             ..Orphans::default()
         }
     }
@@ -78,7 +79,7 @@ impl Orphans {
         self.audit.missing(start)
     }
 
-    pub(super) fn sweep_by(&mut self, mono: u64) {
+    pub(super) fn sweep_by(&mut self, mono: MonoTime) {
         self.sweep_at = self.sweep_at.min(mono);
     }
 
@@ -88,7 +89,7 @@ impl Orphans {
         match self.garbage.len() < MAX_GARBAGE {
             true => self.garbage.extend(dropped.iter().map(Entry::name)),
             false if dropped.is_empty() => {}
-            false => self.sweep_at = 0,
+            false => self.sweep_at = MonoTime::ZERO,
         }
     }
 
@@ -102,21 +103,24 @@ impl Orphans {
     }
 
     pub(super) fn is_sweep_due(&self, now: Now) -> bool {
-        !self.is_sweeping && self.sweep_at <= now.mono && self.garbage.is_empty() && self.backoff.is_over(now)
+        !self.is_sweeping
+            && self.sweep_at <= now.instant()
+            && self.garbage.is_empty()
+            && self.backoff.is_over(now)
     }
 
     /// The manifest is stored as `number`.
     pub(super) fn begin_sweep(&mut self, now: Now, tuning: TierTuning, manifest: &Manifest, number: u64) {
         self.audit.begin(manifest, number);
         (self.is_sweeping, self.after, self.sweep_at) =
-            (true, Some(String::new()), now.after_ms(tuning.sweep_ms));
+            (true, Some(String::new()), now.instant().after_ms(tuning.sweep_ms));
     }
 
     /// Leaves the shard's sweep to another partition.
     pub(super) fn abandon_sweep(&mut self, now: Now, tuning: TierTuning) {
         if take(&mut self.is_sweeping) {
             (self.suspects, self.after, self.sweep_at) =
-                (Vec::new(), None, now.after_ms(tuning.sweep_ms / 24));
+                (Vec::new(), None, now.instant().after_ms(tuning.sweep_ms / 24));
         }
     }
 

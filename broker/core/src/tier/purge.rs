@@ -3,6 +3,7 @@
 //! The descriptor is marked first, which begins the grace period. A restore removes the mark, so it is read again before each
 //! deletion. The mark outlives the objects, so that late uploads are found too. A topic's mere absence from the metadata deletes nothing.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 use std::mem::{replace, take};
 
@@ -65,8 +66,8 @@ pub(super) struct Purge {
     stray_passes: u32,
     finds_stray: bool,
     /// When a pass must be repeated, and when one is next of use.
-    due: Option<u64>,
-    review_at: Option<u64>,
+    due: Option<MonoTime>,
+    review_at: Option<MonoTime>,
     backoff: Backoff,
 }
 
@@ -85,7 +86,7 @@ impl Purge {
             stray: None,
             stray_passes: 0,
             finds_stray: false,
-            due: Some(0),
+            due: Some(MonoTime::ZERO),
             review_at: None,
             backoff: Backoff::default(),
         }
@@ -107,7 +108,7 @@ impl Purge {
 
     pub(super) fn extend(&mut self, below: u32, topic: Option<&Topic>, command: Option<u64>) {
         if below > self.below {
-            (self.below, self.due) = (below, Some(0));
+            (self.below, self.due) = (below, Some(MonoTime::ZERO));
         }
         if let Some(topic) = topic {
             let own = topic
@@ -125,7 +126,7 @@ impl Purge {
     /// It may have another grace period, or may have been restored under the same id.
     pub(super) fn on_topic_changed(&mut self, topic: &Topic) {
         self.below = self.below.min(topic.config.tier_state().generation);
-        (self.stray_passes, self.due) = (0, Some(0));
+        (self.stray_passes, self.due) = (0, Some(MonoTime::ZERO));
         self.extend(0, Some(topic), None);
     }
 
@@ -151,7 +152,11 @@ impl Purge {
         if !matches!(self.step, Step::Idle) || !self.backoff.is_over(env.now) {
             return None;
         }
-        if self.due.or(self.review_at).is_none_or(|at| env.now.mono < at) {
+        if self
+            .due
+            .or(self.review_at)
+            .is_none_or(|at| env.now.instant() < at)
+        {
             return measures.then(|| self.measure())?;
         }
         // An empty listing of another bucket would end the deletion.
@@ -232,7 +237,7 @@ impl Purge {
         if *error != TierError::Conflict {
             self.on_failure(env, error);
         }
-        self.due = Some(env.now.after_ms(tuning.settle_ms));
+        self.due = Some(env.now.instant().after_ms(tuning.settle_ms));
         // A full bucket takes the mark only once the objects are gone.
         let ((prefix, grace_ms), since) = self.marking.take().zip(self.marking_since)?;
         let is_full = error.is_outage() && self.backoff.failures() > 1;
@@ -276,7 +281,7 @@ impl Purge {
             (Step::Emptying(prefix, _), Reply::Names(_)) if is_in_use(env, prefix) => self.next_generation(),
             (step @ Step::Emptying(..), Reply::Names(keys)) => {
                 // Leaders may still be uploading.
-                (self.step, self.due) = (step, Some(env.now.after_ms(tuning.settle_ms)));
+                (self.step, self.due) = (step, Some(env.now.instant().after_ms(tuning.settle_ms)));
                 Some(Op::Delete(keys))
             }
             (Step::Emptying(prefix, _), Reply::Done) => Some(self.load(prefix)),
@@ -353,7 +358,7 @@ impl Purge {
     }
 
     fn review_in(&mut self, env: &Env<'_>, ms: u64) {
-        let at = env.now.after_ms(ms);
+        let at = env.now.instant().after_ms(ms);
         self.review_at = Some(self.review_at.map_or(at, |it| it.min(at)));
     }
 

@@ -3,6 +3,7 @@
 //! Invariant: nothing is uploaded or deleted, here or in the bucket, unless the manifest is *accepted*. It then has all that the replica
 //! remembers of the bucket, the local log continues it, no later leader has written it, and this cluster holds the bucket. Reading needs only a loaded one.
 
+use ringfence_engine::types::MonoTime;
 use std::mem::{replace, take};
 use std::ops::ControlFlow;
 
@@ -78,7 +79,7 @@ pub(super) struct RemoteLog {
     /// Records below this do not wait, because a command is about to delete them.
     flush_to: Offset,
     /// Until then another upload is likely, whose manifest can carry a new start.
-    streaming_until: u64,
+    streaming_until: MonoTime,
     /// A client waits for the new start.
     is_hurried: bool,
     awaits_room: bool,
@@ -119,7 +120,7 @@ impl RemoteLog {
             dropped: Vec::new(),
             waiting_since: None,
             flush_to: Offset(0),
-            streaming_until: 0,
+            streaming_until: MonoTime::ZERO,
             is_hurried: false,
             awaits_room: false,
         }
@@ -224,7 +225,7 @@ impl RemoteLog {
     /// An earlier leader may have deleted it after the manifest was loaded.
     pub(super) fn on_missing_object(&mut self, now: Now, tuning: TierTuning) {
         self.loaded_at
-            .take_if(|it| it.after_ms(tuning.settle_ms) <= now.mono);
+            .take_if(|it| it.instant().after_ms(tuning.settle_ms) <= now.instant());
     }
 
     pub(super) fn close(mut self, outputs: &mut Outputs) {
@@ -486,7 +487,7 @@ impl RemoteLog {
             Ok(Verdict::Same) if !is_short && !is_fenced => {
                 self.is_accepted = true;
                 if !self.is_known_whole(cx, manifest) {
-                    self.orphans.sweep_by(0);
+                    self.orphans.sweep_by(MonoTime::ZERO);
                 }
                 cx.outputs
                     .extend([Output::Current(self.id()), Output::Wake(self.id())]);
@@ -547,7 +548,7 @@ impl RemoteLog {
     fn plan_deletion(&mut self, cx: &mut Context<'_>, policy: &Policy, manifest: &Manifest) -> Option<Op> {
         let (env, tuning, now) = (cx.env, cx.tuning, cx.env.now);
         // The load has shown that the topic still belongs to this cluster.
-        let is_recent = now.mono < self.loaded_at?.after_ms(tuning.settle_ms);
+        let is_recent = now.instant() < self.loaded_at?.instant().after_ms(tuning.settle_ms);
         let begins_sweep = cx.may_sweep && self.orphans.is_sweep_due(now);
         let grace = self.orphans.grace();
         let expired = grace.expired(&env, manifest).filter(|_| policy.may_delete);
@@ -573,10 +574,11 @@ impl RemoteLog {
                 .look_up(&mut reader, self.register.number(), policy.span);
         }
         if self.orphans.missing(manifest.start).is_some() {
-            self.orphans.sweep_by(now.after_ms(10 * tuning.settle_ms));
+            self.orphans
+                .sweep_by(now.instant().after_ms(10 * tuning.settle_ms));
         }
         self.orphans
-            .poll(cx, self.prefix, expired, now.mono < self.streaming_until)
+            .poll(cx, self.prefix, expired, now.instant() < self.streaming_until)
     }
 
     fn take_turn(&mut self, cx: &mut Context<'_>) -> bool {
@@ -604,7 +606,7 @@ impl RemoteLog {
             (policy.uploads && end < policy.stable_end).then(|| self.waiting_since.unwrap_or(now));
         self.waiting_since.is_some_and(|since| {
             end < self.flush_to
-                || since.after_ms(policy.max_wait_ms) <= now.mono
+                || since.instant().after_ms(policy.max_wait_ms) <= now.instant()
                 || cx.env.store.bytes_between(self.id(), end, policy.stable_end) >= policy.object_bytes
         })
     }
@@ -616,8 +618,8 @@ impl RemoteLog {
         // Deleted entries leave first, which may need their page.
         let is_tidy = next.entries.first().is_none_or(|it| next.start < it.next);
         self.is_hurried &= shorter.is_some();
-        let shortens =
-            shorter.is_some() && (self.is_hurried || !is_tidy || self.streaming_until <= cx.env.now.mono);
+        let shortens = shorter.is_some()
+            && (self.is_hurried || !is_tidy || self.streaming_until <= cx.env.now.instant());
         let surplus = next.surplus(cx.tuning.page_entries);
         let uploads = (self.is_upload_due(cx, policy, Offset(next.end())) || surplus.is_some()) && is_tidy;
         if !shortens && !uploads && self.before_write == BeforeWrite::Nothing {
@@ -675,7 +677,8 @@ impl RemoteLog {
             cx.gates.writes.on_success();
         }
         if self.manifest.as_ref().map(Manifest::end) < Some(manifest.end()) {
-            (self.waiting_since, self.streaming_until) = (None, cx.env.now.after_ms(cx.tuning.settle_ms));
+            (self.waiting_since, self.streaming_until) =
+                (None, cx.env.now.instant().after_ms(cx.tuning.settle_ms));
         }
         self.manifest = Some(manifest);
         cx.outputs.push_back(Output::Wake(self.id()));

@@ -1,5 +1,6 @@
 //! What a shard's tiering tells operators: its problem, its figures and its metrics.
 
+use ringfence_engine::types::MonoTime;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -107,7 +108,7 @@ impl Tier {
             (LOCATION, self.location.into()),
             (DISPLACED, self.identity.displacement().is_some().into()),
         ];
-        let has_bucket = self.search_at != u64::MAX;
+        let has_bucket = self.search_at != MonoTime::MAX;
         let copy = self.identity.claimant().copy().map(|it| (COPY, it.0.into()));
         let own = own.into_iter().chain(copy).filter(move |_| has_bucket);
         let topics = self.by_topic().into_iter();

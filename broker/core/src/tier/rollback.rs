@@ -4,6 +4,7 @@
 //! the backup, so its leaders wait for that too. The metadata then gets the bucket's tiering, and those of its settings that keep more.
 
 use crate::settings::compaction::DeletionHold;
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, TopicId};
@@ -86,7 +87,7 @@ struct Open {
     /// The data directory is a copy, so no outage ends the hold.
     is_copy: bool,
     is_held: bool,
-    report_at: u64,
+    report_at: MonoTime,
     backoff: Backoff,
 }
 
@@ -97,7 +98,7 @@ impl Open {
             since: now,
             is_copy,
             is_held: true,
-            report_at: 0,
+            report_at: MonoTime::ZERO,
             backoff: Backoff::default(),
         }
     }
@@ -112,7 +113,7 @@ pub(super) struct Rollback {
     has_bucket: bool,
     is_new_copy: bool,
     /// The topics that the shard gets after this time do not come from a backup, and no leader waits for them.
-    start_ends_at: Option<u64>,
+    start_ends_at: Option<MonoTime>,
     /// The topics that the bucket had after the start.
     listed: Option<BTreeSet<TopicId>>,
     is_listing: bool,
@@ -161,7 +162,10 @@ impl Rollback {
 
     /// The shard has a replica of this topic, perhaps from a copied directory. Returns whether the comparison is open.
     pub(super) fn watch(&mut self, now: Now, topic: &Topic, is_copy: bool) -> bool {
-        let is_starting = now.mono < *self.start_ends_at.get_or_insert(now.after_ms(Wait::BRIEF_MS));
+        let is_starting = now.instant()
+            < *self
+                .start_ends_at
+                .get_or_insert(now.instant().after_ms(Wait::BRIEF_MS));
         let is_absent = self.listed.as_ref().is_some_and(|it| !it.contains(&topic.id));
         if self.has_bucket
             && !is_internal_topic(&topic.name)
@@ -195,7 +199,7 @@ impl Rollback {
         };
         let reason = match open.is_copy || open.is_ahead() {
             true => Some(Reason::Backup),
-            false => (Some(now.mono) < self.start_ends_at).then_some(Reason::Restart),
+            false => (Some(now.instant()) < self.start_ends_at).then_some(Reason::Restart),
         };
         if self.waits.get(&term.0).is_none_or(|it| it.term() != term) {
             self.resign(term.0, outputs);
@@ -290,9 +294,9 @@ impl Rollback {
                 None => self.close(id, outputs),
                 // What a copy of the cluster has tiered is not this one's history.
                 Some(Advance::Tiering)
-                    if open.report_at <= env.now.mono && identity.verify(env.now) == Ok(true) =>
+                    if open.report_at <= env.now.instant() && identity.verify(env.now) == Ok(true) =>
                 {
-                    open.report_at = env.now.after_ms(REPORT_RETRY_MS);
+                    open.report_at = env.now.instant().after_ms(REPORT_RETRY_MS);
                     outputs.push_back(Output::report(topic, adopted(topic, *generation)));
                 }
                 Some(_) => {}
@@ -387,7 +391,7 @@ impl Rollback {
                 self.problem
                     .get_or_insert_with(|| TierError::NotCompared(Box::new(error.clone())));
             } else if error.is_some()
-                && open.since.after_ms(3 * tuning.settle_ms) <= env.now.mono
+                && open.since.instant().after_ms(3 * tuning.settle_ms) <= env.now.instant()
                 && std::mem::take(&mut open.is_held)
             {
                 // Retention needs no bucket, or an outage would fill the disks.

@@ -1,5 +1,6 @@
 //! A new leader's wait for the bucket, which may have records that its log lacks.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::{LeaderEpoch, Now, PartitionId};
 
 use super::context::{Output, Outputs};
@@ -20,7 +21,7 @@ pub(super) struct Wait {
     term: (PartitionId, LeaderEpoch),
     reason: Option<Reason>,
     command: Option<u64>,
-    deadline: u64,
+    deadline: MonoTime,
 }
 
 impl Wait {
@@ -32,7 +33,7 @@ impl Wait {
             term,
             reason,
             command: None,
-            deadline: now.after_ms(Wait::BRIEF_MS),
+            deadline: now.instant().after_ms(Wait::BRIEF_MS),
         }
     }
 
@@ -64,7 +65,7 @@ impl Wait {
 
     pub(super) fn review(&mut self, now: Now, has_failed: bool, outputs: &mut Outputs) {
         match self.reason {
-            _ if now.mono < self.deadline && !has_failed => {}
+            _ if now.instant() < self.deadline && !has_failed => {}
             Some(Reason::Restart) => self.end(outputs),
             _ => self.release(outputs),
         }

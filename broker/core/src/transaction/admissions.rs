@@ -7,6 +7,7 @@
 //! With KIP-890 an admission is *provisional* until the coordinator has stored it, so the log can hold a transaction that
 //! no coordinator knows. The gate therefore never lets batches or a commit join an open transaction of another epoch.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -87,7 +88,7 @@ struct Gate<W> {
     asks_provisionally: bool,
     admitted: Stamp,
     closed: Stamp,
-    forget_at: u64,
+    forget_at: MonoTime,
     /// While there are any, a request for the first is in flight.
     waiting: VecDeque<Applicant<W>>,
 }
@@ -131,7 +132,8 @@ impl<W> Gate<W> {
     }
 
     fn close(&mut self, now: Now) {
-        (self.open_for, self.is_registered, self.forget_at) = (None, false, now.after_ms(CLOSED_MS));
+        (self.open_for, self.is_registered, self.forget_at) =
+            (None, false, now.instant().after_ms(CLOSED_MS));
     }
 }
 
@@ -151,14 +153,14 @@ fn request<W>(key: Participation, applicant: &Applicant<W>) -> AdmissionRequest 
 #[derive(Debug)]
 pub(crate) struct Admissions<W> {
     gates: BTreeMap<Participation, Gate<W>>,
-    sweep_at: u64,
+    sweep_at: MonoTime,
 }
 
 impl<W> Admissions<W> {
     pub(crate) fn new() -> Admissions<W> {
         Admissions {
             gates: BTreeMap::new(),
-            sweep_at: 0,
+            sweep_at: MonoTime::ZERO,
         }
     }
 
@@ -169,7 +171,7 @@ impl<W> Admissions<W> {
             asks_provisionally: false,
             admitted: Stamp::default(),
             closed: Stamp::default(),
-            forget_at: 0,
+            forget_at: MonoTime::ZERO,
             waiting: VecDeque::new(),
         })
     }
@@ -273,13 +275,13 @@ impl<W> Admissions<W> {
 
     /// Forgets old markers, and the admissions of leaderships that have ended.
     pub(crate) fn sweep(&mut self, now: Now, is_led: impl Fn(&Participation) -> bool) {
-        if now.mono < self.sweep_at {
+        if now.instant() < self.sweep_at {
             return;
         }
-        self.sweep_at = now.after_ms(CLOSED_MS);
+        self.sweep_at = now.instant().after_ms(CLOSED_MS);
         self.gates.retain(|key, gate| {
             !gate.waiting.is_empty()
-                || ((gate.open_for.is_some() || now.mono < gate.forget_at) && is_led(key))
+                || ((gate.open_for.is_some() || now.instant() < gate.forget_at) && is_led(key))
         });
     }
 }

@@ -1,5 +1,6 @@
 //! When a leader asks the coordinators about the transactions that are open in its logs.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::{Now, Offset};
@@ -14,7 +15,7 @@ const FIRST_INTERVAL_MS: u64 = 1_000;
 #[derive(Debug, Default)]
 pub(crate) struct Inquiries {
     /// The time of the next inquiry, by participation and first offset.
-    due: BTreeMap<(Participation, Offset), u64>,
+    due: BTreeMap<(Participation, Offset), MonoTime>,
 }
 
 impl Inquiries {
@@ -28,13 +29,13 @@ impl Inquiries {
         let mut asked = Vec::new();
         let next = open.map(|transaction @ (key, _)| {
             let due = match self.due.get(&transaction) {
-                Some(&due) if now.mono < due => due,
+                Some(&due) if now.instant() < due => due,
                 Some(_) => {
                     asked.push(key);
-                    now.after_ms(INTERVAL_MS)
+                    now.instant().after_ms(INTERVAL_MS)
                 }
-                None if is_registered(key) => now.after_ms(INTERVAL_MS),
-                None => now.after_ms(FIRST_INTERVAL_MS),
+                None if is_registered(key) => now.instant().after_ms(INTERVAL_MS),
+                None => now.instant().after_ms(FIRST_INTERVAL_MS),
             };
             (transaction, due)
         });

@@ -2,6 +2,7 @@
 //!
 //! A producer has at most two decisions here. A partition gets the second marker once it has committed the first.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_engine::types::{Now, PartitionId};
@@ -35,7 +36,7 @@ pub(super) struct Markers {
     decisions: BTreeMap<Key, Pending>,
     ready: Vec<Delivery>,
     /// With the time of the next attempt, in that order.
-    retries: VecDeque<(u64, Delivery)>,
+    retries: VecDeque<(MonoTime, Delivery)>,
     /// The transactional ids whose markers are all committed.
     completed: Vec<String>,
 }
@@ -78,10 +79,10 @@ impl Markers {
         }
     }
 
-    pub(super) fn next_wake(&self) -> Option<u64> {
+    pub(super) fn next_wake(&self) -> Option<MonoTime> {
         match self.ready.is_empty() && self.completed.is_empty() {
             true => self.retries.front().map(|(at, _)| *at),
-            false => Some(0),
+            false => Some(MonoTime::ZERO),
         }
     }
 
@@ -92,7 +93,7 @@ impl Markers {
         metadata: &MetadataCache,
         trusts_metadata: bool,
     ) -> Vec<(Delivery, TransactionCall)> {
-        let due = self.retries.partition_point(|(at, _)| *at <= now.mono);
+        let due = self.retries.partition_point(|(at, _)| *at <= now.instant());
         self.ready
             .extend(self.retries.drain(..due).map(|(_, delivery)| delivery));
         let mut calls = Vec::new();
@@ -126,7 +127,9 @@ impl Markers {
             return;
         };
         if !is_written {
-            return self.retries.push_back((now.after_ms(RETRY_MS), delivery));
+            return self
+                .retries
+                .push_back((now.instant().after_ms(RETRY_MS), delivery));
         }
         decision.missing.remove(&delivery.partition);
         let (producer_id, _) = delivery.key;

@@ -21,6 +21,7 @@ mod tests;
 mod timers;
 mod usage;
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
 use ringfence_engine::clock::Clock;
@@ -89,7 +90,7 @@ pub(crate) struct TransactionCoordinator {
     partitions: BTreeMap<u32, StatePartition>,
     outputs: Vec<Output>,
     /// No partition has anything to do before this.
-    wake_at: Option<u64>,
+    wake_at: Option<MonoTime>,
 }
 
 impl TransactionCoordinator {
@@ -127,7 +128,7 @@ impl TransactionCoordinator {
         for term in terms {
             (self.partitions.entry(term.partition.index))
                 .or_insert_with(|| StatePartition::new(*term, &self.budget));
-            self.wake_at = Some(0);
+            self.wake_at = Some(MonoTime::ZERO);
         }
     }
 
@@ -219,13 +220,13 @@ impl TransactionCoordinator {
     }
 
     /// When [`Self::poll`] has work, in monotonic nanoseconds.
-    pub(crate) fn next_wake(&self) -> Option<u64> {
+    pub(crate) fn next_wake(&self) -> Option<MonoTime> {
         self.wake_at
     }
 
     /// Fires timers, and starts markers and log operations. Called once per loop turn, so that requests share a batch.
     pub(crate) fn poll(&mut self, now: Now, metadata: &MetadataCache) {
-        let is_due = |wake: Option<u64>| wake.is_some_and(|wake| wake <= now.mono);
+        let is_due = |wake: Option<MonoTime>| wake.is_some_and(|wake| wake <= now.instant());
         if !is_due(self.wake_at) {
             return;
         }

@@ -3,6 +3,7 @@
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
@@ -44,13 +45,13 @@ enum Effect {
 #[derive(Debug)]
 struct Held {
     position: Position,
-    deadline: u64,
+    deadline: MonoTime,
     effect: Effect,
 }
 
 #[derive(Debug)]
 struct Parked {
-    deadline: u64,
+    deadline: MonoTime,
     ticket: Ticket,
     request: TransactionRequest,
     cause: GroupError,
@@ -69,7 +70,7 @@ pub(super) struct StatePartition {
     is_stalled: bool,
     timers: Timers,
     markers: Markers,
-    trusts_metadata_at: u64,
+    trusts_metadata_at: MonoTime,
 }
 
 fn millis(value: i64) -> u64 {
@@ -88,7 +89,7 @@ impl StatePartition {
             is_stalled: false,
             timers: Timers::default(),
             markers: Markers::default(),
-            trusts_metadata_at: u64::MAX,
+            trusts_metadata_at: MonoTime::MAX,
         }
     }
 
@@ -114,11 +115,17 @@ impl StatePartition {
     }
 
     pub(super) fn handle(&mut self, cx: &mut Context<'_>, ticket: Ticket, request: TransactionRequest) {
-        self.attempt(cx, ticket, request, cx.now.after_ms(PARK_MS));
+        self.attempt(cx, ticket, request, cx.now.instant().after_ms(PARK_MS));
         self.release(cx);
     }
 
-    fn attempt(&mut self, cx: &mut Context<'_>, ticket: Ticket, request: TransactionRequest, deadline: u64) {
+    fn attempt(
+        &mut self,
+        cx: &mut Context<'_>,
+        ticket: Ticket,
+        request: TransactionRequest,
+        deadline: MonoTime,
+    ) {
         if self.loader.is_some() || self.is_stalled {
             let error = if self.is_stalled {
                 UNAVAILABLE
@@ -188,13 +195,16 @@ impl StatePartition {
         match entry.state {
             State::Ongoing if before == Some(State::Ongoing) => {}
             State::Ongoing => {
-                (self.timers).set(id, Some(cx.now.after_ms(millis(entry.timeout_ms.into()))));
+                (self.timers).set(
+                    id,
+                    Some(cx.now.instant().after_ms(millis(entry.timeout_ms.into()))),
+                );
             }
             State::PrepareCommit | State::PrepareAbort => {
                 self.timers.set(id, None);
                 self.hold(cx.now, self.log.pushed(), Effect::WriteMarkers(id.to_string()));
             }
-            _ => (self.timers).set(id, Some(cx.now.after_ms(cx.config.id_expiration_ms))),
+            _ => (self.timers).set(id, Some(cx.now.instant().after_ms(cx.config.id_expiration_ms))),
         }
     }
 
@@ -204,7 +214,7 @@ impl StatePartition {
             at,
             Held {
                 position,
-                deadline: now.after_ms(COMMIT_TIMEOUT_MS),
+                deadline: now.instant().after_ms(COMMIT_TIMEOUT_MS),
                 effect,
             },
         );
@@ -254,7 +264,7 @@ impl StatePartition {
         self.markers.settle(now, delivery, is_written);
     }
 
-    pub(super) fn next_wake(&self) -> Option<u64> {
+    pub(super) fn next_wake(&self) -> Option<MonoTime> {
         if let Some(loader) = &self.loader {
             return loader.next_wake();
         }
@@ -276,10 +286,14 @@ impl StatePartition {
         if let Some(loader) = &mut self.loader {
             return cx.out.push(Output::Log(term, loader.next_read()));
         }
-        if self.held.front().is_some_and(|held| held.deadline <= now.mono) {
+        if self
+            .held
+            .front()
+            .is_some_and(|held| held.deadline <= now.instant())
+        {
             self.stall(WireError::RequestTimedOut, cx.out);
         }
-        let calls = (self.markers).poll(now, cx.metadata, self.trusts_metadata_at <= now.mono);
+        let calls = (self.markers).poll(now, cx.metadata, self.trusts_metadata_at <= now.instant());
         cx.out.extend(
             calls
                 .into_iter()
@@ -298,7 +312,7 @@ impl StatePartition {
             if self.entries.complete(id) {
                 self.timers.set(
                     &self.entries.shared(id),
-                    Some(cx.now.after_ms(COMPLETION_DELAY_MS)),
+                    Some(cx.now.instant().after_ms(COMPLETION_DELAY_MS)),
                 );
             }
         }
@@ -311,7 +325,7 @@ impl StatePartition {
     fn fire_timers(&mut self, cx: &mut Context<'_>) {
         let late = self
             .parked
-            .partition_point(|parked| parked.deadline <= cx.now.mono);
+            .partition_point(|parked| parked.deadline <= cx.now.instant());
         cx.out
             .extend((self.parked.drain(..late)).map(|it| Output::Respond(it.ticket, Err(it.cause))));
         while let Some(id) = self.timers.pop_due(cx.now) {
@@ -368,7 +382,7 @@ impl StatePartition {
 
     fn resume_after_load(&mut self, cx: &Context<'_>) {
         self.loader = None;
-        self.trusts_metadata_at = cx.now.after_ms(METADATA_LAG_MS);
+        self.trusts_metadata_at = cx.now.instant().after_ms(METADATA_LAG_MS);
         let left =
             |total: u64, since: i64| total.saturating_sub(millis(cx.earliest_ms.saturating_sub(since)));
         let (expiry, mut decided) = (cx.config.id_expiration_ms, Vec::new());
@@ -388,7 +402,7 @@ impl StatePartition {
                     continue;
                 }
             };
-            self.timers.set(id, Some(cx.now.after_ms(wait_ms)));
+            self.timers.set(id, Some(cx.now.instant().after_ms(wait_ms)));
         }
         for (id, mut decision) in decided {
             if Canary::LoadSkipsMarkers.is_on() {

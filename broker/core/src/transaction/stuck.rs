@@ -1,5 +1,6 @@
 //! Finds the partitions whose last stable offset does not follow their high watermark.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::{Now, Offset, PartitionId};
@@ -10,7 +11,7 @@ const STUCK_MS: u64 = 60_000;
 #[derive(Debug, Default)]
 pub(crate) struct StuckOffsets {
     /// The last stable offset of each lagging partition, and when it counts as stuck.
-    lagging: BTreeMap<PartitionId, (Offset, u64)>,
+    lagging: BTreeMap<PartitionId, (Offset, MonoTime)>,
 }
 
 impl StuckOffsets {
@@ -22,9 +23,12 @@ impl StuckOffsets {
     pub(crate) fn update(&mut self, now: Now, lagging: impl Iterator<Item = (PartitionId, Offset)>) -> usize {
         let aged = lagging.map(|(at, stable)| match self.lagging.get(&at) {
             Some(known) if known.0 == stable => (at, *known),
-            _ => (at, (stable, now.after_ms(STUCK_MS))),
+            _ => (at, (stable, now.instant().after_ms(STUCK_MS))),
         });
         self.lagging = aged.collect_tree();
-        self.lagging.values().filter(|(_, at)| *at <= now.mono).count()
+        self.lagging
+            .values()
+            .filter(|(_, at)| *at <= now.instant())
+            .count()
     }
 }

@@ -1,5 +1,6 @@
 //! One deadline per transactional id: the timeout of its transaction, the record of its completion, or its expiry.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -7,12 +8,12 @@ use ringfence_engine::types::Now;
 
 #[derive(Debug, Default)]
 pub(super) struct Timers {
-    by_id: BTreeMap<Rc<str>, u64>,
-    by_time: BTreeSet<(u64, Rc<str>)>,
+    by_id: BTreeMap<Rc<str>, MonoTime>,
+    by_time: BTreeSet<(MonoTime, Rc<str>)>,
 }
 
 impl Timers {
-    pub(super) fn set(&mut self, id: &Rc<str>, deadline: Option<u64>) {
+    pub(super) fn set(&mut self, id: &Rc<str>, deadline: Option<MonoTime>) {
         if let Some((id, old)) = self.by_id.remove_entry(id) {
             self.by_time.remove(&(old, id));
         }
@@ -27,12 +28,16 @@ impl Timers {
         self.by_id.contains_key(id)
     }
 
-    pub(super) fn next_wake(&self) -> Option<u64> {
+    pub(super) fn next_wake(&self) -> Option<MonoTime> {
         self.by_time.first().map(|(at, _)| *at)
     }
 
     pub(super) fn pop_due(&mut self, now: Now) -> Option<Rc<str>> {
-        let (_, id) = self.by_time.first().filter(|(at, _)| *at <= now.mono)?.clone();
+        let (_, id) = self
+            .by_time
+            .first()
+            .filter(|(at, _)| *at <= now.instant())?
+            .clone();
         self.set(&id, None);
         Some(id)
     }

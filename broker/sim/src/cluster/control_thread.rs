@@ -10,6 +10,7 @@ use ringfence_core::metadata::boot::Boot;
 use ringfence_core::wire::{Heartbeat, Update};
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::sim::Crash;
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::ShardId;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::NodeId;
@@ -268,7 +269,7 @@ impl Cluster {
     pub(super) fn begin_shutdown(&mut self, node: NodeId) {
         let deadline = self.now_at(node).mono + SHUTDOWN_TIMEOUT_NS;
         if let Some((session, _)) = self.joined(node).filter(|(it, _)| !it.member.is_leaving()) {
-            let commands = session.member.leave(deadline);
+            let commands = session.member.leave(MonoTime(deadline));
             self.command_now(node, commands);
         }
     }
@@ -277,7 +278,9 @@ impl Cluster {
     pub(super) fn finish_shutdown(&mut self, node: NodeId) {
         let clock = self.now_at(node).mono;
         if let Some((session, admin)) = self.joined(node)
-            && session.member.has_left(clock, || admin.is_handover_complete())
+            && session
+                .member
+                .has_left(MonoTime(clock), || admin.is_handover_complete())
         {
             self.command_now(
                 node,

@@ -57,7 +57,7 @@ pub(super) fn depose(cluster: &mut Cluster) -> Result<(), Violation> {
 
 fn is_in_session(cluster: &Cluster, node: NodeId) -> bool {
     let session = cluster.hosts[&node].session.as_ref();
-    session.is_some_and(|it| cluster.now_at(node).mono <= it.member.deadline())
+    session.is_some_and(|it| cluster.now_at(node).mono <= it.member.deadline().0)
 }
 
 /// Ends the isolation of a broker that has been replaced. Its update takes several pages.

@@ -109,7 +109,7 @@ struct Core {
 
 impl Core {
     fn next_wake(&self) -> Option<u64> {
-        *self.wake.get_or_init(|| self.shard.next_wake())
+        *self.wake.get_or_init(|| self.shard.next_wake().map(|it| it.0))
     }
 }
 

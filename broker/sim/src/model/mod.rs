@@ -21,6 +21,7 @@
 //! of epochs is itself checked: with [`Bounds::words`] above zero, old messages reach new leaders and followers, and
 //! nodes fetch across epochs. Disks are never swapped or wiped, and no election is unclean.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -309,9 +310,9 @@ impl Replication {
                     return;
                 };
                 if self.flaw == Some(Flaw::UnmatchedAck) {
-                    leader.fetched(0, identity, durable, durable);
+                    leader.fetched(MonoTime::ZERO, identity, durable, durable);
                 }
-                leader.acked(0, identity, epoch, durable);
+                leader.acked(MonoTime::ZERO, identity, epoch, durable);
             }
         }
     }
@@ -324,8 +325,8 @@ impl Replication {
             return;
         };
         let wanted = match self.flaw {
-            Some(Flaw::ForgottenProposal) => leader.clone().propose_isr_without(LATER, late),
-            _ => leader.propose_isr_without(LATER, late),
+            Some(Flaw::ForgottenProposal) => leader.clone().propose_isr_without(MonoTime(LATER), late),
+            _ => leader.propose_isr_without(MonoTime(LATER), late),
         };
         if let Some(isr) = wanted {
             Arc::make_mut(controller).propose(node, leader.epoch(), leader.partition_epoch(), isr);

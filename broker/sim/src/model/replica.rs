@@ -1,6 +1,7 @@
 //! A replica: its log, and the broker's own leader or follower on top of it. This module reimplements what a shard does
 //! between its store and its peers (`broker/core/src/shard/`), with every step completing at once.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::fmt;
 
@@ -141,8 +142,12 @@ impl Replica {
                 let (end, durable) = (self.log.end(), self.log.durable_end());
                 // An unreachable `min.insync.replicas` freezes the high watermark.
                 let settings = settings(u32::MAX, None);
-                *leader =
-                    Leader::new(leader.epoch(), end, durable, &settings).with_replicas(0, me, &record, known);
+                *leader = Leader::new(leader.epoch(), end, durable, &settings).with_replicas(
+                    MonoTime::ZERO,
+                    me,
+                    &record,
+                    known,
+                );
             }
             Role::Following(follower) if follower.stage() == Stage::Ready => {
                 let record = record(follower.leader(), follower.epoch(), &NODES);
@@ -164,7 +169,7 @@ impl Replica {
         self.applied_version = record.partition_epoch;
         match &mut self.role {
             Role::Leading(leader) if leader.epoch() == epoch => {
-                leader.update(0, record);
+                leader.update(MonoTime::ZERO, record);
                 return;
             }
             Role::Following(follower) if follower.epoch() == epoch && record.leader != Some(me) => {
@@ -200,8 +205,12 @@ impl Replica {
             Some(Flaw::JoinsBelowEpochStart) => known,
             _ => end,
         };
-        let mut leader =
-            Leader::new(epoch, start, start, settings).with_replicas(0, self.identity.node, record, known);
+        let mut leader = Leader::new(epoch, start, start, settings).with_replicas(
+            MonoTime::ZERO,
+            self.identity.node,
+            record,
+            known,
+        );
         leader.durable(end);
         leader
     }
@@ -284,7 +293,7 @@ impl Replica {
             (diverging.is_none() && request.offset > self.log.end()).then_some(WireError::OffsetOutOfRange);
         let agrees = diverging.is_none() && error.is_none();
         if agrees || flaw == Some(Flaw::UnmatchedAck) {
-            leader.fetched(0, identity, request.offset, request.durable);
+            leader.fetched(MonoTime::ZERO, identity, request.offset, request.durable);
         }
         let next = self
             .log

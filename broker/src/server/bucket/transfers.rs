@@ -159,7 +159,7 @@ impl Shared {
                 let error = result.as_ref().err().filter(|it| it.is_outage());
                 self.stats
                     .bucket
-                    .on_response(now().mono, is_overdue, error.map(TierError::to_string));
+                    .on_response(now().instant(), is_overdue, error.map(TierError::to_string));
                 return self.respond(token, result);
             }
             if !std::mem::replace(&mut is_overdue, true) {

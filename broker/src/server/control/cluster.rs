@@ -169,7 +169,7 @@ impl Control {
             self.apply_update(update)?;
         }
         if let Some(time) = accepted.current_as_of {
-            self.joined().session.set_current_as_of(time);
+            self.joined().session.set_current_as_of(time.0);
         }
         Ok(())
     }
@@ -222,7 +222,11 @@ impl Control {
                 request,
                 deadline,
             }) => {
-                session.forward(RequestOrigin { shard: from, call }, *request, deadline);
+                session.forward(
+                    RequestOrigin { shard: from, call },
+                    *request,
+                    deadline.map(|it| it.0),
+                );
             }
             _ => {}
         }

@@ -20,6 +20,7 @@ mod scenarios;
 mod security;
 pub(crate) mod settings;
 
+use ringfence_engine::types::MonoTime;
 use std::cell::{Cell, OnceCell};
 use std::fs::File;
 use std::io::Read;
@@ -556,7 +557,10 @@ impl Control {
         }
         self.local_writes.begin(self.admin_service.store_mut());
         self.send_heartbeat_if_due();
-        let has_left = |it: &Joined| it.member.has_left(now().mono, || self.is_handover_complete());
+        let has_left = |it: &Joined| {
+            it.member
+                .has_left(now().instant(), || self.is_handover_complete())
+        };
         if self.phase == Phase::Leaving && self.joined.as_ref().is_some_and(has_left) {
             self.stop_shards();
         }
@@ -853,7 +857,7 @@ impl Control {
                 tracing::info!(why, "controlled shutdown: handing over leadership");
                 self.health.not_ready("stopping");
                 let deadline = now().mono + CONTROLLED_SHUTDOWN_TIMEOUT.as_nanos() as u64;
-                let commands = self.joined().member.leave(deadline);
+                let commands = self.joined().member.leave(MonoTime(deadline));
                 self.send(commands);
                 self.phase = Phase::Leaving;
             }

@@ -110,7 +110,7 @@ impl Guard {
         Some(Access::new(
             self.authorizer.borrow().as_ref(),
             &Arc::new(caller),
-            now().mono,
+            now().instant(),
         ))
     }
 

@@ -135,7 +135,7 @@ impl Problems {
                 let worst = self
                     .stats
                     .iter()
-                    .filter_map(|it| it.bucket.problem(now().mono))
+                    .filter_map(|it| it.bucket.problem(now().instant()))
                     .max();
                 Vec::from_iter(worst.map(|(impact, cause)| Problem::new(subject, impact, &cause)))
             }

@@ -5,6 +5,7 @@ use ringfence_core::stats::FollowerLag;
 use ringfence_engine::io::FileClass;
 use ringfence_engine::io::fault::Effect;
 use ringfence_engine::store::Shortage;
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::NodeId;
 
@@ -18,7 +19,9 @@ fn metrics_are_summed_over_shards() {
     stats[0].received_bytes.add(10);
     stats[1].error(WireError::DiskFull);
     stats[1].journal_write_latency.record(20_000);
-    stats.iter().for_each(|it| it.produce_stages.on_sent(0, 5));
+    stats
+        .iter()
+        .for_each(|it| it.produce_stages.on_sent(MonoTime::ZERO, MonoTime(5)));
     stats[1].disk_stalled.set(1);
     let health = Health::new(stats, Arc::default(), Arc::default());
     let (status, _, text) = health.page("/metrics");

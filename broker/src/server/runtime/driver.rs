@@ -231,7 +231,7 @@ fn deliver_input(shard: &mut Shard, input: Input<'_>, out: &mut Outbox) {
 impl Driver {
     fn run(&mut self, running: &AtomicU16) -> Result<(), RingError> {
         while !self.shard.is_stopped() {
-            self.turn(self.shard.next_wake())?;
+            self.turn(self.shard.next_wake().map(|it| it.0))?;
         }
         // The others may still wait for this shard's part of a request.
         running.fetch_sub(1, Ordering::SeqCst);
@@ -277,7 +277,7 @@ impl Driver {
         if let Some(nanos) = self.cpu_wait.measure(now.mono) {
             self.shard.set_cpu_delay(nanos);
         }
-        if self.shard.next_wake().is_some_and(|due| due <= now.mono) {
+        if self.shard.next_wake().is_some_and(|due| due <= now.instant()) {
             self.shard.step(now, Event::Tick, &mut self.out);
         }
         if let Some(injector) = self.reactor.injector() {

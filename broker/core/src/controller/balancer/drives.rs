@@ -1,5 +1,6 @@
 //! Since when drives have failed, which decides whether their replicas are replaced.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
 use ringfence_protocol::native::NodeId;
@@ -9,7 +10,7 @@ use super::ClusterState;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Failure {
     /// In monotonic nanoseconds.
-    pub(super) since: u64,
+    pub(super) since: MonoTime,
     /// The operator asked for the rebalance with this failure in view. A later one may be a short stall.
     pub(super) precedes_rebalance: bool,
 }
@@ -23,7 +24,7 @@ pub(super) struct DriveFailures {
 
 impl DriveFailures {
     /// Returns whether a drive has failed or recovered.
-    pub(super) fn track(&mut self, now: u64, is_rebalancing: bool, cluster: ClusterState<'_>) -> bool {
+    pub(super) fn track(&mut self, now: MonoTime, is_rebalancing: bool, cluster: ClusterState<'_>) -> bool {
         let was_rebalancing = std::mem::replace(&mut self.was_rebalancing, is_rebalancing);
         let before = std::mem::take(&mut self.by_drive);
         for node in cluster.brokers.nodes() {

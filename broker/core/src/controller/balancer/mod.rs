@@ -7,6 +7,7 @@ mod drives;
 mod goals;
 mod state;
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_engine::types::PartitionId;
@@ -58,12 +59,12 @@ pub(super) struct Balancer {
     /// The last plan covered the whole cluster and found nothing to move.
     is_balanced: bool,
     /// Each broker's liveness, and since when it has had it.
-    liveness: BTreeMap<NodeId, (bool, u64)>,
+    liveness: BTreeMap<NodeId, (bool, MonoTime)>,
     drive_failures: DriveFailures,
-    poll_at: u64,
-    plan_at: u64,
+    poll_at: MonoTime,
+    plan_at: MonoTime,
     /// When continuous balancing next looks at the cluster.
-    review_at: u64,
+    review_at: MonoTime,
 }
 
 fn disk_name(disk: DiskId) -> String {
@@ -143,7 +144,7 @@ impl Balancer {
 
     fn discard_plan(&mut self) {
         self.waiting.clear();
-        (self.is_balanced, self.plan_at, self.review_at) = (false, 0, 0);
+        (self.is_balanced, self.plan_at, self.review_at) = (false, MonoTime::ZERO, MonoTime::ZERO);
         self.planning = match self.planning {
             Planning::Running(_) => Planning::Running(None),
             _ => Planning::Idle,
@@ -171,7 +172,7 @@ impl Balancer {
                 copies = moves.iter().map(Move::copies).sum::<u64>(),
                 "balancing"
             );
-            self.plan_at = 0;
+            self.plan_at = MonoTime::ZERO;
         }
         self.waiting = moves.into();
     }
@@ -179,7 +180,7 @@ impl Balancer {
     /// Advances the work. `is_pending` tells whether a partition's record is about to change.
     pub(super) fn poll(
         &mut self,
-        now: u64,
+        now: MonoTime,
         cluster: ClusterState<'_>,
         is_pending: impl Fn(PartitionId) -> bool,
     ) -> Vec<Action> {
@@ -214,7 +215,7 @@ impl Balancer {
     }
 
     /// A broker that comes or goes outdates the plan.
-    fn track_brokers(&mut self, now: u64, cluster: ClusterState<'_>) {
+    fn track_brokers(&mut self, now: MonoTime, cluster: ClusterState<'_>) {
         let dated = cluster.brokers.nodes().map(|node| {
             let known = self
                 .liveness
@@ -240,7 +241,7 @@ impl Balancer {
     }
 
     /// So does a drive that fails or recovers.
-    fn track_drives(&mut self, now: u64, cluster: ClusterState<'_>) {
+    fn track_drives(&mut self, now: MonoTime, cluster: ClusterState<'_>) {
         if self.drive_failures.track(now, self.goals.rebalancing, cluster) {
             let review_at = self.review_at;
             self.discard_plan();
@@ -341,27 +342,27 @@ impl Balancer {
     }
 
     /// Whether continuous balancing has stopped waiting for a broker or its drive. A drained one is under maintenance.
-    fn is_overdue(&self, now: u64, node: NodeId, since: u64) -> bool {
+    fn is_overdue(&self, now: MonoTime, node: NodeId, since: MonoTime) -> bool {
         self.config.is_continuous
             && now >= since + self.config.dead_ms * MS
             && !self.goals.drained.contains(&node)
     }
 
-    fn is_drive_dead(&self, now: u64, node: NodeId, drive: u16) -> bool {
+    fn is_drive_dead(&self, now: MonoTime, node: NodeId, drive: u16) -> bool {
         let failure = self.drive_failures.get(node, drive);
         failure.is_some_and(|it| it.precedes_rebalance || self.is_overdue(now, node, it.since))
     }
 
     /// Brokers that lose their replicas.
-    fn leaving(&self, now: u64) -> BTreeSet<NodeId> {
-        let is_dead = |(node, (is_live, since)): &(&NodeId, &(bool, u64))| {
+    fn leaving(&self, now: MonoTime) -> BTreeSet<NodeId> {
+        let is_dead = |(node, (is_live, since)): &(&NodeId, &(bool, MonoTime))| {
             !is_live && self.is_overdue(now, **node, *since)
         };
         let dead = self.liveness.iter().filter(is_dead).map(|(node, _)| node);
         dead.chain(&self.goals.decommissioning).copied().collect_tree()
     }
 
-    fn request_plan(&mut self, now: u64, cluster: ClusterState<'_>) {
+    fn request_plan(&mut self, now: MonoTime, cluster: ClusterState<'_>) {
         let is_review = self.config.is_continuous && now >= self.review_at;
         if is_review {
             self.review_at = now + self.config.interval_ms * MS;

@@ -6,6 +6,7 @@
 //! The greatest ([accepted epoch](crate::replica::acceptance), log end) wins. A log that has accepted an epoch has all that was committed
 //! before it, and whatever that epoch committed is a prefix of its leader's log.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
@@ -134,7 +135,7 @@ pub(super) fn due_at(
     brokers: &Brokers,
     min_isr: u32,
     grace_ns: u64,
-) -> Option<u64> {
+) -> Option<MonoTime> {
     let available = || candidates(record).filter(|node| brokers.may_lead(*node, at));
     let complete = match (available().count(), candidates(record).count()) {
         (1, 1) if awaited(record, at, brokers).is_empty() || Canary::LoneCandidateLeads.is_on() => true,

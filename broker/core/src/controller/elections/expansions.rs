@@ -3,6 +3,7 @@
 //!
 //! Waiting is safe, because a leader's commits wait for a follower from the moment that it proposes it.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::PartitionId;
@@ -16,13 +17,13 @@ const MAX_WAIT_NS: u64 = 2_000 * MS;
 #[derive(Debug, Default)]
 pub(super) struct Expansions {
     /// When the first undecided ISR change of each chunk arrived.
-    since: BTreeMap<ChunkId, u64>,
+    since: BTreeMap<ChunkId, MonoTime>,
     /// Those with changes that have not been looked at.
     unseen: BTreeSet<ChunkId>,
 }
 
 impl Expansions {
-    pub(super) fn on_change(&mut self, now: u64, at: PartitionId) {
+    pub(super) fn on_change(&mut self, now: MonoTime, at: PartitionId) {
         self.since.entry(chunk_of(at)).or_insert(now);
         self.unseen.insert(chunk_of(at));
     }

@@ -1,5 +1,6 @@
 //! The controller's side of [planned handovers](crate::metadata::handovers). Losing this state costs only time.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::{LeaderEpoch, PartitionId};
@@ -23,8 +24,8 @@ struct Pending {
     election: Option<RequestedElection>,
     /// The revision with which brokers get the announcement.
     revision: Option<u64>,
-    holds_at: u64,
-    due_at: u64,
+    holds_at: MonoTime,
+    due_at: MonoTime,
     /// Its election may be stored.
     is_due: bool,
 }
@@ -38,7 +39,7 @@ pub(super) struct Handovers {
 }
 
 impl Handovers {
-    pub(super) fn on_heartbeat(&mut self, now: u64, from: NodeId, ready: &BTreeSet<HandoverId>) {
+    pub(super) fn on_heartbeat(&mut self, now: MonoTime, from: NodeId, ready: &BTreeSet<HandoverId>) {
         if ready.is_empty() {
             return;
         }
@@ -61,14 +62,14 @@ impl Handovers {
     /// Returns whether `successor` may replace `leader` now. Otherwise the handover is announced.
     pub(super) fn permits(
         &mut self,
-        now: u64,
+        now: MonoTime,
         (at, record): (PartitionId, &PartitionRecord),
         [leader, successor]: [NodeId; 2],
         election: Option<RequestedElection>,
     ) -> bool {
         if self.of(at, record).is_none() {
             // The time makes it differ from the ids of earlier terms.
-            self.last_id = HandoverId(now.max(self.last_id.0 + 1));
+            self.last_id = HandoverId(now.0.max(self.last_id.0 + 1));
             let handover = PlannedHandover {
                 id: self.last_id,
                 partition: at,

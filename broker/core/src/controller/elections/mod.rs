@@ -32,6 +32,7 @@ mod surveys;
 mod survivors;
 mod unreadable;
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::{PartitionId, TopicId};
@@ -56,7 +57,7 @@ use crate::wire::{IsrChange, IsrRequest};
 /// The rest of the controller, as far as elections need it.
 pub(super) struct Context<'a> {
     /// In monotonic nanoseconds.
-    pub(super) now: u64,
+    pub(super) now: MonoTime,
     pub(super) term: Term,
     pub(super) term_age_ns: u64,
     pub(super) settings: &'a Settings,
@@ -111,7 +112,7 @@ pub(super) struct Elections {
     requests: BTreeMap<PartitionId, Requests>,
     log_comparisons: BTreeMap<PartitionId, LogComparison>,
     /// Leaderless partitions that may need a log comparison, and when the wait for missing replicas ends.
-    leaderless: BTreeMap<PartitionId, u64>,
+    leaderless: BTreeMap<PartitionId, MonoTime>,
     expansions: expansions::Expansions,
     handovers: handovers::Handovers,
     removals: removals::Removals,
@@ -145,7 +146,7 @@ impl Elections {
     }
 
     /// Whether a requested election waits for a leader to end its quorum.
-    pub(super) fn is_deferring(&self, now: u64, chunk: ChunkId) -> bool {
+    pub(super) fn is_deferring(&self, now: MonoTime, chunk: ChunkId) -> bool {
         self.quorums.is_deferring(now, chunk)
     }
 
@@ -176,7 +177,7 @@ impl Elections {
         self.handovers.publish_news(publish);
     }
 
-    pub(super) fn on_ready_handovers(&mut self, now: u64, from: NodeId, ready: &BTreeSet<HandoverId>) {
+    pub(super) fn on_ready_handovers(&mut self, now: MonoTime, from: NodeId, ready: &BTreeSet<HandoverId>) {
         self.handovers.on_heartbeat(now, from, ready);
     }
 
@@ -185,7 +186,7 @@ impl Elections {
         self.requests.get(&at).is_some_and(|it| it.target.is_some())
     }
 
-    pub(super) fn on_heartbeat(&mut self, now: u64, from: NodeId, changes: Vec<IsrChange>) {
+    pub(super) fn on_heartbeat(&mut self, now: MonoTime, from: NodeId, changes: Vec<IsrChange>) {
         self.dirty.extend(self.survivors.confirm(from));
         for change in changes {
             let at = change.partition;

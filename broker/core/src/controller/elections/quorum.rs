@@ -5,6 +5,7 @@
 //! that then reports its log. Two verified reporters include one with every committed record. An unverified one may have been
 //! restored, so otherwise it takes three.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
@@ -85,9 +86,9 @@ pub(super) fn may_miss_objection(record: &PartitionRecord, brokers: &Brokers, ag
 #[derive(Debug, Default)]
 pub(super) struct Quorums {
     /// Until when a stopped voter's objection keeps the quorum from ending.
-    objections: BTreeMap<PartitionId, u64>,
+    objections: BTreeMap<PartitionId, MonoTime>,
     /// Preferred elections that wait for the end of the quorum, and until when their responses wait.
-    deferred: BTreeMap<PartitionId, u64>,
+    deferred: BTreeMap<PartitionId, MonoTime>,
     /// The last leaders of leaderless partitions.
     deposed: BTreeMap<PartitionId, NodeId>,
     /// The leaderless partitions whose last leader had forgotten records, each with the voter that has them.
@@ -95,12 +96,12 @@ pub(super) struct Quorums {
 }
 
 impl Quorums {
-    pub(super) fn on_objection(&mut self, now: u64, at: PartitionId) {
+    pub(super) fn on_objection(&mut self, now: MonoTime, at: PartitionId) {
         self.objections.retain(|_, until| now < *until);
         self.objections.insert(at, now + OBJECTION_NS);
     }
 
-    pub(super) fn has_objection(&self, now: u64, at: PartitionId) -> bool {
+    pub(super) fn has_objection(&self, now: MonoTime, at: PartitionId) -> bool {
         self.objections.get(&at).is_some_and(|until| now < *until)
     }
 
@@ -108,7 +109,7 @@ impl Quorums {
         self.deferred.get(&at).map(|_| RequestedElection::Preferred)
     }
 
-    pub(super) fn is_deferring(&self, now: u64, chunk: ChunkId) -> bool {
+    pub(super) fn is_deferring(&self, now: MonoTime, chunk: ChunkId) -> bool {
         let (topic, index) = (chunk.0, chunk.1 * CHUNK);
         let from = self.deferred.range(PartitionId { topic, index }..);
         let mut within = from.take_while(|(at, _)| chunk_of(**at) == chunk);
@@ -118,7 +119,7 @@ impl Quorums {
     /// Notes the decision that follows `record`.
     pub(super) fn track(
         &mut self,
-        now: u64,
+        now: MonoTime,
         at: PartitionId,
         (record, next): (&PartitionRecord, &PartitionRecord),
         inputs: &PartitionInputs<'_>,

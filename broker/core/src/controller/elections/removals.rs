@@ -4,6 +4,7 @@
 //! wait. If a removed replica is added again, though, a late fetch could describe the copy that it has deleted. A new epoch
 //! fences that fetch.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeSet, VecDeque};
 
 use ringfence_engine::types::PartitionId;
@@ -21,14 +22,14 @@ type Removal = (PartitionId, NodeId, u32);
 #[derive(Debug, Default)]
 pub(super) struct Removals {
     recent: BTreeSet<Removal>,
-    expiries: VecDeque<(u64, Removal)>,
+    expiries: VecDeque<(MonoTime, Removal)>,
 }
 
 impl Removals {
     /// Until a broker has confirmed the deletion, the record itself names it.
     pub(super) fn on_deleted(
         &mut self,
-        now: u64,
+        now: MonoTime,
         at: PartitionId,
         record: &PartitionRecord,
         nodes: &[NodeId],

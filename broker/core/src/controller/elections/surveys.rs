@@ -3,6 +3,7 @@
 //! That is a clean election when enough replicas take part. It is an unclean one, among the replicas that respond, when an operator asks for it, one
 //! session timeout after the loss if `unclean.leader.election.enable` is set, or when a `durability=memory` topic has lost all candidates.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::{Offset, PartitionId};
 use ringfence_protocol::native::NodeId;
 
@@ -39,7 +40,7 @@ pub(super) struct LogComparison {
     /// The survey is void in any other epoch.
     leader_epoch: u32,
     reports: Reports,
-    until: u64,
+    until: MonoTime,
     /// The winner and the log start that it was told to adopt.
     demanded: Option<(NodeId, Offset)>,
 }
@@ -125,7 +126,7 @@ impl Elections {
             _ if needs_comparison => cx.now + cx.grace_ns(),
             Durability::Memory => cx.now + cx.settings.recovery_wait_ms * MS,
             // Synced records are never given up because a replica is missing.
-            Durability::Sync => u64::MAX,
+            Durability::Sync => MonoTime::MAX,
         };
         self.leaderless.entry(at).or_insert(due);
     }
@@ -171,18 +172,18 @@ impl Elections {
                 match topic.settings.unclean || lost_tail {
                     _ if self.is_comparison_due(cx, at) => Some(SurveyScope::Electable),
                     // Without a deadline, no replica may be left out, even one that fails again during the survey.
-                    true if due == u64::MAX => Some(SurveyScope::All),
+                    true if due == MonoTime::MAX => Some(SurveyScope::All),
                     true => Some(SurveyScope::Responding),
                     false => None,
                 }
             });
             if let Some(scope) = scope {
                 let again = cx.now + cx.session_ns().max(SURVEY_TIMEOUT_NS);
-                let again = if due == u64::MAX { u64::MAX } else { again };
+                let again = if due == MonoTime::MAX { due } else { again };
                 self.leaderless.insert(at, again);
                 self.survey(cx, at, scope);
             } else if record.is_some_and(|record| has_unverified_candidate(record, at, cx.brokers)) {
-                self.leaderless.insert(at, u64::MAX);
+                self.leaderless.insert(at, MonoTime::MAX);
                 cx.warn_of_wait(at);
             }
         }

@@ -6,6 +6,7 @@
 
 mod partitions;
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::{replace, take};
 
@@ -61,7 +62,7 @@ struct InProgress {
     origin: Origin,
     /// The request without its partitions.
     template: FetchRequest,
-    deadline: u64,
+    deadline: MonoTime,
     /// `None` while no partition is active.
     round: Option<FetchDraft>,
     rounds: u32,
@@ -79,7 +80,7 @@ pub(in crate::frontend) struct FetchSessions {
     budget: Budget,
     last_id: i32,
     /// Deadlines of the requests without a round.
-    parked: BTreeSet<(u64, ConnId)>,
+    parked: BTreeSet<(MonoTime, ConnId)>,
     outputs: VecDeque<Output>,
     spares: Spares,
     encoder: ResponseEncoder,
@@ -137,6 +138,7 @@ impl FetchSessions {
         }
         let deadline = cx
             .now
+            .instant()
             .after_ms(u64::from(at_least_0(request.max_wait_ms)).min(self.max_wait_ms));
         match self.update(cx.now, conn, slot, by_topic_id, &mut request) {
             Ok(session) => {
@@ -258,7 +260,7 @@ impl FetchSessions {
             partitions.activate_all();
         }
         let topics = partitions.to_read();
-        let max_wait_ms = request.deadline.saturating_sub(cx.now.mono).div_ceil(1_000_000) as i32;
+        let max_wait_ms = request.deadline.since(cx.now.instant()).div_ceil(1_000_000) as i32;
         if topics.is_empty() && max_wait_ms > 0 && request.template.min_bytes > 0 {
             self.parked.insert((request.deadline, conn));
             return;
@@ -366,7 +368,7 @@ impl FetchSessions {
         if let Some(request) = session.and_then(|session| session.request.as_mut())
             && self.parked.remove(&(take(&mut request.deadline), conn))
         {
-            self.parked.insert((0, conn));
+            self.parked.insert((MonoTime::ZERO, conn));
         }
     }
 
@@ -387,12 +389,12 @@ impl FetchSessions {
             .extend(owners.map(|owner| Output::Send(owner, Message::Unwatch(watcher))));
     }
 
-    pub(super) fn next_deadline(&self) -> Option<u64> {
+    pub(super) fn next_deadline(&self) -> Option<MonoTime> {
         self.parked.first().map(|(deadline, _)| *deadline)
     }
 
     pub(super) fn tick(&mut self, cx: &Context<'_>, listener: &mut Listener) {
-        while self.next_deadline().is_some_and(|due| due <= cx.now.mono)
+        while self.next_deadline().is_some_and(|due| due <= cx.now.instant())
             && let Some((_, conn)) = self.parked.pop_first()
         {
             match session_of(listener, conn) {

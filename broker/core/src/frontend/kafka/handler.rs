@@ -2,6 +2,7 @@
 //! once keep their position among the results of the other partitions.
 
 use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId};
 use ringfence_protocol::acl::AclOperation;
 use ringfence_protocol::error::WireError;
@@ -24,7 +25,7 @@ pub(super) struct Handler<'a> {
     pub(super) shard: ShardId,
     pub(super) is_librdkafka: bool,
     /// Monotonic nanoseconds.
-    pub(super) now: u64,
+    pub(super) now: MonoTime,
 }
 
 impl<'a> Handler<'a> {

@@ -30,6 +30,7 @@ mod topic_partitions;
 mod topics;
 mod transactions;
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
@@ -121,7 +122,7 @@ impl Origin {
             access: self.access.clone(),
             version: self.header.shape.version,
             is_librdkafka: self.is_librdkafka,
-            now: cx.now.mono,
+            now: cx.now.instant(),
             shard: self.shard,
         }
     }
@@ -137,7 +138,7 @@ impl Origin {
         self.account.on_response(cx.now.mono, bytes, has_error);
         // A fetch is charged by the size of its response, so that is encoded twice. Its records are not copied.
         if self.account.has_quota()
-            && let Some(throttle_ms) = self.throttle(cx.now.mono, bytes)
+            && let Some(throttle_ms) = self.throttle(cx.now.instant(), bytes)
         {
             frame = encoder.encode(&self.header, body, Some(throttle_ms)).0;
         }
@@ -155,24 +156,24 @@ impl Origin {
         }
     }
 
-    fn throttle(&self, now: u64, response_bytes: usize) -> Option<i32> {
+    fn throttle(&self, now: MonoTime, response_bytes: usize) -> Option<i32> {
         let resource = match self.header.api {
             kafka::Api::Produce => Resource::ProducedBytes,
             kafka::Api::Fetch | kafka::Api::ShareFetch => {
                 self.account
-                    .charge(now, Resource::FetchedBytes, response_bytes as u64);
+                    .charge(now.0, Resource::FetchedBytes, response_bytes as u64);
                 Resource::FetchedBytes
             }
             _ => Resource::RequestTime,
         };
-        self.account.throttle_ms(now, resource)
+        self.account.throttle_ms(now.0, resource)
     }
 }
 
 /// A request that waits for the results of its operations, or for its deadline.
 struct Pending {
     origin: Origin,
-    deadline: Option<u64>,
+    deadline: Option<MonoTime>,
     results: SmallVec<[Option<OperationResult>; 1]>,
     missing: usize,
     /// Its remaining operations, which wait for capacity at the control thread.
@@ -203,7 +204,7 @@ pub(super) struct KafkaApis {
     drafts: Table<(Origin, Draft)>,
     spares: Spares,
     encoder: ResponseEncoder,
-    deadlines: BTreeSet<(u64, u64)>,
+    deadlines: BTreeSet<(MonoTime, u64)>,
     /// Requests with queued operations take turns, so that none waits for all of another's.
     turns: VecDeque<u64>,
     /// One is built at a time, so that only one is incomplete in memory.
@@ -356,7 +357,7 @@ impl KafkaApis {
                     connection,
                 );
             }
-            Plan::Delay(ms, finish) => _ = self.wait(origin, 0, Some(cx.now.after_ms(ms)), finish),
+            Plan::Delay(ms, finish) => _ = self.wait(origin, 0, Some(cx.now.instant().after_ms(ms)), finish),
             Plan::Submit(operations, finish) if operations.is_empty() => {
                 self.respond(cx, origin, finish, Results::new());
             }
@@ -375,7 +376,7 @@ impl KafkaApis {
                 tuning.count_if(Threshold::RequestOperations, !self.deferred.is_empty());
             }
             Plan::Admin(mut operations, timeout_ms, finish) => {
-                let deadline = cx.now.after_ms(timeout_ms.min(self.max_timeout_ms));
+                let deadline = cx.now.instant().after_ms(timeout_ms.min(self.max_timeout_ms));
                 for operation in &mut operations {
                     if let Operation::Admin(_, own) = operation {
                         *own = (timeout_ms < u64::MAX).then_some(deadline);
@@ -390,7 +391,7 @@ impl KafkaApis {
         }
     }
 
-    fn wait(&mut self, origin: Origin, missing: usize, deadline: Option<u64>, finish: Finish) -> u64 {
+    fn wait(&mut self, origin: Origin, missing: usize, deadline: Option<MonoTime>, finish: Finish) -> u64 {
         let results = (0..missing).map(|_| None).collect();
         let key = self.pending.insert(Pending {
             origin,
@@ -559,7 +560,7 @@ impl KafkaApis {
             .push_back(origin.respond(cx, &mut self.encoder, &*body));
     }
 
-    pub(super) fn next_deadline(&self) -> Option<u64> {
+    pub(super) fn next_deadline(&self) -> Option<MonoTime> {
         self.deadlines
             .first()
             .map(|(deadline, _)| *deadline)
@@ -594,7 +595,7 @@ impl KafkaApis {
         if self.has_deferred() && !listener.is_full_of_responses() {
             self.resume_deferred(cx, listener);
         }
-        while let Some(&(_, key)) = self.deadlines.first().filter(|(due, _)| *due <= cx.now.mono) {
+        while let Some(&(_, key)) = self.deadlines.first().filter(|(due, _)| *due <= cx.now.instant()) {
             self.finish(cx, key);
         }
         self.sessions.tick(cx, listener);

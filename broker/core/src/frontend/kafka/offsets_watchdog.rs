@@ -4,6 +4,7 @@
 //! then goes silent after AddOffsetsToTxn, and looks for the new coordinator only when one of its connections changes
 //! state. So that connection is closed, which to a healthy producer is an ordinary idle timeout.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::io::ConnId;
@@ -16,15 +17,15 @@ const STALE_CACHE_NS: u64 = 20 * 60 * 1_000_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct OffsetsWatchdog {
-    by_connection: BTreeMap<ConnId, u64>,
-    deadlines: BTreeSet<(u64, ConnId)>,
+    by_connection: BTreeMap<ConnId, MonoTime>,
+    deadlines: BTreeSet<(MonoTime, ConnId)>,
 }
 
 impl OffsetsWatchdog {
     /// Call it with the response, so that a slow request is never interrupted.
     pub(super) fn watch(&mut self, now: Now, conn: ConnId) {
         self.forget(conn);
-        let deadline = now.after_ms(SILENCE_MS);
+        let deadline = now.instant().after_ms(SILENCE_MS);
         self.by_connection.insert(conn, deadline);
         self.deadlines.insert((deadline, conn));
     }
@@ -35,16 +36,16 @@ impl OffsetsWatchdog {
         }
     }
 
-    pub(super) fn next_deadline(&self) -> Option<u64> {
+    pub(super) fn next_deadline(&self) -> Option<MonoTime> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
     /// The next connection to close. There is none in a cluster whose brokers have long been the same.
-    pub(super) fn pop_stalled(&mut self, now: Now, brokers_changed_at: Option<u64>) -> Option<ConnId> {
+    pub(super) fn pop_stalled(&mut self, now: Now, brokers_changed_at: Option<MonoTime>) -> Option<ConnId> {
         loop {
-            let &(_, conn) = self.deadlines.first().filter(|(due, _)| *due <= now.mono)?;
+            let &(_, conn) = self.deadlines.first().filter(|(due, _)| *due <= now.instant())?;
             self.forget(conn);
-            if brokers_changed_at.is_some_and(|at| now.mono < at + STALE_CACHE_NS) {
+            if brokers_changed_at.is_some_and(|at| now.instant() < at + STALE_CACHE_NS) {
                 return Some(conn);
             }
         }
@@ -73,7 +74,8 @@ mod tests {
             watchdog.watch(at(2_000), silent);
             watchdog.watch(at(2_000), active);
             watchdog.forget(active);
-            let closed = [2_004, 2_005, 2_006].map(|time| watchdog.pop_stalled(at(time), changed_at));
+            let closed =
+                [2_004, 2_005, 2_006].map(|time| watchdog.pop_stalled(at(time), changed_at.map(MonoTime)));
             assert_eq!(closed, [None, expected, None]);
             assert_eq!(watchdog.next_deadline(), None);
         }

@@ -68,6 +68,7 @@ impl ClassicGroup {
 
 #[cfg(test)]
 mod tests {
+    use ringfence_engine::types::MonoTime;
     use ringfence_engine::types::ShardId;
 
     use super::*;
@@ -93,7 +94,7 @@ mod tests {
                 ("no members", |it| it.phase = Phase::Empty),
                 ("awaits", |it| {
                     it.phase = Phase::Preparing {
-                        deadline: 0,
+                        deadline: MonoTime::ZERO,
                         gather_until: None,
                     }
                 }),

@@ -1,5 +1,6 @@
 //! A member of a classic group.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::{JoinGroupRequest, JoinProtocol};
 use ringfence_protocol::kafka::wire::Blob;
@@ -21,8 +22,8 @@ pub(super) struct Member {
     /// Its JoinGroup while the group prepares a rebalance, its SyncGroup while the group completes one.
     pub(super) parked: Option<Ticket>,
     /// It is evicted unless it sends a SyncGroup by then, however it heartbeats.
-    pub(super) sync_by: Option<u64>,
-    expires_at: u64,
+    pub(super) sync_by: Option<MonoTime>,
+    expires_at: MonoTime,
 }
 
 impl Member {
@@ -92,10 +93,10 @@ impl Member {
     }
 
     /// A member whose request is parked cannot heartbeat, and does not expire.
-    pub(super) fn deadline(&self) -> Option<u64> {
+    pub(super) fn deadline(&self) -> Option<MonoTime> {
         self.parked
             .is_none()
-            .then(|| self.expires_at.min(self.sync_by.unwrap_or(u64::MAX)))
+            .then(|| self.expires_at.min(self.sync_by.unwrap_or(MonoTime::MAX)))
     }
 
     pub(super) fn unpark(&mut self, env: Env<'_>) -> Option<Ticket> {

@@ -1,5 +1,6 @@
 //! A member of a KIP-848 group, and its way from the partitions that it holds to its target.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::PartitionId;
@@ -24,10 +25,10 @@ pub(super) struct Member {
     assigned: Held,
     /// It was told to give these up, and has not confirmed it.
     revoking: Held,
-    expires_at: u64,
-    revoke_by: u64,
+    expires_at: MonoTime,
+    revoke_by: MonoTime,
     /// A classic member is evicted unless it sends the JoinGroup or SyncGroup that is due by then.
-    respond_by: Option<u64>,
+    respond_by: Option<MonoTime>,
     /// That of its last heartbeat.
     pub(super) rights_version: Option<u64>,
 }
@@ -141,12 +142,12 @@ impl Member {
         self.revoke_by = env.after(self.info.rebalance_timeout_ms);
     }
 
-    pub(super) fn deadline(&self) -> u64 {
+    pub(super) fn deadline(&self) -> MonoTime {
         let revoke_by = self.is_revoking().then_some(self.revoke_by);
         revoke_by
             .into_iter()
             .chain(self.respond_by)
-            .fold(self.expires_at, u64::min)
+            .fold(self.expires_at, MonoTime::min)
     }
 
     pub(super) fn release_revoked(&mut self, taken: &mut Partitions) {

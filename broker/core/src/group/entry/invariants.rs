@@ -3,6 +3,7 @@
 use super::{Group, Membership};
 use crate::group::records::Key;
 use crate::invariants::{Checked, ensure};
+use ringfence_engine::types::MonoTime;
 
 impl Group {
     /// No session expires while the log `is_stalled`.
@@ -29,7 +30,7 @@ impl Group {
                 group.next_deadline()
             }
         };
-        let is_timed = |deadline: u64| self.timer.is_some_and(|at| at <= deadline.max(self.rests_until));
+        let is_timed = |deadline: MonoTime| self.timer.is_some_and(|at| at <= deadline.max(self.rests_until));
         ensure(
             is_stalled || deadline.is_none_or(is_timed),
             "no deadline is earlier than the group's timer",
@@ -51,7 +52,7 @@ mod tests {
         let mut group = Group::new("g".into());
         group.replay(Key::Classic, Some(&value.encode()), None).unwrap();
         group.restore().unwrap();
-        group.wake_by(0);
+        group.wake_by(MonoTime::ZERO);
         group
     }
 
@@ -65,7 +66,7 @@ mod tests {
                 ("no classic record", |it| {
                     it.state.membership = Membership::Consumer(Default::default());
                 }),
-                ("timer", |it| it.timer = Some(1)),
+                ("timer", |it| it.timer = Some(MonoTime(1))),
             ],
         );
     }

@@ -47,6 +47,7 @@ impl OffsetsPartition {
 
 #[cfg(test)]
 mod tests {
+    use ringfence_engine::types::MonoTime;
     use ringfence_engine::types::ShardId;
 
     use super::*;
@@ -68,7 +69,7 @@ mod tests {
     fn hold(partition: &mut OffsetsPartition, position: Position) {
         partition.held.push_back(Held {
             position,
-            deadline: 0,
+            deadline: MonoTime::ZERO,
             ticket: Ticket {
                 home: ShardId(0),
                 call: 1,
@@ -97,7 +98,7 @@ mod tests {
                     hold(it, Position::default());
                 }),
                 ("uncommitted", |it| hold(it, Position::default())),
-                ("timers", |it| _ = it.timers.insert((1, "g".into()))),
+                ("timers", |it| _ = it.timers.insert((MonoTime(1), "g".into()))),
             ],
         );
     }

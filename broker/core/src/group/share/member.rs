@@ -1,5 +1,6 @@
 //! A member of a share group.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::kafka::groups::{AssignedTopic, Assignment, NamedAssignment, NamedTopic};
 use ringfence_protocol::kafka::share::DescribedShareMember;
@@ -17,7 +18,7 @@ pub(super) struct Member {
     pub(super) target: Vec<PartitionId>,
     /// The version of the topics at which all partitions of its subscription had a state.
     pub(super) topics_version: Option<u64>,
-    pub(super) deadline: u64,
+    pub(super) deadline: MonoTime,
 }
 
 impl Member {

@@ -117,7 +117,7 @@ fn a_large_assignment_runs_in_slices_and_survives_a_failover_after_any() {
                 rig.coordinator.complete(rig.now, &rig.metadata, term, result);
             }
         }
-        let is_done = rig.coordinator.next_wake() > Some(rig.now.mono);
+        let is_done = rig.coordinator.next_wake() > Some(rig.now.instant());
         rig.fail_over();
         converge(&mut rig, &mut members, PARTITIONS);
         if is_done {

@@ -5,6 +5,7 @@
 //! check. Until then nobody joins the ISR. Among voters, the leader also skips nobody, sends only committed records, and does
 //! not end the quorum.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::Offset;
 use ringfence_protocol::native::NodeId;
 
@@ -16,9 +17,9 @@ use crate::replica::read_failures::OUTAGE_MS;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Confirmations {
     /// When a follower last opened a session.
-    newest_session_at: u64,
+    newest_session_at: MonoTime,
     /// The wait for the missing ones times out from here. `None` once it is over.
-    waits_from: Option<u64>,
+    waits_from: Option<MonoTime>,
     /// Whether the last review found the wait still on.
     holds_joins: bool,
     /// The leader copied its log from its predecessor and has left nobody behind since, so it has no fork of its own.
@@ -26,12 +27,12 @@ pub(super) struct Confirmations {
 }
 
 impl Confirmations {
-    pub(super) fn restart(&mut self, now: u64) {
+    pub(super) fn restart(&mut self, now: MonoTime) {
         self.newest_session_at = now;
         self.extend(now);
     }
 
-    pub(super) fn extend(&mut self, now: u64) {
+    pub(super) fn extend(&mut self, now: MonoTime) {
         self.waits_from = (!self.is_log_copied).then_some(now);
     }
 
@@ -86,7 +87,7 @@ impl Leader {
     /// controller by then.
     pub(crate) fn review_confirmations(
         &mut self,
-        now: u64,
+        now: MonoTime,
         record: &PartitionRecord,
         patience: impl Fn(NodeId) -> u64,
     ) {
@@ -96,13 +97,13 @@ impl Leader {
         }
         let mut candidates = self.isr.iter().copied().chain(record.eligible.iter().copied());
         let waits_from = self.confirmations.waits_from.filter(|from| {
-            candidates.any(|node| now.saturating_sub(*from) < patience(node) && !self.have_confirmed(&[node]))
+            candidates.any(|node| now.since(*from) < patience(node) && !self.have_confirmed(&[node]))
         });
         (self.confirmations.waits_from, self.confirmations.holds_joins) = (waits_from, waits_from.is_some());
     }
 
     /// Extends the wait while a fork check retries its reads, until it has had time to give up and claim the partition.
-    pub(crate) fn on_probe(&mut self, now: u64) {
+    pub(crate) fn on_probe(&mut self, now: MonoTime) {
         let state = &mut self.confirmations;
         let until = now.min(state.newest_session_at + 2 * OUTAGE_MS * 1_000_000);
         state.waits_from = state.waits_from.map(|from| from.max(until));

@@ -1,5 +1,6 @@
 //! When a leader asks to be replaced, because clients cannot get on with it, and when it is ready for a planned handover.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::Offset;
 use ringfence_protocol::native::NodeId;
 
@@ -14,7 +15,7 @@ const RETRY_NS: u64 = 3_000_000_000;
 pub(super) struct Handover {
     /// A successor that is cut off as well never gets this, so leadership does not go round.
     has_had_min_isr: bool,
-    due_at: Option<u64>,
+    due_at: Option<MonoTime>,
     /// The epoch has begun with a planned handover, whose held writes are on their way here.
     expects_writes: bool,
 }
@@ -44,10 +45,10 @@ impl Leader {
     /// cannot reach it. For `heard_at` see [`Leader::record_idle_sessions`].
     pub(crate) fn is_isolated(
         &self,
-        now: u64,
+        now: MonoTime,
         record: &PartitionRecord,
         is_live: impl Fn(NodeId) -> bool,
-        heard_at: impl Fn(FollowerIdentity) -> Option<u64>,
+        heard_at: impl Fn(FollowerIdentity) -> Option<MonoTime>,
     ) -> bool {
         let is_heard = |node: &NodeId| {
             let at = self.follower_id(*node).and_then(&heard_at);
@@ -61,7 +62,7 @@ impl Leader {
     }
 
     /// Returns whether to send the request now, given whether there is a reason for it.
-    pub(crate) fn yields(&mut self, now: u64, has_reason: bool) -> bool {
+    pub(crate) fn yields(&mut self, now: MonoTime, has_reason: bool) -> bool {
         let due_at = &mut self.handover.due_at;
         *due_at = has_reason.then(|| due_at.unwrap_or(now + SILENCE_NS));
         let is_due = due_at.is_some_and(|at| at <= now) && self.proposals.is_empty();

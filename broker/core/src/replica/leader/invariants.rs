@@ -57,6 +57,7 @@ impl Leader {
 
 #[cfg(test)]
 mod tests {
+    use ringfence_engine::types::MonoTime;
     use ringfence_engine::types::{LeaderEpoch, Offset};
     use ringfence_protocol::native::NodeId;
 
@@ -78,8 +79,8 @@ mod tests {
             ..PartitionRecord::single(NodeId(1), LeaderEpoch(3))
         };
         let leader = Leader::new(LeaderEpoch(3), Offset(10), Offset(10), &TopicSettings::default());
-        let mut leader = leader.with_replicas(0, NodeId(1), &record, Offset(0));
-        leader.fetched(0, FOLLOWER, Offset(5), Offset(5));
+        let mut leader = leader.with_replicas(MonoTime::ZERO, NodeId(1), &record, Offset(0));
+        leader.fetched(MonoTime::ZERO, FOLLOWER, Offset(5), Offset(5));
         leader
     }
 
@@ -92,7 +93,7 @@ mod tests {
                 ("leader is in the ISR", |it| it.proposals.push(vec![NodeId(2)])),
                 ("are replicas", |it| it.isr.push(NodeId(3))),
                 ("kept once", |it| {
-                    it.proposals = vec![vec![NodeId(1), NodeId(2)]; 2]
+                    it.proposals = vec![vec![NodeId(1), NodeId(2)]; 2];
                 }),
                 ("have progress", |it| it.replicas = vec![NodeId(1)]),
                 ("matches only", |it| it.shipped(FOLLOWER, Offset(11))),

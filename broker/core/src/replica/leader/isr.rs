@@ -1,5 +1,6 @@
 //! ISR changes: the leader proposes them, and the controller's partition record decides.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::Offset;
 use ringfence_protocol::native::{InSync, NodeId};
 use ringfence_protocol::ordered::SharedSort;
@@ -32,7 +33,7 @@ impl Leader {
 
     /// Applies a newer partition record of the same leader epoch, which resolves all pending ISR proposals. Returns
     /// whether the high watermark advanced.
-    pub fn update(&mut self, now: u64, record: &PartitionRecord) -> bool {
+    pub fn update(&mut self, now: MonoTime, record: &PartitionRecord) -> bool {
         if record.partition_epoch <= self.partition_epoch {
             return false;
         }
@@ -41,7 +42,7 @@ impl Leader {
         }
         for node in self.isr.iter().filter(|node| !record.isr.contains(node)) {
             let times = self.isr_removals.entry(*node).or_default();
-            times.retain(|at| now.saturating_sub(*at) < FLAP_WINDOW_NS);
+            times.retain(|at| now.since(*at) < FLAP_WINDOW_NS);
             times.push(now);
             if let Some(progress) = self.followers.get(node) {
                 let at = progress.last_caught_up_at(self.accepted_end, self.durability);
@@ -79,13 +80,12 @@ impl Leader {
 
     /// Checks for an ISR shrink or expansion. `lag` is `replica.lag.time.max.ms` in nanoseconds. Returns the ISR to
     /// propose to the controller if it differs from the current one, or if a pending proposal has to be withdrawn.
-    pub fn propose_isr(&mut self, now: u64, lag: u64) -> Option<Vec<NodeId>> {
+    pub fn propose_isr(&mut self, now: MonoTime, lag: u64) -> Option<Vec<NodeId>> {
         if !self.has_followers() {
             return None;
         }
         let (end, durability) = (self.accepted_end, self.durability);
-        let is_late =
-            |progress: &Progress| now.saturating_sub(progress.last_caught_up_at(end, durability)) > lag;
+        let is_late = |progress: &Progress| now.since(progress.last_caught_up_at(end, durability)) > lag;
         // Fast path for a healthy partition: a shard checks thousands of them.
         if self.followers.len() + 1 == self.replicas.len()
             && !self.followers.values().any(is_late)
@@ -97,13 +97,13 @@ impl Leader {
             }
             return None;
         }
-        let is_late = |node: &NodeId| now.saturating_sub(self.last_caught_up_at(*node)) > lag;
+        let is_late = |node: &NodeId| now.since(self.last_caught_up_at(*node)) > lag;
         let late: Vec<NodeId> = self.replicas.iter().copied().filter(is_late).collect();
         self.propose_isr_without(now, &late)
     }
 
     /// Like [`Leader::propose_isr`], with the lagging followers given in `late`.
-    pub fn propose_isr_without(&mut self, now: u64, late: &[NodeId]) -> Option<Vec<NodeId>> {
+    pub fn propose_isr_without(&mut self, now: MonoTime, late: &[NodeId]) -> Option<Vec<NodeId>> {
         for (node, progress) in &mut self.followers {
             progress.within_lag_since = match late.contains(node) {
                 true => None,
@@ -142,7 +142,7 @@ impl Leader {
     }
 
     /// Returns when `node` was last caught up, or the start of the epoch if it has no recorded progress.
-    pub(super) fn last_caught_up_at(&self, node: NodeId) -> u64 {
+    pub(super) fn last_caught_up_at(&self, node: NodeId) -> MonoTime {
         let progress = self.followers.get(&node);
         progress.map_or(self.since, |progress| {
             progress.last_caught_up_at(self.accepted_end, self.durability)
@@ -151,7 +151,7 @@ impl Leader {
 
     /// Whether a follower may join the ISR. It must have reached the high watermark, the epoch start and the log start,
     /// and be past any backoff.
-    fn may_join(&self, now: u64, node: NodeId) -> bool {
+    fn may_join(&self, now: MonoTime, node: NodeId) -> bool {
         let min_end = match Canary::JoinsBelowEpochStart.is_on() {
             true => self.high_watermark,
             false => self.high_watermark.max(self.epoch_start),
@@ -160,7 +160,7 @@ impl Leader {
     }
 
     /// The same if it had to reach only `min_end`.
-    pub(super) fn may_join_at(&self, now: u64, node: NodeId, min_end: Offset) -> bool {
+    pub(super) fn may_join_at(&self, now: MonoTime, node: NodeId, min_end: Offset) -> bool {
         let Some(progress) = self
             .followers
             .get(&node)
@@ -168,13 +168,9 @@ impl Leader {
         else {
             return false;
         };
-        let steady = progress
-            .within_lag_since
-            .map_or(0, |since| now.saturating_sub(since));
+        let steady = progress.within_lag_since.map_or(0, |since| now.since(since));
         let is_flapping = self.isr_removals.get(&node).is_some_and(|times| {
-            let recent = times
-                .iter()
-                .filter(|at| now.saturating_sub(**at) < FLAP_WINDOW_NS);
+            let recent = times.iter().filter(|at| now.since(**at) < FLAP_WINDOW_NS);
             recent.count() >= FLAP_SHRINKS
         });
         progress.within_lag_since.is_some()

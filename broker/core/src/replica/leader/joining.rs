@@ -3,6 +3,7 @@
 //! ISR members are sent each record at once. A follower that is farther away, or has to ask for it, always trails them, and would
 //! stay out for as long as the writes go on. So the high watermark waits for one that keeps up, as in Kafka. That only delays commits.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::Offset;
 use ringfence_protocol::native::NodeId;
 
@@ -20,22 +21,22 @@ const BACKLOG_PATIENCE_NS: u64 = 5_000_000_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Joiner {
     node: NodeId,
-    since: u64,
+    since: MonoTime,
     /// When it last had committed records yet to be sent.
-    backlog_at: u64,
+    backlog_at: MonoTime,
     is_awaited: bool,
 }
 
 impl Leader {
     /// Begins or ends the wait for a joining follower. Returns whether the high watermark advanced.
-    pub(crate) fn review_joiner(&mut self, now: u64) -> bool {
+    pub(crate) fn review_joiner(&mut self, now: MonoTime) -> bool {
         if self.joiner.is_none() && !self.is_under_replicated() {
             return false;
         }
         let keeps_up = |node: NodeId| {
             !self.waits_for(node)
                 && self.may_join_at(now, node, self.epoch_start)
-                && now.saturating_sub(self.last_caught_up_at(node)) <= MAX_LAG_NS
+                && now.since(self.last_caught_up_at(node)) <= MAX_LAG_NS
         };
         let new = |node| Joiner {
             node,
@@ -110,12 +111,12 @@ mod tests {
                 session: node.into(),
             };
             if let Some(end) = lag.map(|lag| Offset(step.saturating_sub(lag))) {
-                leader.fetched(now, follower_id, end, end);
+                leader.fetched(MonoTime(now), follower_id, end, end);
             }
         }
-        leader.review_joiner(now);
+        leader.review_joiner(MonoTime(now));
         leader
-            .propose_isr(now, 10_000 * MS)
+            .propose_isr(MonoTime(now), 10_000 * MS)
             .map(|isr| isr.iter().map(|it| it.0).collect())
     }
 
@@ -127,7 +128,7 @@ mod tests {
         };
         let settings = TopicSettings::default();
         Leader::new(LeaderEpoch(1), Offset(0), Offset(0), &settings).with_replicas(
-            0,
+            MonoTime::ZERO,
             NodeId(1),
             &record,
             Offset(0),

@@ -1,5 +1,6 @@
 //! What the leader knows of each follower: how far its log matches, and when it was last caught up.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::collections::VecDeque;
 
@@ -24,24 +25,24 @@ pub(super) struct Progress {
     position: Offset,
     durable: Offset,
     /// Monotonic time of the follower's last fetch or acknowledgement.
-    seen_at: u64,
+    seen_at: MonoTime,
     /// The same for its last acknowledgement, or else its first fetch.
-    acked_at: u64,
+    acked_at: MonoTime,
     /// The latest time whose leader log end the follower has reached (Kafka's `lastCaughtUpTimeMs`).
-    caught_up_at: u64,
+    caught_up_at: MonoTime,
     /// Samples of (time, leader log end) that the follower has not reached yet.
-    log_end_samples: VecDeque<(u64, Offset)>,
+    log_end_samples: VecDeque<(MonoTime, Offset)>,
     /// Since when the follower has stayed within the lag limit.
-    pub(super) within_lag_since: Option<u64>,
+    pub(super) within_lag_since: Option<MonoTime>,
     /// The high watermark last sent to the follower.
     sent_high_watermark: Offset,
     /// When the controller refused to add this incarnation to the ISR.
-    pub(super) refused_at: Option<u64>,
+    pub(super) refused_at: Option<MonoTime>,
     pub(super) acceptance: Acceptance,
 }
 
 impl Progress {
-    pub(super) fn is_heard_since(&self, at: u64) -> bool {
+    pub(super) fn is_heard_since(&self, at: MonoTime) -> bool {
         self.seen_at >= at
     }
 
@@ -67,17 +68,17 @@ impl Progress {
         &self,
         end: Offset,
         durability: Durability,
-        heard_at: impl Fn(FollowerIdentity) -> Option<u64>,
-    ) -> u64 {
+        heard_at: impl Fn(FollowerIdentity) -> Option<MonoTime>,
+    ) -> MonoTime {
         match self.counted(durability) >= end {
-            true => heard_at(self.follower_id).unwrap_or(0),
-            false => 0,
+            true => heard_at(self.follower_id).unwrap_or(MonoTime::ZERO),
+            false => MonoTime::ZERO,
         }
     }
 
     /// Returns when the follower was last caught up. If it has reached the log end `end`, that is when it was last
     /// heard from.
-    pub(super) fn last_caught_up_at(&self, end: Offset, durability: Durability) -> u64 {
+    pub(super) fn last_caught_up_at(&self, end: Offset, durability: Durability) -> MonoTime {
         match self.counted(durability) >= end {
             true => self.seen_at,
             false => self.caught_up_at,
@@ -101,8 +102,8 @@ impl Leader {
     #[must_use]
     pub(crate) fn has_heard_from_isr(
         &self,
-        since: u64,
-        heard_at: impl Fn(FollowerIdentity) -> Option<u64>,
+        since: MonoTime,
+        heard_at: impl Fn(FollowerIdentity) -> Option<MonoTime>,
     ) -> bool {
         let (end, durability) = (self.accepted_end, self.durability);
         // The controller may have granted a proposal, and elected its new member.
@@ -134,7 +135,7 @@ impl Leader {
     /// the high watermark advanced.
     pub fn fetched(
         &mut self,
-        now: u64,
+        now: MonoTime,
         follower_id: FollowerIdentity,
         offset: Offset,
         durable: Offset,
@@ -156,7 +157,7 @@ impl Leader {
     /// [`Leader::fetched`] for a follower that may not have accepted the epoch.
     pub(crate) fn fetched_with(
         &mut self,
-        now: u64,
+        now: MonoTime,
         follower_id: FollowerIdentity,
         offset: Offset,
         durable: Offset,
@@ -222,7 +223,7 @@ impl Leader {
     /// Records that a follower in `epoch` has synced up to `durable`. Returns whether the high watermark advanced.
     pub fn acked(
         &mut self,
-        now: u64,
+        now: MonoTime,
         follower_id: FollowerIdentity,
         epoch: LeaderEpoch,
         durable: Offset,
@@ -241,7 +242,7 @@ impl Leader {
     }
 
     /// Records the log end of a follower's open fetch. Returns whether the high watermark advanced.
-    pub(crate) fn appended(&mut self, now: u64, follower_id: FollowerIdentity, end: Offset) -> bool {
+    pub(crate) fn appended(&mut self, now: MonoTime, follower_id: FollowerIdentity, end: Offset) -> bool {
         let Some(progress) = self.session(follower_id) else {
             return false;
         };
@@ -285,7 +286,7 @@ impl Leader {
 
     /// Counts session activity as progress for followers at the log end, because they send nothing about an idle
     /// partition. `heard_at` returns the time of a session's last request, or `None` if the session is closed.
-    pub(crate) fn record_idle_sessions(&mut self, heard_at: impl Fn(FollowerIdentity) -> Option<u64>) {
+    pub(crate) fn record_idle_sessions(&mut self, heard_at: impl Fn(FollowerIdentity) -> Option<MonoTime>) {
         let (end, durability) = (self.replicated_end(), self.durability);
         for progress in self.followers.values_mut() {
             let at = progress.idle_seen_at(end, durability, &heard_at);
@@ -316,7 +317,7 @@ impl Leader {
     }
 
     /// Whether a follower has synced records, or has begun to fetch, since that monotonic time.
-    pub(crate) fn has_progressed_since(&self, node: NodeId, since: u64) -> bool {
+    pub(crate) fn has_progressed_since(&self, node: NodeId, since: MonoTime) -> bool {
         self.followers.get(&node).is_some_and(|it| it.acked_at >= since)
     }
 
@@ -340,7 +341,7 @@ impl Leader {
 
     /// Updates a follower's caught-up time after a fetch or acknowledgement. Returns whether the high watermark
     /// advanced.
-    fn update_caught_up(&mut self, now: u64, node: NodeId) -> bool {
+    fn update_caught_up(&mut self, now: MonoTime, node: NodeId) -> bool {
         let (end, durability) = (self.accepted_end, self.durability);
         if let Some(progress) = self.followers.get_mut(&node) {
             progress.seen_at = now;
@@ -381,7 +382,7 @@ impl Leader {
     }
 
     /// The lag of each follower that lacks records or has no recorded progress.
-    pub(crate) fn replica_lags(&self, now: u64) -> impl Iterator<Item = ReplicaLag> {
+    pub(crate) fn replica_lags(&self, now: MonoTime) -> impl Iterator<Item = ReplicaLag> {
         let others = self.replicas.iter().copied().filter(|node| *node != self.me);
         others.filter_map(move |node| {
             let at_removal = self.at_removal.get(&node).copied();
@@ -394,7 +395,7 @@ impl Leader {
                 None => at_removal.unwrap_or((Offset(0), self.since)),
             };
             let at = at_removal.map_or(at, |(_, at_removal)| at.max(at_removal));
-            let lasts = now.saturating_sub(at);
+            let lasts = now.since(at);
             Some(ReplicaLag { node, end, lasts })
         })
     }

@@ -3,6 +3,7 @@
 //! A commit skips one follower only in the steady state, in which the ISR is the voters. In any other state it waits for all
 //! voters, and the leader asks to end the quorum.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::Offset;
 use ringfence_protocol::native::NodeId;
 
@@ -29,16 +30,16 @@ pub(super) struct QuorumState {
     is_wanted: bool,
     /// The request since the last partition record, which the controller may already have granted.
     requested: Option<IsrRequest>,
-    next_request_at: u64,
+    next_request_at: MonoTime,
 }
 
 impl QuorumState {
-    pub(super) fn update(&mut self, now: u64, record: &PartitionRecord) {
+    pub(super) fn update(&mut self, now: MonoTime, record: &PartitionRecord) {
         let is_refused = record.quorum == self.mode;
         self.next_request_at = match self.requested.take() {
             Some(IsrRequest::BeginQuorum(_)) if is_refused => now + BEGIN_BACKOFF_NS,
             Some(_) if is_refused => self.next_request_at,
-            Some(_) => 0,
+            Some(_) => MonoTime::ZERO,
             None => self.next_request_at,
         };
         (self.mode, self.is_moving) = (record.quorum, record.is_moving());
@@ -92,7 +93,7 @@ impl Leader {
     }
 
     /// The request that begins or ends the quorum, if one is due.
-    pub(crate) fn propose_quorum(&mut self, now: u64) -> Option<IsrRequest> {
+    pub(crate) fn propose_quorum(&mut self, now: MonoTime) -> Option<IsrRequest> {
         if !self.may_change_quorum() || !self.proposals.is_empty() || now < self.quorum.next_request_at {
             return None;
         }

@@ -2,6 +2,7 @@
 
 use super::isr::FLAP_SHRINKS;
 use super::*;
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 
 fn settings(durability: Durability, min_insync_replicas: u32) -> TopicSettings {
@@ -56,7 +57,7 @@ fn a_follower_that_never_fetches_counts_as_stuck_after_the_lag_time() {
         Offset(5),
         &settings(Durability::Sync, 1),
     );
-    let mut leader = leader.with_replicas(100, NodeId(1), &record, Offset(5));
+    let mut leader = leader.with_replicas(MonoTime(100), NodeId(1), &record, Offset(5));
     let fetcher = FollowerIdentity {
         node: NodeId(2),
         generation: 1,
@@ -65,7 +66,7 @@ fn a_follower_that_never_fetches_counts_as_stuck_after_the_lag_time() {
     leader.log_starts.fetched(fetcher, Offset(0), true);
     for (now, stuck) in [(110, [false, false]), (111, [false, true])] {
         assert_eq!(
-            [2, 3].map(|node| leader.is_start_stuck(now, NodeId(node), 10)),
+            [2, 3].map(|node| leader.is_start_stuck(MonoTime(now), NodeId(node), 10)),
             stuck
         );
     }
@@ -84,7 +85,7 @@ fn too_few_replicas_freeze_the_watermark_and_refuse_acks_all() {
         replicas: vec![NodeId(1), NodeId(2)],
         ..PartitionRecord::single(NodeId(1), LeaderEpoch(3))
     };
-    leader = leader.with_replicas(0, NodeId(1), &record, Offset(5));
+    leader = leader.with_replicas(MonoTime::ZERO, NodeId(1), &record, Offset(5));
     assert_eq!(leader.admit(Acks::All), Err(WireError::NotEnoughReplicas));
     assert_eq!(leader.admit(Acks::Leader), Ok(()));
     assert!(!leader.durable(Offset(9)));
@@ -102,17 +103,17 @@ fn a_new_disk_counts_though_its_incarnations_have_lower_numbers() {
     };
     let settings = settings(Durability::Sync, 1);
     let leader = Leader::new(LeaderEpoch(3), Offset(10), Offset(10), &settings);
-    let mut leader = leader.with_replicas(0, NodeId(1), &record, Offset(10));
+    let mut leader = leader.with_replicas(MonoTime::ZERO, NodeId(1), &record, Offset(10));
     let identity = |generation, session| FollowerIdentity {
         node: NodeId(2),
         generation,
         session,
     };
-    leader.fetched(1, identity(9, 1), Offset(10), Offset(10));
-    leader.fetched(2, identity(5, 2), Offset(10), Offset(10));
+    leader.fetched(MonoTime(1), identity(9, 1), Offset(10), Offset(10));
+    leader.fetched(MonoTime(2), identity(5, 2), Offset(10), Offset(10));
     assert_eq!(leader.generation(NodeId(2)), 9, "it may be a late word");
     assert!(leader.forget_replaced_disk(NodeId(2), 5) && !leader.forget_replaced_disk(NodeId(2), 5));
-    leader.fetched(3, identity(5, 2), Offset(10), Offset(10));
+    leader.fetched(MonoTime(3), identity(5, 2), Offset(10), Offset(10));
     assert_eq!(leader.generation(NodeId(2)), 5);
 }
 
@@ -168,7 +169,7 @@ fn identity(node: u32) -> FollowerIdentity {
 fn among_three(isr: &[u32]) -> Leader {
     let settings = settings(Durability::Sync, 2);
     Leader::new(LeaderEpoch(5), Offset(100), Offset(100), &settings).with_replicas(
-        0,
+        MonoTime::ZERO,
         NodeId(1),
         &record(1, isr),
         Offset(90),
@@ -179,13 +180,13 @@ fn among_three(isr: &[u32]) -> Leader {
 fn the_watermark_waits_for_all_in_sync_replicas() {
     let mut leader = among_three(&[1, 2, 3]);
     assert_eq!(leader.high_watermark(), Offset(90));
-    assert!(!leader.fetched(1, identity(2), Offset(100), Offset(100)));
-    assert!(leader.fetched(1, identity(3), Offset(95), Offset(95)));
+    assert!(!leader.fetched(MonoTime(1), identity(2), Offset(100), Offset(100)));
+    assert!(leader.fetched(MonoTime(1), identity(3), Offset(95), Offset(95)));
     assert_eq!(leader.high_watermark(), Offset(95));
     // Sent records are not yet synced, and synced records count only as far as they were sent or matched.
     leader.shipped(identity(3), Offset(98));
     assert_eq!(leader.high_watermark(), Offset(95));
-    assert!(leader.acked(2, identity(3), LeaderEpoch(5), Offset(100)));
+    assert!(leader.acked(MonoTime(2), identity(3), LeaderEpoch(5), Offset(100)));
     assert_eq!(leader.high_watermark(), Offset(98));
 }
 
@@ -196,46 +197,53 @@ fn late_words_of_other_epochs_and_sessions_move_nothing() {
         session: 77,
         ..identity(2)
     };
-    assert!(!leader.acked(1, old, LeaderEpoch(5), Offset(100)));
-    leader.fetched(1, old, Offset(92), Offset(92));
-    assert!(!leader.acked(1, old, LeaderEpoch(4), Offset(100)));
+    assert!(!leader.acked(MonoTime(1), old, LeaderEpoch(5), Offset(100)));
+    leader.fetched(MonoTime(1), old, Offset(92), Offset(92));
+    assert!(!leader.acked(MonoTime(1), old, LeaderEpoch(4), Offset(100)));
     // On a new connection the log must be matched again.
-    assert!(!leader.fetched(2, identity(2), Offset(91), Offset(91)));
+    assert!(!leader.fetched(MonoTime(2), identity(2), Offset(91), Offset(91)));
     leader.shipped(old, Offset(100));
-    assert!(!leader.acked(3, old, LeaderEpoch(5), Offset(100)));
+    assert!(!leader.acked(MonoTime(3), old, LeaderEpoch(5), Offset(100)));
     assert_eq!(leader.high_watermark(), Offset(92));
     let earlier = FollowerIdentity {
         generation: 0,
         ..identity(2)
     };
-    assert!(!leader.fetched(4, earlier, Offset(100), Offset(100)));
+    assert!(!leader.fetched(MonoTime(4), earlier, Offset(100), Offset(100)));
 }
 
 #[test]
 fn a_lagging_follower_leaves_the_isr_and_rejoins_only_when_caught_up() {
     let mut leader = among_three(&[1, 2, 3]);
-    leader.fetched(0, identity(2), Offset(100), Offset(100));
-    leader.fetched(0, identity(3), Offset(95), Offset(95));
-    assert_eq!(leader.propose_isr(LAG, LAG), None);
-    leader.fetched(LAG, identity(2), Offset(100), Offset(100));
-    assert_eq!(leader.propose_isr(LAG + 1, LAG), Some(vec![NodeId(1), NodeId(2)]));
-    assert_eq!(leader.propose_isr(LAG + 2, LAG), None, "it was just asked for");
+    leader.fetched(MonoTime::ZERO, identity(2), Offset(100), Offset(100));
+    leader.fetched(MonoTime::ZERO, identity(3), Offset(95), Offset(95));
+    assert_eq!(leader.propose_isr(MonoTime(LAG), LAG), None);
+    leader.fetched(MonoTime(LAG), identity(2), Offset(100), Offset(100));
+    assert_eq!(
+        leader.propose_isr(MonoTime(LAG + 1), LAG),
+        Some(vec![NodeId(1), NodeId(2)])
+    );
+    assert_eq!(
+        leader.propose_isr(MonoTime(LAG + 2), LAG),
+        None,
+        "it was just asked for"
+    );
     // The old ISR counts until the controller decides.
     leader.durable(Offset(110));
-    leader.fetched(LAG + 3, identity(2), Offset(110), Offset(110));
+    leader.fetched(MonoTime(LAG + 3), identity(2), Offset(110), Offset(110));
     assert_eq!(leader.high_watermark(), Offset(95));
-    assert!(leader.update(LAG + 4, &record(2, &[1, 2])));
+    assert!(leader.update(MonoTime(LAG + 4), &record(2, &[1, 2])));
     assert_eq!(leader.high_watermark(), Offset(110));
     // The follower joins once it reaches the high watermark, and the proposed ISR counts at once.
-    leader.fetched(LAG + 5, identity(3), Offset(109), Offset(109));
-    assert_eq!(leader.propose_isr(LAG + 6, LAG), None);
-    leader.fetched(LAG + 7, identity(3), Offset(110), Offset(110));
+    leader.fetched(MonoTime(LAG + 5), identity(3), Offset(109), Offset(109));
+    assert_eq!(leader.propose_isr(MonoTime(LAG + 6), LAG), None);
+    leader.fetched(MonoTime(LAG + 7), identity(3), Offset(110), Offset(110));
     assert_eq!(
-        leader.propose_isr(LAG + 8, LAG),
+        leader.propose_isr(MonoTime(LAG + 8), LAG),
         Some(vec![NodeId(1), NodeId(2), NodeId(3)])
     );
     leader.durable(Offset(120));
-    leader.fetched(LAG + 9, identity(2), Offset(120), Offset(120));
+    leader.fetched(MonoTime(LAG + 9), identity(2), Offset(120), Offset(120));
     assert_eq!(leader.high_watermark(), Offset(110));
 }
 
@@ -244,25 +252,28 @@ fn a_lagging_follower_leaves_the_isr_and_rejoins_only_when_caught_up() {
 fn a_follower_whose_admission_is_refused_is_no_longer_awaited() {
     let mut leader = among_three(&[1, 2]);
     for node in [2, 3] {
-        leader.fetched(1, identity(node), Offset(100), Offset(100));
+        leader.fetched(MonoTime(1), identity(node), Offset(100), Offset(100));
     }
     assert_eq!(
-        leader.propose_isr(2, LAG),
+        leader.propose_isr(MonoTime(2), LAG),
         Some(vec![NodeId(1), NodeId(2), NodeId(3)])
     );
     leader.durable(Offset(110));
-    assert!(!leader.fetched(3, identity(2), Offset(110), Offset(110)));
-    assert!(leader.update(4, &record(2, &[1, 2])), "node 3 is refused");
+    assert!(!leader.fetched(MonoTime(3), identity(2), Offset(110), Offset(110)));
+    assert!(
+        leader.update(MonoTime(4), &record(2, &[1, 2])),
+        "node 3 is refused"
+    );
     assert_eq!(leader.high_watermark(), Offset(110));
-    leader.fetched(5, identity(3), Offset(110), Offset(110));
-    assert_eq!(leader.propose_isr(6, LAG), None);
+    leader.fetched(MonoTime(5), identity(3), Offset(110), Offset(110));
+    assert_eq!(leader.propose_isr(MonoTime(6), LAG), None);
     let next_incarnation = FollowerIdentity {
         generation: 2,
         ..identity(3)
     };
-    leader.fetched(7, next_incarnation, Offset(110), Offset(110));
+    leader.fetched(MonoTime(7), next_incarnation, Offset(110), Offset(110));
     assert_eq!(
-        leader.propose_isr(8, LAG),
+        leader.propose_isr(MonoTime(8), LAG),
         Some(vec![NodeId(1), NodeId(2), NodeId(3)])
     );
 }
@@ -272,12 +283,12 @@ fn a_follower_whose_admission_is_refused_is_no_longer_awaited() {
 fn a_removed_follower_rejoins_only_by_later_fetches() {
     let mut leader = among_three(&[1, 2, 3]);
     for node in [2, 3] {
-        leader.fetched(1, identity(node), Offset(100), Offset(100));
+        leader.fetched(MonoTime(1), identity(node), Offset(100), Offset(100));
     }
     assert_eq!(leader.generation(NodeId(2)), 1);
-    leader.update(2, &record(2, &[1, 3]));
+    leader.update(MonoTime(2), &record(2, &[1, 3]));
     assert_eq!(
-        (leader.propose_isr(3, LAG), leader.generation(NodeId(2))),
+        (leader.propose_isr(MonoTime(3), LAG), leader.generation(NodeId(2))),
         (None, 0)
     );
     let wiped = FollowerIdentity {
@@ -285,11 +296,11 @@ fn a_removed_follower_rejoins_only_by_later_fetches() {
         session: 9,
         ..identity(2)
     };
-    leader.fetched(4, wiped, Offset(0), Offset(0));
-    assert_eq!(leader.propose_isr(5, LAG), None);
-    leader.fetched(6, wiped, Offset(100), Offset(100));
+    leader.fetched(MonoTime(4), wiped, Offset(0), Offset(0));
+    assert_eq!(leader.propose_isr(MonoTime(5), LAG), None);
+    leader.fetched(MonoTime(6), wiped, Offset(100), Offset(100));
     assert_eq!(
-        leader.propose_isr(7, LAG),
+        leader.propose_isr(MonoTime(7), LAG),
         Some(vec![NodeId(1), NodeId(2), NodeId(3)])
     );
     assert_eq!(leader.generation(NodeId(2)), 2);
@@ -300,17 +311,17 @@ fn a_removed_follower_rejoins_only_by_later_fetches() {
 fn a_resyncing_replica_does_not_inherit_its_earlier_progress() {
     let mut leader = among_three(&[1, 2]);
     for node in [2, 3] {
-        leader.fetched(1, identity(node), Offset(100), Offset(100));
+        leader.fetched(MonoTime(1), identity(node), Offset(100), Offset(100));
     }
-    leader.fetched(2, identity(3), Offset(0), Offset(0));
-    assert_eq!(leader.propose_isr(3, LAG), None);
+    leader.fetched(MonoTime(2), identity(3), Offset(0), Offset(0));
+    assert_eq!(leader.propose_isr(MonoTime(3), LAG), None);
     leader.shipped(identity(3), Offset(60));
-    leader.acked(4, identity(3), LeaderEpoch(5), Offset(60));
-    assert_eq!(leader.propose_isr(5, LAG), None);
+    leader.acked(MonoTime(4), identity(3), LeaderEpoch(5), Offset(60));
+    assert_eq!(leader.propose_isr(MonoTime(5), LAG), None);
     leader.shipped(identity(3), Offset(100));
-    leader.acked(6, identity(3), LeaderEpoch(5), Offset(100));
+    leader.acked(MonoTime(6), identity(3), LeaderEpoch(5), Offset(100));
     assert_eq!(
-        leader.propose_isr(7, LAG),
+        leader.propose_isr(MonoTime(7), LAG),
         Some(vec![NodeId(1), NodeId(2), NodeId(3)])
     );
 }
@@ -321,22 +332,22 @@ fn a_caught_up_follower_stays_in_the_isr_while_nothing_is_written() {
     let mut leader = among_three(&[1, 2, 3]);
     for turn in 1..20 {
         let now = turn * LAG / 2;
-        leader.fetched(now, identity(2), Offset(100), Offset(100));
-        leader.fetched(now, identity(3), Offset(100), Offset(100));
-        assert_eq!(leader.propose_isr(now + LAG / 4, LAG), None);
+        leader.fetched(MonoTime(now), identity(2), Offset(100), Offset(100));
+        leader.fetched(MonoTime(now), identity(3), Offset(100), Offset(100));
+        assert_eq!(leader.propose_isr(MonoTime(now + LAG / 4), LAG), None);
     }
     // The first record after the idle period does not shrink the ISR either.
     leader.durable(Offset(101));
-    assert_eq!(leader.propose_isr(10 * LAG, LAG), None);
+    assert_eq!(leader.propose_isr(MonoTime(10 * LAG), LAG), None);
 }
 
 #[test]
 fn a_lagging_follower_is_reported_with_the_start_of_its_lag() {
     let mut leader = among_three(&[1, 2, 3]);
-    leader.fetched(SECOND, identity(2), Offset(100), Offset(100));
-    leader.fetched(SECOND, identity(3), Offset(95), Offset(95));
+    leader.fetched(MonoTime(SECOND), identity(2), Offset(100), Offset(100));
+    leader.fetched(MonoTime(SECOND), identity(3), Offset(95), Offset(95));
     let behind = |leader: &Leader, second| {
-        let all = leader.replica_lags(second * SECOND);
+        let all = leader.replica_lags(MonoTime(second * SECOND));
         all.map(|b| (b.node.0, b.end.0, b.lasts / SECOND))
             .collect::<Vec<_>>()
     };
@@ -344,11 +355,11 @@ fn a_lagging_follower_is_reported_with_the_start_of_its_lag() {
     leader.durable(Offset(110));
     assert_eq!(behind(&leader, 4), [(2, 100, 3), (3, 95, 4)]);
     // A removed follower keeps its lag metrics, and its later fetches do not make the lag older.
-    leader.update(5 * SECOND, &record(2, &[1, 3]));
+    leader.update(MonoTime(5 * SECOND), &record(2, &[1, 3]));
     assert_eq!(behind(&leader, 6)[0], (2, 100, 5));
-    leader.fetched(7 * SECOND, identity(2), Offset(50), Offset(50));
+    leader.fetched(MonoTime(7 * SECOND), identity(2), Offset(50), Offset(50));
     assert_eq!(behind(&leader, 8)[0], (2, 50, 7));
-    leader.fetched(9 * SECOND, identity(2), Offset(110), Offset(110));
+    leader.fetched(MonoTime(9 * SECOND), identity(2), Offset(110), Offset(110));
     assert_eq!(behind(&leader, 9), [(3, 95, 9)]);
 }
 
@@ -358,30 +369,37 @@ fn a_lagging_follower_is_reported_with_the_start_of_its_lag() {
 fn a_follower_with_a_parked_fetch_stays_in_the_isr() {
     let mut leader = among_three(&[1, 2, 3]);
     for node in [2, 3] {
-        leader.fetched(1, identity(node), Offset(100), Offset(100));
+        leader.fetched(MonoTime(1), identity(node), Offset(100), Offset(100));
     }
     let later = 5 * LAG;
-    leader.record_idle_sessions(|identity| (identity.node == NodeId(2)).then_some(later));
+    leader.record_idle_sessions(|identity| (identity.node == NodeId(2)).then_some(MonoTime(later)));
     assert_eq!(
-        leader.clone().propose_isr(later + 1, LAG),
+        leader.clone().propose_isr(MonoTime(later + 1), LAG),
         Some(vec![NodeId(1), NodeId(2)])
     );
-    leader.record_idle_sessions(|_| Some(later));
+    leader.record_idle_sessions(|_| Some(MonoTime(later)));
     leader.durable(Offset(101));
-    assert_eq!(leader.propose_isr(later + LAG, LAG), None);
-    assert_eq!(leader.propose_isr(later + LAG + 1, LAG), Some(vec![NodeId(1)]));
+    assert_eq!(leader.propose_isr(MonoTime(later + LAG), LAG), None);
+    assert_eq!(
+        leader.propose_isr(MonoTime(later + LAG + 1), LAG),
+        Some(vec![NodeId(1)])
+    );
 }
 
 #[test]
 fn nobody_joins_below_the_start_of_the_epoch() {
     let mut leader = among_three(&[1, 2]);
-    leader.fetched(1, identity(2), Offset(95), Offset(95));
-    leader.fetched(1, identity(3), Offset(99), Offset(99));
+    leader.fetched(MonoTime(1), identity(2), Offset(95), Offset(95));
+    leader.fetched(MonoTime(1), identity(3), Offset(99), Offset(99));
     assert_eq!(leader.high_watermark(), Offset(95));
-    assert_eq!(leader.propose_isr(2, LAG), None, "the epoch began at 100");
-    leader.fetched(3, identity(3), Offset(100), Offset(100));
     assert_eq!(
-        leader.propose_isr(4, LAG),
+        leader.propose_isr(MonoTime(2), LAG),
+        None,
+        "the epoch began at 100"
+    );
+    leader.fetched(MonoTime(3), identity(3), Offset(100), Offset(100));
+    assert_eq!(
+        leader.propose_isr(MonoTime(4), LAG),
         Some(vec![NodeId(1), NodeId(2), NodeId(3)])
     );
 }
@@ -392,17 +410,17 @@ fn a_follower_that_flaps_has_to_keep_up_for_a_while() {
     let mut version = 1;
     for round in 0..FLAP_SHRINKS as u64 {
         version += 2;
-        leader.update(round, &record(version - 1, &[1, 2]));
-        leader.update(round, &record(version, &[1, 2, 3]));
+        leader.update(MonoTime(round), &record(version - 1, &[1, 2]));
+        leader.update(MonoTime(round), &record(version, &[1, 2, 3]));
     }
-    leader.update(10, &record(version + 1, &[1, 2]));
-    leader.fetched(SECOND, identity(2), Offset(100), Offset(100));
-    leader.fetched(SECOND, identity(3), Offset(100), Offset(100));
-    assert_eq!(leader.propose_isr(SECOND, LAG), None);
+    leader.update(MonoTime(10), &record(version + 1, &[1, 2]));
+    leader.fetched(MonoTime(SECOND), identity(2), Offset(100), Offset(100));
+    leader.fetched(MonoTime(SECOND), identity(3), Offset(100), Offset(100));
+    assert_eq!(leader.propose_isr(MonoTime(SECOND), LAG), None);
     for second in 2..=31 {
-        leader.fetched(second * SECOND, identity(2), Offset(100), Offset(100));
-        leader.fetched(second * SECOND, identity(3), Offset(100), Offset(100));
-        let requested = leader.propose_isr(second * SECOND, LAG);
+        leader.fetched(MonoTime(second * SECOND), identity(2), Offset(100), Offset(100));
+        leader.fetched(MonoTime(second * SECOND), identity(3), Offset(100), Offset(100));
+        let requested = leader.propose_isr(MonoTime(second * SECOND), LAG);
         assert_eq!(requested.is_some(), second == 31, "{second}");
     }
 }
@@ -411,13 +429,13 @@ fn a_follower_that_flaps_has_to_keep_up_for_a_while() {
 fn a_flapping_follower_is_admitted_below_the_minimum_isr() {
     let mut leader = among_three(&[1, 2]);
     for round in 0..=FLAP_SHRINKS as u32 {
-        leader.update(round.into(), &record(2 * round + 2, &[1, 2]));
-        leader.update(round.into(), &record(2 * round + 3, &[1]));
+        leader.update(MonoTime(round.into()), &record(2 * round + 2, &[1, 2]));
+        leader.update(MonoTime(round.into()), &record(2 * round + 3, &[1]));
     }
     assert!(!leader.has_min_isr());
-    leader.fetched(SECOND, identity(2), Offset(100), Offset(100));
-    leader.propose_isr(SECOND, LAG);
-    leader.fetched(2 * SECOND, identity(2), Offset(100), Offset(100));
+    leader.fetched(MonoTime(SECOND), identity(2), Offset(100), Offset(100));
+    leader.propose_isr(MonoTime(SECOND), LAG);
+    leader.fetched(MonoTime(2 * SECOND), identity(2), Offset(100), Offset(100));
     let requested = leader.proposals.last().cloned();
     assert_eq!(requested, Some(vec![NodeId(1), NodeId(2)]));
 }
@@ -429,8 +447,8 @@ fn below_the_minimum_the_watermark_is_frozen() {
     assert_eq!(leader.high_watermark(), Offset(90));
     assert_eq!(leader.admit(Acks::All), Err(WireError::NotEnoughReplicas));
     assert_eq!(leader.admit(Acks::Leader), Ok(()));
-    assert!(!leader.update(1, &record(2, &[1, 3])));
-    assert!(leader.fetched(2, identity(3), Offset(150), Offset(150)));
+    assert!(!leader.update(MonoTime(1), &record(2, &[1, 3])));
+    assert!(leader.fetched(MonoTime(2), identity(3), Offset(150), Offset(150)));
     assert_eq!(leader.high_watermark(), Offset(150));
 }
 
@@ -447,11 +465,11 @@ fn a_silent_member_of_a_proposed_isr_may_have_been_elected() {
         Offset(10),
         &settings(Durability::Sync, 1),
     );
-    let mut leader = leader.with_replicas(0, NodeId(1), &record, Offset(10));
+    let mut leader = leader.with_replicas(MonoTime::ZERO, NodeId(1), &record, Offset(10));
     for (now, node) in [(1, 3), (9, 2)] {
         let (generation, session) = (1, node.into());
         leader.fetched(
-            now,
+            MonoTime(now),
             FollowerIdentity {
                 node: NodeId(node),
                 generation,
@@ -461,11 +479,11 @@ fn a_silent_member_of_a_proposed_isr_may_have_been_elected() {
             Offset(10),
         );
     }
-    assert!(leader.has_heard_from_isr(5, |_| None));
+    assert!(leader.has_heard_from_isr(MonoTime(5), |_| None));
     assert_eq!(
-        leader.propose_isr_without(9, &[]),
+        leader.propose_isr_without(MonoTime(9), &[]),
         Some(vec![NodeId(1), NodeId(2), NodeId(3)])
     );
-    assert!(!leader.has_heard_from_isr(5, |_| None));
-    assert!(leader.has_heard_from_isr(1, |_| None));
+    assert!(!leader.has_heard_from_isr(MonoTime(5), |_| None));
+    assert!(leader.has_heard_from_isr(MonoTime(1), |_| None));
 }

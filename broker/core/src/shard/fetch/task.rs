@@ -4,6 +4,7 @@
 //! spent in request order, and the first partition with records gets a whole batch, however large. A fetch that reaches
 //! a limit does not wait. [`crate::frontend::fetch_plan`] applies the limits across shards.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 use std::mem::{swap, take};
 use std::ops::Range;
@@ -48,7 +49,7 @@ pub(super) struct Shared {
 #[derive(Debug)]
 pub(in crate::shard) struct FetchTask {
     pub(super) call: CallRef,
-    pub(super) deadline: u64,
+    pub(super) deadline: MonoTime,
     reader: Reader,
     budget: Budget,
     parts: Vec<Part>,
@@ -87,7 +88,7 @@ struct Part {
 }
 
 impl FetchTask {
-    pub(crate) fn new(call: CallRef, deadline: u64, min_bytes: usize, max_bytes: usize) -> FetchTask {
+    pub(crate) fn new(call: CallRef, deadline: MonoTime, min_bytes: usize, max_bytes: usize) -> FetchTask {
         FetchTask {
             call,
             deadline,
@@ -192,7 +193,7 @@ impl FetchTask {
     pub(super) fn is_complete(&self, now: Now) -> bool {
         let budget = &self.budget;
         !self.is_reading()
-            && (budget.completes_now || budget.got >= budget.min_bytes || self.deadline <= now.mono)
+            && (budget.completes_now || budget.got >= budget.min_bytes || self.deadline <= now.instant())
     }
 
     /// The number of parts that are open.

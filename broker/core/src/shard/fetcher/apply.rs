@@ -82,7 +82,7 @@ impl Fetcher {
         if let Some(committed) = part.high_watermark.filter(|_| !follower.is_in_sync()) {
             cx.latency_probe
                 .backlog
-                .on_fetched(cx.now.mono, id, view.log_end, committed);
+                .on_fetched(cx.now.instant(), id, view.log_end, committed);
         }
         let outcome = FetchOutcome::of(part);
         let common_epoch = outcome.divergence().map(|it| it.epoch);
@@ -246,7 +246,7 @@ impl Fetcher {
             }
             Step::Rest => {
                 let pause = state.next_backoff_ms();
-                self.links.back_off(state, cx.now.after_ms(pause));
+                self.links.back_off(state, cx.now.instant().after_ms(pause));
             }
             Step::Stop => {
                 tracing::error!(
@@ -557,7 +557,7 @@ impl Fetcher {
         };
         if failed {
             self.links
-                .back_off(state, cx.now.after_ms(STORE_ERROR_BACKOFF_MS));
+                .back_off(state, cx.now.instant().after_ms(STORE_ERROR_BACKOFF_MS));
         } else {
             follower.enter(Stage::Ready);
             let slot = state.slot();

@@ -1,5 +1,6 @@
 //! One connection to a leader's shard: its state, its requests in flight, and the partitions that wait for it.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 
 use ringfence_engine::io::buf::BufSlice;
@@ -51,7 +52,7 @@ pub(super) const MAX_RESPONSE_BYTES: usize = usize::MAX >> 1;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LinkState {
     /// Disconnected; may reconnect at this monotonic time.
-    Down(u64),
+    Down(MonoTime),
     /// The control thread is connecting.
     Dialing,
     /// The shard's ring is adopting the socket.
@@ -64,7 +65,7 @@ enum LinkState {
 #[derive(Debug)]
 struct InFlightRequest {
     correlation: u64,
-    deadline: u64,
+    deadline: MonoTime,
     call: Call,
 }
 
@@ -73,7 +74,7 @@ struct InFlightRequest {
 pub(super) enum Call {
     Hello,
     /// With the monotonic time at which it was sent.
-    Ping(u64),
+    Ping(MonoTime),
     Fetch,
     Reads(Vec<PeerRead>),
 }
@@ -86,7 +87,7 @@ pub(super) struct Link {
     correlation: u64,
     in_flight: VecDeque<InFlightRequest>,
     /// No request times out before this, because they all wait behind a long response or pushes.
-    transfer_until: u64,
+    transfer_until: MonoTime,
     /// Maximum partitions per request. The leader's `socket.request.max.bytes` may be smaller than this node's.
     pub(super) max_partitions: usize,
     /// Partitions that are ready to be fetched, and those with a synced offset to acknowledge.
@@ -95,7 +96,7 @@ pub(super) struct Link {
     pub(super) feedback: Feedback,
     /// Ready partitions that wait for others to share their fetch, and until when.
     pub(super) deferred: Vec<Slot>,
-    deferred_until: u64,
+    deferred_until: MonoTime,
     /// The number of partitions that use this link, and of those that are registered at the leader.
     pub(super) attached: usize,
     pub(super) registered: usize,
@@ -120,17 +121,17 @@ impl Link {
     pub(super) fn new(id: LinkId) -> Link {
         Link {
             id,
-            state: LinkState::Down(0),
+            state: LinkState::Down(MonoTime::ZERO),
             assembler: Assembler::trusting(Protocol::Native),
             correlation: 0,
             in_flight: VecDeque::new(),
-            transfer_until: 0,
+            transfer_until: MonoTime::ZERO,
             max_partitions: 1,
             ready: VecDeque::new(),
             unacked: VecDeque::new(),
             feedback: Feedback::default(),
             deferred: Vec::new(),
-            deferred_until: 0,
+            deferred_until: MonoTime::ZERO,
             attached: 0,
             registered: 0,
             has_queued_reads: false,
@@ -153,23 +154,24 @@ impl Link {
             return self.ready.push_back(slot);
         }
         if self.deferred.is_empty() {
-            self.deferred_until =
-                now.after_ms((self.unsettled() as u64).clamp(MIN_DEFERRAL_MS, MAX_DEFERRAL_MS));
+            self.deferred_until = now
+                .instant()
+                .after_ms((self.unsettled() as u64).clamp(MIN_DEFERRAL_MS, MAX_DEFERRAL_MS));
         }
         self.deferred.push(slot);
     }
 
     #[inline]
-    pub(super) fn next_wake(&self) -> Option<u64> {
+    pub(super) fn next_wake(&self) -> Option<MonoTime> {
         match self.deferred.is_empty() {
             true => self.deadline(),
-            false => Some(self.deferred_until.min(self.deadline().unwrap_or(u64::MAX))),
+            false => Some(self.deferred_until.min(self.deadline().unwrap_or(MonoTime::MAX))),
         }
     }
 
     /// Monotonic time of the next reconnect or request timeout.
     #[inline]
-    fn deadline(&self) -> Option<u64> {
+    fn deadline(&self) -> Option<MonoTime> {
         match self.state {
             LinkState::Down(at) => {
                 (!self.ready.is_empty() || self.has_queued_reads || self.wants_ping || self.is_expected)
@@ -186,7 +188,7 @@ impl Link {
     #[inline]
     pub(super) fn poll(&mut self, now: Now, tuning: &Tuning, out: &mut Outbox) -> Option<ConnId> {
         if !self.deferred.is_empty()
-            && (self.deferred_until <= now.mono
+            && (self.deferred_until <= now.instant()
                 || self.unsettled() <= tuning.limit(Threshold::UnsettledPartitions))
         {
             if Canary::DeferredFetchIsForgotten.is_on() {
@@ -194,7 +196,7 @@ impl Link {
             }
             self.ready.extend(std::mem::take(&mut self.deferred));
         }
-        let is_due = self.deadline().is_some_and(|at| at <= now.mono);
+        let is_due = self.deadline().is_some_and(|at| at <= now.instant());
         let LinkId { node, shard, .. } = self.id;
         match self.state {
             LinkState::Open(conn) if !is_due => {
@@ -214,19 +216,21 @@ impl Link {
     }
 
     pub(super) fn on_response_started(&mut self, now: Now, bytes: usize) {
-        self.transfer_until = now.after_ms(WAIT_MS + REQUEST_TIMEOUT_MS + bytes as u64 / MIN_BYTES_PER_MS);
+        self.transfer_until = now
+            .instant()
+            .after_ms(WAIT_MS + REQUEST_TIMEOUT_MS + bytes as u64 / MIN_BYTES_PER_MS);
     }
 
     #[inline]
     pub(super) fn on_response_ended(&mut self, now: Now) {
         self.transfer_until = self
             .transfer_until
-            .min(now.after_ms(WAIT_MS + REQUEST_TIMEOUT_MS));
+            .min(now.instant().after_ms(WAIT_MS + REQUEST_TIMEOUT_MS));
     }
 
     #[inline]
     pub(super) fn on_push(&mut self, now: Now) {
-        self.transfer_until = now.after_ms(WAIT_MS + REQUEST_TIMEOUT_MS);
+        self.transfer_until = now.instant().after_ms(WAIT_MS + REQUEST_TIMEOUT_MS);
     }
 
     pub(super) fn is_dialing(&self) -> bool {
@@ -240,7 +244,7 @@ impl Link {
                 let tag = self.id.tag();
                 out.net.push(NetOp::Adopt { socket, tag });
             }
-            None => self.state = LinkState::Down(now.after_ms(RECONNECT_BACKOFF_MS)),
+            None => self.state = LinkState::Down(now.instant().after_ms(RECONNECT_BACKOFF_MS)),
         }
     }
 
@@ -268,7 +272,7 @@ impl Link {
             shard: Some(self.id.shard),
             software: SOFTWARE.to_owned(),
         });
-        let mut bufs = vec![self.call(&hello, now.after_ms(REQUEST_TIMEOUT_MS), Call::Hello)];
+        let mut bufs = vec![self.call(&hello, now.instant().after_ms(REQUEST_TIMEOUT_MS), Call::Hello)];
         if self.id.lane != LinkId::PING_LANE {
             for capability in [
                 Capability::ReportsLogStarts,
@@ -304,9 +308,9 @@ impl Link {
 
     /// Returns the reads that were in flight.
     pub(super) fn on_closed(&mut self, now: Now) -> Vec<PeerRead> {
-        self.state = LinkState::Down(now.after_ms(RECONNECT_BACKOFF_MS));
+        self.state = LinkState::Down(now.instant().after_ms(RECONNECT_BACKOFF_MS));
         self.assembler = Assembler::trusting(Protocol::Native);
-        self.transfer_until = 0;
+        self.transfer_until = MonoTime::ZERO;
         self.in_flight
             .drain(..)
             .flat_map(|request| match request.call {
@@ -333,7 +337,7 @@ impl Link {
     }
 
     /// Encodes a request that gets a response.
-    fn call(&mut self, request: &Request<BufSlice>, deadline: u64, call: Call) -> BufSlice {
+    fn call(&mut self, request: &Request<BufSlice>, deadline: MonoTime, call: Call) -> BufSlice {
         let frame = self.encode(request);
         self.in_flight.push_back(InFlightRequest {
             correlation: self.correlation,
@@ -349,7 +353,7 @@ impl Link {
         }
         self.call(
             &Request::Fetch(request),
-            now.after_ms(WAIT_MS + REQUEST_TIMEOUT_MS),
+            now.instant().after_ms(WAIT_MS + REQUEST_TIMEOUT_MS),
             Call::Fetch,
         )
     }
@@ -381,8 +385,8 @@ impl Link {
             };
             self.call(
                 &Request::Fetch(request),
-                now.after_ms(WAIT_MS + REQUEST_TIMEOUT_MS),
-                Call::Ping(now.mono),
+                now.instant().after_ms(WAIT_MS + REQUEST_TIMEOUT_MS),
+                Call::Ping(now.instant()),
             )
         })
     }
@@ -418,7 +422,7 @@ impl Link {
                 .collect(),
         });
         let timeout_ms = REQUEST_TIMEOUT_MS + (reads.len() as u64 - 1) * FURTHER_READ_MS;
-        Some(self.call(&request, now.after_ms(timeout_ms), Call::Reads(reads)))
+        Some(self.call(&request, now.instant().after_ms(timeout_ms), Call::Reads(reads)))
     }
 
     pub(super) fn carries_copy_checks(&self) -> bool {
@@ -466,6 +470,7 @@ impl Link {
 #[cfg(test)]
 mod tests {
     use ringfence_engine::types::ShardId;
+    use ringfence_protocol::native::NodeId;
 
     use super::*;
 
@@ -508,10 +513,10 @@ mod tests {
         };
         let mut link = Link::new(LinkId::for_ping(ShardId(0), NodeId(2), 1));
         link.state = LinkState::Adopting;
-        link.call(&Request::ClusterInfo, at(5_500).mono, Call::Fetch);
+        link.call(&Request::ClusterInfo, at(5_500).instant(), Call::Fetch);
         link.on_response_started(at(100), 8 << 20);
-        assert!(link.next_wake() > Some(at(40_000).mono));
+        assert!(link.next_wake() > Some(at(40_000).instant()));
         link.on_response_ended(at(20_000));
-        assert_eq!(link.next_wake(), Some(at(25_500).mono));
+        assert_eq!(link.next_wake(), Some(MonoTime(at(25_500).mono)));
     }
 }

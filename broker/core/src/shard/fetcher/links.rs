@@ -1,5 +1,6 @@
 //! The links of a shard, and each followed partition's place on its link.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeSet, VecDeque};
 
@@ -76,9 +77,9 @@ pub(in crate::shard) struct Links {
     /// Connections to each shard of a leader.
     lanes: u16,
     /// Partitions in backoff, as (monotonic retry time, slot).
-    in_backoff: BTreeSet<(u64, Slot)>,
+    in_backoff: BTreeSet<(MonoTime, Slot)>,
     /// When the held parts of a partition may be overdue, in that order.
-    holding: VecDeque<(u64, Slot)>,
+    holding: VecDeque<(MonoTime, Slot)>,
 }
 
 impl Links {
@@ -309,7 +310,12 @@ impl Links {
     /// Ends the open fetches of logs that stay busy. They fetch again when they are idle.
     #[inline]
     pub(super) fn drop_overdue(&mut self, now: Now, partitions: &mut Partitions) {
-        while let Some((_, slot)) = self.holding.front().copied().filter(|(at, _)| *at <= now.mono) {
+        while let Some((_, slot)) = self
+            .holding
+            .front()
+            .copied()
+            .filter(|(at, _)| *at <= now.instant())
+        {
             self.holding.pop_front();
             if let Some(state) = partitions.get_mut(slot)
                 && state
@@ -347,7 +353,7 @@ impl Links {
     }
 
     /// Delays the partition's next fetch.
-    pub(super) fn back_off(&mut self, state: &mut Partition, until: u64) {
+    pub(super) fn back_off(&mut self, state: &mut Partition, until: MonoTime) {
         self.end_open_fetch(state);
         if let Some(follower) = state.follower_mut() {
             follower.enter(Stage::Resting(until));
@@ -356,8 +362,8 @@ impl Links {
     }
 
     #[inline]
-    pub(super) fn next_rested(&mut self, now: Now) -> Option<(u64, Slot)> {
-        self.in_backoff.first().filter(|(at, _)| *at <= now.mono)?;
+    pub(super) fn next_rested(&mut self, now: Now) -> Option<(MonoTime, Slot)> {
+        self.in_backoff.first().filter(|(at, _)| *at <= now.instant())?;
         self.in_backoff.pop_first()
     }
 
@@ -424,7 +430,7 @@ impl Links {
     }
 
     /// Monotonic time of the next reconnect, request timeout, or end of a backoff or hold.
-    pub(in crate::shard) fn next_wake(&self) -> Option<u64> {
+    pub(in crate::shard) fn next_wake(&self) -> Option<MonoTime> {
         let links = self.links.iter().filter_map(Link::next_wake);
         let waits = self.in_backoff.first().into_iter().chain(self.holding.front());
         links.chain(waits.map(|(at, _)| *at)).min()

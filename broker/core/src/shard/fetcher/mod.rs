@@ -12,6 +12,7 @@
 //! Invariant: a partition is fetched only after the store has completed all its earlier operations. The leader's
 //! divergence check therefore covers the whole log, and with it everything that the follower acknowledges later.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 
 mod apply;
@@ -175,7 +176,7 @@ impl Fetcher {
     }
 
     #[inline]
-    pub(super) fn next_wake(&self) -> Option<u64> {
+    pub(super) fn next_wake(&self) -> Option<MonoTime> {
         self.links.next_wake()
     }
 
@@ -381,7 +382,7 @@ impl Fetcher {
     }
 
     #[cold]
-    fn end_backoff(&mut self, cx: &mut Context<'_>, at: u64, slot: Slot) {
+    fn end_backoff(&mut self, cx: &mut Context<'_>, at: MonoTime, slot: Slot) {
         let is_due = |state: &&mut Partition| {
             state
                 .follower()
@@ -398,7 +399,8 @@ impl Fetcher {
                 .tuning()
                 .is_crossed(Threshold::RestingPartitions, self.links.resting())
         {
-            self.links.back_off(state, cx.now.after_ms(CHECK_PAUSE_MS));
+            self.links
+                .back_off(state, cx.now.instant().after_ms(CHECK_PAUSE_MS));
         } else {
             self.resume(cx, slot);
         }
@@ -627,7 +629,7 @@ impl Fetcher {
         match link.on_frame(&frame) {
             None => return false,
             Some((Call::Hello, _)) => {}
-            Some((Call::Ping(sent_at), _)) => cx.latency_probe.pings.on_pong(cx.now.mono, node, sent_at),
+            Some((Call::Ping(sent_at), _)) => cx.latency_probe.pings.on_pong(cx.now.instant(), node, sent_at),
             Some((Call::Reads(reads), parts)) => reads
                 .into_iter()
                 .zip(parts)
@@ -723,7 +725,7 @@ impl Fetcher {
                 .is_some_and(|own| matches!(own.stage(), Stage::Ready | Stage::Asking(_)))
         {
             self.links
-                .back_off(state, cx.now.after_ms(STORE_ERROR_BACKOFF_MS));
+                .back_off(state, cx.now.instant().after_ms(STORE_ERROR_BACKOFF_MS));
         }
     }
 }

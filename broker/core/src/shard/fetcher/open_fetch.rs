@@ -1,5 +1,6 @@
 //! A follower's state of one open fetch.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 
 use ringfence_engine::types::Now;
@@ -15,7 +16,7 @@ pub(super) struct OpenFetch {
     applied: PartHeader,
     /// The parts that have arrived while the store was busy with it.
     held: VecDeque<PushedPart>,
-    held_until: Option<u64>,
+    held_until: Option<MonoTime>,
     /// A commit may wait for one of them, and so for all before it.
     holds_awaited: bool,
 }
@@ -51,13 +52,13 @@ impl OpenFetch {
     }
 
     /// Gives the held parts a deadline and returns it, unless they have one or only catch up.
-    pub(super) fn begin_waiting(&mut self, now: Now) -> Option<u64> {
+    pub(super) fn begin_waiting(&mut self, now: Now) -> Option<MonoTime> {
         (self.holds_awaited && self.held_until.is_none())
-            .then(|| *self.held_until.insert(now.after_ms(MAX_HOLD_MS)))
+            .then(|| *self.held_until.insert(now.instant().after_ms(MAX_HOLD_MS)))
     }
 
     pub(super) fn is_overdue(&self, now: Now) -> bool {
-        self.held_until.is_some_and(|at| at <= now.mono)
+        self.held_until.is_some_and(|at| at <= now.instant())
     }
 
     pub(super) fn into_held(self) -> VecDeque<PushedPart> {

@@ -1,9 +1,10 @@
 //! Measures how many bytes a follower takes per round trip. Whatever a leader pushes beyond that only waits in a queue.
 
+use ringfence_engine::types::MonoTime;
 /// A push whose credit is awaited.
 #[derive(Debug, Clone, Copy)]
 struct Timed {
-    sent_at: u64,
+    sent_at: MonoTime,
     /// The bytes in flight with it, which all return before it or with it.
     bytes: usize,
     returned: usize,
@@ -27,7 +28,7 @@ impl Capacity {
 
     /// `ahead` was in flight before this push.
     #[inline]
-    pub(super) fn on_pushed(&mut self, now: u64, ahead: usize, bytes: usize) {
+    pub(super) fn on_pushed(&mut self, now: MonoTime, ahead: usize, bytes: usize) {
         if self.timed.is_none() && bytes > 0 {
             self.timed = Some(Timed {
                 sent_at: now,
@@ -39,13 +40,13 @@ impl Capacity {
     }
 
     #[inline]
-    pub(super) fn on_credit(&mut self, now: u64, bytes: usize) {
+    pub(super) fn on_credit(&mut self, now: MonoTime, bytes: usize) {
         let is_over = |timed: &mut Timed| {
             timed.returned = timed.returned.saturating_add(bytes);
             timed.returned >= timed.bytes
         };
         if let Some(timed) = self.timed.take_if(is_over) {
-            self.add_sample(timed, now.saturating_sub(timed.sent_at).max(1));
+            self.add_sample(timed, now.since(timed.sent_at).max(1));
         }
     }
 
@@ -76,9 +77,9 @@ mod tests {
     fn after(samples: &[(usize, u64)]) -> usize {
         let mut capacity = Capacity::default();
         for (ahead, ms) in samples {
-            capacity.on_pushed(0, *ahead, 100);
-            capacity.on_credit(0, *ahead);
-            capacity.on_credit(ms * MS, 100);
+            capacity.on_pushed(MonoTime::ZERO, *ahead, 100);
+            capacity.on_credit(MonoTime::ZERO, *ahead);
+            capacity.on_credit(MonoTime(ms * MS), 100);
         }
         capacity.bytes()
     }

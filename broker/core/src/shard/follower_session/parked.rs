@@ -1,5 +1,6 @@
 //! The followers' parked fetches, by partition, and the queues in which they wait.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 
 use ringfence_engine::types::Offset;
@@ -18,7 +19,7 @@ pub(super) enum FetchState {
     /// Waits for the partition to change.
     Parked,
     /// Has only a high watermark to report, which waits for records until this monotonic time.
-    Lingering(u64),
+    Lingering(MonoTime),
     Throttled,
     /// The response or the window has no room for its records.
     NoRoom,
@@ -60,7 +61,7 @@ pub(super) struct Queues {
     pub(super) woken: VecDeque<FetchKey>,
     pub(super) throttled: VecDeque<FetchKey>,
     /// Ordered by deadline. An entry counts only while its fetch lingers until that time.
-    pub(super) lingering: VecDeque<(u64, FetchKey)>,
+    pub(super) lingering: VecDeque<(MonoTime, FetchKey)>,
 }
 
 impl ParkedFetch {

@@ -1,5 +1,6 @@
 //! The requests of one follower connection, and the size of its next response or push.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, VecDeque};
 
 use ringfence_engine::types::{Now, PartitionId};
@@ -47,7 +48,7 @@ impl BufferedBytes {
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) follower_id: FollowerIdentity,
-    pub(super) heard_at: u64,
+    pub(super) heard_at: MonoTime,
     pub(super) requests: VecDeque<PendingRequest>,
     /// Slots in the order in which they became ready for a response, or for a push.
     pub(super) ready: VecDeque<Slot>,
@@ -71,7 +72,7 @@ impl Session {
     pub(super) fn new(follower_id: FollowerIdentity) -> Session {
         Session {
             follower_id,
-            heard_at: 0,
+            heard_at: MonoTime::ZERO,
             requests: VecDeque::new(),
             comparing: BTreeMap::new(),
             ready: VecDeque::new(),
@@ -131,7 +132,7 @@ impl Session {
         self.requests.front().is_some_and(|oldest| {
             let has_news = !self.ready.is_empty() || !self.refused.is_empty();
             has_news
-                || oldest.deadline <= now.mono
+                || oldest.deadline <= now.instant()
                 || is_stopping
                 || self.closed
                 || self.requests.len() > MAX_PENDING_REQUESTS

@@ -1,5 +1,6 @@
 //! Parks the followers' fetches, reads their records and builds their responses and pushes.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 
@@ -106,7 +107,7 @@ impl FollowerSessions {
     }
 
     /// Monotonic time at which a request, the throttle or a high watermark is next due.
-    pub(in crate::shard) fn next_wake(&self) -> Option<u64> {
+    pub(in crate::shard) fn next_wake(&self) -> Option<MonoTime> {
         let requests = self
             .sessions
             .iter()
@@ -154,14 +155,14 @@ impl FollowerSessions {
     }
 
     /// The time of the follower's last request, if its session still exists.
-    pub(in crate::shard) fn heard_at(&self, follower_id: FollowerIdentity) -> Option<u64> {
+    pub(in crate::shard) fn heard_at(&self, follower_id: FollowerIdentity) -> Option<MonoTime> {
         self.of(follower_id).map(|session| session.heard_at)
     }
 
     /// Records activity on the follower's session.
     pub(in crate::shard) fn heard(&mut self, now: Now, follower_id: FollowerIdentity) {
         if let Some(session) = find(&mut self.sessions, follower_id.session) {
-            session.heard_at = now.mono;
+            session.heard_at = now.instant();
         }
     }
 
@@ -203,7 +204,7 @@ impl FollowerSessions {
         };
         match &mut session.catch_up_window {
             Some(window) => {
-                window.on_credit(now.mono, bytes);
+                window.on_credit(now.instant(), bytes);
                 self.parked.make_room(session, &mut self.queues);
             }
             None => {
@@ -218,7 +219,7 @@ impl FollowerSessions {
         if let Some(session) = find(&mut self.sessions, id)
             && let Some(window) = &mut session.window
         {
-            window.on_credit(now.mono, bytes);
+            window.on_credit(now.instant(), bytes);
             self.parked.make_room(session, &mut self.queues);
         }
     }
@@ -247,7 +248,7 @@ impl FollowerSessions {
     pub(super) fn on_request(&mut self, now: Now, follower_id: FollowerIdentity, pending: PendingRequest) {
         let at = self.open(follower_id);
         let session = &mut self.sessions[at];
-        session.heard_at = now.mono;
+        session.heard_at = now.instant();
         session.requests.push_back(pending);
         self.parked.make_room(session, &mut self.queues);
     }
@@ -292,7 +293,7 @@ impl FollowerSessions {
         let leader = state.leader_mut()?;
         let was_waiting = leader.awaits_confirmation();
         if is_probe {
-            leader.on_probe(cx.now.mono);
+            leader.on_probe(cx.now.instant());
         }
         let has_advanced = record_fetch(cx.now, leader, session, requested, is_valid);
         if was_waiting || leader.awaits_confirmation() {
@@ -327,7 +328,7 @@ impl FollowerSessions {
             self.check(cx, key, false);
         }
         while !self.queues.throttled.is_empty()
-            && self.throttle.is_open(cx.now.mono)
+            && self.throttle.is_open(cx.now.instant())
             && let Some(key) = self.queues.throttled.pop_front()
         {
             self.check(cx, key, true);
@@ -336,7 +337,7 @@ impl FollowerSessions {
             if let Some(fetch) = self.parked.get_mut(key)
                 && fetch.state() == FetchState::Lingering(until)
             {
-                if until > cx.now.mono && !cx.is_stopping {
+                if until > cx.now.instant() && !cx.is_stopping {
                     return;
                 }
                 if let Some(session) = find(&mut self.sessions, key.0) {
@@ -382,7 +383,9 @@ impl FollowerSessions {
             return fetch.enter(FetchState::Ready, session, queues);
         }
         let is_throttled = outside_isr && is_throttled(cx, leader, fetch.part.partition, follower_id.node);
-        if is_throttled && !released && (!queues.throttled.is_empty() || !self.throttle.is_open(cx.now.mono))
+        if is_throttled
+            && !released
+            && (!queues.throttled.is_empty() || !self.throttle.is_open(cx.now.instant()))
         {
             return fetch.enter(FetchState::Throttled, session, queues);
         }
@@ -417,7 +420,7 @@ impl FollowerSessions {
         let copies = &mut self.unclean_copies;
         let (bytes, state) = read_records(cx, session, fetch, copies, (log, limit, horizon), read);
         if is_throttled {
-            self.throttle.charge(cx.now.mono, bytes);
+            self.throttle.charge(cx.now.instant(), bytes);
         }
         fetch.enter(state, session, queues);
     }
@@ -432,7 +435,7 @@ impl FollowerSessions {
         let bytes = result.as_ref().map_or(0, |records| len_of(&records.batches));
         if read.is_throttled {
             self.throttle.refund(read.max_bytes);
-            self.throttle.charge(cx.now.mono, bytes);
+            self.throttle.charge(cx.now.instant(), bytes);
         }
         if read.outside_isr {
             cx.stats.catch_up_bytes.add(bytes as u64);
@@ -547,10 +550,10 @@ impl FollowerSessions {
             .window
             .as_mut()
             .expect("a fetch stays open only with a window");
-        window.on_pushed(cx.now.mono, bytes.all - bytes.catch_up);
+        window.on_pushed(cx.now.instant(), bytes.all - bytes.catch_up);
         let conn = window.conn();
         if let Some(window) = session.catch_up_window.as_mut().filter(|_| bytes.catch_up > 0) {
-            window.on_backlog_pushed(cx.now.mono, bytes.catch_up, cx.stats.produced_bytes.get());
+            window.on_backlog_pushed(cx.now.instant(), bytes.catch_up, cx.stats.produced_bytes.get());
         }
         if session.ready_to_push.is_empty() {
             self.parked.make_room(session, &mut self.queues);
@@ -621,7 +624,7 @@ fn record_fetch(
     let synced = requested.durable_end.unwrap_or(Offset(0));
     (is_valid || Canary::UnmatchedAck.is_on())
         && leader.fetched_with(
-            now.mono,
+            now.instant(),
             session.follower_id,
             requested.offset,
             synced,
@@ -655,7 +658,7 @@ fn state_at_end(
         // The first record of an epoch spares the follower a round trip for accepting it.
         _ if !leader.has_accepted(follower_id) && !leader.expects_writes() => FetchState::Ready,
         FetchState::Lingering(_) => state,
-        _ => FetchState::Lingering(cx.now.after_ms(WATERMARK_LINGER_MS)),
+        _ => FetchState::Lingering(cx.now.instant().after_ms(WATERMARK_LINGER_MS)),
     }
 }
 

@@ -4,6 +4,7 @@
 //! because a new record waits behind all that has been pushed.
 
 use ringfence_engine::io::ConnId;
+use ringfence_engine::types::MonoTime;
 
 use super::capacity::Capacity;
 use crate::canary::Canary;
@@ -123,19 +124,19 @@ impl Window {
         }
     }
 
-    pub(super) fn on_pushed(&mut self, now: u64, bytes: usize) {
+    pub(super) fn on_pushed(&mut self, now: MonoTime, bytes: usize) {
         self.capacity.on_pushed(now, self.in_flight, bytes);
         self.in_flight += bytes;
     }
 
     /// `produced` counts all bytes that the shard's producers have written.
-    pub(super) fn on_backlog_pushed(&mut self, now: u64, bytes: usize, produced: u64) {
+    pub(super) fn on_backlog_pushed(&mut self, now: MonoTime, bytes: usize, produced: u64) {
         let lap_bytes = (4 * self.capacity.bytes()).max(MIN_BURST_BYTES);
         self.race.on_pushed(bytes, produced, lap_bytes);
         self.on_pushed(now, bytes);
     }
 
-    pub(super) fn on_credit(&mut self, now: u64, bytes: usize) {
+    pub(super) fn on_credit(&mut self, now: MonoTime, bytes: usize) {
         self.capacity.on_credit(now, bytes);
         self.in_flight = self.in_flight.saturating_sub(bytes);
     }

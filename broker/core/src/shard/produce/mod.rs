@@ -13,6 +13,7 @@ mod purgatory;
 mod queue;
 mod refusal;
 
+use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Poll;
@@ -60,11 +61,11 @@ pub(super) struct ProduceTask {
     pub(super) call: CallRef,
     pub(super) writer: Writer,
     acks: Acks,
-    deadline: u64,
+    deadline: MonoTime,
 }
 
 impl ProduceTask {
-    pub(super) fn new(call: CallRef, deadline: u64, writer: Writer, acks: Acks) -> ProduceTask {
+    pub(super) fn new(call: CallRef, deadline: MonoTime, writer: Writer, acks: Acks) -> ProduceTask {
         ProduceTask {
             call,
             writer,
@@ -195,9 +196,9 @@ impl Produces {
         !self.validator.is_idle()
     }
 
-    pub(super) fn next_wake(&self) -> Option<u64> {
+    pub(super) fn next_wake(&self) -> Option<MonoTime> {
         (self.is_validating() || !self.queue.is_empty())
-            .then_some(0)
+            .then_some(MonoTime::ZERO)
             .or(self.purgatory.next_deadline())
     }
 
@@ -244,7 +245,7 @@ impl Produces {
     /// The request cannot expire in the queue, because a later refusal of its batches must still find their producers.
     #[cold]
     pub(super) fn enqueue(&mut self, mut task: ProduceTask, batches: Batches, inspections: Inspections) {
-        let deadline = std::mem::replace(&mut task.deadline, u64::MAX);
+        let deadline = std::mem::replace(&mut task.deadline, MonoTime::MAX);
         let intake = self.begin(task, batches, inspections);
         self.queue.push(intake, deadline);
     }
@@ -312,7 +313,7 @@ impl Produces {
             epoch: append.epoch,
             batch: batch.records,
             begins_anywhere: producer
-                .is_some_and(|it| self.unknown_producers.may_start_at(cx.now.mono, at, it))
+                .is_some_and(|it| self.unknown_producers.may_start_at(cx.now.instant(), at, it))
                 && !intake.writer.starts_at_zero(),
             is_awaited: true,
         };
@@ -674,7 +675,7 @@ impl Produces {
     fn fail(&mut self, now: Now, part: PartRef, failure: ProduceResult) {
         if let Some(producer) = self.purgatory.producer(part) {
             self.unknown_producers
-                .on_rejected(now.mono, failure.partition, producer);
+                .on_rejected(now.instant(), failure.partition, producer);
         }
         self.purgatory.fail(part, failure);
     }

@@ -1,5 +1,6 @@
 //! The produce requests in progress: the result of each batch, the deadline, and the end of the request.
 
+use ringfence_engine::types::MonoTime;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
@@ -59,8 +60,8 @@ struct Request {
     parts: SmallVec<[Part; 1]>,
     /// One for each part, filled in place. It reports a timeout until the part is settled.
     results: Vec<(u32, ProduceResult)>,
-    appended_at: u64,
-    synced_at: u64,
+    appended_at: MonoTime,
+    synced_at: MonoTime,
     has_failed: bool,
 }
 
@@ -70,14 +71,14 @@ pub(in crate::shard) struct Finished {
     pub(in crate::shard) task: ProduceTask,
     pub(in crate::shard) results: Vec<(u32, ProduceResult)>,
     /// When its last batch was appended and synced, unless one has failed.
-    pub(in crate::shard) times: Option<(u64, u64)>,
+    pub(in crate::shard) times: Option<(MonoTime, MonoTime)>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Purgatory {
     requests: Table<Request>,
     /// (deadline, request). Few requests expire, so the others are removed in bulk.
-    deadlines: BinaryHeap<Reverse<(u64, u64)>>,
+    deadlines: BinaryHeap<Reverse<(MonoTime, u64)>>,
     finished: VecDeque<u64>,
 }
 
@@ -101,8 +102,8 @@ impl Purgatory {
             left: batches.len(),
             parts,
             results,
-            appended_at: 0,
-            synced_at: 0,
+            appended_at: MonoTime::ZERO,
+            synced_at: MonoTime::ZERO,
             has_failed: false,
         });
         self.deadlines.push(Reverse((deadline, key)));
@@ -136,7 +137,7 @@ impl Purgatory {
             part.stage = Stage::Appended;
             (result.base_offset, result.log_append_time) = (Some(appended.base), appended.log_append_time);
         }
-        request.appended_at = now.mono;
+        request.appended_at = now.instant();
         Some(&request.task)
     }
 
@@ -144,7 +145,7 @@ impl Purgatory {
     #[inline]
     pub(super) fn on_synced(&mut self, now: Now, at: PartRef) {
         if let Some(request) = self.requests.get_mut(at.request) {
-            request.synced_at = now.mono;
+            request.synced_at = now.instant();
         }
     }
 
@@ -216,12 +217,12 @@ impl Purgatory {
         }
     }
 
-    pub(super) fn expire_at(&mut self, at: PartRef, deadline: u64) {
+    pub(super) fn expire_at(&mut self, at: PartRef, deadline: MonoTime) {
         self.deadlines.push(Reverse((deadline, at.request)));
     }
 
     /// No request expires earlier.
-    pub(super) fn next_deadline(&self) -> Option<u64> {
+    pub(super) fn next_deadline(&self) -> Option<MonoTime> {
         self.deadlines.peek().map(|Reverse((deadline, _))| *deadline)
     }
 
@@ -229,7 +230,7 @@ impl Purgatory {
     pub(super) fn expire(&mut self, now: Now) -> u64 {
         let mut timed_out = 0;
         while let Some(&Reverse((deadline, key))) = self.deadlines.peek()
-            && deadline <= now.mono
+            && deadline <= now.instant()
         {
             self.deadlines.pop();
             let Some(request) = self.requests.get_mut(key).filter(|it| it.left > 0) else {
@@ -299,7 +300,7 @@ mod tests {
         };
         let task = ProduceTask::new(
             CallRef::unclaimed(ShardId(0)),
-            deadline,
+            MonoTime(deadline),
             Writer::Client,
             Acks::All,
         );

@@ -2,6 +2,7 @@
 //!
 //! A request passes the queue only if none of its topics has a batch in it, which keeps each partition's order.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 
 use ringfence_engine::store::validation::Inspection;
@@ -19,7 +20,7 @@ struct Queued {
     number: u64,
     intake: Intake,
     inspections: std::vec::IntoIter<Option<Inspection>>,
-    deadline: u64,
+    deadline: MonoTime,
 }
 
 #[derive(Debug, Default)]
@@ -46,7 +47,7 @@ impl IntakeQueue {
             && !Canary::SlicedProduceIsOvertaken.is_on()
     }
 
-    pub(super) fn push(&mut self, mut intake: Intake, deadline: u64) {
+    pub(super) fn push(&mut self, mut intake: Intake, deadline: MonoTime) {
         let number = self.requests.back().map_or(0, |last| last.number + 1);
         for run in intake
             .batches
@@ -64,7 +65,7 @@ impl IntakeQueue {
     }
 
     /// Takes up to `count` batches of the first request. Its last ones come with its deadline.
-    pub(super) fn pop(&mut self, count: usize) -> Option<(Intake, Option<u64>)> {
+    pub(super) fn pop(&mut self, count: usize) -> Option<(Intake, Option<MonoTime>)> {
         let Queued {
             intake, inspections, ..
         } = self.requests.front_mut()?;

@@ -4,6 +4,7 @@
 //! the operator sees which timestamps and producers are affected. Only a confirmed repair changes anything. The response is
 //! sent once the change is durable, and the report is logged.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -76,7 +77,7 @@ pub(super) struct WaitingRepair {
     call: CallRef,
     orders: Vec<(u32, RepairCommand)>,
     partitions: BTreeSet<PartitionId>,
-    until: u64,
+    until: MonoTime,
 }
 
 /// The repairs of one request.
@@ -179,7 +180,7 @@ impl Repairs {
             call,
             partitions,
             orders,
-            until: cx.now.after_ms(FOLLOWER_WAIT_MS),
+            until: cx.now.instant().after_ms(FOLLOWER_WAIT_MS),
         });
         self.resume_repairs(cx);
     }
@@ -193,7 +194,7 @@ impl Repairs {
         }
         for waiting in all {
             let is_settled = |id: &PartitionId| self.copies(cx, *id).is_some_and(Findings::is_settled);
-            match waiting.until <= cx.now.mono || waiting.partitions.iter().all(is_settled) {
+            match waiting.until <= cx.now.instant() || waiting.partitions.iter().all(is_settled) {
                 true => self.prepare_repair(cx, waiting),
                 false => self.waiting_repairs.push(waiting),
             }

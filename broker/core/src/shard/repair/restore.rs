@@ -16,6 +16,7 @@
 //! A segment file with unreadable sectors is rewritten. Its readable parts come from the local log, so two replicas
 //! whose disks fail at different offsets can repair each other.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -64,12 +65,12 @@ enum RepairState {
     /// The store is writing the copy.
     Writing,
     /// The next attempt starts at this monotonic time.
-    Backoff(u64),
+    Backoff(MonoTime),
 }
 
 impl RepairState {
     fn is_due(self, now: Now) -> bool {
-        matches!(self, RepairState::Backoff(at) if at <= now.mono)
+        matches!(self, RepairState::Backoff(at) if at <= now.instant())
     }
 }
 
@@ -187,7 +188,7 @@ impl Restores {
         if let Some(attempt) = self.attempts.get_mut(&id) {
             attempt.expedited_rounds = ranges.saturating_sub(1);
             if let RepairState::Backoff(until) = &mut attempt.stage {
-                *until = 0;
+                *until = MonoTime::ZERO;
             }
         }
     }
@@ -197,7 +198,7 @@ impl Restores {
         if let Some(attempt) = self.attempts.get_mut(&id)
             && matches!(attempt.stage, RepairState::Backoff(_))
         {
-            (attempt.stage, attempt.failed) = (RepairState::Backoff(0), 0);
+            (attempt.stage, attempt.failed) = (RepairState::Backoff(MonoTime::ZERO), 0);
         }
     }
 
@@ -294,7 +295,7 @@ impl Repairs {
             return false;
         };
         let attempt = self.restores.attempts.entry(id).or_insert(Attempt {
-            stage: RepairState::Backoff(0),
+            stage: RepairState::Backoff(MonoTime::ZERO),
             damage_index: 0,
             failed: 0,
             denied: BTreeSet::new(),
@@ -357,7 +358,7 @@ impl Repairs {
             .ok()
             .zip(damage)
             .map(|(read, damage)| usable(&read.batches, &damage, true));
-        attempt.stage = RepairState::Backoff(0);
+        attempt.stage = RepairState::Backoff(MonoTime::ZERO);
         attempt.tried_local = true;
         match copy.filter(|copy| !copy.is_empty()) {
             Some(copy) => self.put_copy(cx, id, (&copy, Horizon::default())),
@@ -376,7 +377,7 @@ impl Repairs {
         let (Some(damage), Some(attempt)) = (at_start, self.restores.attempts.get_mut(&id)) else {
             return self.put_copy(cx, id, (piece, Horizon::default()));
         };
-        attempt.stage = RepairState::Backoff(0);
+        attempt.stage = RepairState::Backoff(MonoTime::ZERO);
         match attempt.gather(piece, Offset(damage.offsets.end)) {
             Some(whole) => self.put_copy(cx, id, (&whole, Horizon::default())),
             None => self.repair_from_replicas(cx),
@@ -428,7 +429,7 @@ impl Repairs {
                 true => BACKOFF_MS << rounds.saturating_sub(1).min(MAX_BACKOFF_DOUBLINGS),
                 false => 0,
             };
-            attempt.stage = RepairState::Backoff(cx.now.after_ms(backoff_ms));
+            attempt.stage = RepairState::Backoff(cx.now.instant().after_ms(backoff_ms));
         }
     }
 
@@ -539,7 +540,7 @@ impl Repairs {
         match result {
             Ok(()) => {
                 if let Some(attempt) = self.restores.attempts.get_mut(&id) {
-                    attempt.stage = RepairState::Backoff(0);
+                    attempt.stage = RepairState::Backoff(MonoTime::ZERO);
                     attempt.failed = 0;
                     attempt.denied.clear();
                     attempt.tried_local = false;
@@ -548,7 +549,7 @@ impl Repairs {
             }
             Err(CommandError::Busy) => {
                 if let Some(attempt) = self.restores.attempts.get_mut(&id) {
-                    attempt.stage = RepairState::Backoff(cx.now.after_ms(BACKOFF_MS / 10));
+                    attempt.stage = RepairState::Backoff(cx.now.instant().after_ms(BACKOFF_MS / 10));
                     attempt.tried_local = false;
                 }
             }

@@ -1,5 +1,6 @@
 //! The leader's side of replication, with scripted connections as followers.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -333,7 +334,9 @@ fn an_isolated_leader_serves_what_it_has_and_redirects_consumers() {
     follower.run(&mut rig, 100);
     assert_eq!(produced(rig.response(client)).len(), 1);
     let until = rig.now().mono;
-    rig.post(ControlCommand::InSession { until });
+    rig.post(ControlCommand::InSession {
+        until: MonoTime(until),
+    });
     rig.run(3_000 * MS);
     let [(error, bytes, _)] = fetched(rig.call(client, &fetch(0, 1, &[(p, 0)])))[..] else {
         panic!("one partition");

@@ -26,6 +26,7 @@ mod stages;
 mod stalls;
 mod validation;
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use std::sync::Arc;
 
@@ -690,7 +691,7 @@ fn a_failed_journal_write_fences_the_shard_and_is_never_acknowledged() {
     assert_eq!(rig.stats(broken).shard_fenced.get(), 1);
     rig.run(100 * MS);
     let wake = rig.shard(broken).next_wake().unwrap();
-    assert!(wake > rig.now().mono, "a fenced shard does not spin");
+    assert!(wake > rig.now().instant(), "a fenced shard does not spin");
 }
 
 #[test]
@@ -845,7 +846,9 @@ fn producer_ids_come_from_control_and_are_given_once() {
 fn a_member_that_repeats_a_block_repeats_no_producer_id() {
     let mut rig = Rig::new(1);
     let client = rig.connect(0);
-    rig.post(ControlCommand::InSession { until: 0 });
+    rig.post(ControlCommand::InSession {
+        until: MonoTime::ZERO,
+    });
     for _ in 0..2 {
         rig.post(ControlCommand::ProducerIds(10..12));
         rig.run(MS);

@@ -1,5 +1,6 @@
 //! Single-shard nodes that replicate one partition. Connections have no latency, and the test acts as the controller.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{HashMap, VecDeque};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
@@ -233,7 +234,7 @@ impl Nodes {
     pub(super) fn begin(&mut self, node: u32, kind: WorkKind) {
         let work = Work {
             call: CallRef { home: HOME, call: 1 },
-            deadline: self.time + 1_000 * MS,
+            deadline: MonoTime(self.time + 1_000 * MS),
             kind,
         };
         let from = Peer::Shard(HOME);
@@ -426,7 +427,12 @@ impl Nodes {
                 while let Some(completion) = self.at(node).disk.step(time) {
                     self.step(node, Event::Disk(completion));
                 }
-                if self.at(node).shard.next_wake().is_some_and(|due| due <= time) {
+                if self
+                    .at(node)
+                    .shard
+                    .next_wake()
+                    .is_some_and(|due| due <= MonoTime(time))
+                {
                     self.step(node, Event::Tick);
                 }
                 self.deliver();
@@ -669,7 +675,12 @@ fn out_of_touch_with_the_controller_followers_prove_less_where_anybody_may_lead(
         nodes.lead(1, 1, &all, &all);
         nodes.write(1, 3, 10);
         let until = nodes.now().mono;
-        nodes.command(1, ControlCommand::InSession { until });
+        nodes.command(
+            1,
+            ControlCommand::InSession {
+                until: MonoTime(until),
+            },
+        );
         nodes.run(500 * MS);
         let batch = ProduceBatch {
             partition: partition(),
@@ -707,7 +718,12 @@ fn what_is_on_disk_after_the_session_is_promised_if_others_have_it() {
         nodes.lead(1, 1, isr, &[1, 2]);
         nodes.write(1, 3, 10);
         let until = nodes.now().mono;
-        nodes.command(1, ControlCommand::InSession { until });
+        nodes.command(
+            1,
+            ControlCommand::InSession {
+                until: MonoTime(until),
+            },
+        );
         let batch = ProduceBatch {
             partition: partition(),
             epoch: None,

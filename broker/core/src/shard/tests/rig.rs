@@ -1,5 +1,6 @@
 //! A whole broker without threads, sockets or clocks: shards on simulated disks, messages and connections in memory.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::{HashMap, VecDeque};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
@@ -293,7 +294,7 @@ impl Rig {
             if self.slots[shard]
                 .shard
                 .next_wake()
-                .is_some_and(|due| due <= self.time)
+                .is_some_and(|due| due <= MonoTime(self.time))
             {
                 self.step(shard, Event::Tick);
             }

@@ -2,6 +2,7 @@
 
 use ringfence_engine::formats::batch::compress;
 use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::Offset;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{Acks, ProduceBatch};
@@ -30,7 +31,7 @@ fn a_highly_compressible_batch_keeps_its_place_and_lets_other_clients_pass() {
     }
     assert_eq!(produced(rig.response(other)), [(None, Some(0))]);
     assert!(rig.shard(0).produces.is_validating());
-    assert_eq!(rig.shard(0).next_wake(), Some(0));
+    assert_eq!(rig.shard(0).next_wake(), Some(MonoTime::ZERO));
     rig.run(300 * MS);
     let responses: Vec<_> = rig.responses(slow).into_iter().flat_map(produced).collect();
     assert_eq!(responses, [0, 1, 2, 3, 4].map(|offset| (None, Some(offset))));

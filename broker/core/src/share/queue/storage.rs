@@ -2,6 +2,7 @@
 //!
 //! One call is in flight, and later changes merge. Nothing is rolled back: a failed store is repeated with the newest window.
 
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::{LeaderEpoch, Now};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::group_error::GroupError;
@@ -45,13 +46,13 @@ pub(super) struct Storage {
     pub(super) token: Stamp,
     /// The time and the window's version of the call in flight.
     call: Option<(Now, i64)>,
-    retry_at: u64,
+    retry_at: MonoTime,
     /// The version that the coordinator has committed.
     stored: i64,
     /// When the last call was sent that showed the token to be valid, and the start to be stored.
     verified_at: Option<Now>,
     /// Someone waits for this version, and for a call that is sent at this time or later.
-    wanted: (i64, u64),
+    wanted: (i64, MonoTime),
 }
 
 impl Storage {
@@ -64,8 +65,8 @@ impl Storage {
     }
 
     /// What the coordinator has said at `since` or later, if anything.
-    pub(super) fn verdict(&self, since: u64) -> Option<Result<(), GroupError>> {
-        self.verified_at.filter(|at| at.mono >= since)?;
+    pub(super) fn verdict(&self, since: MonoTime) -> Option<Result<(), GroupError>> {
+        self.verified_at.filter(|at| at.instant() >= since)?;
         match self.stage {
             Stage::Loaded => Some(Ok(())),
             Stage::Refused(error) => Some(Err(error)),
@@ -77,25 +78,25 @@ impl Storage {
         self.wanted.0 = version;
     }
 
-    pub(super) fn want_verdict(&mut self, now: Now, since: u64) {
+    pub(super) fn want_verdict(&mut self, now: Now, since: MonoTime) {
         self.wanted.1 = self.wanted.1.max(since);
-        if matches!(self.stage, Stage::Refused(_)) && self.retry_at <= now.mono {
+        if matches!(self.stage, Stage::Refused(_)) && self.retry_at <= now.instant() {
             self.verified_at = None;
         }
     }
 
     pub(super) fn postpone(&mut self, now: Now) {
-        self.retry_at = now.after_ms(RETRY_MS);
+        self.retry_at = now.instant().after_ms(RETRY_MS);
     }
 
     /// When [`Self::next_call`] is due.
-    pub(super) fn next_wake(&self, window: &Window) -> Option<u64> {
+    pub(super) fn next_wake(&self, window: &Window) -> Option<MonoTime> {
         let (version, since) = self.wanted;
         let due = match (self.verdict(since), self.verified_at) {
             _ if self.call.is_some() => return None,
             (Some(Err(_)), _) => return None,
-            (Some(Ok(())), Some(at)) if self.stored == window.version() => at.after_ms(RECHECK_MS),
-            (Some(Ok(())), Some(at)) if self.stored >= version => at.after_ms(LAZY_STORE_MS),
+            (Some(Ok(())), Some(at)) if self.stored == window.version() => at.instant().after_ms(RECHECK_MS),
+            (Some(Ok(())), Some(at)) if self.stored >= version => at.instant().after_ms(LAZY_STORE_MS),
             _ => since,
         };
         Some(due.max(self.retry_at))

@@ -1,5 +1,6 @@
 //! The fetches that wait for one queue. New records wake one at a time, because the first may take them all.
 
+use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 
 use crate::call::CallRef;
@@ -9,7 +10,7 @@ use crate::share::message::SessionEvent;
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Wait {
     /// For the coordinator's verdict at this time or later.
-    Verdict(u64),
+    Verdict(MonoTime),
     /// For records of at least so many bytes.
     Records(usize),
 }

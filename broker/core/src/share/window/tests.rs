@@ -1,6 +1,7 @@
 //! A window against one state per offset.
 
 use ringfence_engine::io::rng::Rng;
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::kafka::share::AcknowledgementBatch;
 
 use super::*;
@@ -10,7 +11,7 @@ const LIMIT: i32 = 3;
 fn lock(member: &str, deadline: u64) -> Lock {
     Lock {
         member: member.into(),
-        deadline,
+        deadline: MonoTime(deadline),
     }
 }
 
@@ -69,8 +70,9 @@ fn random_operations_agree_with_one_state_per_offset() {
             } else {
                 acknowledge(&mut rng, &mut window, &mut model, &own);
             }
-            window.release_where(LIMIT, |lock| lock.deadline <= now);
-            let is_over = |it: &&mut State| matches!(it, State::Acquired(_, lock) if lock.deadline <= now);
+            window.release_where(LIMIT, |lock| lock.deadline <= MonoTime(now));
+            let is_over =
+                |it: &&mut State| matches!(it, State::Acquired(_, lock) if lock.deadline <= MonoTime(now));
             model.iter_mut().filter(is_over).for_each(release);
             assert_eq!(states(&window), model, "seed {seed}");
         }

@@ -70,6 +70,7 @@ impl StatePartition {
 
 #[cfg(test)]
 mod tests {
+    use ringfence_engine::types::MonoTime;
     use ringfence_engine::types::{Now, ShardId};
 
     use super::*;
@@ -130,7 +131,7 @@ mod tests {
                 ("producer ids", |it| {
                     it.entries.get_mut("a").unwrap().producer.id = 8;
                 }),
-                ("deadline", |it| it.timers.set(&"a".into(), Some(1))),
+                ("deadline", |it| it.timers.set(&"a".into(), Some(MonoTime(1)))),
                 ("running totals", |it| {
                     it.entries
                         .get_mut("a")

@@ -65,7 +65,8 @@ impl Rig {
     /// Does all that is due, and returns the last response.
     pub(super) fn settle(&mut self) -> Option<TransactionResult> {
         let (now, mut response) = (self.now, None);
-        while self.coordinator.has_outputs() || self.coordinator.next_wake().is_some_and(|at| at <= now.mono)
+        while self.coordinator.has_outputs()
+            || self.coordinator.next_wake().is_some_and(|at| at <= now.instant())
         {
             self.coordinator.poll(now, &self.metadata);
             for output in self.coordinator.take_outputs() {

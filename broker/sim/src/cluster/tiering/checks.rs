@@ -2,6 +2,7 @@
 
 use ringfence_engine::formats::remote_span::RemoteSpan;
 use ringfence_engine::store::PartitionView;
+use ringfence_engine::types::MonoTime;
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::native::NodeId;
 
@@ -39,7 +40,11 @@ pub(super) fn has_problem(cluster: &Cluster, words: &str) -> bool {
         .values()
         .flat_map(|it| &it.process)
         .flat_map(|it| it.stats());
-    shards.any(|it| it.bucket.problem(0).is_some_and(|(_, text)| text.contains(words)))
+    shards.any(|it| {
+        it.bucket
+            .problem(MonoTime::ZERO)
+            .is_some_and(|(_, text)| text.contains(words))
+    })
 }
 
 /// No fault makes a cluster lose its own bucket, and on an ordinary day no guard acts at all.

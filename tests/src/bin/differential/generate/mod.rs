@@ -204,10 +204,19 @@ impl Generator {
                 .extend(security::reset_without_topic_rights(&self.prefix));
         }
         let acls = security::first_acls(self, seed);
-        // Random requests reach this access check too rarely.
+        // Random requests reach these access checks too rarely.
         let body = json!({"TransactionalId": "", "TransactionTimeoutMs": 1000});
         let transactional = Request::new("InitProducerId", 4, body).sent_by(Sender::Restricted);
-        self.planned.extend([acls, transactional]);
+        let records = json!({"Timestamps": [0], "Codec": 0, "ValueBytes": 5, "Flaw": "short length"});
+        let topic =
+            json!({"Name": format!("{}a", self.prefix), "PartitionData": [{"Index": 0, "Records": records}]});
+        let malformed = Request::new(
+            "Produce",
+            9,
+            json!({"Acks": -1, "TimeoutMs": 1000, "TopicData": [topic]}),
+        );
+        self.planned
+            .extend([malformed.sent_by(Sender::Restricted), acls, transactional]);
     }
 
     pub(crate) fn request(&mut self, versions: &Versions) -> Request {
