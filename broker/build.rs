@@ -1,9 +1,8 @@
 //! Tells the crate which commit it is built from, as `SOURCE_COMMIT`.
 
-use std::env;
-use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::{env, fs};
 
 const VARIABLE: &str = "SOURCE_COMMIT";
 /// `git archive` replaces this with the commit; see `.gitattributes`.

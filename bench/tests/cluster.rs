@@ -7,7 +7,6 @@ mod kafka_load;
 mod merging;
 mod model;
 
-use ringfence_protocol::native::NodeId;
 use std::cell::RefCell;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -18,6 +17,7 @@ use ringfence_harness::certificates::Authority;
 use ringfence_harness::members::{Members, in_namespace};
 use ringfence_harness::process::{Setup, scratch, wait_until};
 use ringfence_harness::relay::Relay;
+use ringfence_protocol::native::NodeId;
 use serde_json::Value;
 use tempfile::TempDir;
 

@@ -1,7 +1,6 @@
 //! Followers that have much to fetch, or nothing: what catching up costs the others, what idle partitions cost, and how long
 //! acknowledgements wait when a follower's link is cut.
 
-use ringfence_protocol::native::NodeId;
 use std::path::Path;
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +10,7 @@ use std::time::{Duration, Instant};
 use ringfence_engine::types::PartitionId;
 use ringfence_harness::members::Members;
 use ringfence_harness::process::wait_until;
-use ringfence_protocol::native::Acks;
+use ringfence_protocol::native::{Acks, NodeId};
 
 use super::Plan;
 use super::replication::{load, partition};

@@ -1,6 +1,5 @@
 //! How a controller's take-over grows with the number of topics.
 
-use ringfence_protocol::native::NodeId;
 use std::time::{Duration, Instant};
 
 use ringfence_core::metadata::records::{
@@ -13,6 +12,7 @@ use ringfence_harness::etcd::Blocking;
 use ringfence_harness::members::Members;
 use ringfence_harness::native::Native;
 use ringfence_harness::process::{Broker, PATIENCE, wait_until};
+use ringfence_protocol::native::NodeId;
 
 use super::Plan;
 use crate::batches::batch;

@@ -3,12 +3,12 @@
 //! Each heartbeat carries a [`ClockVote`], and each response the time that most brokers agree on. A broker whose clock differs
 //! from that stores and expires by the agreed time, however long the difference lasts.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ringfence_engine::clock::{Clock, RESTART_MS, SETTLE_MS, mono_ms};
 use ringfence_engine::types::Now;
+use ringfence_protocol::native::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::canary::Canary;

@@ -1,13 +1,12 @@
 //! The control thread's commands to shards, and the shards' events in return.
 
-use ringfence_engine::types::MonoTime;
 use std::ops::Range;
 use std::sync::Arc;
 
 use ringfence_engine::error::{CommandError, FenceReason};
 use ringfence_engine::io::Socket;
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, PartitionId, ShardId, TopicId};
 use ringfence_protocol::native::{NodeId, PartitionStatus, Request, Response, ShardStatus};
 
 use crate::metadata::fenced::RegisteredBrokers;

@@ -2,8 +2,9 @@
 //!
 //! An invariant holds between any two events. A check changes nothing, so it cannot affect a seed's trace.
 
-use ringfence_protocol::native::NodeId;
 use std::fmt::Arguments;
+
+use ringfence_protocol::native::NodeId;
 
 /// A rule that does not hold.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,10 +1,9 @@
 //! What a shard knows about its node, the cluster's brokers and its topics.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ringfence_engine::types::{Now, PartitionId, ShardId, TopicId};
+use ringfence_engine::types::{MonoTime, Now, PartitionId, ShardId, TopicId};
 use ringfence_protocol::connection::HostPort;
 use ringfence_protocol::native::{BrokerInfo, ClusterId, NodeId};
 use ringfence_protocol::slow_broker::SlowBroker;

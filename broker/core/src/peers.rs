@@ -2,18 +2,15 @@
 //!
 //! Nothing is repeated here. A call whose connection fails or is too slow ends with [`UNAVAILABLE`].
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::Api;
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, VecDeque};
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::{ConnId, NetEvent, NetOp, Socket};
-use ringfence_engine::types::{Now, PartitionId, ShardId};
+use ringfence_engine::types::{MonoTime, Now, PartitionId, ShardId};
 use ringfence_protocol::Protocol;
 use ringfence_protocol::native::share::{StateRequest, StateResponse};
 use ringfence_protocol::native::transaction::{self};
-use ringfence_protocol::native::{BrokerInfo, Frame, HelloRequest, Request, Role};
+use ringfence_protocol::native::{Api, BrokerInfo, Frame, HelloRequest, NodeId, Request, Role};
 
 use crate::command::ShardEvent;
 use crate::event::Outbox;

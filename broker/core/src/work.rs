@@ -4,8 +4,6 @@
 //! one [`Work`] per shard that owns some of its partitions, and each *owner* responds with [`WorkDone`]. The home
 //! shard's own partitions use the same structures without a mailbox.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -13,12 +11,12 @@ use ringfence_engine::formats::batch::BatchHeader;
 use ringfence_engine::formats::transactions::{EndedTransaction, Participant};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::validation::InvalidRecord;
-use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_engine::types::{MonoTime, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
-    Acks, EpochEnd, EpochLookup, FetchPartition, FetchedPartition, Inspected, Inspection, OffsetFound,
-    OffsetLookup, PartitionProducers, ProduceBatch, ProducedPartition, RecordDeletion, RecordsDeleted,
-    RepairCommand, Repaired,
+    Acks, EpochEnd, EpochLookup, FetchPartition, FetchedPartition, Inspected, Inspection, NodeId,
+    OffsetFound, OffsetLookup, PartitionProducers, ProduceBatch, ProducedPartition, RecordDeletion,
+    RecordsDeleted, RepairCommand, Repaired,
 };
 use ringfence_protocol::ordered::Tree;
 

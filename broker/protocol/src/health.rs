@@ -6,7 +6,7 @@ use std::fmt;
 
 use crate::native::MetricValue;
 
-/// Earlier releases do not show a figure with a slash in its name.
+/// The commands do not list a figure with a slash in its name.
 const FIGURE: &str = "problem/";
 
 /// What a broker depends on.

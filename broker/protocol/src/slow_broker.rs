@@ -1,9 +1,9 @@
 //! The controller's verdict that a broker is slow.
 
-use crate::native::NodeId;
 use ringfence_engine::types::PartitionId;
 
 use super::drives::Drives;
+use crate::native::NodeId;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SlowPart {

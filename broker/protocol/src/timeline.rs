@@ -1,7 +1,8 @@
 //! A broker's report on a partition: its log and its recent events. It travels as JSON ([`super::native::report`]).
 
-use crate::native::NodeId;
 use serde::{Deserialize, Serialize};
+
+use crate::native::NodeId;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {

@@ -1,6 +1,5 @@
 //! `ringfence elect`: preferred and unclean leader elections.
 
-use super::consume::choose_partitions;
 use clap::{Args, ValueEnum};
 use ringfence_client::{Client, ClusterView, Topic};
 use ringfence_core::settings::COMMIT_RULE;
@@ -10,6 +9,7 @@ use ringfence_protocol::ordered::SharedSort;
 use serde_json::{Value, json};
 
 use super::confirmation::{Confirmation, ask};
+use super::consume::choose_partitions;
 use super::output::{self, CliError, Table, line, or_dash};
 use super::{Remote, cluster};
 

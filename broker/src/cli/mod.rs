@@ -44,7 +44,6 @@ mod trim;
 mod users;
 mod warnings;
 
-use ringfence_protocol::connection::text;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -53,6 +52,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use ringfence_client::{Client, ClientConfig, ClientError, Credentials, executor};
 use ringfence_core::fault::Plan;
 use ringfence_core::settings::units;
+use ringfence_protocol::connection::text;
 use ringfence_protocol::kafka::RequestHeader;
 use ringfence_protocol::kafka::wire::Field;
 

@@ -1,6 +1,5 @@
 //! `ringfence scrub`: verifies segments now and reports damage.
 
-use super::consume::choose_partitions;
 use std::time::Duration;
 
 use clap::Args;
@@ -10,6 +9,7 @@ use ringfence_protocol::native::{Inspected, Inspection};
 use serde_json::json;
 
 use super::Remote;
+use super::consume::choose_partitions;
 use super::damage::{self, Named};
 use super::output::{self, CliError, line};
 

@@ -3,7 +3,6 @@
 //! The controller merges the brokers' [copies](ringfence_core::metadata::copy), as after a restore. If the directory has no
 //! copy, this module builds one: from the local topics of a single node, or else from the logs.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -26,7 +25,7 @@ use ringfence_engine::formats::meta::PartitionMeta;
 use ringfence_engine::io::uring::now;
 use ringfence_engine::names::LOGS;
 use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
-use ringfence_protocol::native::ClusterId;
+use ringfence_protocol::native::{ClusterId, NodeId};
 
 use super::control::entry::{OnEmptyEtcd, create_or_join_cluster, other_cluster};
 use super::datadir::{if_present, read_if_present};

@@ -20,7 +20,7 @@ pub(super) enum Part {
 impl Part {
     const ALL: [Part; 3] = [Part::Records, Part::Value, Part::Rewrite];
 
-    /// These are stored. Releases before 0.6.0 know only the first, and leave the others alone.
+    /// These are stored.
     const fn topic(self) -> TopicId {
         TopicId(match self {
             Part::Records => *b"ringfence-embed\0",

@@ -28,8 +28,7 @@ use tree::{Inode, Tree};
 use super::buf::{AppendBuf, BufSlice};
 use super::fault::FaultPlan;
 use super::file_systems::Device;
-use super::rng;
-use super::{Completion, Disk, DiskError, DiskGone, DiskOp, Done, FileClass, FileId, OpId};
+use super::{Completion, Disk, DiskError, DiskGone, DiskOp, Done, FileClass, FileId, OpId, rng};
 use crate::limits::BLOCK;
 
 const EIO: DiskError = DiskError::Io(5);

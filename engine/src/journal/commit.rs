@@ -22,8 +22,7 @@ use crate::journal::{
     Body, Directory, FRAME_HEADER_BYTES, FileHeader, FrameStamp, Group, Limits, RedoRecord,
 };
 use crate::limits::MAX_FRAMES_IN_FLIGHT;
-use crate::types::LogNo;
-use crate::types::{Lsn, Now, Offset, Pos};
+use crate::types::{LogNo, Lsn, Now, Offset, Pos};
 
 /// Up to this many frames are issued however small they are; more only when the group is worth a write of its own.
 const EAGER_FRAMES: usize = 2;

@@ -133,7 +133,7 @@ impl AppendTimes {
 
 /// Appends the log's part of a snapshot's section.
 pub(crate) fn encode(log: &Log, out: &mut Vec<u8>) {
-    // A record without segments marks a stopped replica. Earlier releases replace it with the record that follows.
+    // A record without segments marks a stopped replica.
     if log.is_stopped {
         out.put(log.id.topic.0);
         out.put_u32(log.id.index);

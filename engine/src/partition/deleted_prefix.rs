@@ -1,7 +1,7 @@
 //! The beginning of a log's first segment, once its records are deleted and its blocks may have been freed.
 //!
 //! Nothing reads it. A scan that finds zeros there continues at its end. Snapshots store it as a lost range below the
-//! log start, which earlier releases skip in the same way.
+//! log start.
 
 use crate::partition::damage::{Cause, Damage};
 use crate::partition::log::Log;

@@ -7,8 +7,7 @@ use crate::io::buf::AppendBuf;
 use crate::io::{DirEntry, DiskOp, FileClass, FileId, OpenHow};
 use crate::journal::{FILE_HEADER_BYTES, FileHeader, FrameHeader, JournalError};
 use crate::limits::BLOCK;
-use crate::names::SNAPSHOT_FILES;
-use crate::names::is_journal_file;
+use crate::names::{SNAPSHOT_FILES, is_journal_file};
 use crate::types::Lsn;
 
 /// Bytes of one zeroing write.

@@ -1,7 +1,5 @@
 //! Bugs that need so many things to meet that a timeline is told to one leader, follower or election.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::sync::Arc;
 
 use ringfence_core::canary::Canary;
@@ -14,9 +12,9 @@ use ringfence_core::replica::leader::{FollowerIdentity, Leader};
 use ringfence_core::replica::unknown_producers::UnknownProducers;
 use ringfence_core::settings::{TopicConfig, TopicSettings};
 use ringfence_engine::store::PartitionView;
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::FetchedPartition;
+use ringfence_protocol::native::{FetchedPartition, NodeId};
 use ringfence_tests::cluster::Bug;
 
 const LAG: u64 = 1_000_000_000;

@@ -5,8 +5,7 @@ use ringfence_harness::security::Identity;
 use ringfence_tests::members::Members;
 use ringfence_tests::process::{Broker, program, wait_until};
 
-use super::restart;
-use super::{Release, released_cluster};
+use super::{Release, released_cluster, restart};
 
 /// Each round adds a user with an ACL and a quota, revokes those of the round before, and changes the retention. Round 0
 /// is never revoked.

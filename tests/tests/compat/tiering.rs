@@ -5,8 +5,7 @@ use ringfence_harness::certificates::Authority;
 use ringfence_harness::members::Members;
 use ringfence_tests::process::{scratch, wait_until};
 
-use super::restart;
-use super::{Release, kafka, released_cluster};
+use super::{Release, kafka, released_cluster, restart};
 
 /// Each broker leads in turn, with followers of both releases.
 pub(super) fn upgrade_tiered_cluster(release: Release) {

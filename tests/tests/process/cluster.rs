@@ -1,6 +1,5 @@
 //! Three real brokers and an etcd: they keep the same logs, whoever of them dies.
 
-use ringfence_protocol::native::NodeId;
 use std::io::Write;
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
@@ -18,7 +17,7 @@ use ringfence_protocol::kafka::replicas::{
 use ringfence_protocol::kafka::topics::{
     AlterConfigsResponse, IncrementalAlterConfigsRequest, ResourceToAlter, SettingChange,
 };
-use ringfence_protocol::native::{RecordDeletion, Request, Response, TIMESTAMP_EARLIEST};
+use ringfence_protocol::native::{NodeId, RecordDeletion, Request, Response, TIMESTAMP_EARLIEST};
 use ringfence_tests::batch;
 use ringfence_tests::etcd::Etcd;
 use ringfence_tests::load::Load;

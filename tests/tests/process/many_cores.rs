@@ -1,12 +1,12 @@
 //! Brokers with the defaults of large hosts, whose cores are pretended.
 
-use ringfence_protocol::native::NodeId;
 use std::time::Instant;
 
 use kafka_protocol::messages::ListGroupsRequest;
 use ringfence_harness::kafka::{Client, produce_request, text};
 use ringfence_harness::members::Members;
 use ringfence_harness::process::{Broker, Setup, wait_until};
+use ringfence_protocol::native::NodeId;
 
 use super::log_start::patient;
 use super::pair::lines;

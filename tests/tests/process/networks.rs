@@ -1,12 +1,12 @@
 //! Brokers that are reached by name or not at all, and a controller that is slow to respond.
 
-use ringfence_protocol::native::NodeId;
 use std::net::TcpListener;
 use std::time::Duration;
 
 use ringfence_harness::kafka::Client;
 use ringfence_harness::members::Members;
 use ringfence_harness::process::{http_get, wait_until};
+use ringfence_protocol::native::NodeId;
 
 use super::log_start::patient;
 use super::pair::controller;

@@ -1,8 +1,9 @@
 //! Our own certificate chain.
 
+use std::sync::Arc;
+
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
-use std::sync::Arc;
 use x509_cert::der::Encode;
 
 use super::certificate::Certificate;

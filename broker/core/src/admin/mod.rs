@@ -11,7 +11,6 @@ mod requests;
 mod single_node;
 
 use self::notices::Notices;
-use ringfence_protocol::native::TopicGone;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -25,7 +24,7 @@ pub use self::relay::TopicChange;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
     ControllerEpoch, DeleteTopic, FailedReplica, MetricValue, NodeId, PartitionStatus, PartitionsDropped,
-    Refusal, Response, ShardStatus,
+    Refusal, Response, ShardStatus, TopicGone,
 };
 use ringfence_protocol::ordered::CollectTree;
 

@@ -1,9 +1,8 @@
 //! Admin requests on a metadata store in memory, with shards that only acknowledge commands.
 
-use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::{
     AddPartitions, AlterTopic, ClusterId, ControllerEpoch, CreateTopic, DeleteTopic, DescribeTopic,
-    ElectRequest, ElectionKind, ElectionResult, Move, PartitionState, ReassignRequest, Request,
+    ElectRequest, ElectionKind, ElectionResult, Move, NodeId, PartitionState, ReassignRequest, Request,
     SessionResponse, Setting, ThrottleRequest, TopicCreated, TopicState,
 };
 

@@ -1,13 +1,11 @@
 //! Connects the [balancer](super::balancer) to requests, the store and the driver.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::collections::VecDeque;
 
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{MonoTime, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::balance::{BalanceRequest, BalanceStatus};
-use ringfence_protocol::native::{Refusal, Response};
+use ringfence_protocol::native::{NodeId, Refusal, Response};
 
 use super::balancer::{Action, ClusterState, GOALS, Goals};
 use super::changes::Item;

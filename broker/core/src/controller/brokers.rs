@@ -3,10 +3,9 @@
 //! Only [`Broker::enter`] changes a broker's [`BrokerState`]. What a new incarnation has lost is tracked only until its
 //! admission; from then on the partition records reflect it.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{LeaderEpoch, PartitionId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, PartitionId};
 use ringfence_protocol::drives::Drives;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{BrokerInfo, DiskId, NodeId, Refusal};

@@ -4,12 +4,11 @@
 //! removes its record in one transaction, and with it its pending deletions. It must hold no replica, so no data is
 //! given up. If it returns, it is a new broker, and its files of unassigned topics are neither served nor deleted.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::VecDeque;
 
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::Refusal;
 use ringfence_protocol::native::cause::RefusalCause;
+use ringfence_protocol::native::{NodeId, Refusal};
 
 use super::admin::Outcome;
 use super::brokers::BrokerState;

@@ -9,10 +9,10 @@
 //!
 //! Brokers of an early release report no profile, and keep their own defaults.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::formats::batch::TimestampType;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::ordered::CollectTree;
 use serde::Serialize;
 
@@ -194,7 +194,7 @@ impl ClusterDefaults {
         }
     }
 
-    /// Removes the members that an earlier controller has unregistered, and the kept values that have no effect.
+    /// Removes the members that a previous controller has unregistered, and the kept values that have no effect.
     /// Returns whether the settings of topics may have changed.
     pub(super) fn settle(&mut self, is_registered: impl Fn(NodeId) -> bool) -> bool {
         if self.is_settled {

@@ -4,10 +4,10 @@
 //! committed record, and is eligible again if it returns in the same leader epoch. The entries are stored in the chunks of
 //! partitions, and so change atomically with the candidates.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::brokers::Brokers;

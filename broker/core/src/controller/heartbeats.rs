@@ -4,10 +4,9 @@
 //! change, when its wait expires, or when the broker sends the next one. A broker can therefore get one update per round trip.
 //! During a planned handover writes would wait for that, so the broker then sends *spare* heartbeats, each good for one more response.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, VecDeque};
 
-use ringfence_engine::types::{Offset, PartitionId, TopicId};
+use ringfence_engine::types::{MonoTime, Offset, PartitionId, TopicId};
 use ringfence_protocol::native::{ControllerEpoch, NodeId, Response, TopicGone};
 
 use super::brokers::BrokerState;

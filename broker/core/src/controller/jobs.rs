@@ -3,12 +3,11 @@
 //! An operation of several transactions writes the topic's record last. An interrupted one leaves only orphaned chunks,
 //! which the next controller removes.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, VecDeque};
 
 use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{Refusal, Response, TopicCreated};
+use ringfence_protocol::native::{NodeId, Refusal, Response, TopicCreated};
 
 use super::balancer::Goals;
 use super::changes::Item;

@@ -7,9 +7,9 @@
 //! The record lists the members too. So a removal need not share a transaction with it: the next controller finds a
 //! member that is no longer registered.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 

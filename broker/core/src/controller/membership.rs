@@ -1,10 +1,9 @@
 //! Brokers joining and leaving: heartbeats, new incarnations and expired sessions.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeSet;
 use std::mem::take;
 
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{MonoTime, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::cause::RefusalCause;
 use ringfence_protocol::native::{DiskId, NodeId, Refusal, Response};

@@ -5,11 +5,11 @@
 //!
 //! Unless the replicas have [followed](super::provenance) the copy, it passes a [`Gate`].
 
-use ringfence_protocol::native::NodeId;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
 use ringfence_engine::types::TopicId;
+use ringfence_protocol::native::NodeId;
 
 use super::elections::rules::{target_of, without};
 use super::jobs::{put_topic, steps_of};

@@ -52,16 +52,13 @@ mod tests;
 mod topics;
 mod writes;
 
-use crate::settings::Config;
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{Now, PartitionId, TopicId};
+use ringfence_engine::types::{MonoTime, Now, PartitionId, TopicId};
 use ringfence_protocol::native::balance::BalanceRequest;
-use ringfence_protocol::native::{BrokerInfo, ControllerEpoch, Request, Response};
+use ringfence_protocol::native::{BrokerInfo, ControllerEpoch, NodeId, Request, Response};
 use ringfence_protocol::timeline::Change;
 
 use crate::canary::Canary;
@@ -74,8 +71,8 @@ use crate::metadata::{Commit, MetadataError, Transaction, Version, Versioned};
 use crate::planner::Move;
 use crate::security::registry::wire::{Position, Proposal};
 use crate::security::registry::{Listing, Serial};
-use crate::settings::TopicSettings;
 use crate::settings::live::LiveSettings;
+use crate::settings::{Config, TopicSettings};
 use crate::tuning::Tuning;
 use alterations::{Alterations, Term};
 use balancer::Balancer;

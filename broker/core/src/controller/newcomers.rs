@@ -1,9 +1,9 @@
 //! Decides when a broker that has started is no longer [unreached](crate::metadata::unreached).
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringfence_engine::types::MonoTime;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::ordered::Tree;
 
 use super::MS;

@@ -2,8 +2,7 @@
 
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::NodeId;
-use ringfence_protocol::native::{ElectRequest, ReassignRequest, Refusal};
+use ringfence_protocol::native::{ElectRequest, NodeId, ReassignRequest, Refusal};
 
 use super::admin::{Outcome, Result, refuse};
 use super::elections::rules::without;

@@ -2,10 +2,9 @@
 //!
 //! Without the delay, a flapping broker would move its partitions and their clients each time.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_engine::types::{MonoTime, PartitionId, TopicId};
 
 use super::{Controller, MS};
 use crate::metadata::records::PartitionRecord;

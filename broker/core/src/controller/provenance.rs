@@ -3,9 +3,10 @@
 //! Both reach the controller as a broker with a stamp that the lineage does not cover. After a restore, the cluster's own brokers
 //! have such stamps. A clone of the cluster, or one broker that ran under another etcd, is alone with its stamp.
 
-use ringfence_protocol::native::NodeId;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
+
+use ringfence_protocol::native::NodeId;
 
 /// How far a broker's copy of the metadata is believed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,13 +1,12 @@
 //! The controller's side of the [registry](crate::security::registry): it commits changes one transaction at a time,
 //! sends them to the brokers with the topics, and responds once every live broker has applied them.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{Refusal, Response};
+use ringfence_protocol::native::{NodeId, Refusal, Response};
 
 use super::changes::Index;
 use super::{MS, Outbox, respond};

@@ -5,15 +5,12 @@
 //! then lose their leader and ISR, and are elected by [comparison](super::elections::comparison) once all their replicas have reported. Retention and
 //! compaction wait until every broker has been heard, because a missing one may know newer settings.
 
-use crate::metadata::quorum::Quorum;
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, VecDeque};
 
-use ringfence_engine::types::TopicId;
+use ringfence_engine::types::{MonoTime, TopicId};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{ControllerEpoch, Refusal};
+use ringfence_protocol::native::{ControllerEpoch, NodeId, Refusal};
 use ringfence_protocol::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +22,7 @@ use super::writes::Write;
 use super::{Controller, Outbox};
 use crate::canary::Canary;
 use crate::metadata::copy::{MAX_DELETED, MetadataCopy};
+use crate::metadata::quorum::Quorum;
 use crate::metadata::records::{
     CONTROLLER_EPOCH, ControllerEpochRecord, PartitionRecord, RESTORED, RestoredRecord, decode, encode,
 };

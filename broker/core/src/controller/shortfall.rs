@@ -2,8 +2,7 @@
 //!
 //! It starts ordinary reassignments, and keeps no state but the [`ReplicaGoal`] in the topic's record.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_engine::types::{MonoTime, PartitionId, TopicId};
 use ringfence_protocol::native::NodeId;
 use ringfence_protocol::topic_name::is_internal_topic;
 

@@ -3,12 +3,11 @@
 //! Only an outlier against *all* other brokers is slow, so load that slows several moves nothing. The verdict only triggers
 //! ordinary elections and ISR changes, and is not stored.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{MonoTime, PartitionId};
 use ringfence_protocol::drives::Drives;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::slow_broker::{SlowBroker, SlowPart};
 
 use super::MS;

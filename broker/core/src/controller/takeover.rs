@@ -8,9 +8,9 @@
 //! Otherwise one long-dead host would delay every controller failover. If it is merely late, it rejoins like any returning
 //! broker. It cannot lead anything that the records omit, because they are read after the previous term's last write.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeSet;
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 use ringfence_protocol::ordered::CollectTree;
 

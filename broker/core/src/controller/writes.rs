@@ -3,11 +3,10 @@
 //! A chunk of partitions is in at most one transaction at a time; other chunks proceed. Transactions stay within etcd's
 //! limits.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use ringfence_engine::types::{Now, PartitionId, TopicId};
+use ringfence_engine::types::{MonoTime, Now, PartitionId, TopicId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{ElectionKind, ElectionResult, NodeId, Refusal, Response};
 use ringfence_protocol::ordered::CollectTree;

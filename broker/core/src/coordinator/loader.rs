@@ -5,8 +5,7 @@
 
 use ringfence_engine::formats::batch::{self, BatchHeader};
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::{Now, Offset, PartitionId};
+use ringfence_engine::types::{MonoTime, Now, Offset, PartitionId};
 
 use super::log::RETRY_MS;
 use super::{LogOperation, LogResult, RecordError};

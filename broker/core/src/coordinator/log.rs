@@ -3,13 +3,12 @@
 //! One batch is in flight; what is decided meanwhile forms the next. A refused batch is submitted again: its records
 //! only set keys, so storing it twice is harmless, and the log never skips a change that memory has.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 
 use ringfence_engine::formats::batch::marker::Marker;
 use ringfence_engine::formats::batch::{BatchBuilder, NewRecord};
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{Now, Offset};
+use ringfence_engine::types::{MonoTime, Now, Offset};
 use ringfence_protocol::error::WireError;
 
 use super::{BATCH_OVERHEAD, Producer, Record};

@@ -3,7 +3,6 @@
 //! The old shard stops receiving, releases the descriptor and sends it with the Hello and every byte received after it.
 //! The new shard responds to the Hello and goes on with those bytes.
 
-use ringfence_protocol::native::NodeId;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -11,7 +10,9 @@ use ringfence_engine::io::{ConnId, NetOp, Socket};
 use ringfence_engine::types::ShardId;
 use ringfence_protocol::connection::security::{Identity, Settings};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{Api, ApiVersions, HelloRequest, HelloResponse, Refusal, Response, Role};
+use ringfence_protocol::native::{
+    Api, ApiVersions, HelloRequest, HelloResponse, NodeId, Refusal, Response, Role,
+};
 
 use super::kafka::KafkaConnection;
 use super::operation::NativeCall;

@@ -6,10 +6,8 @@
 //! A later round continues where the last one ended.
 
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::{Offset, ShardId};
-use ringfence_protocol::native::FetchPartition;
-use ringfence_protocol::native::NodeId;
+use ringfence_engine::types::{MonoTime, Offset, ShardId};
+use ringfence_protocol::native::{FetchPartition, NodeId};
 use smallvec::SmallVec;
 
 use super::by_shard::ByShard;

@@ -3,13 +3,12 @@
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_protocol::acl::AclOperation;
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::Api;
 use ringfence_protocol::native::balance::BalanceRequest;
 use ringfence_protocol::native::held::HeldDefaults;
 use ringfence_protocol::native::json::JsonRequest;
 use ringfence_protocol::native::scenario::ScenarioRequest;
 use ringfence_protocol::native::traffic::TrafficRequest;
-use ringfence_protocol::native::{Frame, Refusal};
+use ringfence_protocol::native::{Api, Frame, Refusal};
 
 use super::operation::NativeCall;
 use crate::message::{JsonCall, JsonResult};

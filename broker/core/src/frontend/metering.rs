@@ -1,11 +1,10 @@
 //! Counts requests and responses, and mutes the connections that exceed a quota.
 
-use ringfence_engine::types::MonoTime;
 use std::sync::Arc;
 
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{ShardId, TopicId};
+use ringfence_engine::types::{MonoTime, ShardId, TopicId};
 use ringfence_protocol::kafka::{self, RequestHeader};
 use ringfence_protocol::native::Api;
 use ringfence_protocol::native::traffic::{ShardActivity, Traffic, TrafficRequest};

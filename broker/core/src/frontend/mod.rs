@@ -27,14 +27,12 @@ mod submission;
 mod tests;
 mod withheld;
 
-use ringfence_engine::types::MonoTime;
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::{ConnId, NetEvent};
-use ringfence_engine::types::{Now, PartitionId, ShardId};
+use ringfence_engine::types::{MonoTime, Now, PartitionId, ShardId};
 use ringfence_protocol::Protocol;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::RequestError;
@@ -75,7 +73,7 @@ use native_scenarios::NativeScenarios;
 use operation::{NativeCall, Operation, OperationResult, ReplyTo};
 use router::Router;
 use sessions::Session;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use withheld::Withheld;
 
 /// The index of the Kafka listener in a shard's reactor. The native listener comes first.

@@ -2,9 +2,8 @@
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_protocol::acl::AclOperation;
 use ringfence_protocol::acl::AclOperation::*;
-use ringfence_protocol::acl::ResourceType;
+use ringfence_protocol::acl::{AclOperation, ResourceType};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{Inspection, Refusal, Request, Response, Scope, TopicInfo};
 

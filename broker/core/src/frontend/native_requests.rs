@@ -5,12 +5,11 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, ShardId};
 use ringfence_protocol::acl::AclOperation;
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::Api;
 use ringfence_protocol::native::catch_up::CatchUpCredit;
 use ringfence_protocol::native::json::JsonRequest;
 use ringfence_protocol::native::push::Registration;
 use ringfence_protocol::native::traffic::{MAX_ROWS, Traffic, TrafficRequest};
-use ringfence_protocol::native::{Acks, Frame, Refusal, Request, Response, Role, report, transaction};
+use ringfence_protocol::native::{Acks, Api, Frame, Refusal, Request, Response, Role, report, transaction};
 
 use super::native::Dispatch;
 use super::native_access::{DENIED, Screen};

@@ -2,15 +2,13 @@
 
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{MonoTime, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::group_error::GroupError;
-use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::{
-    self, Acks, Api, EpochEnd, EpochLookup, FetchPartition, Inspected, Inspection, Isolation, OffsetFound,
-    OffsetLookup, ProduceBatch, ProducerAssigned, RecordDeletion, RecordsDeleted, Refusal, RepairCommand,
-    Repaired,
+    self, Acks, Api, EpochEnd, EpochLookup, FetchPartition, Inspected, Inspection, Isolation, NodeId,
+    OffsetFound, OffsetLookup, ProduceBatch, ProducerAssigned, RecordDeletion, RecordsDeleted, Refusal,
+    RepairCommand, Repaired,
 };
 
 use super::gather::Gathered;

@@ -1,6 +1,5 @@
 //! Splits operations into work for the shards that own their partitions, and gathers the results. It knows no listener.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,7 +7,7 @@ use std::sync::Arc;
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::validation::Inspection;
-use ringfence_engine::types::{PartitionId, ShardId};
+use ringfence_engine::types::{MonoTime, PartitionId, ShardId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::native::{

@@ -1,14 +1,13 @@
 //! The identity of a connection's peer: its certificate and its SASL login.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use ringfence_engine::types::Now;
+use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::connection::security::{Identity, Settings};
 use ringfence_protocol::exchange::SaslError;
 use ringfence_protocol::kafka::security::SaslHandshakeResponse;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::sasl::Mechanism;
 
 use crate::security::sasl::{Check, LoginCredential, Server, ServerStep, Verified};

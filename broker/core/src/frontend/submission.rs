@@ -3,8 +3,7 @@
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::Api;
-use ringfence_protocol::native::{FLAG_RESPONSE, Refusal, Request, Response, transaction};
+use ringfence_protocol::native::{Api, FLAG_RESPONSE, Refusal, Request, Response, transaction};
 
 use super::metering::Metering;
 use super::operation::{NativeCall, Operation, OperationResult, ReplyTo};

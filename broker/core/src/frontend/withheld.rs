@@ -1,11 +1,11 @@
 //! The responses that scenarios keep from their clients, for a time or for good.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::MonoTime;
 
 use super::Context;
 use super::connections::Listener;

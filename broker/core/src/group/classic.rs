@@ -7,11 +7,11 @@
 mod invariants;
 mod member;
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeBounds};
 
 use ringfence_engine::clock::Correction;
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::{
     ConsumerSubscription, DescribedGroup, DescribedMember, HeartbeatRequest, JoinGroupRequest,

@@ -11,11 +11,10 @@ mod member;
 pub(super) mod pattern;
 pub(super) mod subscription;
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::Poll;
 
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{MonoTime, PartitionId};
 use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::{
     Assignment, ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, DescribedConsumer,

@@ -1,10 +1,9 @@
 //! What a group sees and may do while it handles one event.
 
-use ringfence_engine::types::MonoTime;
 use std::cell::Cell;
 
 use ringfence_engine::clock::WallTime;
-use ringfence_engine::types::Now;
+use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::native::transaction::Stamp;
 
 use super::account::Account;

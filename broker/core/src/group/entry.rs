@@ -3,12 +3,11 @@
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::clock::Correction;
 use ringfence_engine::formats::batch::marker::Marker;
-use ringfence_engine::types::TopicId;
+use ringfence_engine::types::{MonoTime, TopicId};
 use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::{
     ConsumerHeartbeatRequest, HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, LeavingMember,

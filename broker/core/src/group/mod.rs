@@ -25,11 +25,10 @@ mod stored;
 mod tests;
 mod weight;
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
 use ringfence_engine::clock::Clock;
-use ringfence_engine::types::{Now, PartitionId, TopicId};
+use ringfence_engine::types::{MonoTime, Now, PartitionId, TopicId};
 use ringfence_protocol::group_error::GroupError;
 
 use crate::budget::Budget;

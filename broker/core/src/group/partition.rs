@@ -4,13 +4,12 @@ mod groups;
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 
-use ringfence_engine::types::MonoTime;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use ringfence_engine::clock::Clock;
-use ringfence_engine::types::{Now, TopicId};
+use ringfence_engine::types::{MonoTime, Now, TopicId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::group_error::GroupError;
 

@@ -5,10 +5,9 @@ mod assignor;
 mod member;
 pub(super) mod states;
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{MonoTime, PartitionId};
 use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::ConsumerHeartbeatResponse;
 use ringfence_protocol::kafka::share::{DescribedShareGroup, ShareHeartbeatRequest};

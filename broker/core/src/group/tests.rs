@@ -4,12 +4,11 @@ mod crowds;
 mod memory;
 mod migration;
 
-use ringfence_engine::types::MonoTime;
 use std::sync::Arc;
 
 use ringfence_engine::formats::batch;
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset, PartitionId, ShardId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::groups::*;
 use ringfence_protocol::kafka::wire::Blob;

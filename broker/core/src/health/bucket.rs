@@ -1,8 +1,8 @@
 //! What one shard's tier and its transfers have seen of the bucket.
 
-use ringfence_engine::types::MonoTime;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::health::Impact;
 
 /// A failed request that is not repeated says nothing about the bucket after this long.

@@ -2,8 +2,7 @@
 
 use ringfence_engine::types::TopicId;
 use ringfence_protocol::health::{Impact, Problem, Subject};
-use ringfence_protocol::native::MetricValue;
-use ringfence_protocol::native::NodeId;
+use ringfence_protocol::native::{MetricValue, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::settings::held::HeldChange;

@@ -1,12 +1,11 @@
 //! One connection: its stage, queues, deadlines and limits.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::{ConnId, NetOp};
-use ringfence_engine::types::Now;
+use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::Protocol;
 use ringfence_protocol::native::HELLO_MAX_FRAME;
 

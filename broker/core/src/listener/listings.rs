@@ -3,11 +3,10 @@
 //! Such a response counts against the shard's budget only when it arrives, and by then hundreds more could have begun.
 //! So a listing is not dispatched until there is room for its estimated size.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, VecDeque};
 
 use ringfence_engine::io::ConnId;
-use ringfence_engine::types::Now;
+use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::{kafka, native};
 
 use crate::budget::{Budgets, ListingPermit};

@@ -1,8 +1,7 @@
 //! A connection over its quota is muted: nothing of it is dispatched, and no further request is parsed.
 
 use ringfence_engine::io::{ConnId, NetOp};
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::Now;
+use ringfence_engine::types::{MonoTime, Now};
 
 use super::connection::Slot;
 use super::{Incoming, Listener};

@@ -2,8 +2,7 @@
 
 use ringfence_engine::io::buf::{AppendBuf, BufSlice};
 use ringfence_engine::io::{ConnId, NetOp};
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::Now;
+use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::native::FrameError;
 
 use super::assembler::{Assembler, Step};

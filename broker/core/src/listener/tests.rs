@@ -3,8 +3,7 @@
 use proptest::prelude::*;
 use ringfence_engine::io::NetOp;
 use ringfence_engine::io::buf::AppendBuf;
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::Now;
+use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::native::{HELLO_MAX_FRAME, Request, Response};
 
 use super::*;

@@ -10,10 +10,9 @@ mod reports;
 mod session;
 
 use crate::settings::TopicSettings;
-use ringfence_engine::types::MonoTime;
 use std::sync::Arc;
 
-use ringfence_engine::types::{Now, ShardId};
+use ringfence_engine::types::{MonoTime, Now, ShardId};
 
 use self::contacts::Contacts;
 pub use self::publisher::{Published, Publisher, SharedMirror};

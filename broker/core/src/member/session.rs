@@ -1,8 +1,8 @@
 //! The heartbeats in flight, how long the session lasts, and which responses are news.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::ControllerEpoch;
 
 use crate::canary::Canary;

@@ -3,12 +3,11 @@
 //! Absence from the metadata deletes nothing: only a tombstone with the topic's id does. The tombstone is removed once
 //! every shard has made the deletion durable. A topic is identified by its id, so its name can be reused at once.
 
-use ringfence_protocol::native::NodeId;
 use std::ops::Range;
 use std::sync::Arc;
 
 use ringfence_engine::types::{LeaderEpoch, TopicId};
-use ringfence_protocol::native::AddPartitions;
+use ringfence_protocol::native::{AddPartitions, NodeId};
 
 use super::assignment::{Assignable, check_added};
 use super::records::{

@@ -3,11 +3,11 @@
 //! The copy is written before the broker applies an update. It omits leaders and ISRs, because logs are compared after
 //! a restore. A failover therefore rewrites only the stamp.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_engine::types::TopicId;
 use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +39,7 @@ pub(crate) struct Assignment {
     pub(crate) removing: Vec<NodeId>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) dropping: Vec<NodeId>,
-    /// Where the move began; empty if an earlier release did not tell.
+    /// Where the move began; empty if that is not known.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) before: Vec<NodeId>,
 }
@@ -128,7 +128,7 @@ pub struct MetadataCopy {
     /// By id.
     topics: BTreeMap<String, CopiedTopic>,
     deleted: Deleted,
-    /// `None` in an import, and from an earlier release.
+    /// `None` in an import, and if none was stored.
     pub(crate) defaults: Option<PrevailingDefaults>,
     /// Writes that are not committed to the store yet.
     #[serde(skip)]

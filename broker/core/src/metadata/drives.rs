@@ -1,10 +1,10 @@
 //! What brokers and the controller exchange about [drives](crate::drives).
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::drives::Drives;
+use ringfence_protocol::native::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::records::{encode, encode_upgraded};
@@ -42,7 +42,7 @@ impl DriveIds {
         self.drives.get(usize::from(at.shard(self.count()).0)).copied()
     }
 
-    /// A broker's stored record. With drives, it has a format that earlier controllers refuse.
+    /// A broker's stored record. With drives, it has format 2.
     pub(crate) fn encode_with(&self, record: impl Serialize) -> Vec<u8> {
         #[derive(Serialize)]
         struct Stored<'a, T> {

@@ -1,7 +1,6 @@
 //! Brokers that are registered but not in session.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::Now;
+use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::native::BrokerInfo;
 
 /// Longer than a restart, and than the 9 s for which Kafka lists a broker that has crashed.

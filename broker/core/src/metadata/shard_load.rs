@@ -3,10 +3,10 @@
 //! A partition's shard follows from its topic id and index, and stored data depends on that. What can be chosen is the
 //! broker, and the id of a new topic.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::{PartitionId, ShardId, TopicId};
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::ordered::CollectTree;
 
 use super::topic::Topic;

@@ -2,11 +2,11 @@
 //!
 //! Both figures are *minima* over a short window. Only a queue that never empties shows in them.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 
 use ringfence_engine::types::ShardId;
 use ringfence_protocol::drives::Drives;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::slow_broker::SlowBroker;
 
 use super::records::PartitionRecord;

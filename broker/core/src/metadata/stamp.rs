@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 pub struct Stamp {
     /// The controller epoch. A restored etcd issues the same epochs again.
     pub epoch: u32,
-    /// Tells terms with the same epoch apart; 0 under a controller of an earlier release.
+    /// Tells terms with the same epoch apart; 0 if none was stored.
     pub term: u64,
     /// etcd's revision; 0 for metadata that never was in etcd.
     pub revision: u64,

@@ -2,9 +2,9 @@
 //!
 //! A restarted broker dials out at once, while its name may still lead to its old address. Followers could not fetch from it.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 

@@ -2,12 +2,11 @@
 //!
 //! An update arrives in pages, with each record in its latest form. The shards receive it after the last page.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ringfence_engine::types::TopicId;
-use ringfence_protocol::native::{BrokerInfo, ControllerEpoch, PartitionsDropped, TopicGone};
+use ringfence_protocol::native::{BrokerInfo, ControllerEpoch, NodeId, PartitionsDropped, TopicGone};
 use ringfence_protocol::ordered::CollectTree;
 use ringfence_protocol::slow_broker::SlowBroker;
 

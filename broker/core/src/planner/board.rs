@@ -1,9 +1,9 @@
 //! A plan in the making. Brokers, topics and partitions are named by their position.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_protocol::drives::Drives;
+use ringfence_protocol::native::NodeId;
 use smallvec::SmallVec;
 
 use super::shards::Planned;

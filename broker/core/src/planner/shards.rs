@@ -4,10 +4,10 @@
 //! keeps the replicas and leaders per broker, and the racks that partitions span. If all brokers have the same number of
 //! shards, some exchange helps for as long as two shards of a broker differ by more than one.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::ordered::CollectTree;
 
 /// The cheapest of this many helpful exchanges is made.

@@ -1,10 +1,10 @@
 //! Plans for growing, shrinking and lopsided clusters.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use ringfence_engine::types::TopicId;
+use ringfence_protocol::native::NodeId;
 
 use super::*;
 

@@ -6,15 +6,13 @@
 
 mod round;
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::formats::batch::BatchHeader;
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{Now, PartitionId};
+use ringfence_engine::types::{MonoTime, Now, PartitionId};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::FetchedPartition;
+use ringfence_protocol::native::{FetchedPartition, NodeId};
 
 use super::read_failures::{Failure, ReadFailures};
 use crate::canary::Canary;

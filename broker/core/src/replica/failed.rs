@@ -8,12 +8,11 @@
 //! lead with no records. The leader's knowledge ends with its epoch, so the controller starts a new epoch for each
 //! replica that awaits a resync.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
-use ringfence_protocol::native::{FailedReplica, PartitionsDropped};
+use ringfence_protocol::native::{FailedReplica, NodeId, PartitionsDropped};
 use ringfence_protocol::ordered::CollectTree;
 
 use crate::canary::Canary;

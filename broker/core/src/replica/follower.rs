@@ -9,14 +9,12 @@
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::ops::Range;
 
 use ringfence_engine::store::PartitionView;
-use ringfence_engine::types::{LeaderEpoch, Offset};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::FetchedPartition;
+use ringfence_protocol::native::{FetchedPartition, NodeId};
 
 use super::safety_stop;
 use crate::canary::Canary;

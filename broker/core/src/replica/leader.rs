@@ -19,14 +19,12 @@ mod joining;
 mod progress;
 mod quorum;
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 
-use ringfence_engine::types::{LeaderEpoch, Offset};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::Acks;
+use ringfence_protocol::native::{Acks, NodeId};
 
 use super::log_start::LogStarts;
 use crate::canary::Canary;

@@ -3,13 +3,13 @@
 //! Followers learn the leader's log start from fetch responses, and report their own once it is durable. The leader
 //! needs the reports to acknowledge DeleteRecords, and to keep a replica that still has deleted records out of the ISR.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::formats::batch::BatchHeader;
 use ringfence_engine::formats::remote_span::RemoteSpan;
 use ringfence_engine::io::ConnId;
 use ringfence_engine::types::Offset;
+use ringfence_protocol::native::NodeId;
 
 use super::leader::FollowerIdentity;
 

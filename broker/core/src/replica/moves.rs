@@ -1,7 +1,6 @@
 //! The leader's view of reassignments: which copies may be throttled, and whether they make progress.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::Now;
+use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::native::NodeId;
 
 use super::leader::Leader;

@@ -9,16 +9,14 @@
 //!
 //! A failed replica does not fetch, so no leader learns its offset while it waits.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::formats::batch;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::PartitionView;
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId, TopicId};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::FetchedPartition;
+use ringfence_protocol::native::{FetchedPartition, NodeId};
 
 use crate::canary::Canary;
 use crate::metadata::records::PartitionRecord;

@@ -11,8 +11,7 @@ use ringfence_engine::formats::batch;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, Offset};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::FetchedPartition;
-use ringfence_protocol::native::NodeId;
+use ringfence_protocol::native::{FetchedPartition, NodeId};
 
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::topic::Topic;

@@ -6,10 +6,9 @@
 //! therefore rejected for [`REJECT_PERIOD_NS`], during which it retries its earlier batches, and then starts at the lowest
 //! sequence seen. While the table is full, further producers wait for a free entry.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{MonoTime, PartitionId};
 
 use crate::canary::Canary;
 

@@ -10,8 +10,7 @@ use ringfence_protocol::kafka::wire::Field;
 use ringfence_protocol::sasl::{Hash, Mechanism};
 use ringfence_protocol::scram::{ITERATIONS, Verifier};
 
-use super::acl::{Acl, MAX_TEXT_BYTES};
-use super::acl::{check_filter, first_candidate, selects};
+use super::acl::{Acl, MAX_TEXT_BYTES, check_filter, first_candidate, selects};
 use super::registry::{Edit, write_revocation};
 use super::room::Room;
 use super::state::{Write, write_acl, write_user};

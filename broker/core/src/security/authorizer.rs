@@ -1,10 +1,10 @@
 //! The one authorizer of all ports. A decision costs a few lookups, however many ACLs there are.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::acl::{ALLOW, AclOperation, CLUSTER_NAME, LITERAL, PREFIXED, ResourceType, WILDCARD};
 use rpds::{HashTrieMapSync, RedBlackTreeMapSync, RedBlackTreeSetSync};
 

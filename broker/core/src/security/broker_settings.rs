@@ -1,10 +1,9 @@
 //! Changes of the settings of brokers.
 
-use ringfence_protocol::native::NodeId;
 use std::sync::Arc;
 
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{Refusal, Setting};
+use ringfence_protocol::native::{NodeId, Refusal, Setting};
 use serde::{Deserialize, Serialize};
 
 use super::SecurityState;

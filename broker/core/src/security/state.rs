@@ -50,7 +50,7 @@ pub(crate) struct DrainedRecord {
 struct UserRecord {
     name: String,
     verifier: Verifier,
-    /// The user's other credential was set later. Earlier releases neither write nor read this.
+    /// The user's other credential was set later.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     superseded: bool,
 }

@@ -1,14 +1,13 @@
 //! Tests and fuzzing of SASL and the authorizer.
 
-use ringfence_engine::types::MonoTime;
 use std::sync::{Arc, LazyLock};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use proptest::prelude::*;
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::acl::*;
 use ringfence_protocol::exchange::{Client, Login, SaslError};
-use ringfence_protocol::sasl::Hash;
-use ringfence_protocol::sasl::Mechanism;
+use ringfence_protocol::sasl::{Hash, Mechanism};
 use ringfence_protocol::scram::Verifier;
 
 use super::acl::*;

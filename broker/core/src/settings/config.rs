@@ -1,12 +1,12 @@
 //! A broker's settings, parsed once.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use ringfence_protocol::connection::HostPort;
+use ringfence_protocol::native::NodeId;
 
 use super::etcd::{CompactionMode, EtcdConfig};
 use super::{BalanceConfig, Draft, GroupConfig, KEYS, Key, TopicSettings, TransactionConfig};

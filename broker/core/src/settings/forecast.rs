@@ -1,9 +1,9 @@
 //! What a change of settings would do, worked out from what the brokers describe.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::limits::MAX_BATCH_BYTES;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::ordered::Tree;
 
 use super::agreement::{self, Rule};

@@ -1,10 +1,10 @@
 //! Settings that change at run time. A broker's stored ones override the cluster's, and both override its file.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::limits::MAX_BATCH_BYTES;
 use ringfence_protocol::connection::spelling::suggestion;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::ordered::CollectTree;
 
 use super::agreement::{EXTRAS, RULES};
@@ -466,7 +466,7 @@ mod tests {
                 refused.check(&live(base, "", own)).unwrap_err().contains(cause),
                 "{cluster}"
             );
-            // An earlier release may have stored it.
+            // It may be stored already.
             assert_eq!(
                 live(base, &format!("{cluster} log.level=info"), own).check(&refused),
                 Ok(())

@@ -1,8 +1,9 @@
 //! Parsers of values. An error states the allowed values.
 
-use ringfence_engine::io::uring::Driver;
 use std::path::PathBuf;
 use std::str::FromStr;
+
+use ringfence_engine::io::uring::Driver;
 
 use super::{Cores, MetadataChoice};
 
@@ -152,7 +153,7 @@ pub(super) fn selects_by_rack(text: &str) -> Result<bool, String> {
     match text.rsplit('.').next() {
         Some("LeaderSelector" | "") => Ok(false),
         Some("RackAwareReplicaSelector") => Ok(true),
-        // A plugin in a file from Kafka, which earlier releases ignored.
+        // A plugin in a file from Kafka.
         _ if text.contains('.') => Ok(false),
         _ => Err("expected RackAwareReplicaSelector or LeaderSelector".to_owned()),
     }

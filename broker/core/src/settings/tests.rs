@@ -2,8 +2,9 @@
 
 mod security;
 
-use ringfence_protocol::native::NodeId;
 use std::path::PathBuf;
+
+use ringfence_protocol::native::NodeId;
 
 use super::*;
 

@@ -221,9 +221,9 @@ pub struct TierState {
     pub is_created: bool,
     /// The id of a topic that came from the bucket, and a leader epoch above all that it had before.
     pub restored: Option<(TopicId, u32)>,
-    /// It follows the second `@` in the text, where 0.4.0 does not look.
+    /// It follows the second `@` in the text.
     pub bucket: Option<BucketId>,
-    /// The highest revision of the settings that the descriptor may have. It follows the third `@`, where 0.5.0 does not look.
+    /// The highest revision of the settings that the descriptor may have. It follows the third `@`.
     pub revision: Option<u32>,
     /// The own settings of a restored topic that only stand in for its former cluster's defaults. It follows the fourth `@`.
     pub stand_ins: Limits,
@@ -290,7 +290,7 @@ impl TierState {
         format!("{known}@{id}{}", self.suffix())
     }
 
-    /// The fields that earlier releases ignore.
+    /// The fields that a stored text may lack.
     fn suffix(self) -> String {
         let fields = [
             self.bucket.map(|it| it.to_string()),

@@ -81,7 +81,7 @@ fn with_unit(text: &str) -> Result<Duration, String> {
         .map_err(|_| "expected a whole number, or a duration such as 500ms, 30s, 12h or 7d".to_owned())
 }
 
-/// The value of a setting without its unit. Only numbers are stored, because Kafka's tools and older brokers read them.
+/// The value of a setting without its unit. Only numbers are stored, because Kafka's tools read them.
 ///
 /// # Errors
 /// When the unit does not fit the setting.

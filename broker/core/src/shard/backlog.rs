@@ -1,9 +1,8 @@
 //! Whether a shard's followers outside their ISRs are catching up, or already keep pace with their leaders.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_engine::types::{MonoTime, Offset, PartitionId};
 
 /// A follower keeps pace if it has what was committed this long ago. A slow one is always a round trip behind.
 const MAX_LAG_NS: u64 = 2_000_000_000;

@@ -1,9 +1,8 @@
 //! Finds the partitions that cause most of a shard's traffic.
 
-use ringfence_engine::types::MonoTime;
 use std::cmp::Reverse;
 
-use ringfence_engine::types::Now;
+use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::native::traffic::PartitionLoad;
 
 use super::partitions::Partitions;

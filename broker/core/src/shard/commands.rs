@@ -1,8 +1,7 @@
 //! Dispatches the control thread's commands, and reports each once its effects are durable.
 
 use ringfence_engine::error::CommandError;
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::{Now, PartitionId};
+use ringfence_engine::types::{MonoTime, Now, PartitionId};
 
 use super::sweeps::{Job, Sweep};
 use super::topic_updates::TopicUpdate;

@@ -5,17 +5,20 @@
 //! error leaves the outcome open. A tiered log first uploads the records, so that the bucket's grace period covers them.
 
 use ringfence_engine::error::CommandError;
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
+use ringfence_engine::store::Store;
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::NodeId;
-use ringfence_protocol::native::{PartitionProducers, ProducerStatus, RecordDeletion, RecordsDeleted};
+use ringfence_protocol::native::{
+    NodeId, PartitionProducers, ProducerStatus, RecordDeletion, RecordsDeleted,
+};
 use ringfence_protocol::ordered::CollectTree;
 
+use super::partitions::Partitions;
 use super::{Shard, StoreCall, Task};
 use crate::call::CallRef;
 use crate::canary::Canary;
 use crate::event::Outbox;
+use crate::table::Table;
 use crate::tier::Tail;
 use crate::work::{ProducersResult, WorkResult};
 
@@ -104,14 +107,8 @@ impl Shard {
             first,
             gives_up_at: now.instant().after_ms(UPLOAD_PATIENCE_MS),
         };
-        self.set_upload(task, part, Some(upload));
+        set_upload(&mut self.tasks, task, part, Some(upload));
         self.follower_sessions.parked_deletions.insert((id, task, part))
-    }
-
-    fn set_upload(&mut self, task: u64, part: u32, upload: Option<AwaitedUpload>) {
-        if let Some(Task::DeleteRecords(task)) = self.tasks.get_mut(task) {
-            task.parts[part as usize].upload = upload;
-        }
     }
 
     /// `Err` if this leader can no longer delete the records.
@@ -133,7 +130,8 @@ impl Shard {
         match tail {
             Ok(Tail::Uploading(_)) => {
                 let gives_up_at = now.instant().after_ms(UPLOAD_PATIENCE_MS);
-                return self.set_upload(
+                return set_upload(
+                    &mut self.tasks,
                     task,
                     part,
                     Some(AwaitedUpload {
@@ -143,7 +141,7 @@ impl Shard {
                 );
             }
             Ok(Tail::Stuck(_)) if now.instant() < upload.gives_up_at => return,
-            _ => self.set_upload(task, part, None),
+            _ => set_upload(&mut self.tasks, task, part, None),
         }
         self.follower_sessions.parked_deletions.remove(&(id, task, part));
         match tail {
@@ -186,13 +184,6 @@ impl Shard {
         Ok(deletion.before.unwrap_or(leader.high_watermark()))
     }
 
-    fn delete_from_partition(&self, task: u64, part: u32) -> Option<&DeleteRecordsPart> {
-        match self.tasks.get(task)? {
-            Task::DeleteRecords(task) => task.parts.get(part as usize),
-            _ => None,
-        }
-    }
-
     /// Handles the result of raising the leader's own log start.
     pub(super) fn on_records_deleted(
         &mut self,
@@ -204,10 +195,7 @@ impl Shard {
         if let Err(error) = result {
             return self.settle_deletion(now, task, part, Err(WireError::from(&error)), out);
         }
-        if let Some(id) = self
-            .delete_from_partition(task, part)
-            .map(|part| part.result.partition)
-        {
+        if let Some(id) = part_of(&self.tasks, task, part).map(|part| part.result.partition) {
             self.follower_sessions.parked_deletions.insert((id, task, part));
             self.check_delete_records(now, (id, task, part), out);
         }
@@ -238,10 +226,7 @@ impl Shard {
         (id, task, part): (PartitionId, u64, u32),
         out: &mut Outbox,
     ) {
-        let Some((target, upload)) = self
-            .delete_from_partition(task, part)
-            .map(|it| (it.target, it.upload))
-        else {
+        let Some((target, upload)) = part_of(&self.tasks, task, part).map(|it| (it.target, it.upload)) else {
             return;
         };
         if let Some(upload) = upload {
@@ -360,11 +345,13 @@ impl Shard {
     ) {
         let responses = partitions.into_iter().map(|(index, partition)| {
             let response = match self.leading(partition, None) {
-                Err(error) if !self.is_following(partition) => PartitionProducers::failed(partition, error),
+                Err(error) if !is_following(&self.partitions, partition) => {
+                    PartitionProducers::failed(partition, error)
+                }
                 _ => PartitionProducers {
                     partition,
                     error: None,
-                    producers: self.producer_states(partition),
+                    producers: producer_states(&self.store, partition),
                 },
             };
             let participants = self
@@ -385,23 +372,36 @@ impl Shard {
         let responses = responses.collect();
         self.finish(now, call, WorkResult::Producers(responses), out);
     }
+}
 
-    fn is_following(&self, partition: PartitionId) -> bool {
-        let state = self.partitions.get(&partition);
-        state.is_some_and(|state| state.follower().is_some())
+fn is_following(partitions: &Partitions, partition: PartitionId) -> bool {
+    let state = partitions.get(&partition);
+    state.is_some_and(|state| state.follower().is_some())
+}
+
+fn producer_states(store: &Store, partition: PartitionId) -> Vec<ProducerStatus> {
+    let known = store.producers(partition);
+    let mut known: Vec<ProducerStatus> = known
+        .map(|(id, producer)| ProducerStatus {
+            producer_id: id,
+            producer_epoch: producer.epoch,
+            last_sequence: producer.batches().last().map_or(-1, |batch| batch.last_sequence),
+            last_ms: producer.last_ms,
+        })
+        .collect();
+    known.sort_unstable_by_key(|producer| producer.producer_id);
+    known
+}
+
+fn set_upload(tasks: &mut Table<Task>, task: u64, part: u32, upload: Option<AwaitedUpload>) {
+    if let Some(Task::DeleteRecords(task)) = tasks.get_mut(task) {
+        task.parts[part as usize].upload = upload;
     }
+}
 
-    fn producer_states(&self, partition: PartitionId) -> Vec<ProducerStatus> {
-        let known = self.store.producers(partition);
-        let mut known: Vec<ProducerStatus> = known
-            .map(|(id, producer)| ProducerStatus {
-                producer_id: id,
-                producer_epoch: producer.epoch,
-                last_sequence: producer.batches().last().map_or(-1, |batch| batch.last_sequence),
-                last_ms: producer.last_ms,
-            })
-            .collect();
-        known.sort_unstable_by_key(|producer| producer.producer_id);
-        known
+fn part_of(tasks: &Table<Task>, task: u64, part: u32) -> Option<&DeleteRecordsPart> {
+    match tasks.get(task)? {
+        Task::DeleteRecords(task) => task.parts.get(part as usize),
+        _ => None,
     }
 }

@@ -4,11 +4,12 @@ use ringfence_engine::error::CommandError;
 use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use super::partition::Role;
-use super::partitions::Slot;
+use super::partitions::{Partitions, Slot};
 use super::{Shard, StoreCall};
 use crate::canary::Canary;
 use crate::event::Outbox;
 use crate::in_doubt::InDoubt;
+use crate::metadata_cache::MetadataCache;
 use crate::tier;
 
 /// One control command's deletion of one replica.
@@ -32,17 +33,9 @@ impl Shard {
         purges
     }
 
-    /// How long the bucket can bring a deleted topic back.
-    fn restorable_ms(&self, topic: TopicId) -> u64 {
-        match self.metadata.topic(topic) {
-            Some(last) if last.config.is_tiered() => tier::grace_of(&self.metadata, last),
-            Some(_) => 0,
-            None => self.metadata.default_grace_ms(),
-        }
-    }
-
     pub(super) fn forget_topic(&mut self, now: Now, topic: TopicId, out: &mut Outbox) {
-        self.groups.topic_deleted(topic, self.restorable_ms(topic));
+        self.groups
+            .topic_deleted(topic, restorable_ms(&self.metadata, topic));
         self.metadata.remove_topic(topic);
         self.tier.forget_topic(topic);
         self.frontend.topic_deleted(topic);
@@ -94,18 +87,10 @@ impl Shard {
         self.store.drop_partition(now, call, id, &mut out.disk);
     }
 
-    /// False once another command has deleted the replica. The partition may have been assigned again since.
-    fn still_exists(&self, deletion: ReplicaDeletion, id: PartitionId) -> bool {
-        self.partitions
-            .get(&id)
-            .is_some_and(|state| state.slot() == deletion.slot)
-            || Canary::LateDeletionHitsSuccessor.is_on()
-    }
-
     /// Retries the deletions that conflicted with a truncation or with another deletion.
     pub(super) fn retry_drops(&mut self, now: Now, out: &mut Outbox) {
         for (deletion, id) in std::mem::take(&mut self.drops_to_retry) {
-            match self.still_exists(deletion, id) {
+            match still_exists(&self.partitions, deletion, id) {
                 true => self.drop_partition(now, deletion, id, out),
                 false => self.on_dropped(now, deletion, id, Ok(()), out),
             }
@@ -128,11 +113,28 @@ impl Shard {
             self.drops_to_retry.push((deletion, id));
             return;
         }
-        if result.is_ok() && self.still_exists(deletion, id) {
+        if result.is_ok() && still_exists(&self.partitions, deletion, id) {
             self.with_fetcher(now, out, |it, cx| it.on_deleted(cx, id));
             self.partitions.remove(&id);
         }
         self.commands.finish_effect(command, id, result);
         self.commands.report_if_done(command, out);
     }
+}
+
+/// How long the bucket can bring a deleted topic back.
+fn restorable_ms(metadata: &MetadataCache, topic: TopicId) -> u64 {
+    match metadata.topic(topic) {
+        Some(last) if last.config.is_tiered() => tier::grace_of(metadata, last),
+        Some(_) => 0,
+        None => metadata.default_grace_ms(),
+    }
+}
+
+/// False once another command has deleted the replica. The partition may have been assigned again since.
+fn still_exists(partitions: &Partitions, deletion: ReplicaDeletion, id: PartitionId) -> bool {
+    partitions
+        .get(&id)
+        .is_some_and(|state| state.slot() == deletion.slot)
+        || Canary::LateDeletionHitsSuccessor.is_on()
 }

@@ -8,8 +8,7 @@ use ringfence_engine::formats::epochs::EpochOf;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{Now, PartitionId};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::NodeId;
-use ringfence_protocol::native::{EpochLookup, FetchPartition, FetchedPartition};
+use ringfence_protocol::native::{EpochLookup, FetchPartition, FetchedPartition, NodeId};
 
 use super::fetch::FetchTask;
 use super::{Shard, StoreCall};

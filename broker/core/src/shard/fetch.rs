@@ -7,13 +7,12 @@ mod source;
 mod task;
 mod waiters;
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeSet, VecDeque};
 
 use ringfence_engine::error::ReadError;
 use ringfence_engine::formats::epochs::EpochOf;
 use ringfence_engine::store::ReadBytes;
-use ringfence_engine::types::{Now, Offset, PartitionId};
+use ringfence_engine::types::{MonoTime, Now, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::FetchPartition;
 

@@ -21,18 +21,16 @@ mod shipment;
 mod unclean_copies;
 mod window;
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 
 use ringfence_engine::error::ReadError;
 use ringfence_engine::io::ConnId;
 use ringfence_engine::store::{ReadBytes, Store};
-use ringfence_engine::types::{Now, PartitionId};
+use ringfence_engine::types::{MonoTime, Now, PartitionId, ShardId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::catch_up::CatchUpCredit;
 use ringfence_protocol::native::push::Registration;
-use ringfence_protocol::native::{Ack, FetchPartition};
+use ringfence_protocol::native::{Ack, FetchPartition, NodeId};
 use ringfence_protocol::ordered::Tree;
 
 use super::fetcher::FETCHES_PER_LAG;
@@ -264,47 +262,17 @@ impl Shard {
         } else {
             self.limits.catch_up_rate
         };
-        let shards = if rate > 0 { self.throttled_shards() } else { 1 };
+        let shards = if rate > 0 {
+            throttled_shards(&self.metadata, self.id)
+        } else {
+            1
+        };
         self.follower_sessions.set_rate(share_of(rate, shards));
     }
 
     /// Divides the node's rate again, because other shards may have started or finished serving catch-up reads.
     pub(super) fn review_throttle(&mut self) {
         self.throttle(self.metadata.throttle());
-    }
-
-    /// Counts this shard and the others that lead a partition with a throttled replica. All shards have the
-    /// same metadata, so they agree.
-    fn throttled_shards(&self) -> u16 {
-        let mut shards = BTreeSet::from_items([self.id]);
-        for topic in self.metadata.topics() {
-            for (index, record) in (0..).zip(&topic.partitions) {
-                let is_limited =
-                    |node: &NodeId| self.metadata.throttle() == 0 || record.adding.contains(node);
-                let catches_up = |node: &NodeId| {
-                    is_limited(node)
-                        && !record.isr.contains(node)
-                        && self.metadata.is_replica_online(
-                            *node,
-                            PartitionId {
-                                topic: topic.id,
-                                index,
-                            },
-                        )
-                };
-                if record.leader == Some(self.metadata.node().node) && record.replicas.iter().any(catches_up)
-                {
-                    shards.insert(
-                        PartitionId {
-                            topic: topic.id,
-                            index,
-                        }
-                        .shard(self.metadata.node().shards),
-                    );
-                }
-            }
-        }
-        shards.len() as u16
     }
 
     /// Reads for followers and sends the responses and pushes that are due. Called at the end of each loop turn.
@@ -347,4 +315,36 @@ impl Shard {
     ) {
         self.with_followers(now, out, |sessions, cx| sessions.on_read(cx, token, read, result));
     }
+}
+
+/// Counts this shard and the others that lead a partition with a throttled replica. All shards have the
+/// same metadata, so they agree.
+fn throttled_shards(metadata: &MetadataCache, shard: ShardId) -> u16 {
+    let mut shards = BTreeSet::from_items([shard]);
+    for topic in metadata.topics() {
+        for (index, record) in (0..).zip(&topic.partitions) {
+            let is_limited = |node: &NodeId| metadata.throttle() == 0 || record.adding.contains(node);
+            let catches_up = |node: &NodeId| {
+                is_limited(node)
+                    && !record.isr.contains(node)
+                    && metadata.is_replica_online(
+                        *node,
+                        PartitionId {
+                            topic: topic.id,
+                            index,
+                        },
+                    )
+            };
+            if record.leader == Some(metadata.node().node) && record.replicas.iter().any(catches_up) {
+                shards.insert(
+                    PartitionId {
+                        topic: topic.id,
+                        index,
+                    }
+                    .shard(metadata.node().shards),
+                );
+            }
+        }
+    }
+    shards.len() as u16
 }

@@ -3,10 +3,9 @@
 //! The leader *holds* new writes of clients, and waits until the whole ISR has the earlier ones. The other replicas connect to the
 //! successor in advance. A hold ends with the election, with a withdrawal, or by itself if the controller stays silent.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset, PartitionId};
 use ringfence_protocol::native::NodeId;
 use ringfence_protocol::ordered::CollectTree;
 

@@ -1,7 +1,6 @@
 //! The leader's periodic check that shrinks and expands ISRs. The other periodic replication work shares its timer.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::{Now, PartitionId};
+use ringfence_engine::types::{MonoTime, Now, PartitionId};
 use ringfence_protocol::native::NodeId;
 
 use super::link_id::LinkId;

@@ -3,12 +3,11 @@
 //! Lag is aggregated by follower node, so the number of metrics does not grow with the partitions. Byte counts are
 //! looked up only for lagging replicas.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::store::Store;
 use ringfence_engine::types::Now;
-use ringfence_protocol::native::MetricValue;
+use ringfence_protocol::native::{MetricValue, NodeId};
 
 use super::partition::{Partition, Role};
 use crate::metadata::records::PartitionRecord;

@@ -1,7 +1,8 @@
 //! Measures a shard's disk and the round trips to its peers, for the controller's verdict on [slow brokers](crate::metadata::slowness).
 
-use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
+
+use ringfence_engine::types::MonoTime;
 
 use super::backlog::Backlog;
 use super::pings::Pings;

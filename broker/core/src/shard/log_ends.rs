@@ -6,11 +6,13 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::epochs::EpochLookupWaiter;
 use super::partition::{Partition, Role};
+use super::partitions::Partitions;
 use super::{Shard, StoreCall};
 use crate::command::ShardEvent;
 use crate::drives::ShardKind;
 use crate::event::Outbox;
 use crate::metadata::records::PartitionRecord;
+use crate::metadata_cache::MetadataCache;
 use crate::wire::{LogPosition, LogReport, LogRequest};
 
 /// Ends of earlier epochs in one heartbeat, over all partitions: well within the control port's frame limit.
@@ -82,7 +84,14 @@ impl Shard {
         let (me, shards) = (self.id, self.metadata.node().shards);
         for id in partitions.iter().filter(|id| id.shard(shards) == me) {
             match self.store.last_record_epoch(*id) {
-                Ok(epoch) => ends.extend(self.log_report(*id, epoch, depth)),
+                Ok(epoch) => ends.extend(log_report(
+                    &self.metadata,
+                    &self.store,
+                    &self.partitions,
+                    *id,
+                    epoch,
+                    depth,
+                )),
                 Err(Unread) => {
                     self.read_epochs(now, *id, EpochOf::LastRecord, EpochLookupWaiter::Controller, out);
                 }
@@ -93,41 +102,38 @@ impl Shard {
         }
     }
 
-    fn log_report(
-        &self,
-        id: PartitionId,
-        last_epoch: Option<LeaderEpoch>,
-        depth: usize,
-    ) -> Option<LogReport> {
-        let has_voters = self
-            .metadata
-            .partition(id)
-            .is_some_and(PartitionRecord::has_voters);
-        let follower = self.partitions.get(&id).and_then(Partition::follower);
-        Some(LogReport {
-            partition: id,
-            positions: positions(
-                &self.store,
-                id,
-                last_epoch,
-                depth,
-                self.partitions
-                    .get(&id)
-                    .map_or(Offset(0), |it| it.tier.deferred_start),
-            )?,
-            accepted: self.store.accepted_epoch(id).unwrap_or_default(),
-            fenced_in: follower
-                .filter(|it| has_voters && it.leader().is_none())
-                .map(|it| it.epoch()),
-        })
-    }
-
     /// Reports a log end after the epoch of its last record was read. An unreadable epoch is reported as none, which
     /// ranks the replica last.
     pub(super) fn on_end_read(&self, id: PartitionId, out: &mut Outbox) {
         let epoch = self.store.last_record_epoch(id).ok().flatten();
-        if let Some(report) = self.log_report(id, epoch, 0) {
+        if let Some(report) = log_report(&self.metadata, &self.store, &self.partitions, id, epoch, 0) {
             out.send_event(ShardEvent::LogEnds(vec![report]));
         }
     }
+}
+
+fn log_report(
+    metadata: &MetadataCache,
+    store: &Store,
+    partitions: &Partitions,
+    id: PartitionId,
+    last_epoch: Option<LeaderEpoch>,
+    depth: usize,
+) -> Option<LogReport> {
+    let has_voters = metadata.partition(id).is_some_and(PartitionRecord::has_voters);
+    let follower = partitions.get(&id).and_then(Partition::follower);
+    Some(LogReport {
+        partition: id,
+        positions: positions(
+            store,
+            id,
+            last_epoch,
+            depth,
+            partitions.get(&id).map_or(Offset(0), |it| it.tier.deferred_start),
+        )?,
+        accepted: store.accepted_epoch(id).unwrap_or_default(),
+        fenced_in: follower
+            .filter(|it| has_voters && it.leader().is_none())
+            .map(|it| it.epoch()),
+    })
 }

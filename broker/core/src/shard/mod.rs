@@ -35,6 +35,7 @@ mod peer_reads;
 mod pings;
 mod produce;
 mod repair;
+mod reporter;
 mod resources;
 mod roles;
 mod session;
@@ -53,14 +54,14 @@ mod topic_updates;
 mod transactions;
 mod watches;
 
-use ringfence_engine::types::MonoTime;
+use crate::shard::timeline::record_resync;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ringfence_engine::io::{ConnId, NetEvent};
 use ringfence_engine::store::validation::Validator;
 use ringfence_engine::store::{Store, StoreEvent};
-use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, ShardId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, PartitionId, ShardId};
 
 use crate::budget::Budgets;
 use crate::drives::{ShardKind, ShardStore};
@@ -561,7 +562,7 @@ impl Shard {
             match output {
                 repair::Output::Finished(call, result) => self.finish(now, call, result, out),
                 repair::Output::Delete(id, commands) => {
-                    self.record_resync(now, id);
+                    record_resync(&self.store, &self.partitions, &self.stats, now, id);
                     for command in commands {
                         self.begin_drop(now, command, id, out);
                     }
@@ -574,13 +575,6 @@ impl Shard {
                 }
             }
         }
-    }
-
-    /// How much rarer a periodic job is that visits so many partitions.
-    fn extra_intervals(&self, partitions: usize) -> u64 {
-        self.metadata
-            .tuning()
-            .multiples(Threshold::PartitionsPerInterval, partitions)
     }
 
     fn on_tick(&mut self, now: Now, out: &mut Outbox) {
@@ -621,7 +615,7 @@ impl Shard {
         }
         if !self.metadata.brokers().is_empty() && self.is_owner() && self.isr_check_at <= now.instant() {
             // After a failover every ISR is changing. At a fixed rate the checks would crowd out all other work.
-            let many = 1 + self.extra_intervals(self.unstable_isrs.len());
+            let many = 1 + extra_intervals(&self.metadata, self.unstable_isrs.len());
             self.isr_check_at = now.instant().saturating_add(many * ISR_CHECK_INTERVAL_NS);
             self.check_isrs(now, out);
             self.measure_latencies(now);
@@ -634,7 +628,7 @@ impl Shard {
             self.retry_epochs(now, out);
             self.publish_disk_health(now);
             if self.metrics_at <= now.instant() {
-                let many = self.extra_intervals(self.partitions.len());
+                let many = extra_intervals(&self.metadata, self.partitions.len());
                 self.metrics_at = now.instant().saturating_add(many * PUBLISH_INTERVAL_NS);
                 self.publish(now, out);
                 for key in self.transactions.overdue(now, &self.partitions, &self.store) {
@@ -643,4 +637,11 @@ impl Shard {
             }
         }
     }
+}
+
+/// How much rarer a periodic job is that visits so many partitions.
+fn extra_intervals(metadata: &MetadataCache, partitions: usize) -> u64 {
+    metadata
+        .tuning()
+        .multiples(Threshold::PartitionsPerInterval, partitions)
 }

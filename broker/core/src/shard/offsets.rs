@@ -2,7 +2,7 @@
 
 use ringfence_engine::error::ReadError;
 use ringfence_engine::formats::epochs::EpochOf;
-use ringfence_engine::store::Unread;
+use ringfence_engine::store::{Store, Unread};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
@@ -12,6 +12,7 @@ use ringfence_protocol::native::{
 
 use super::epochs::EpochLookupWaiter;
 use super::partition::Partition;
+use super::partitions::Partitions;
 use super::shutdown::RunState;
 use super::{Shard, StoreCall, Task};
 use crate::call::CallRef;
@@ -133,8 +134,7 @@ impl Shard {
             (
                 part,
                 lookup,
-                self.led_high_watermark(at)
-                    .and_then(|end| self.store.readable_offset(at, end)),
+                led_high_watermark(&self.partitions, at).and_then(|end| self.store.readable_offset(at, end)),
             )
         });
         let task = LookupTask {
@@ -154,17 +154,6 @@ impl Shard {
         self.resume_lookups(now, key, out);
     }
 
-    fn led_high_watermark(&self, at: PartitionId) -> Option<Offset> {
-        Some(self.partitions.get(&at)?.leader()?.high_watermark())
-    }
-
-    fn committed_end(&self, at: PartitionId) -> Option<Offset> {
-        match Canary::LookupPassesUncommittedMarker.is_on() {
-            true => self.store.readable_offset(at, self.led_high_watermark(at)?),
-            false => self.store.stable_offset(at, self.led_high_watermark(at)?),
-        }
-    }
-
     pub(super) fn resume_lookups(&mut self, now: Now, key: u64, out: &mut Outbox) {
         let Some(Task::Lookup(task)) = self.tasks.get_mut(key) else {
             return;
@@ -174,8 +163,7 @@ impl Shard {
             std::mem::take(&mut task.remote),
         );
         for (part, lookup, readable) in std::mem::take(&mut task.deferred) {
-            if self
-                .committed_end(lookup.partition)
+            if committed_end(&self.store, &self.partitions, lookup.partition)
                 .is_none_or(|end| Some(end) >= readable)
             {
                 self.begin_part_lookup(now, (key, part), Isolation::Committed, &lookup, out);
@@ -268,7 +256,9 @@ impl Shard {
                 return Err(WireError::OffsetNotAvailable);
             }
             let end = match isolation {
-                Isolation::Committed => self.committed_end(id).ok_or(WireError::OffsetNotAvailable)?,
+                Isolation::Committed => {
+                    committed_end(&self.store, &self.partitions, id).ok_or(WireError::OffsetNotAvailable)?
+                }
                 _ => leader.high_watermark(),
             };
             Ok((leader.epoch(), end, view.log_start))
@@ -384,5 +374,16 @@ impl Shard {
         {
             self.finish(now, task.call, WorkResult::ListOffsets(task.parts), out);
         }
+    }
+}
+
+fn led_high_watermark(partitions: &Partitions, at: PartitionId) -> Option<Offset> {
+    Some(partitions.get(&at)?.leader()?.high_watermark())
+}
+
+fn committed_end(store: &Store, partitions: &Partitions, at: PartitionId) -> Option<Offset> {
+    match Canary::LookupPassesUncommittedMarker.is_on() {
+        true => store.readable_offset(at, led_high_watermark(partitions, at)?),
+        false => store.stable_offset(at, led_high_watermark(partitions, at)?),
     }
 }

@@ -1,9 +1,8 @@
 //! Requests that wait for a change of leader to end, instead of failing with an error that would send their client back here.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{LeaderEpoch, PartitionId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, PartitionId};
 use ringfence_protocol::native::push::Registration;
 use ringfence_protocol::native::{FetchPartition, NodeId};
 

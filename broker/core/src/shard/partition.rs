@@ -3,13 +3,13 @@
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 
-use ringfence_protocol::native::NodeId;
 use std::cell::{Cell, RefCell};
 
 use ringfence_engine::formats::remote_span::RemoteSpan;
 use ringfence_engine::store::{LogHandle, Store};
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::NodeId;
 
 use super::fetcher::Attachment;
 use super::partitions::Slot;

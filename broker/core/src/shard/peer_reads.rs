@@ -2,10 +2,9 @@
 //!
 //! A partition has at most one current read per purpose. The fetcher's links carry them.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{Now, Offset, PartitionId};
+use ringfence_engine::types::{MonoTime, Now, Offset, PartitionId};
 use ringfence_protocol::native::NodeId;
 
 use super::link_id::LinkId;

@@ -1,10 +1,9 @@
 //! The round trips from a shard to some other brokers. Each link is judged against its own usual round trip, so distance is no fault.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ringfence_protocol::native::BrokerInfo;
+use ringfence_engine::types::MonoTime;
+use ringfence_protocol::native::{BrokerInfo, NodeId};
 use ringfence_protocol::ordered::CollectTree;
 
 use crate::canary::Canary;

@@ -1,17 +1,16 @@
 //! Applies topic metadata: makes each local replica a leader or a follower.
 
-use crate::settings::compaction::DeletionHold;
-use ringfence_protocol::native::NodeId;
 use std::sync::Arc;
 
 use ringfence_engine::error::{CommandError, FenceReason};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::Acks;
+use ringfence_protocol::native::{Acks, NodeId};
 use ringfence_protocol::ordered::CollectTree;
 
 use super::fetcher::Fetcher;
 use super::partition::{Partition, Role};
+use super::partitions::Partitions;
 use super::topic_updates::{TopicDelta, TopicUpdate};
 use super::{Shard, StoreCall, handovers};
 use crate::canary::Canary;
@@ -22,7 +21,10 @@ use crate::in_doubt::InDoubt;
 use crate::metadata::handovers::PlannedHandover;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::topic::Topic;
+use crate::metadata_cache::MetadataCache;
 use crate::replica::leader::Leader;
+use crate::settings::compaction::DeletionHold;
+use crate::shard::timeline::record_change;
 use crate::tier::Reason;
 use crate::tuning::Threshold;
 
@@ -120,7 +122,8 @@ impl Shard {
             .filter(|id| {
                 let record = &after.partitions[id.index as usize];
                 let old = known.and_then(|it| it.partitions.get(id.index as usize));
-                !(old.is_some_and(|old| old.is_same(record)) && self.is_up_to_date(*id, epoch, record))
+                !(old.is_some_and(|old| old.is_same(record))
+                    && is_up_to_date(&self.metadata, &self.partitions, *id, epoch, record))
             });
         let left = Vec::from_iter(changed).into_iter();
         let delta = TopicDelta { before, after, left };
@@ -153,7 +156,7 @@ impl Shard {
         );
         self.metadata.put_record(id, new);
         if let Some(old) = old {
-            self.record_change(now, &topic.name, id, [old, new]);
+            record_change(&self.metadata, &self.stats, now, &topic.name, id, [old, new]);
         }
         // An empty log must not stand in for the one on the drive.
         if self.kind != ShardKind::Owner {
@@ -163,21 +166,6 @@ impl Shard {
             self.set_aside(now, id, topic, out);
         }
         self.apply_leader_and_isr(now, token, epoch, id, topic, out);
-    }
-
-    /// Whether a partition already has the role and epoch of its record, so that an update can skip it. Most updates
-    /// change one partition. Without this check, a broker that rejoins 10,000 ISRs one by one keeps all shards busy for
-    /// seconds.
-    fn is_up_to_date(&self, id: PartitionId, epoch: LeaderEpoch, record: &PartitionRecord) -> bool {
-        let me = self.metadata.node().node;
-        if !record.replicas.contains(&me) {
-            return true;
-        }
-        let leads = record.leader == Some(me);
-        let role = if leads { Role::Leading } else { Role::Following };
-        let epoch = epoch.max(LeaderEpoch(record.leader_epoch));
-        let state = self.partitions.get(&id);
-        state.is_some_and(|state| (state.role(), state.assigned_epoch()) == (role, epoch))
     }
 
     fn apply_leader_and_isr(
@@ -592,4 +580,25 @@ impl Shard {
         self.complete_parked(now, &id, true, out);
         self.commands.report_if_done(command, out);
     }
+}
+
+/// Whether a partition already has the role and epoch of its record, so that an update can skip it. Most updates
+/// change one partition. Without this check, a broker that rejoins 10,000 ISRs one by one keeps all shards busy for
+/// seconds.
+fn is_up_to_date(
+    metadata: &MetadataCache,
+    partitions: &Partitions,
+    id: PartitionId,
+    epoch: LeaderEpoch,
+    record: &PartitionRecord,
+) -> bool {
+    let me = metadata.node().node;
+    if !record.replicas.contains(&me) {
+        return true;
+    }
+    let leads = record.leader == Some(me);
+    let role = if leads { Role::Leading } else { Role::Following };
+    let epoch = epoch.max(LeaderEpoch(record.leader_epoch));
+    let state = partitions.get(&id);
+    state.is_some_and(|state| (state.role(), state.assigned_epoch()) == (role, epoch))
 }

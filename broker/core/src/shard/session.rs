@@ -1,10 +1,9 @@
 //! Fences a leader whose controller session has expired, because another broker may have been elected.
 
-use ringfence_engine::types::MonoTime;
 use std::cmp::Ordering;
 
 use ringfence_engine::store::Store;
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::Acks;
 
@@ -142,9 +141,5 @@ impl Shard {
 
     pub(super) fn is_session_expired(&self, now: Now) -> bool {
         self.authority(now).is_session_expired()
-    }
-
-    pub(super) fn may_be_deposed(&self, now: Now, at: PartitionId, leader: &Leader) -> bool {
-        self.authority(now).may_be_deposed(at, leader)
     }
 }

@@ -13,8 +13,7 @@ use super::session::Authority;
 use crate::event::Outbox;
 use crate::message::Message;
 use crate::peers::PeerCall;
-use crate::share::target_of;
-use crate::share::{Env, LogView, Logs, Output, ShareIo, Shares};
+use crate::share::{Env, LogView, Logs, Output, ShareIo, Shares, target_of};
 use crate::tier::Tier;
 
 struct LedLogs<'a> {

@@ -4,51 +4,13 @@ use ringfence_engine::store::Store;
 use ringfence_engine::types::{Now, Offset, PartitionId};
 use ringfence_protocol::timeline::{Truncation, TruncationCause};
 
-use super::Shard;
 use super::partition::Partition;
 use super::partitions::Partitions;
 use crate::metadata::records::PartitionRecord;
+use crate::metadata_cache::MetadataCache;
 use crate::replica::safety_stop::inherits_unclean;
 use crate::stats::{ShardStats, TruncationKind};
 use crate::timeline::change_between;
-
-impl Shard {
-    /// Adds a partition's change to the timeline. Every replica keeps it, because the controller that made it may fail.
-    pub(super) fn record_change(
-        &self,
-        now: Now,
-        topic: &str,
-        id: PartitionId,
-        [old, new]: [&PartitionRecord; 2],
-    ) {
-        let me = self.metadata.node().node;
-        if let Some(mut change) = change_between(old, new, now.wall_ms).filter(|_| new.replicas.contains(&me))
-        {
-            change.unclean &= !inherits_unclean(old, new);
-            self.stats.events.observed(topic, id, change);
-        }
-    }
-
-    /// Counts and logs the deletion of a failed replica.
-    pub(super) fn record_resync(&self, now: Now, id: PartitionId) {
-        let Some(view) = self.store.view(id) else { return };
-        let Some(fenced) = view.fenced else { return };
-        let bytes = self.store.bytes_between(id, view.log_start, view.log_end);
-        tracing::info!(
-            partition = %id, from = view.log_end.0, to = view.log_start.0, bytes, own_epoch = view.epoch.0, ?fenced,
-            cause = TruncationKind::Suspect.name(), "deleting a failed replica for a full resync"
-        );
-        self.stats.cut(TruncationKind::Suspect, bytes);
-        let reason = fenced.to_string();
-        record_truncation(
-            now,
-            (&self.store, &self.partitions, &self.stats),
-            id,
-            view.log_start,
-            TruncationCause::Failed { reason },
-        );
-    }
-}
 
 /// Adds to the timeline that a replica is about to truncate to `to`.
 pub(super) fn record_truncation(
@@ -73,4 +35,46 @@ pub(super) fn record_truncation(
         cause,
     };
     stats.events.truncated(id, truncation);
+}
+
+/// Adds a partition's change to the timeline. Every replica keeps it, because the controller that made it may fail.
+pub(super) fn record_change(
+    metadata: &MetadataCache,
+    stats: &ShardStats,
+    now: Now,
+    topic: &str,
+    id: PartitionId,
+    [old, new]: [&PartitionRecord; 2],
+) {
+    let me = metadata.node().node;
+    if let Some(mut change) = change_between(old, new, now.wall_ms).filter(|_| new.replicas.contains(&me)) {
+        change.unclean &= !inherits_unclean(old, new);
+        stats.events.observed(topic, id, change);
+    }
+}
+
+/// Counts and logs the deletion of a failed replica.
+pub(super) fn record_resync(
+    store: &Store,
+    partitions: &Partitions,
+    stats: &ShardStats,
+    now: Now,
+    id: PartitionId,
+) {
+    let Some(view) = store.view(id) else { return };
+    let Some(fenced) = view.fenced else { return };
+    let bytes = store.bytes_between(id, view.log_start, view.log_end);
+    tracing::info!(
+        partition = %id, from = view.log_end.0, to = view.log_start.0, bytes, own_epoch = view.epoch.0, ?fenced,
+        cause = TruncationKind::Suspect.name(), "deleting a failed replica for a full resync"
+    );
+    stats.cut(TruncationKind::Suspect, bytes);
+    let reason = fenced.to_string();
+    record_truncation(
+        now,
+        (store, partitions, stats),
+        id,
+        view.log_start,
+        TruncationCause::Failed { reason },
+    );
 }

@@ -1,12 +1,11 @@
 //! The messages between the shards that have a request's connection, its session and its partitions.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{PartitionId, ShardId};
+use ringfence_engine::types::{MonoTime, PartitionId, ShardId};
 use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::share::AcquiredRecords;
 

@@ -17,8 +17,7 @@ mod sessions;
 mod starts;
 mod window;
 
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{MonoTime, PartitionId};
 
 use crate::budget::Budgets;
 use crate::coordinator::Ticket;

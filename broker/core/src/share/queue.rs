@@ -3,11 +3,10 @@
 mod storage;
 mod waiters;
 
-use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::native::share::StateResponse;

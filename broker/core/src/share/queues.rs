@@ -1,10 +1,9 @@
 //! The queues of the partitions that one shard leads, their timers, and the fetches that visit them.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{MonoTime, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::native::share::StateResponse;

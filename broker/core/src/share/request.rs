@@ -3,11 +3,10 @@
 //! Its acknowledgements are confirmed first, so that it holds no new lock while it waits for a sync. It then visits one owner
 //! at a time with what is left of its allowance, and so acquires only what it will send.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ringfence_engine::types::{PartitionId, ShardId};
+use ringfence_engine::types::{MonoTime, PartitionId, ShardId};
 use ringfence_protocol::acl::AclOperation;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::group_error::GroupError;

@@ -1,9 +1,8 @@
 //! Share sessions and their requests. A session and its locks end with the connection that opened it.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{PartitionId, ShardId};
+use ringfence_engine::types::{MonoTime, PartitionId, ShardId};
 use ringfence_protocol::group_error::GroupError;
 
 use super::context::{Context, Output};

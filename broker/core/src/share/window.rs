@@ -3,10 +3,10 @@
 #[cfg(test)]
 mod tests;
 
-use ringfence_engine::types::MonoTime;
 use std::ops::Range;
 use std::sync::Arc;
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::share::DeliveryCounts;
 use ringfence_protocol::native::share::{ASSUMED_EPOCH, Progress, Run};

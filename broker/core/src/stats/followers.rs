@@ -1,7 +1,8 @@
 //! The lag of the followers of the partitions that a shard leads.
 
-use ringfence_protocol::native::NodeId;
 use std::sync::{Arc, Mutex, PoisonError};
+
+use ringfence_protocol::native::NodeId;
 
 /// One follower's lag on the partitions that a shard leads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

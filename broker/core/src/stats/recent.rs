@@ -1,7 +1,8 @@
 //! Mean and p99 of the last few seconds of a histogram, for readers that keep no history themselves.
 
-use super::{BOUNDS, Histogram};
 use ringfence_engine::types::MonoTime;
+
+use super::{BOUNDS, Histogram};
 
 const WINDOW_NS: u64 = 5_000_000_000;
 

@@ -1,7 +1,8 @@
 //! Where the time of a produce request goes. Its stages follow each other without a gap.
 
-use super::{Histogram, RecentLatency};
 use ringfence_engine::types::MonoTime;
+
+use super::{Histogram, RecentLatency};
 
 /// The labels of the stages, in their order.
 pub const STAGES: [&str; 4] = ["queue", "journal", "replication", "response"];

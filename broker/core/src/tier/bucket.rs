@@ -176,7 +176,7 @@ impl ClusterPrefix {
         format!("{}/identity-{id}", self.directory())
     }
 
-    /// It follows the marks in a listing, of which earlier releases read only the beginning.
+    /// It follows the marks in a listing.
     pub fn claims(self) -> String {
         format!("{}/owner", self.directory())
     }

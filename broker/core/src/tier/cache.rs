@@ -3,11 +3,10 @@
 //! A download is *protected* until it has been used up or has waited for a while. Surplus readers therefore queue, instead of
 //! evicting what the others are about to read.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use ringfence_engine::types::{Now, PartitionId};
+use ringfence_engine::types::{MonoTime, Now, PartitionId};
 
 use super::bucket::{Op, Prefix};
 

@@ -4,12 +4,12 @@
 //! it runs. A broker may renew it if it follows the same controller as the holders, if it continues the recorded incarnation, or if it
 //! was restored in its place. Any other only reads.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use ringfence_engine::types::MonoTime;
+use ringfence_protocol::native::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::canary::Canary;

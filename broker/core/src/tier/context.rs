@@ -1,13 +1,12 @@
 //! What tiering sees of its shard, and what it asks of it.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 use std::fmt::Display;
 
 use ringfence_engine::clock::WallTime;
 use ringfence_engine::formats::remote_span::RemoteSpan;
 use ringfence_engine::store::{ReadBytes, ReadRequest, Store};
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId, TopicId};
 use ringfence_protocol::native::{AlterTopic, ClusterId, Setting};
 
 use super::bucket::{Op, Prefix, Reply, TierError};

@@ -1,7 +1,6 @@
 //! A follower drops what its leader has dropped only after it has found those records in the bucket that its own broker sees.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::{Now, Offset};
+use ringfence_engine::types::{MonoTime, Now, Offset};
 
 use super::bucket::{Prefix, TierError};
 use super::context::{Backoff, Context, Io, Outcome, Phase};

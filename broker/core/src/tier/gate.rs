@@ -1,7 +1,6 @@
 //! Spaces a shard's attempts while the bucket fails, so that their number does not follow that of its partitions.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::Now;
+use ringfence_engine::types::{MonoTime, Now};
 
 use super::bucket::TierError;
 use crate::tuning::TierTuning;

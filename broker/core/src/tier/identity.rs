@@ -4,14 +4,13 @@
 //! The bucket has an object that is named after its identity, and each tiered topic records that identity in the metadata. Until one
 //! does, the cluster's bucket is the one in which most of its brokers have left their marks.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
 use std::sync::Arc;
 
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{Now, TopicId};
+use ringfence_engine::types::{MonoTime, Now, TopicId};
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::ordered::{CollectTree, Tree};
 
 use super::bucket::{ClusterPrefix, LISTING_KEYS, Op, Reply, TierError};

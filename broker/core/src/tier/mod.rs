@@ -38,13 +38,12 @@ mod usage;
 mod wait;
 
 use crate::settings::compaction::DeletionHold;
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfence_engine::formats::remote_span::RemoteSpan;
 use ringfence_engine::store::Store;
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, ShardId, TopicId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId, ShardId, TopicId};
 
 pub use self::bucket::{
     ClusterPrefix, LISTING_KEYS, Op, Prefix, Reply, TierError, TopicPrefix, parse_object,

@@ -1,11 +1,10 @@
 //! Deletes a partition's objects that no manifest names: released ones after their grace period, and those of failed uploads.
 
-use ringfence_engine::types::MonoTime;
 use std::mem::take;
 use std::ops::Range;
 
 use ringfence_engine::formats::remote_span::RemoteSpan;
-use ringfence_engine::types::Now;
+use ringfence_engine::types::{MonoTime, Now};
 
 use super::audit::Audit;
 use super::bucket::{LISTING_KEYS, Op, Prefix, Reply, TierError, parse_object};

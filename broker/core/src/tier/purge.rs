@@ -3,11 +3,10 @@
 //! The descriptor is marked first, which begins the grace period. A restore removes the mark, so it is read again before each
 //! deletion. The mark outlives the objects, so that late uploads are found too. A topic's mere absence from the metadata deletes nothing.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 use std::mem::{replace, take};
 
-use ringfence_engine::types::{Now, TopicId};
+use ringfence_engine::types::{MonoTime, Now, TopicId};
 use ringfence_protocol::ordered::CollectTree;
 
 use super::bucket::{Op, Reply, TierError, TopicPrefix};

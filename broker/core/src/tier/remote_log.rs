@@ -3,12 +3,11 @@
 //! Invariant: nothing is uploaded or deleted, here or in the bucket, unless the manifest is *accepted*. It then has all that the replica
 //! remembers of the bucket, the local log continues it, no later leader has written it, and this cluster holds the bucket. Reading needs only a loaded one.
 
-use ringfence_engine::types::MonoTime;
 use std::mem::{replace, take};
 use std::ops::ControlFlow;
 
 use ringfence_engine::store::{ReadBytes, ReadRequest};
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId};
 
 use super::bucket::{Op, Prefix, Reply, TierError};
 use super::cache::Miss;

@@ -1,10 +1,9 @@
 //! What a shard's tiering tells operators: its problem, its figures and its metrics.
 
-use ringfence_engine::types::MonoTime;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{Now, PartitionId, TopicId};
+use ringfence_engine::types::{MonoTime, Now, PartitionId, TopicId};
 use ringfence_protocol::health::Impact;
 use ringfence_protocol::native::MetricValue;
 

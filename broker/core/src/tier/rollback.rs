@@ -3,11 +3,9 @@
 //! After a start, a shard compares each of its topics with the bucket once. A topic that is not tiered may have been tiered since
 //! the backup, so its leaders wait for that too. The metadata then gets the bucket's tiering, and those of its settings that keep more.
 
-use crate::settings::compaction::DeletionHold;
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, TopicId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, PartitionId, TopicId};
 use ringfence_protocol::topic_name::is_internal_topic;
 
 use super::bucket::{Op, Reply, TierError, TopicPrefix};
@@ -21,6 +19,7 @@ use super::register::{Progress, Register};
 use super::wait::{Reason, Wait};
 use crate::canary::Canary;
 use crate::metadata::topic::Topic;
+use crate::settings::compaction::DeletionHold;
 use crate::settings::tier::{GRACE, TierState};
 use crate::tuning::TierTuning;
 
@@ -43,7 +42,7 @@ impl Advance {
         if generation > state.generation || !topic.config.is_tiered() {
             return found.deleted_ms.is_none().then_some(Advance::Tiering);
         }
-        // A controller of 0.5.0 drops the revision whenever it changes a topic.
+        // A topic that 0.5.0 stored has no revision.
         let own = state.revision.or((!env.metadata.is_clustered()).then_some(0))?;
         (own < found.revision && requests_to_keep(env, topic, found).next().is_some())
             .then_some(Advance::Settings)

@@ -1,7 +1,6 @@
 //! A new leader's wait for the bucket, which may have records that its log lacks.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::{LeaderEpoch, Now, PartitionId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, PartitionId};
 
 use super::context::{Output, Outputs};
 

@@ -7,12 +7,11 @@
 //! With KIP-890 an admission is *provisional* until the coordinator has stored it, so the log can hold a transaction that
 //! no coordinator knows. The gate therefore never lets batches or a commit join an open transaction of another epoch.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use ringfence_engine::formats::batch::marker::Marker;
-use ringfence_engine::types::{LeaderEpoch, Now, PartitionId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, PartitionId};
 use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::native::transaction::{AdmissionRequest, MarkerRequest};
 

@@ -1,9 +1,8 @@
 //! When a leader asks the coordinators about the transactions that are open in its logs.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{Now, Offset};
+use ringfence_engine::types::{MonoTime, Now, Offset};
 use ringfence_protocol::ordered::CollectTree;
 
 use super::Participation;

@@ -2,10 +2,9 @@
 //!
 //! A producer has at most two decisions here. A partition gets the second marker once it has committed the first.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ringfence_engine::types::{Now, PartitionId};
+use ringfence_engine::types::{MonoTime, Now, PartitionId};
 use ringfence_protocol::native::transaction::{MarkerRequest, Stamp};
 
 use super::entry::Decision;

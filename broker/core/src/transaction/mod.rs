@@ -21,11 +21,10 @@ mod tests;
 mod timers;
 mod usage;
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
 use ringfence_engine::clock::Clock;
-use ringfence_engine::types::{Now, PartitionId};
+use ringfence_engine::types::{MonoTime, Now, PartitionId};
 use ringfence_protocol::group_error::GroupError;
 
 use crate::budget::Budget;

@@ -3,11 +3,10 @@
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
-use ringfence_engine::types::Now;
+use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::ordered::Tree;

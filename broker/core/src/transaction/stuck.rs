@@ -1,9 +1,8 @@
 //! Finds the partitions whose last stable offset does not follow their high watermark.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{Now, Offset, PartitionId};
+use ringfence_engine::types::{MonoTime, Now, Offset, PartitionId};
 use ringfence_protocol::ordered::CollectTree;
 
 const STUCK_MS: u64 = 60_000;

@@ -1,10 +1,9 @@
 //! One deadline per transactional id: the timeout of its transaction, the record of its completion, or its expiry.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use ringfence_engine::types::Now;
+use ringfence_engine::types::{MonoTime, Now};
 
 #[derive(Debug, Default)]
 pub(super) struct Timers {

@@ -165,14 +165,6 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads a nullable string in the non-flexible encoding, which headers always use.
-    ///
-    /// # Errors
-    /// When it is truncated or not UTF-8.
-    pub fn old_text(&mut self) -> Result<Option<String>> {
-        Ok(self.old_str()?.map(str::to_owned))
-    }
-
     #[inline]
     pub(super) fn old_str(&mut self) -> Result<Option<&'a str>> {
         match i64::from(i16::take(self)?) {

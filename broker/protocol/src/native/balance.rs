@@ -1,10 +1,10 @@
 //! Balance: an operator's commands to the controller's balancer, and its status.
 
-use crate::native::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::Api;
 use super::json::JsonRequest;
+use crate::native::NodeId;
 
 /// Repeating a request changes nothing, so it may be retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use super::produce::{TailSplitter, record_len};
 use super::wire::{DecodeError, NodeId, Reader, Wire, choice, layout, put_count};
 use crate::error::WireError;
 
-/// The bit of a consumer's `generation` by which it accepts sparse batches. Older brokers ignore the field.
+/// The bit of a consumer's `generation` by which it accepts sparse batches.
 pub const READS_SPARSE_BATCHES: u64 = 1;
 
 choice! {

@@ -1,8 +1,8 @@
 //! Hello: the first request on a connection.
 
-use super::Api;
 use ringfence_engine::types::ShardId;
 
+use super::Api;
 use super::wire::{ClusterId, NodeId, choice, layout};
 
 choice! {

@@ -5,14 +5,13 @@
 pub(super) mod scenarios;
 mod subject;
 
-use ringfence_protocol::native::NodeId;
 use std::cell::Ref;
 
 use ringfence_core::quota::Resource;
 use ringfence_core::security::registry::Mirror;
 use ringfence_core::security::registry::wire::Proposal;
 use ringfence_core::settings::goal::MIN_ISR;
-use ringfence_protocol::native::{AlterTopic, BrokerInfo, Request};
+use ringfence_protocol::native::{AlterTopic, BrokerInfo, NodeId, Request};
 use ringfence_protocol::sasl::Hash;
 
 use super::control::Outcome;

@@ -1,6 +1,5 @@
 //! Carries a [`Member`]'s messages. Unlike on the server's connection, heartbeats and responses may be lost or reordered.
 
-use ringfence_protocol::native::NodeId;
 use std::sync::Arc;
 
 use ringfence_core::clock::NodeClock;
@@ -11,6 +10,7 @@ use ringfence_core::stats::ShardStats;
 use ringfence_core::tuning::Tuning;
 use ringfence_core::wire::Heartbeat;
 use ringfence_engine::types::Now;
+use ringfence_protocol::native::NodeId;
 
 use super::persisted::Admin;
 use super::settings::NodeSettings;

@@ -8,8 +8,7 @@ use ringfence_core::settings::held::{CONFIRM, DISCARD};
 use ringfence_core::wire::Heartbeat;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::TopicId;
-use ringfence_protocol::native::NodeId;
-use ringfence_protocol::native::{AlterTopic, DeleteTopic, Request, SessionRequest, Setting};
+use ringfence_protocol::native::{AlterTopic, DeleteTopic, NodeId, Request, SessionRequest, Setting};
 
 use super::broker_session::Sender;
 use super::store::{self, Backup, EPOCH_STEP};

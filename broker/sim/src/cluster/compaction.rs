@@ -11,7 +11,6 @@ mod scan;
 mod scenarios;
 mod unclean_copy;
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::io::sim::Crash;
@@ -23,7 +22,7 @@ pub(super) use scan::{Reading, Scan};
 pub use scenarios::Compaction;
 
 use ringfence_core::stats::{METRICS, TruncationKind};
-use ringfence_protocol::native::{AlterTopic, Request};
+use ringfence_protocol::native::{AlterTopic, NodeId, Request};
 
 use super::{CONVERGENCE_NS, Cluster, MS, Plan, Process, SECOND, Summary, TOPIC};
 use crate::Violation;

@@ -10,11 +10,9 @@ use ringfence_core::metadata::boot::Boot;
 use ringfence_core::wire::{Heartbeat, Update};
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::sim::Crash;
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::ShardId;
+use ringfence_engine::types::{MonoTime, ShardId};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::NodeId;
-use ringfence_protocol::native::{DiskId, Refusal, Response};
+use ringfence_protocol::native::{DiskId, NodeId, Refusal, Response};
 
 use super::broker_session::{BrokerSession, Sender};
 use super::mailbox::Delivery;

@@ -4,8 +4,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::partition::damage::Cause;
 use ringfence_engine::types::{Offset, PartitionId};
-use ringfence_protocol::native::NodeId;
-use ringfence_protocol::native::{RepairCommand, RepairKind, Request};
+use ringfence_protocol::native::{NodeId, RepairCommand, RepairKind, Request};
 
 use super::resumed_snapshot::write_fork;
 use super::two_restored::await_next_commit;

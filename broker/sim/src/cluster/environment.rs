@@ -8,8 +8,7 @@ mod limits;
 mod resources;
 
 use ringfence_engine::types::PartitionId;
-use ringfence_protocol::native::CreateTopic;
-use ringfence_protocol::native::NodeId;
+use ringfence_protocol::native::{CreateTopic, NodeId};
 
 use super::fault_rng::FaultRng;
 use super::{CONVERGENCE_NS, Cluster, MS, Plan, TOPIC};

@@ -11,7 +11,6 @@ mod stored;
 mod transactions;
 mod writer;
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_core::coordinator;
@@ -19,7 +18,7 @@ use ringfence_core::frontend::KAFKA_LISTENER;
 use ringfence_engine::io::fault::{Fault, FaultKind, When};
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_protocol::native::{CreateTopic, Request};
+use ringfence_protocol::native::{CreateTopic, NodeId, Request};
 
 use super::{CONVERGENCE_NS, Cluster, MS, SECOND};
 use crate::Violation;

@@ -4,7 +4,6 @@
 mod deletions;
 mod requests;
 
-use ringfence_protocol::native::NodeId;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +11,7 @@ use ringfence_core::metadata::records::PartitionRecord;
 use ringfence_engine::formats::batch::Record;
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::clients::number;
 use super::compaction::Keyed;

@@ -2,7 +2,6 @@
 //!
 //! It is for healthy clusters, so it retries nothing and every error is a violation.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, VecDeque};
 
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
@@ -14,7 +13,7 @@ use ringfence_core::metadata::records::PartitionRecord;
 use ringfence_engine::formats::batch::{BatchBuilder, NewRecord};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_protocol::native::{CreateTopic, DeleteTopic, Request, Setting};
+use ringfence_protocol::native::{CreateTopic, DeleteTopic, NodeId, Request, Setting};
 use ringfence_protocol::topic_name::TRANSACTIONS_TOPIC;
 
 use super::network::Arrival;

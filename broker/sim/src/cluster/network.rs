@@ -1,7 +1,6 @@
 //! The simulated connections between nodes and from clients. Bytes arrive in order after a delay, are held back while a
 //! link is down, or are lost.
 
-use ringfence_protocol::native::NodeId;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fs::File;
@@ -11,6 +10,7 @@ use ringfence_engine::io::buf::AppendBuf;
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::{ConnId, NetEvent, NetOp, Socket};
 use ringfence_engine::types::ShardId;
+use ringfence_protocol::native::NodeId;
 
 use super::topology::Topology;
 use super::{Cluster, MS};

@@ -2,7 +2,6 @@
 //!
 //! A directory is restored only while another replica has every committed record, so the judge allows no loss.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_core::clock::NodeClock;
@@ -11,7 +10,7 @@ use ringfence_core::metadata::records::PartitionRecord;
 use ringfence_core::metadata_cache::NodeInfo;
 use ringfence_engine::io::sim::{Crash, SimDisk};
 use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_protocol::native::{BrokerInfo, CreateTopic, ElectRequest, ElectionKind, Request};
+use ringfence_protocol::native::{BrokerInfo, CreateTopic, ElectRequest, ElectionKind, NodeId, Request};
 
 use super::broker_session::BrokerSession;
 use super::fault_rng::FaultRng;

@@ -1,10 +1,10 @@
 //! The parameters and the results of a run.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::sim::{Latency, SimConfig};
+use ringfence_protocol::native::NodeId;
 
 use super::conditions::{Condition, bulk};
 use super::round_trips::{self, Case};

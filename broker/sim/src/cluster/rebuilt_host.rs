@@ -5,8 +5,7 @@ use ringfence_core::settings::TopicSettings;
 use ringfence_core::settings::goal::MIN_ISR;
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_protocol::native::NodeId;
-use ringfence_protocol::native::{AlterTopic, Request};
+use ringfence_protocol::native::{AlterTopic, NodeId, Request};
 
 use super::{Cluster, SECOND, environment, late_moves, store};
 use crate::Violation;

@@ -7,8 +7,7 @@ use ringfence_engine::io::NetEvent;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::PartitionId;
-use ringfence_protocol::native::NodeId;
-use ringfence_protocol::native::{Acks, ProduceBatch, ProduceRequest, Request};
+use ringfence_protocol::native::{Acks, NodeId, ProduceBatch, ProduceRequest, Request};
 
 use super::clients::Clients;
 use super::two_restored::await_next_commit;

@@ -4,7 +4,6 @@
 //! Only one node's disk is corrupted in a run, and none is wiped, so an intact copy always exists. By the end the
 //! brokers must have found all damage, by scrubs or reads, and repaired it from each other.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_core::stats::TruncationKind;
@@ -13,6 +12,7 @@ use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::sim::{Crash, SimDisk};
 use ringfence_engine::io::{DiskError, FileClass};
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::recovered::Recovered;
 use super::{CONVERGENCE_NS, Cluster, MS, SECOND};

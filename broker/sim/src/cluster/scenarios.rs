@@ -3,13 +3,13 @@
 //! The timelines of `tests/tests/cluster_canaries/` that need no whole cluster drive a single leader, follower or
 //! election (`tests/cluster_canaries/`).
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::io::FileClass;
 use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::clients::Clients;
 use super::judge::Judge;

@@ -1,6 +1,5 @@
 //! Runs [`super::Scenario::SharedDamage`].
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -9,6 +8,7 @@ use ringfence_engine::io::sim::Crash;
 use ringfence_engine::io::{DiskError, FileClass};
 use ringfence_engine::partition::damage::{Cause, Damage};
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::damaged_winner::{crash_all, seal, skip_damaged};
 use super::resumed_snapshot::write_fork;

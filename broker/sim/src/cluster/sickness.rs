@@ -4,14 +4,13 @@
 
 pub(super) mod scenarios;
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_core::settings::COMMIT_RULE;
 use ringfence_engine::io::fault::{Fault, FaultKind, When};
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::TopicId;
-use ringfence_protocol::native::{AlterTopic, Request, Setting};
+use ringfence_protocol::native::{AlterTopic, NodeId, Request, Setting};
 
 use super::{Cluster, MS, Plan, SECOND};
 

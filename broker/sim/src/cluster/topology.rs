@@ -1,9 +1,9 @@
 //! What a real network adds to the simulated links: distance, bandwidth with queues, packet loss and names.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::io::rng::Rng;
+use ringfence_protocol::native::NodeId;
 
 use super::network::CLIENTS;
 use super::{MS, SECOND};

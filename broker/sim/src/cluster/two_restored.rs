@@ -1,11 +1,11 @@
 //! Runs [`super::Scenario::TwoRestored`].
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::formats::batch::batches;
 use ringfence_engine::io::sim::{Crash, SimDisk};
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::clients::{Clients, number};
 use super::recovered::Recovered;

@@ -21,8 +21,6 @@
 //! of epochs is itself checked: with [`Bounds::words`] above zero, old messages reach new leaders and followers, and
 //! nodes fetch across epochs. Disks are never swapped or wiped, and no election is unclean.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -31,7 +29,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use ringfence_core::replica::follower::Stage;
 use ringfence_core::replica::leader::FollowerIdentity;
 use ringfence_core::settings::TopicSettings;
-use ringfence_engine::types::{LeaderEpoch, Offset};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset};
+use ringfence_protocol::native::NodeId;
 use stateright::{Model, Path, Property};
 
 use controller::Controller;

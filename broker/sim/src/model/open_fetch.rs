@@ -4,7 +4,6 @@
 //! its registration at any moment, which stands for every error of its store. A part that is held is still in flight here. Credit
 //! only delays parts, so it is not modelled.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use ringfence_core::replica::follower::Stage;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::push::{PartHeader, Registration};
 use stateright::{Expectation, Model, Property};
 

@@ -1,17 +1,15 @@
 //! A replica: its log, and the broker's own leader or follower on top of it. This module reimplements what a shard does
 //! between its store and its peers (`broker/core/src/shard/`), with every step completing at once.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::fmt;
 
 use ringfence_core::metadata::records::PartitionRecord;
 use ringfence_core::replica::follower::{Follower, Stage, Step};
 use ringfence_core::replica::leader::{FollowerIdentity, Leader, divergence};
 use ringfence_core::settings::{Durability, TopicSettings};
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::FetchedPartition;
+use ringfence_protocol::native::{FetchedPartition, NodeId};
 
 use super::log::Log;
 use super::{Flaw, NODES};

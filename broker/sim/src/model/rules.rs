@@ -2,11 +2,11 @@
 //!
 //! The first three are those of Kafka's published TLA+ specification (hachikuji/kafka-specification).
 
-use ringfence_protocol::native::NodeId;
 use std::sync::atomic::Ordering;
 
 use ringfence_core::replica::follower::Stage;
 use ringfence_engine::types::LeaderEpoch;
+use ringfence_protocol::native::NodeId;
 use stateright::Property;
 
 use super::replica::Replica;

@@ -1,6 +1,5 @@
 //! `ringfence cluster rebalance`: shows the plan that evens out the cluster, and has the controller execute it.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
@@ -9,8 +8,8 @@ use indicatif::HumanBytes;
 use ringfence_client::{Client, ClusterView};
 use ringfence_core::planner::{self, Availability, Healing, Layout, Move, Scope};
 use ringfence_core::text::joined;
-use ringfence_protocol::native::PartitionStatus;
 use ringfence_protocol::native::balance::{BalanceRequest, BalanceStatus, BrokerStatus};
+use ringfence_protocol::native::{NodeId, PartitionStatus};
 use ringfence_protocol::ordered::{CollectTree, SharedSort};
 use serde::Serialize;
 use serde_json::json;

@@ -3,7 +3,6 @@
 mod described;
 mod losses;
 
-use ringfence_protocol::native::NodeId;
 use std::time::Duration;
 
 use clap::Args;
@@ -13,7 +12,7 @@ use ringfence_core::settings::deletion::{Tightening, deleting_keys, limit_keys};
 use ringfence_core::settings::forecast::{Edit, Forecast, TopicView, meaning};
 use ringfence_core::settings::{live, tier, units};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::TopicDescription;
+use ringfence_protocol::native::{NodeId, TopicDescription};
 use ringfence_protocol::topic_name::is_internal_topic;
 use serde_json::json;
 

@@ -1,7 +1,6 @@
 //! The flags of `ringfence produce`.
 
-use clap::builder::NonEmptyStringValueParser;
-use clap::builder::TypedValueParser;
+use clap::builder::{NonEmptyStringValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 use ringfence_core::settings::units;
 use ringfence_engine::limits::MAX_BATCH_BYTES;

@@ -1,11 +1,11 @@
 //! Reassignment plans, in the format of Kafka's `kafka-reassign-partitions`.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::Path;
 
 use ringfence_protocol::connection::text;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::ordered::SharedSort;
 use serde::{Deserialize, Serialize};
 

@@ -1,10 +1,10 @@
 //! The planner's assignments for `reassign --generate`.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_core::planner::{self, Availability, Broker, Layout, Outage, Partition, Scope};
 use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::ordered::Tree;
 
 /// Brokers with their racks.

@@ -20,8 +20,7 @@ use tokio_stream::StreamExt;
 
 use self::directory::Directory;
 use self::download::Download;
-use self::failure::catch_panic;
-use self::failure::tier_error;
+use self::failure::{catch_panic, tier_error};
 pub(crate) use self::transfers::Transfers;
 use ringfence_core::tier::{LISTING_KEYS, Op, Reply, TierError};
 

@@ -4,7 +4,6 @@
 //! the lease expires, when etcd refuses a write because another node is the controller, or when a write's outcome is
 //! unknown. Pending requests are then refused, and brokers retry at the next controller.
 
-use ringfence_protocol::native::NodeId;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
@@ -23,7 +22,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::uring::now;
 use ringfence_engine::types::TopicId;
 use ringfence_protocol::native::balance::BalanceRequest;
-use ringfence_protocol::native::{ClusterId, ControllerEpoch, Request, Response};
+use ringfence_protocol::native::{ClusterId, ControllerEpoch, NodeId, Request, Response};
 use ringfence_protocol::ordered::CollectTree;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 

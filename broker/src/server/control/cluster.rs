@@ -1,6 +1,5 @@
 //! Joins the cluster, and connects the [`Member`] to its session and to the shards.
 
-use ringfence_protocol::native::NodeId;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -18,7 +17,7 @@ use ringfence_core::wire::Update;
 use ringfence_engine::io::uring::now;
 use ringfence_engine::types::ShardId;
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{Refusal, Response};
+use ringfence_protocol::native::{NodeId, Refusal, Response};
 
 use super::broker_session::{BrokerSession, SessionEvent, SessionSetup};
 use super::candidate::ControllerCandidate;

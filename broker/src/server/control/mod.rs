@@ -20,7 +20,6 @@ mod scenarios;
 mod security;
 pub(crate) mod settings;
 
-use ringfence_engine::types::MonoTime;
 use std::cell::{Cell, OnceCell};
 use std::fs::File;
 use std::io::Read;
@@ -52,7 +51,7 @@ use ringfence_core::settings::etcd::EtcdConfig;
 use ringfence_core::stats::ShardStats;
 use ringfence_engine::io::mailbox::Endpoint;
 use ringfence_engine::io::uring::now;
-use ringfence_engine::types::{LeaderEpoch, ShardId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, ShardId};
 use ringfence_protocol::connection::HostPort;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::balance::BalanceRequest;

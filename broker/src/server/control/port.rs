@@ -3,7 +3,6 @@
 //! Connections are few and their requests small, so they are served on the control thread. Requests of one connection are
 //! answered in order; a broker may have several open.
 
-use ringfence_protocol::native::Api;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -24,8 +23,8 @@ use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::balance::BalanceRequest;
 use ringfence_protocol::native::json::JsonRequest;
 use ringfence_protocol::native::{
-    ApiVersions, DecodeError, Frame, HELLO_MAX_FRAME, Header, HelloRequest, HelloResponse, Refusal, Request,
-    Response, Role,
+    Api, ApiVersions, DecodeError, Frame, HELLO_MAX_FRAME, Header, HelloRequest, HelloResponse, Refusal,
+    Request, Response, Role,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};

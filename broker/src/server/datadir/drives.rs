@@ -1,9 +1,8 @@
 //! The files that [identify](ringfence_core::drives::identity) a broker's drives.
 //!
 //! With several drives, identity and metadata are in a directory of their own, the *home*. A drive therefore holds records but
-//! no `node.meta`, which earlier releases refuse.
+//! no `node.meta`.
 
-use ringfence_protocol::native::NodeId;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
 use std::thread;
@@ -13,6 +12,7 @@ use ringfence_core::drives::identity::{Content, Directory, DriveSet, Label, Mism
 use ringfence_core::metadata::records::{decode, encode};
 use ringfence_core::settings::Config;
 use ringfence_engine::recovery::JOURNAL_SET;
+use ringfence_protocol::native::NodeId;
 use thiserror::Error;
 
 use super::layout::location;

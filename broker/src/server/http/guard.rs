@@ -1,6 +1,5 @@
 //! Authentication and authorization on the admin port.
 
-use ringfence_core::settings::Config;
 use std::cell::RefCell;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -12,6 +11,7 @@ use hyper::header::AUTHORIZATION;
 use ringfence_client::channel::Stream;
 use ringfence_core::security::sasl::{BearerToken, Check, PasswordCheck};
 use ringfence_core::security::{Access, Authorizer, Caller, SecurityState};
+use ringfence_core::settings::Config;
 use ringfence_core::settings::listeners::ADMIN;
 use ringfence_core::settings::security::Policy;
 use ringfence_engine::io::uring::now;

@@ -1,12 +1,12 @@
 //! Whether this broker is in its ISRs, for `/readyz/in-sync`.
 
-use ringfence_protocol::native::NodeId;
 use std::cell::RefCell;
 use std::sync::Arc;
 
 use ringfence_core::metadata::topic::Topic;
 use ringfence_core::metadata::unreached::UnreachedBrokers;
 use ringfence_core::stats::ShardStats;
+use ringfence_protocol::native::NodeId;
 
 /// This broker's id and its latest metadata. A single node never sets them: it is always in sync.
 #[derive(Debug, Default)]

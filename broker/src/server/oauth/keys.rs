@@ -1,6 +1,5 @@
 //! An identity provider's public keys, and the validation of a JWT against them.
 
-use ringfence_protocol::connection::text;
 use std::io;
 use std::time::UNIX_EPOCH;
 
@@ -9,6 +8,7 @@ use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, Validation};
 use ringfence_core::security::sasl::{BearerToken, Verified};
 use ringfence_core::settings::oauth::TokenPolicy;
+use ringfence_protocol::connection::text;
 use ringfence_protocol::exchange::{SaslError, TokenError};
 use serde_json::Value;
 

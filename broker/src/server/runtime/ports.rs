@@ -1,6 +1,5 @@
 //! Finds the ports of a node free, and says which of them each shard listens on and what is advertised.
 
-use ringfence_protocol::native::NodeId;
 use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 use std::{io, thread};
@@ -10,6 +9,7 @@ use ringfence_core::settings::Config;
 use ringfence_core::settings::listeners::KafkaListener;
 use ringfence_core::settings::shard_aware::shard_ports;
 use ringfence_protocol::connection::HostPort;
+use ringfence_protocol::native::NodeId;
 use rustix::io::{FdFlags, fcntl_setfd};
 use tokio::net::TcpSocket;
 

@@ -36,6 +36,10 @@ use super::driver::{ShardSetup, run_shard};
 use super::ports::{Binder, Ports, advertised};
 use super::self_restart::SelfRestart;
 use super::storage::{DriveSetup, Storage};
+use super::{
+    Options, ServeError, ThreadEvent, check_host, choose_sizes, mailbox, max_batch_bytes, placement, ports,
+    raise_thread_priority, random, spawn, store_config, topic_limits, warn_of_small_journals, watchdog,
+};
 use crate::server::bucket::Bucket;
 use crate::server::control::entry::{OnEmptyEtcd, create_or_join_cluster};
 use crate::server::control::settings::{DefaultsGate, SettingsService};
@@ -46,16 +50,11 @@ use crate::server::datadir::layout::Journals;
 use crate::server::http::EarlyProbes;
 use crate::server::protection::ProtectionGate;
 use crate::server::recovery;
+use crate::server::scenarios::ScenarioSetup;
 use crate::server::sizing::journal::largest_batch;
 use crate::server::sizing::{Machine, buffer_bytes, host_defaults, request_limits, state_limits};
 use crate::server::store::embedded::Embedded;
 use crate::server::tls::Gateway;
-
-use super::{
-    Options, ServeError, ThreadEvent, check_host, choose_sizes, mailbox, max_batch_bytes, placement, ports,
-    raise_thread_priority, random, spawn, store_config, topic_limits, warn_of_small_journals, watchdog,
-};
-use crate::server::scenarios::ScenarioSetup;
 
 /// Minimum number of file descriptors kept for uses other than segments.
 const MIN_OTHER_DESCRIPTORS: u64 = 256;

@@ -4,13 +4,12 @@
 //! Normally the driver has no injector. Each shard has one random stream: the same seed, rules and order of operations
 //! give the same faults. Corrupted bytes are always a copy, because the core's buffers are immutable.
 
+use super::clock::now;
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::io::fault::{Effect, Fault, FaultKind, FaultPlan, OpKind, Rule};
 use crate::io::rng::{Rng, mix};
 use crate::io::{DiskOp, FileClass};
 use crate::limits::BLOCK;
-
-use super::clock::now;
 
 /// The smallest unit that a device writes.
 pub(super) const SECTOR: usize = 512;

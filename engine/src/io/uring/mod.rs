@@ -56,8 +56,7 @@ pub use syncs::SharedSyncs;
 
 use self::request::{ReadyCall, Request};
 use super::mailbox::{self, Endpoint};
-use super::probe;
-use super::{Completion, Disk, DiskError, DiskGone, DiskOp, Done, NetEvent, NetOp, OpId};
+use super::{Completion, Disk, DiskError, DiskGone, DiskOp, Done, NetEvent, NetOp, OpId, probe};
 use crate::names;
 use crate::types::Now;
 use disk::DiskDriver;

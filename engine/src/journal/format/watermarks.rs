@@ -1,4 +1,4 @@
-//! The table of high watermarks that a `Mark` may have as its body. Earlier releases checksum it and ignore it.
+//! The table of high watermarks that a `Mark` may have as its body.
 
 use crate::formats::codec::{Put, Reader};
 use crate::types::{Offset, PartitionId, TopicId};

@@ -1,6 +1,5 @@
 //! Placement, healing, listings and reports while drive 1 has failed.
 
-use ringfence_protocol::native::NodeId;
 use std::fs;
 
 use kafka_protocol::messages::{
@@ -10,6 +9,7 @@ use kafka_protocol::messages::{
 use ringfence_harness::kafka::{PRODUCE_VERSION, produce_request, text};
 use ringfence_harness::members::Members;
 use ringfence_harness::process::{Broker, wait_until};
+use ringfence_protocol::native::NodeId;
 
 use super::{KAFKA_STORAGE_ERROR, drives, kafka, log_dirs, with_two_drives};
 use crate::log_start::patient;

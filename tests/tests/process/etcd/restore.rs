@@ -1,10 +1,10 @@
 //! etcd is restored from a backup: the brokers notice it, and bring back what it forgot.
 
-use ringfence_protocol::native::NodeId;
 use std::time::Duration;
 
 use etcd_client::GetOptions;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 use ringfence_tests::kafka::{Client, EARLIEST};
 use ringfence_tests::members::Members;
 use ringfence_tests::process::{Setup, wait_until};

@@ -1,8 +1,8 @@
 //! Since when drives have failed, which decides whether their replicas are replaced.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 
+use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
 
 use super::ClusterState;

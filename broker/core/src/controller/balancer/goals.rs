@@ -1,8 +1,8 @@
 //! What operators have asked of the balancer. Only this is stored: a new controller plans again.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::balance::BalanceRequest;
 use ringfence_protocol::ordered::{CollectTree, Tree};
 use serde::{Deserialize, Serialize};

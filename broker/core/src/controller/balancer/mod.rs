@@ -7,10 +7,9 @@ mod drives;
 mod goals;
 mod state;
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{MonoTime, PartitionId};
 use ringfence_protocol::native::balance::{BalanceRequest, BalanceStatus, BrokerStatus};
 use ringfence_protocol::native::{DiskId, NodeId};
 use ringfence_protocol::ordered::CollectTree;

@@ -1,11 +1,11 @@
 //! The committed metadata, as the balancer reads it.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::drives::Drives;
+use ringfence_protocol::native::NodeId;
 
 use crate::controller::StoredTopic;
 use crate::controller::brokers::{BrokerState, Brokers};

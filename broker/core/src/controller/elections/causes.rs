@@ -1,9 +1,9 @@
 //! Why the controller changed a partition's leader or ISR, in words for the epoch timeline.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::ordered::CollectTree;
 use ringfence_protocol::slow_broker::SlowPart;
 

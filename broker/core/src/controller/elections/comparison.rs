@@ -6,11 +6,10 @@
 //! The greatest ([accepted epoch](crate::replica::acceptance), log end) wins. A log that has accepted an epoch has all that was committed
 //! before it, and whatever that epoch committed is a prefix of its leader's log.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset, PartitionId};
+use ringfence_protocol::native::NodeId;
 
 use crate::canary::Canary;
 use crate::controller::brokers::Brokers;

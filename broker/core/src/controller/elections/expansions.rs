@@ -3,10 +3,9 @@
 //!
 //! Waiting is safe, because a leader's commits wait for a follower from the moment that it proposes it.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{MonoTime, PartitionId};
 
 use super::{ChunkId, Context, IsrChange, IsrRequest, MS, chunk_of};
 use crate::metadata::records::CHUNK;

@@ -1,9 +1,8 @@
 //! The controller's side of [planned handovers](crate::metadata::handovers). Losing this state costs only time.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{LeaderEpoch, PartitionId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, PartitionId};
 use ringfence_protocol::native::NodeId;
 
 use super::Context;

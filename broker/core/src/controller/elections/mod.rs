@@ -32,10 +32,9 @@ mod surveys;
 mod survivors;
 mod unreadable;
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_engine::types::{MonoTime, PartitionId, TopicId};
 
 use self::comparison::Verdict;
 pub(super) use self::decision::Decision;

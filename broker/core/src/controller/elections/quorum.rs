@@ -5,11 +5,10 @@
 //! that then reports its log. Two verified reporters include one with every committed record. An unverified one may have been
 //! restored, so otherwise it takes three.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{MonoTime, PartitionId};
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::slow_broker::SlowPart;
 
 use super::comparison::candidates;

@@ -4,10 +4,9 @@
 //! wait. If a removed replica is added again, though, a late fetch could describe the copy that it has deleted. A new epoch
 //! fences that fetch.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeSet, VecDeque};
 
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{MonoTime, PartitionId};
 use ringfence_protocol::native::NodeId;
 
 use crate::controller::MS;

@@ -5,8 +5,7 @@
 //! keeps no history of events.
 
 use ringfence_engine::types::PartitionId;
-use ringfence_protocol::native::InSync;
-use ringfence_protocol::native::NodeId;
+use ringfence_protocol::native::{InSync, NodeId};
 
 use super::comparison::{Verdict, candidates};
 use super::quorum;

@@ -3,8 +3,7 @@
 //! That is a clean election when enough replicas take part. It is an unclean one, among the replicas that respond, when an operator asks for it, one
 //! session timeout after the loss if `unclean.leader.election.enable` is set, or when a `durability=memory` topic has lost all candidates.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_engine::types::{MonoTime, Offset, PartitionId};
 use ringfence_protocol::native::NodeId;
 
 use super::comparison::{self, Reports, is_candidate};

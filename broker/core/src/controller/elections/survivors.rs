@@ -5,8 +5,9 @@
 //! node 1 has lost its disk, only an unclean election is left. With the change postponed, both leave the ISR together and
 //! stay eligible. A live survivor loses one round trip.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
+
+use ringfence_protocol::native::NodeId;
 
 use super::rules::PartitionInputs;
 use crate::canary::Canary;

@@ -3,10 +3,10 @@
 //! That follower may have been restored, so it must win a [comparison](super::comparison) with another candidate first. The
 //! leader's log is left out, because it would win again.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::comparison::candidates;
 use crate::controller::brokers::Brokers;

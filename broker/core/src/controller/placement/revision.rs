@@ -3,10 +3,10 @@
 //! A replica moves to another broker, perhaps displacing others, or two exchange their brokers, whenever that lowers their
 //! [`Price`]. No change makes a partition less available, and a draft that is even stays as it is.
 
-use ringfence_protocol::native::NodeId;
 use std::ops::{Add, Sub};
 
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::load::{Count, Load, Role, Site};
 

@@ -1,7 +1,8 @@
 //! A completed deletion leaves no state behind.
 
-use super::*;
 use ringfence_protocol::native::NodeId;
+
+use super::*;
 
 fn left(rig: &Rig) -> (usize, bool) {
     let reported = rig

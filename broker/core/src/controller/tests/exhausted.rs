@@ -1,8 +1,7 @@
 //! Brokers whose disks are full.
 
 use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
-use ringfence_protocol::native::ElectionKind;
-use ringfence_protocol::native::NodeId;
+use ringfence_protocol::native::{ElectionKind, NodeId};
 
 use super::elect;
 use super::rig::Rig;

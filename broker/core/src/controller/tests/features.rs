@@ -1,9 +1,10 @@
 //! Features, and brokers of a release without them.
 
+use ringfence_protocol::native::NodeId;
+
 use super::*;
 use crate::features::{FeatureLevel, incarnation_id};
 use crate::settings::tier::GRACE;
-use ringfence_protocol::native::NodeId;
 
 fn restart(rig: &mut Rig, node: u32, announce: impl Fn(u64) -> u64) {
     rig.start(node, node as u8);

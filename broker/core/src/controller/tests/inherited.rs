@@ -1,8 +1,7 @@
 //! What topics inherit from the brokers' defaults, while defaults, brokers and replicas change.
 
-use ringfence_protocol::native::ForgetBroker;
-use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::balance::BalanceRequest;
+use ringfence_protocol::native::{ForgetBroker, NodeId};
 
 use super::restores::{cluster, restore};
 use super::*;

@@ -1,8 +1,9 @@
 //! Each invariant of the controller can fail.
 
+use ringfence_protocol::native::NodeId;
+
 use super::*;
 use crate::invariants::assert_each_breaks;
-use ringfence_protocol::native::NodeId;
 
 fn controller() -> Controller {
     let mut rig = Rig::new(3);

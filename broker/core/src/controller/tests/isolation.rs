@@ -1,7 +1,8 @@
 //! A controller that reaches the store but loses its brokers.
 
-use super::*;
 use ringfence_protocol::native::NodeId;
+
+use super::*;
 
 #[test]
 fn it_resigns_before_evicting_the_last_other_broker() {

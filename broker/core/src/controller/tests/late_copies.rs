@@ -1,8 +1,7 @@
 //! Changes of replicas and members that are made before the newest copy of the metadata arrives.
 
-use ringfence_protocol::native::ForgetBroker;
-use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::balance::BalanceRequest;
+use ringfence_protocol::native::{ForgetBroker, NodeId};
 
 use super::restores::{alter, cluster, restore, run_terms};
 use super::*;

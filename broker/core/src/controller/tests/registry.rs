@@ -4,8 +4,7 @@ use ringfence_protocol::acl::ANY;
 use ringfence_protocol::kafka::security::{
     AclFilter, AlterUsersRequest, CredentialDeletion, DeleteAclsRequest,
 };
-use ringfence_protocol::native::ForgetBroker;
-use ringfence_protocol::native::NodeId;
+use ringfence_protocol::native::{ForgetBroker, NodeId};
 use ringfence_protocol::sasl::Hash;
 use ringfence_protocol::scram::Verifier;
 

@@ -1,6 +1,5 @@
 //! A test cluster for the controller: an in-memory store, and brokers that only send heartbeats.
 
-use crate::security::state::ListenersRecord;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::{Offset, ShardId};
@@ -13,6 +12,7 @@ use crate::metadata::handovers::{Phase, PlannedHandover};
 use crate::metadata::memory::Memory;
 use crate::metadata::records::{CONTROLLER_EPOCH, ControllerEpochRecord, fetch};
 use crate::security::registry::{Edit, Mirror};
+use crate::security::state::ListenersRecord;
 use crate::wire::{Heartbeat, IsrChange, IsrRequest, LogReport, Profile, Reach, ShardHealth, Update};
 
 /// A simulated broker: what it has received and what it will report.

@@ -1,7 +1,8 @@
 //! Data directories that went back in time, or exist twice.
 
-use super::*;
 use ringfence_protocol::native::NodeId;
+
+use super::*;
 
 /// Rounds after which a comparison no longer waits for a replica that it can do without.
 const GRACE: usize = 190;

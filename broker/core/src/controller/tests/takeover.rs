@@ -1,8 +1,9 @@
 //! Controller failover at every step of each operation, and the next controller's takeover.
 
+use ringfence_protocol::native::NodeId;
+
 use super::*;
 use crate::tuning::Threshold;
-use ringfence_protocol::native::NodeId;
 
 /// An operation on a cluster of four nodes, of which 1 to 3 have the topic `t`.
 struct Story {

@@ -1,11 +1,10 @@
 //! The broker and logger resources of DescribeConfigs, IncrementalAlterConfigs and AlterConfigs.
 
-use ringfence_protocol::native::NodeId;
 use std::sync::Arc;
 
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::topics::SettingChange;
-use ringfence_protocol::native::{Refusal, Request, Setting, ThrottleRequest};
+use ringfence_protocol::native::{NodeId, Refusal, Request, Setting, ThrottleRequest};
 use ringfence_protocol::origin::Origin;
 use ringfence_protocol::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 

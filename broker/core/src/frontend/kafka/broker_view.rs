@@ -5,8 +5,7 @@
 
 use ringfence_engine::types::{PartitionId, ShardId};
 use ringfence_protocol::kafka::metadata::MetadataBroker;
-use ringfence_protocol::native::BrokerInfo;
-use ringfence_protocol::native::NodeId;
+use ringfence_protocol::native::{BrokerInfo, NodeId};
 
 use super::handler::or_minus_1;
 use crate::metadata_cache::{MetadataCache, broker_info};

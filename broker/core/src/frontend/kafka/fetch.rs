@@ -1,6 +1,5 @@
 //! Fetch.
 
-use ringfence_protocol::native::NodeId;
 use std::sync::Arc;
 
 use ringfence_engine::formats::transactions::EndedTransaction;
@@ -12,7 +11,7 @@ use ringfence_protocol::kafka::records::{
     Aborted, DivergingEpoch, FetchRequest, FetchResponse, FetchTopicPartition, PartitionFetched, TopicFetched,
 };
 use ringfence_protocol::kafka::wire::Records;
-use ringfence_protocol::native::FetchPartition;
+use ringfence_protocol::native::{FetchPartition, NodeId};
 
 use super::dispatch::FETCH_RIGHT;
 use super::draft::{Draft, Leaders, Outcomes, error_code};

@@ -6,12 +6,11 @@
 
 mod partitions;
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::{replace, take};
 
 use ringfence_engine::io::ConnId;
-use ringfence_engine::types::{Now, PartitionId, ShardId};
+use ringfence_engine::types::{MonoTime, Now, PartitionId, ShardId};
 use ringfence_protocol::kafka::records::{FetchRequest, FetchResponse};
 use ringfence_protocol::kafka::{ResponseEncoder, Spares};
 

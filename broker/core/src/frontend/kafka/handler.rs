@@ -2,8 +2,7 @@
 //! once keep their position among the results of the other partitions.
 
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset, PartitionId, ShardId, TopicId};
 use ringfence_protocol::acl::AclOperation;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{Isolation, Refusal, Request, Response, TopicCreated};

@@ -1,6 +1,5 @@
 //! ApiVersions, Metadata, DescribeCluster.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -13,7 +12,7 @@ use ringfence_protocol::kafka::metadata::{
     DescribeClusterResponse, MetadataBroker, MetadataPartition, MetadataRequest, MetadataResponse,
     MetadataTopic, OPERATIONS_UNKNOWN, TopicNamed,
 };
-use ringfence_protocol::native::{CreateTopic, Request};
+use ringfence_protocol::native::{CreateTopic, NodeId, Request};
 use ringfence_protocol::topic_name::{KRAFT_TOPIC, check_topic_name};
 
 use super::handler::{Handler, code, or_minus_1, outcome};

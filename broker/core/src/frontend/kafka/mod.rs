@@ -30,14 +30,13 @@ mod topic_partitions;
 mod topics;
 mod transactions;
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::ShardId;
+use ringfence_engine::types::{MonoTime, ShardId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::{
     self, DecodedRequest, Request, RequestError, RequestHeader, ResponseEncoder, Spares,

@@ -4,11 +4,10 @@
 //! then goes silent after AddOffsetsToTxn, and looks for the new coordinator only when one of its connections changes
 //! state. So that connection is closed, which to a healthy producer is an ordinary idle timeout.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::io::ConnId;
-use ringfence_engine::types::Now;
+use ringfence_engine::types::{MonoTime, Now};
 
 /// Half of the shortest transaction timeout in common use.
 const SILENCE_MS: u64 = 5_000;

@@ -7,9 +7,9 @@ use ringfence_protocol::acl::{AclOperation, ResourceType};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::topics::{
     CreatableTopic, CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest,
-    CreatedTopicConfig, DeleteTopicsRequest, DeleteTopicsResponse, TopicDeleted, TopicGrown, TopicToGrow,
+    CreateTopicsResponse, CreatedTopic, CreatedTopicConfig, DeleteTopicsRequest, DeleteTopicsResponse,
+    TopicDeleted, TopicGrown, TopicToGrow,
 };
-use ringfence_protocol::kafka::topics::{CreateTopicsResponse, CreatedTopic};
 use ringfence_protocol::native::{
     AddPartitions, CreateTopic, DeleteTopic, NodeId, Refusal, Request, Setting,
 };

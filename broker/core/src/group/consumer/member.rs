@@ -1,9 +1,8 @@
 //! A member of a KIP-848 group, and its way from the partitions that it holds to its target.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{MonoTime, PartitionId};
 use ringfence_protocol::kafka::groups::{AssignedTopic, Assignment};
 use ringfence_protocol::ordered::CollectTree;
 

@@ -1,9 +1,10 @@
 //! The invariants of a group under either protocol.
 
+use ringfence_engine::types::MonoTime;
+
 use super::{Group, Membership};
 use crate::group::records::Key;
 use crate::invariants::{Checked, ensure};
-use ringfence_engine::types::MonoTime;
 
 impl Group {
     /// No session expires while the log `is_stalled`.

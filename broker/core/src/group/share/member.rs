@@ -1,7 +1,6 @@
 //! A member of a share group.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{MonoTime, PartitionId};
 use ringfence_protocol::kafka::groups::{AssignedTopic, Assignment, NamedAssignment, NamedTopic};
 use ringfence_protocol::kafka::share::DescribedShareMember;
 

@@ -3,7 +3,6 @@
 //! A follower that lacks a batch tells how far that goes on. So it is enough to ask where a hole can begin: at the start of a
 //! range, at a follower's log end, where the repair has stalled, and after another hole.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
@@ -12,7 +11,7 @@ use ringfence_engine::formats::batch;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::Offset;
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::FetchedPartition;
+use ringfence_protocol::native::{FetchedPartition, NodeId};
 use ringfence_protocol::ordered::CollectTree;
 
 use crate::canary::Canary;

@@ -5,8 +5,7 @@
 //! check. Until then nobody joins the ISR. Among voters, the leader also skips nobody, sends only committed records, and does
 //! not end the quorum.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::Offset;
+use ringfence_engine::types::{MonoTime, Offset};
 use ringfence_protocol::native::NodeId;
 
 use super::Leader;

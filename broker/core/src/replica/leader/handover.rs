@@ -1,7 +1,6 @@
 //! When a leader asks to be replaced, because clients cannot get on with it, and when it is ready for a planned handover.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::Offset;
+use ringfence_engine::types::{MonoTime, Offset};
 use ringfence_protocol::native::NodeId;
 
 use super::{FollowerIdentity, Leader};

@@ -1,7 +1,6 @@
 //! ISR changes: the leader proposes them, and the controller's partition record decides.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::Offset;
+use ringfence_engine::types::{MonoTime, Offset};
 use ringfence_protocol::native::{InSync, NodeId};
 use ringfence_protocol::ordered::SharedSort;
 

@@ -3,8 +3,7 @@
 //! ISR members are sent each record at once. A follower that is farther away, or has to ask for it, always trails them, and would
 //! stay out for as long as the writes go on. So the high watermark waits for one that keeps up, as in Kafka. That only delays commits.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::Offset;
+use ringfence_engine::types::{MonoTime, Offset};
 use ringfence_protocol::native::NodeId;
 
 use super::Leader;

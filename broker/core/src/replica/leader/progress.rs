@@ -1,11 +1,9 @@
 //! What the leader knows of each follower: how far its log matches, and when it was last caught up.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::collections::VecDeque;
 
-use ringfence_engine::types::{LeaderEpoch, Offset};
-use ringfence_protocol::native::FetchPartition;
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset};
+use ringfence_protocol::native::{FetchPartition, NodeId};
 
 use super::{FollowerIdentity, Leader, ReplicaLag};
 use crate::canary::Canary;

@@ -3,8 +3,7 @@
 //! A commit skips one follower only in the steady state, in which the ISR is the voters. In any other state it waits for all
 //! voters, and the leader asks to end the quorum.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::Offset;
+use ringfence_engine::types::{MonoTime, Offset};
 use ringfence_protocol::native::NodeId;
 
 use super::Leader;

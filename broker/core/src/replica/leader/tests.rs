@@ -1,9 +1,10 @@
 //! Tests of the leader's state machine on scripted event sequences.
 
-use super::isr::FLAP_SHRINKS;
-use super::*;
 use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
+
+use super::isr::FLAP_SHRINKS;
+use super::*;
 
 fn settings(durability: Durability, min_insync_replicas: u32) -> TopicSettings {
     TopicSettings {

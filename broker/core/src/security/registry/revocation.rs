@@ -8,8 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Edit, Entry, Serial};
 use crate::canary::Canary;
 use crate::metadata::records::{decode, encode};
-use crate::security::acl::Acl;
-use crate::security::acl::selects;
+use crate::security::acl::{Acl, selects};
 use crate::security::state::ACLS;
 
 pub(super) const REVOCATIONS: &str = "revocations/";

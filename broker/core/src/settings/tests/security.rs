@@ -1,10 +1,10 @@
 //! A security setting takes effect or is refused, whichever source it comes from.
 
-use ringfence_protocol::native::NodeId;
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStringExt;
 
 use ringfence_protocol::connection::security::ClientAuth;
+use ringfence_protocol::native::NodeId;
 
 use crate::settings::protection::Protection;
 use crate::settings::security::Policy;

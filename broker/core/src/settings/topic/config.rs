@@ -1,6 +1,5 @@
 //! A topic's overrides.
 
-use crate::settings::tier::TierOptions;
 use std::collections::BTreeMap;
 
 use ringfence_protocol::connection::spelling::suggestion;
@@ -12,6 +11,7 @@ use crate::settings::goal::{MIN_ISR, ReplicaGoal};
 use crate::settings::held::HeldChange;
 use crate::settings::inert::InertKey;
 use crate::settings::memory::TOPIC_MEMORY;
+use crate::settings::tier::TierOptions;
 
 /// Why a topic setting is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -340,7 +340,7 @@ mod tests {
         assert_eq!(serde_json::from_str::<TopicConfig>(&text).unwrap(), config);
     }
 
-    /// A broker of an earlier release discards all settings of a topic if it refuses one.
+    /// A broker discards all settings of a topic if it refuses one.
     #[test]
     fn kafkas_other_spellings_are_stored_as_earlier_releases_take_them() {
         for (key, given, stored) in [

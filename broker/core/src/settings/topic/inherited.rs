@@ -1,8 +1,8 @@
 //! Values that apply to a topic although nobody chose them for it, and that a broker's own defaults do not give.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
+use ringfence_protocol::native::NodeId;
 use ringfence_protocol::topic_name::is_internal_topic;
 use serde::{Deserialize, Serialize};
 

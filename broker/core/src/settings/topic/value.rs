@@ -87,7 +87,7 @@ pub(super) fn batch_bytes(text: &str) -> Result<usize, String> {
     Ok(number::<usize>(text, 0, INT_MAX)?.clamp(HEADER_BYTES, MAX_BATCH_BYTES))
 }
 
-/// The value in effect. It is what gets stored, because earlier releases refuse the other spellings.
+/// The value in effect. It is what gets stored.
 pub(super) fn shown<T: Show>(text: &str, parse: fn(&str) -> Result<T, String>) -> String {
     parse(text).map_or_else(|_| text.to_owned(), |value| value.show())
 }

@@ -4,8 +4,7 @@ use ringfence_engine::formats::epochs::EpochOf;
 use ringfence_engine::store::{self, Store};
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::FetchPartition;
-use ringfence_protocol::native::NodeId;
+use ringfence_protocol::native::{FetchPartition, NodeId};
 use ringfence_protocol::topic_name::is_internal_topic;
 
 use super::part::{FetchPart, compare, view_of};

@@ -4,7 +4,6 @@
 //! spent in request order, and the first partition with records gets a whole batch, however large. A fetch that reaches
 //! a limit does not wait. [`crate::frontend::fetch_plan`] applies the limits across shards.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 use std::mem::{swap, take};
 use std::ops::Range;
@@ -14,7 +13,7 @@ use ringfence_engine::formats::epochs::EpochOf;
 use ringfence_engine::formats::transactions::EndedTransaction;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::{ReadBytes, ReadRequest};
-use ringfence_engine::types::{Now, Offset, PartitionId};
+use ringfence_engine::types::{MonoTime, Now, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{FetchPartition, FetchedPartition};
 

@@ -1,6 +1,5 @@
 //! Applies a leader's fetch response to the follower's log: appends, truncations, the log start.
 
-use ringfence_protocol::native::NodeId;
 use std::task::Poll;
 
 use ringfence_engine::error::{AppendError, CommandError};
@@ -12,7 +11,7 @@ use ringfence_engine::store::validation::Checked;
 use ringfence_engine::store::{AppendRequest, Appended, LogHandle, Unread};
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::FetchedPartition;
+use ringfence_protocol::native::{FetchedPartition, NodeId};
 use ringfence_protocol::timeline::TruncationCause;
 
 use super::diverged_tails::{self, DivergedTails};

@@ -1,11 +1,10 @@
 //! One connection to a leader's shard: its state, its requests in flight, and the partitions that wait for it.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::{ConnId, NetOp, Socket};
-use ringfence_engine::types::Now;
+use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::Protocol;
 use ringfence_protocol::native::catch_up::CatchUpCredit;
 use ringfence_protocol::native::push::Registration;

@@ -1,13 +1,11 @@
 //! The links of a shard, and each followed partition's place on its link.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeSet, VecDeque};
 
 use ringfence_engine::io::{ConnId, NetOp, Socket};
-use ringfence_engine::types::{Now, Offset, PartitionId, ShardId};
-use ringfence_protocol::native::Ack;
+use ringfence_engine::types::{MonoTime, Now, Offset, PartitionId, ShardId};
 use ringfence_protocol::native::push::{PartHeader, PushedPart, Registration};
+use ringfence_protocol::native::{Ack, NodeId};
 
 use super::LinkId;
 use super::link::{Link, Windows};

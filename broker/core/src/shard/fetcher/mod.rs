@@ -12,7 +12,6 @@
 //! Invariant: a partition is fetched only after the store has completed all its earlier operations. The leader's
 //! divergence check therefore covers the whole log, and with it everything that the follower acknowledges later.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 
 mod apply;
@@ -33,7 +32,7 @@ use ringfence_engine::io::buf::{AppendBuf, BufSlice};
 use ringfence_engine::io::{ConnId, NetEvent, NetOp, Socket};
 use ringfence_engine::partition::compaction::Horizon;
 use ringfence_engine::store::{ReadBytes, Store};
-use ringfence_engine::types::{Now, Offset, PartitionId, ShardId};
+use ringfence_engine::types::{MonoTime, Now, Offset, PartitionId, ShardId};
 use ringfence_protocol::native::{
     Ack, FetchPartition, FetchRequest, FetchedPartition, Frame, Isolation, NodeId, push,
 };

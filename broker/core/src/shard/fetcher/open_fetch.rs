@@ -1,9 +1,8 @@
 //! A follower's state of one open fetch.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 
-use ringfence_engine::types::Now;
+use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::native::push::{PartHeader, PushedPart};
 
 /// How long awaited parts wait for a log that takes none. They hold credit that the link's other partitions may need.

@@ -5,8 +5,7 @@ use ringfence_engine::formats::remote_span::RemoteSpan;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::Store;
 use ringfence_engine::types::{Offset, PartitionId};
-use ringfence_protocol::native::FetchedPartition;
-use ringfence_protocol::native::NodeId;
+use ringfence_protocol::native::{FetchedPartition, NodeId};
 
 use super::Context;
 use crate::canary::Canary;

@@ -1,9 +1,8 @@
 //! The followers' parked fetches, by partition, and the queues in which they wait.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 
-use ringfence_engine::types::Offset;
+use ringfence_engine::types::{MonoTime, Offset};
 use ringfence_protocol::native::push::{PartHeader, Registration};
 
 use super::session::{BufferedBytes, Session};

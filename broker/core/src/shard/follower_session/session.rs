@@ -1,9 +1,8 @@
 //! The requests of one follower connection, and the size of its next response or push.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, VecDeque};
 
-use ringfence_engine::types::{Now, PartitionId};
+use ringfence_engine::types::{MonoTime, Now, PartitionId};
 
 use super::PendingRequest;
 use super::window::Window;

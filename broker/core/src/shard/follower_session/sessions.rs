@@ -1,7 +1,5 @@
 //! Parks the followers' fetches, reads their records and builds their responses and pushes.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 
 use ringfence_engine::error::ReadError;
@@ -11,10 +9,10 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::scheduler::IoClass;
 use ringfence_engine::partition::compaction::Horizon;
 use ringfence_engine::store::{LogHandle, ReadBytes, ReadRequest};
-use ringfence_engine::types::{Now, Offset, PartitionId};
+use ringfence_engine::types::{MonoTime, Now, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::push::{self, PartHeader, PushedPart, Registration};
-use ringfence_protocol::native::{FetchPartition, FetchedPartition};
+use ringfence_protocol::native::{FetchPartition, FetchedPartition, NodeId};
 
 use super::parked::{FetchKey, FetchState, ParkedFetch, ParkedFetches, Queues};
 use super::session::{BufferedBytes, PUSH_BYTES, Session};

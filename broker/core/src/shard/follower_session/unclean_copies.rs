@@ -4,12 +4,12 @@
 //! another change of `purged`, so a follower that has copied only a value cannot tell that it must resync. This state
 //! need not be durable, because no partial copy continues in another leader epoch.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::partition::compaction::Horizon;
 use ringfence_engine::store::Store;
 use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_protocol::native::NodeId;
 
 use crate::canary::Canary;
 use crate::shard::fetch::FetchPart;

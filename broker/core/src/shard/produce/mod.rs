@@ -13,7 +13,6 @@ mod purgatory;
 mod queue;
 mod refusal;
 
-use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Poll;
@@ -23,7 +22,7 @@ use ringfence_engine::formats::batch;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::validation::{Checked, Outcome, Rules, Validated, Validator};
 use ringfence_engine::store::{self, AppendRequest, Appended, LogHandle, Store};
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId, TopicId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::native::{Acks, ProduceBatch};

@@ -1,12 +1,11 @@
 //! The produce requests in progress: the result of each batch, the deadline, and the end of the request.
 
-use ringfence_engine::types::MonoTime;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
 use ringfence_engine::formats::batch;
 use ringfence_engine::store::Appended;
-use ringfence_engine::types::{Now, Offset};
+use ringfence_engine::types::{MonoTime, Now, Offset};
 use smallvec::SmallVec;
 
 use super::{Batches, ProduceTask};

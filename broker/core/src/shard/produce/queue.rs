@@ -2,11 +2,10 @@
 //!
 //! A request passes the queue only if none of its topics has a batch in it, which keeps each partition's order.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
 
 use ringfence_engine::store::validation::Inspection;
-use ringfence_engine::types::TopicId;
+use ringfence_engine::types::{MonoTime, TopicId};
 
 use super::{Batches, Intake};
 use crate::canary::Canary;

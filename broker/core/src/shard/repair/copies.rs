@@ -1,10 +1,10 @@
 //! What the responses to repair reads have shown about the other replicas of a damaged log.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use ringfence_engine::types::Offset;
+use ringfence_protocol::native::NodeId;
 
 #[derive(Debug, Default)]
 pub(super) struct Copies {

@@ -4,7 +4,6 @@
 //! the operator sees which timestamps and producers are affected. Only a confirmed repair changes anything. The response is
 //! sent once the change is durable, and the report is logged.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -13,7 +12,7 @@ use ringfence_engine::formats::batch;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::partition::damage::{Cause, Damage};
 use ringfence_engine::store::{ReadBytes, ReadRequest, Store};
-use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_engine::types::{MonoTime, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
     FetchedPartition, Inspected, Inspection, Loss, LossReport, Neighbour, RepairCommand, RepairKind, Repaired,

@@ -16,7 +16,6 @@
 //! A segment file with unreadable sectors is rewritten. Its readable parts come from the local log, so two replicas
 //! whose disks fail at different offsets can repair each other.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -28,7 +27,7 @@ use ringfence_engine::partition::compaction::Horizon;
 use ringfence_engine::partition::damage::{Cause, Damage};
 use ringfence_engine::partition::repair::in_place::RepairableRange;
 use ringfence_engine::store::{ReadBytes, ReadRequest, Store};
-use ringfence_engine::types::{Now, Offset, PartitionId};
+use ringfence_engine::types::{MonoTime, Now, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{FetchedPartition, NodeId};
 use ringfence_protocol::ordered::CollectTree;

@@ -1,11 +1,10 @@
 //! The leader's side of replication, with scripted connections as followers.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfence_engine::formats::batch;
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset, PartitionId, ShardId, TopicId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
     Acks, BrokerInfo, ClusterId, FetchPartition, FetchRequest, HelloRequest, Isolation, NodeId,

@@ -26,18 +26,16 @@ mod stages;
 mod stalls;
 mod validation;
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use std::sync::Arc;
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::sim::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::{DiskError, FileClass};
-use ringfence_engine::types::{LeaderEpoch, Offset};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
-    Acks, ClusterId, EpochLookup, HelloRequest, MetadataRequest, OffsetLookup, Refusal, Request, Response,
-    Role, Scope, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST,
+    Acks, ClusterId, EpochLookup, HelloRequest, MetadataRequest, NodeId, OffsetLookup, Refusal, Request,
+    Response, Role, Scope, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST,
 };
 
 use crate::command::{ControlCommand, ShardEvent};

@@ -1,6 +1,5 @@
 //! Single-shard nodes that replicate one partition. Connections have no latency, and the test acts as the controller.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{HashMap, VecDeque};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
@@ -12,7 +11,7 @@ use ringfence_engine::io::sim::{Crash, SimConfig, SimDisk};
 use ringfence_engine::io::{ConnId, NetEvent, NetOp};
 use ringfence_engine::recovery::open_set;
 use ringfence_engine::store::{ReadRequest, Store, StoreEvent};
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, ShardId, TopicId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId, ShardId, TopicId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
     Acks, BrokerInfo, ClusterId, FetchPartition, NodeId, ProduceBatch, RecordDeletion,

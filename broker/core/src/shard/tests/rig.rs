@@ -1,6 +1,5 @@
 //! A whole broker without threads, sockets or clocks: shards on simulated disks, messages and connections in memory.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{HashMap, VecDeque};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
@@ -11,7 +10,7 @@ use ringfence_engine::io::buf::{AppendBuf, BufSlice};
 use ringfence_engine::io::sim::{SimConfig, SimDisk};
 use ringfence_engine::io::{ConnId, NetEvent, NetOp};
 use ringfence_engine::store::Store;
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, ShardId, Term, TopicId};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId, ShardId, Term, TopicId};
 use ringfence_protocol::kafka;
 use ringfence_protocol::kafka::wire::Field;
 use ringfence_protocol::native::{

@@ -1,13 +1,12 @@
 //! A shard with a stalled disk rejects new records at once, and keeps serving everything else.
 
-use ringfence_protocol::native::NodeId;
 use std::sync::Arc;
 
 use ringfence_engine::io::sim::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::{DiskError, FileClass};
 use ringfence_engine::types::{LeaderEpoch, PartitionId};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{Acks, Response, ShardStatus};
+use ringfence_protocol::native::{Acks, NodeId, Response, ShardStatus};
 
 use super::rig::{MS, Rig, STALL_LIMIT, at, batch, batch_of, fetch, fetched, produce, produced, topic};
 use super::{metadata, stall_journal};

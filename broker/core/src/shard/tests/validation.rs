@@ -2,8 +2,7 @@
 
 use ringfence_engine::formats::batch::compress;
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::Offset;
+use ringfence_engine::types::{MonoTime, Offset};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{Acks, ProduceBatch};
 

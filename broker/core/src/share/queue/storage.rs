@@ -2,8 +2,7 @@
 //!
 //! One call is in flight, and later changes merge. Nothing is rolled back: a failed store is repeated with the newest window.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::{LeaderEpoch, Now};
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Now};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::wire::Nullable;

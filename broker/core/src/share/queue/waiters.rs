@@ -1,7 +1,8 @@
 //! The fetches that wait for one queue. New records wake one at a time, because the first may take them all.
 
-use ringfence_engine::types::MonoTime;
 use std::collections::VecDeque;
+
+use ringfence_engine::types::MonoTime;
 
 use crate::call::CallRef;
 use crate::share::context::Context;

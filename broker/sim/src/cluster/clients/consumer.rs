@@ -1,10 +1,10 @@
 //! A consumer. It follows one partition's leader or stays with one node, and fetches all of its assignment that this node leads.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::NodeId;
 
 use super::calls::{Call, Fetched, Position, Reply};
 use super::role::{Context, Next, Role, Route, retry};

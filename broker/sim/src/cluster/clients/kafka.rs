@@ -2,7 +2,6 @@
 //!
 //! To add an API, add a [`Call`], a [`Reply`] and one function that passes both to [`Kafka::send`].
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 
@@ -20,6 +19,7 @@ use kafka_protocol::protocol::Request;
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::NodeId;
 
 use super::calls::{
     Append, Call, Codec, FETCH_WAIT_MS, Fetched, Leader, PRODUCE_TIMEOUT_MS, Position, Reply,

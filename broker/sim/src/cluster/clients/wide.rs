@@ -3,11 +3,11 @@
 //! A sender writes to everything that its node leads in one request. Often a small request follows before the response, and
 //! must not overtake it.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::NodeId;
 
 use super::calls::{Append, Call, Leader, Reply};
 use super::producer::{Batch, is_refusal, retry_batch};

@@ -1,6 +1,5 @@
 //! Runs [`super::Compaction::FailedSplice`].
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::formats::batch;
@@ -8,6 +7,7 @@ use ringfence_engine::io::DiskError;
 use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::sim::{Crash, SimDisk};
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::files::{self, Sealed};
 use super::scenarios::ATTEMPTS;

@@ -1,10 +1,10 @@
 //! Runs [`super::Compaction::OutdatedSettings`].
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 
 use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::sim::SimDisk;
+use ringfence_protocol::native::NodeId;
 
 use super::files;
 use crate::Violation;

@@ -2,13 +2,13 @@
 //!
 //! Every record must be the one that was written at its offset, and every absent one needs a reason.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kafka_protocol::records::{Record, RecordBatchDecoder};
 use ringfence_engine::formats::batch::{self, BatchHeader, field};
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::{History, Keyed, Written};
 use crate::batch::crc;

@@ -1,13 +1,12 @@
 //! Scripted timelines for compacted topics, on three nodes. Each fails if it does not reach the state that it tests.
 
-use ringfence_protocol::native::NodeId;
 use std::ops::Range;
 
 use ringfence_core::stats::TruncationKind;
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::store::PartitionView;
 use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_protocol::native::{ElectRequest, ElectionKind, Request};
+use ringfence_protocol::native::{ElectRequest, ElectionKind, NodeId, Request};
 
 use super::{REPAIRS, files, metric};
 use crate::Violation;

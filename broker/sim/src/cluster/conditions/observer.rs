@@ -1,10 +1,10 @@
 //! Checks that a cluster does itself no harm: ISRs keep their zones, writes go on without an operator, and it acts only a few times.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 
 use ringfence_core::metadata::records::PartitionRecord;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::Condition;
 use crate::Violation;

@@ -1,10 +1,10 @@
 //! Temporarily wrong wall clocks. The judge detects records, producers and offsets that expire because of them, and
 //! tombstones that expire too early or never.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::Workload;
 use crate::Violation;

@@ -1,10 +1,10 @@
 //! Limits that are lowered at a restart, below the size of batches that are already stored.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::Workload;
 use crate::Violation;

@@ -1,12 +1,12 @@
 //! Nodes that run out of space or descriptors, or whose file system refuses new files.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::io::DiskError;
 use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::Workload;
 use crate::Violation;

@@ -6,8 +6,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::fault::{Fault, FaultKind, When};
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_protocol::native::NodeId;
-use ringfence_protocol::native::{CreateTopic, DeleteTopic, ElectRequest, ElectionKind, Request};
+use ringfence_protocol::native::{CreateTopic, DeleteTopic, ElectRequest, ElectionKind, NodeId, Request};
 use ringfence_protocol::topic_name::TRANSACTIONS_TOPIC;
 
 use super::ledger::{self, Reader, SCRATCH};

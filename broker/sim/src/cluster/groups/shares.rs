@@ -13,8 +13,7 @@ use ringfence_core::settings::Config;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_protocol::kafka::wire::Field;
 use ringfence_protocol::kafka::{Api, LENGTH};
-use ringfence_protocol::native::NodeId;
-use ringfence_protocol::native::Setting;
+use ringfence_protocol::native::{NodeId, Setting};
 
 use super::members::Member;
 use super::writer::Writer;

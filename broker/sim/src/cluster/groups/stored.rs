@@ -6,8 +6,7 @@ use kafka_protocol::messages::offset_commit_request::{
 };
 use kafka_protocol::messages::{DeleteGroupsRequest, OffsetCommitRequest};
 use ringfence_engine::types::TopicId;
-use ringfence_protocol::native::NodeId;
-use ringfence_protocol::native::{AlterTopic, Request, Setting};
+use ringfence_protocol::native::{AlterTopic, NodeId, Request, Setting};
 
 use super::members::{CLASSIC_GROUP, CONSUMER_GROUP};
 use super::{GroupRun, OFFSETS, STEP_NS};

@@ -1,8 +1,9 @@
 //! What the administrator has asked for. Deletions and the brokers' settings are held against this, and never against
 //! what the cluster believes.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
+
+use ringfence_protocol::native::NodeId;
 
 use crate::cluster::administrator::{FOREVER, Subject, Value};
 

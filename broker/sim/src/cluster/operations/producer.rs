@@ -2,7 +2,6 @@
 //!
 //! It retries every error, as librdkafka does by default. A write in doubt therefore shows as a duplicate.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kafka_protocol::messages::ProduceRequest;
@@ -10,7 +9,7 @@ use kafka_protocol::messages::produce_response::PartitionProduceResponse;
 use ringfence_engine::formats::batch::{BatchBuilder, NewRecord};
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::CreateTopic;
+use ringfence_protocol::native::{CreateTopic, NodeId};
 
 use crate::Violation;
 use crate::cluster::load::{self, Connection, PRODUCE_VERSION};

@@ -2,8 +2,7 @@
 
 use ringfence_engine::formats::remote_span::RemoteSpan;
 use ringfence_engine::store::PartitionView;
-use ringfence_engine::types::MonoTime;
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{MonoTime, PartitionId};
 use ringfence_protocol::native::NodeId;
 
 use super::bucket::Bucket;

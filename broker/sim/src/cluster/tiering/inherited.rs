@@ -2,10 +2,10 @@
 //!
 //! Nothing tells such a leader that earlier records were deleted on purpose, so its sweeps may keep their objects.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::checks::replica;
 use crate::cluster::Cluster;

@@ -3,8 +3,7 @@
 use ringfence_core::settings::tier::{STATE, TierState};
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{Offset, PartitionId, TopicId};
-use ringfence_protocol::native::NodeId;
-use ringfence_protocol::native::{DeleteTopic, RecordDeletion, Request, Setting};
+use ringfence_protocol::native::{DeleteTopic, NodeId, RecordDeletion, Request, Setting};
 
 use super::backups::{Backup, OTHER_RECORDS, produce, stop};
 use super::checks::{DISPLACED, has_problem};

@@ -20,8 +20,7 @@ use ringfence_core::tuning::TierTuning;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{PartitionId, ShardId};
-use ringfence_protocol::native::NodeId;
-use ringfence_protocol::native::{self, AlterTopic, Setting};
+use ringfence_protocol::native::{self, AlterTopic, NodeId, Setting};
 
 use self::bucket::Bucket;
 use self::faults::Faults;

@@ -2,8 +2,7 @@
 
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{Offset, PartitionId, TopicId};
-use ringfence_protocol::native::NodeId;
-use ringfence_protocol::native::{ElectRequest, ElectionKind, RecordDeletion, Request};
+use ringfence_protocol::native::{ElectRequest, ElectionKind, NodeId, RecordDeletion, Request};
 
 use super::bucket::Bucket;
 use super::checks::{read_again, replica};

@@ -1,11 +1,11 @@
 //! A bucket that one broker sees instead of the cluster's: an empty one, or an outdated copy.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use ringfence_core::tier::{Op, Reply, TierError};
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::native::NodeId;
 
 use super::bucket::Bucket;
 use crate::Violation;

@@ -1,11 +1,11 @@
 //! The task that keeps a connection to whichever node is the controller, and relays the responses to heartbeats.
 
-use ringfence_core::features;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use ringfence_client::{Bytes, ClientConfig, ClientError, Connection};
+use ringfence_core::features;
 use ringfence_core::member::HeartbeatId;
 use ringfence_core::metadata::copy::MetadataCopy;
 use ringfence_core::wire::Heartbeat;

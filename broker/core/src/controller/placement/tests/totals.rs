@@ -1,10 +1,10 @@
 //! Fills clusters with topics, and judges the totals.
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
+use ringfence_protocol::native::NodeId;
 
 use crate::controller::placement::*;
 use crate::planner::{self, Broker, Layout, Move, Outage, Partition, Scope};
