@@ -38,9 +38,7 @@ impl Controller {
         self.metrics.returned_brokers += u64::from(self.brokers.was_declared_dead(&request));
         match self.brokers.on_heartbeat(now, self.session_ns(), &request) {
             HeartbeatOutcome::Refused(error, why) => {
-                let refusal = Refusal::because(error, why);
-                respond(call, Response::Refused(refusal), out);
-                return;
+                return respond(call, Response::Refused(Refusal::because(error, why)), out);
             }
             HeartbeatOutcome::Known => {
                 if request.is_unverified {

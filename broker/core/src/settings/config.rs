@@ -49,7 +49,7 @@ pub struct ClusterConfig {
     /// `leader.imbalance.check.interval.seconds`.
     pub rebalance_s: u64,
     /// `controlled.shutdown.enable`.
-    pub polite: bool,
+    pub controlled_shutdown: bool,
     /// The controller listener, which serves brokers while this node is the controller.
     pub control: SocketAddr,
     /// The controller address given to brokers; the listen address when unset.
@@ -57,7 +57,7 @@ pub struct ClusterConfig {
 }
 
 /// Limits on the resources that clients can use. Per shard unless stated otherwise.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Limits {
     /// `max.connections`: connections to the whole node, shared by all shards.
     pub max_connections: usize,
@@ -266,31 +266,14 @@ impl Config {
                 deletion: false,
                 rebalance: false,
                 rebalance_s: 0,
-                polite: false,
+                controlled_shutdown: false,
                 control: local(9193),
                 advertised_control: None,
             },
             topic_defaults: TopicSettings::default(),
             num_partitions: 0,
             max_partitions_per_topic: 0,
-            limits: Limits {
-                max_connections: 0,
-                max_request_bytes: 0,
-                idle_ms: 0,
-                handshake_ms: 0,
-                max_in_flight: 0,
-                max_connection_bytes: 0,
-                max_shard_bytes: 0,
-                max_fetches: 0,
-                max_requests: 0,
-                max_forward_bytes: 0,
-                max_fetch_wait_ms: 0,
-                replica_lag_ms: 0,
-                replica_fetchers: 0,
-                catch_up_rate: 0,
-                max_fetch_bytes: 0,
-                max_request_timeout_ms: 0,
-            },
+            limits: Limits::default(),
             journal_bytes: None,
             memory_bytes: None,
             burst_bytes: None,

@@ -255,7 +255,7 @@ pub const KEYS: &[Key] = &[
         Field(|s, v| put(&mut s.log_levels, Some(v.parse()?)))).live(),
     key("controlled.shutdown.enable", Boolean, Some("true"),
         "Whether the broker hands over leadership before it stops.",
-        Field(|s, v| put(&mut s.cluster.polite, truth(v)?))),
+        Field(|s, v| put(&mut s.cluster.controlled_shutdown, truth(v)?))),
     key("auto.create.topics.enable", Boolean, Some("true"),
         "Whether a missing topic is created when a Kafka client requests its metadata.",
         Field(|s, v| put(&mut s.creates_topics, truth(v)?))).live(),

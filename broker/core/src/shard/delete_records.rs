@@ -62,9 +62,13 @@ impl Shard {
         deletions: Vec<(u32, RecordDeletion)>,
         out: &mut Outbox,
     ) {
-        let targets: Vec<_> = deletions
+        let targets: Vec<Result<Offset, WireError>> = deletions
             .iter()
-            .map(|(_, deletion)| self.deletion_target(deletion))
+            .map(|(_, deletion)| {
+                let state = self.leading(deletion.partition, None)?;
+                let leader = state.leader().ok_or(WireError::LeaderNotAvailable)?;
+                Ok(deletion.before.unwrap_or(leader.high_watermark()))
+            })
             .collect();
         let parts = deletions
             .iter()
@@ -176,12 +180,6 @@ impl Shard {
         }
         let token = self.store_calls.insert(StoreCall::DeleteRecords { task, part });
         self.store.set_log_start(now, token, id, before, &mut out.disk);
-    }
-
-    fn deletion_target(&self, deletion: &RecordDeletion) -> Result<Offset, WireError> {
-        let state = self.leading(deletion.partition, None)?;
-        let leader = state.leader().ok_or(WireError::LeaderNotAvailable)?;
-        Ok(deletion.before.unwrap_or(leader.high_watermark()))
     }
 
     /// Handles the result of raising the leader's own log start.

@@ -17,6 +17,7 @@ pub mod offsets;
 pub mod records;
 pub mod replicas;
 #[cfg(any(test, feature = "samples"))]
+#[path = "tests/samples.rs"]
 pub mod samples;
 pub mod security;
 pub mod share;

@@ -92,7 +92,7 @@ impl Control {
             session,
             last_response_at,
         };
-        self.polite = membership.polite;
+        self.controlled_shutdown = membership.controlled_shutdown;
         let identity = Identity {
             broker: broker_info(&self.node),
             disk: membership.disk,

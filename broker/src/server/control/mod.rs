@@ -134,7 +134,7 @@ pub(crate) struct Membership {
     /// Used if this node becomes the controller.
     pub(crate) settings: controller::Settings,
     /// Whether to hand over leadership before stopping.
-    pub(crate) polite: bool,
+    pub(crate) controlled_shutdown: bool,
 }
 
 /// Runs the control thread until every shard has ended.
@@ -305,7 +305,7 @@ struct Control {
     alive: u16,
     stopped_logs: StoppedLogs,
     /// Whether to hand over leadership before stopping.
-    polite: bool,
+    controlled_shutdown: bool,
     /// Why the cluster rejected this process.
     expelled: Option<String>,
     is_rolled_back: bool,
@@ -404,7 +404,7 @@ impl Control {
             phase: Phase::Opening,
             alive: shards,
             stopped_logs: StoppedLogs::default(),
-            polite: false,
+            controlled_shutdown: false,
             expelled: None,
             is_rolled_back: false,
             has_unacked_decisions: Rc::default(),
@@ -539,16 +539,7 @@ impl Control {
         }
         self.send(commands);
         if self.phase == Phase::Opening && self.admin_service.is_serving() {
-            self.phase = Phase::Listening(self.listeners.iter().flatten().flatten().count());
-            if self.membership.is_some() {
-                self.send(Member::first_commands(self.shard_count()));
-            }
-            for (shard, addresses) in self.listeners.iter().enumerate() {
-                for address in addresses {
-                    self.outgoing
-                        .send(&mut self.endpoint, shard, Post::Listen(*address));
-                }
-            }
+            self.open_listeners();
         }
         if self.phase == Phase::Joining && self.admin_service.has_joined() {
             self.announce();
@@ -570,6 +561,19 @@ impl Control {
         }
         self.outgoing.flush(&mut self.endpoint);
         Ok(())
+    }
+
+    fn open_listeners(&mut self) {
+        self.phase = Phase::Listening(self.listeners.iter().flatten().flatten().count());
+        if self.membership.is_some() {
+            self.send(Member::first_commands(self.shard_count()));
+        }
+        for (shard, addresses) in self.listeners.iter().enumerate() {
+            for address in addresses {
+                self.outgoing
+                    .send(&mut self.endpoint, shard, Post::Listen(*address));
+            }
+        }
     }
 
     fn on_shard_event(
@@ -852,7 +856,7 @@ impl Control {
     fn stop(&mut self, why: &str) {
         match (self.phase, &self.joined) {
             (Phase::Stopping, _) => {}
-            (Phase::Ready, Some(_)) if self.polite && !self.is_handover_complete() => {
+            (Phase::Ready, Some(_)) if self.controlled_shutdown && !self.is_handover_complete() => {
                 tracing::info!(why, "controlled shutdown: handing over leadership");
                 self.health.not_ready("stopping");
                 let deadline = now().mono + CONTROLLED_SHUTDOWN_TIMEOUT.as_nanos() as u64;

@@ -499,7 +499,7 @@ fn membership(
                 0
             },
         },
-        polite: cluster.polite,
+        controlled_shutdown: cluster.controlled_shutdown,
     }))
 }
 

@@ -73,12 +73,7 @@ impl Handler<'_> {
                 break;
             }
             let Some(topic) = self.metadata.named(name) else {
-                let error =
-                    check_name(name).map_or(WireError::InvalidTopic, |()| WireError::UnknownTopicOrPartition);
-                response.topics.push(DescribedTopic {
-                    operations: self.access.operations(ResourceType::Topic, name),
-                    ..failed(name, error)
-                });
+                response.topics.push(self.describe_missing(name));
                 continue;
             };
             let count = topic.partitions.len() as i32;
@@ -101,6 +96,14 @@ impl Handler<'_> {
             .topics
             .extend(denied.into_iter().map(|name| failed(name, DENIED)));
         response
+    }
+
+    fn describe_missing(&self, name: &str) -> DescribedTopic {
+        let error = check_name(name).map_or(WireError::InvalidTopic, |()| WireError::UnknownTopicOrPartition);
+        DescribedTopic {
+            operations: self.access.operations(ResourceType::Topic, name),
+            ..failed(name, error)
+        }
     }
 
     fn describe_page(&self, topic: &Topic, indexes: Range<u32>) -> DescribedTopic {
