@@ -11,7 +11,6 @@ use ringfence_protocol::native::{
     RecordDeletion, RepairCommand, Repaired, Request, Response, Setting, ThrottleRequest, TopicDeletion,
     TopicDescription, TopicListed,
 };
-use ringfence_protocol::ordered::SharedSort;
 
 use super::{Bytes, Client, ClientError};
 
@@ -168,7 +167,7 @@ impl Client {
     /// All topics, sorted by name.
     pub async fn list_topics(&self) -> Result<Vec<TopicListed>, ClientError> {
         let mut topics = call!(self, Request::ListTopics, Response::ListTopics(topics) => topics)?;
-        topics.order_by(|a, b| a.name.cmp(&b.name));
+        topics.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(topics)
     }
 
@@ -196,7 +195,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn deletions_by_name(&self) -> Result<Vec<TopicDeletion>, ClientError> {
         let mut deletions = self.deletions().await?;
-        deletions.order_by(|a, b| (&a.name, a.deleted_ms).cmp(&(&b.name, b.deleted_ms)));
+        deletions.sort_by(|a, b| (&a.name, a.deleted_ms).cmp(&(&b.name, b.deleted_ms)));
         Ok(deletions)
     }
 

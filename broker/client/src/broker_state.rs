@@ -6,7 +6,6 @@ use std::fmt;
 
 use ringfence_protocol::health::{Impact, Problem, Subject};
 use ringfence_protocol::native::{ClusterInfo, NodeId, ShardStatus};
-use ringfence_protocol::ordered::{CollectTree, SharedSort, Tree};
 use ringfence_protocol::slow_broker::SlowBroker;
 
 use super::ClusterView;
@@ -75,7 +74,7 @@ impl ClusterView {
         let holders = self.info.partitions.iter().flat_map(|it| &it.replicas).copied();
         holders
             .chain(self.info.brokers.iter().map(|it| it.node))
-            .collect_tree()
+            .collect()
     }
 
     /// The lists of problems of all brokers that responded.
@@ -103,7 +102,7 @@ impl ClusterView {
         }
         let shards = || self.info.shards.iter().filter(|it| it.node == node);
         let mut problems = Vec::from_iter(self.silent.contains(&node).then_some(BrokerProblem::Unresponsive));
-        let drives = BTreeSet::from_items(shards().filter_map(failed_drive));
+        let drives = BTreeSet::from_iter(shards().filter_map(failed_drive));
         problems.extend(drives.into_iter().map(BrokerProblem::FailedDrive));
         let refuses = shards().any(|it| !it.fenced.is_empty() && failed_drive(it).is_none());
         problems.extend(refuses.then_some(BrokerProblem::RefusesWrites));
@@ -113,7 +112,7 @@ impl ClusterView {
             Vec::from_iter(shards().flat_map(listed).filter(is_own)),
             BTreeSet::new(),
         );
-        own.order_by_key(|it| Reverse(it.impact));
+        own.sort_by_key(|it| Reverse(it.impact));
         own.retain(|it| seen.insert(it.subject));
         problems.extend(own.iter().map(|it| BrokerProblem::Listed(it.subject, it.impact)));
         problems.extend(

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::native::{ClusterInfo, MetadataResponse, NodeId, PartitionStatus, Request, Response};
-use ringfence_protocol::ordered::{CollectTree, SharedSort};
 use ringfence_protocol::slow_broker::SlowBroker;
 
 use super::{Bytes, Client, ClientError, Connection};
@@ -69,10 +68,10 @@ impl ClusterView {
         let others = others.flat_map(|(_, response)| &response.shards);
         info.shards.extend(others.cloned());
         let listed = info.brokers.iter().map(|broker| broker.node);
-        let live = listed.clone().collect_tree();
-        let silent = listed.filter(|node| !responses.contains_key(node)).collect_tree();
+        let live = listed.clone().collect();
+        let silent = listed.filter(|node| !responses.contains_key(node)).collect();
         let detached = responses.iter().filter(|(_, info)| info.controller.is_none());
-        let without_controller = detached.map(|(node, _)| *node).collect_tree();
+        let without_controller = detached.map(|(node, _)| *node).collect();
         let mut replicas = HashMap::new();
         for (node, response) in responses {
             for standing in response.partitions {
@@ -140,8 +139,8 @@ fn authority(responses: &BTreeMap<NodeId, ClusterInfo>) -> Option<NodeId> {
 
 /// Brokers order topics by their ids, which are random.
 fn sort(info: &mut ClusterInfo) {
-    info.shards.order_by_key(|it| (it.node, it.shard));
-    info.topics.order_by(|a, b| a.name.cmp(&b.name));
+    info.shards.sort_by_key(|it| (it.node, it.shard));
+    info.topics.sort_by(|a, b| a.name.cmp(&b.name));
     let ranks: HashMap<_, usize> = info.topics.iter().map(|it| it.id).zip(0..).collect();
     info.partitions
         .sort_by_cached_key(|it| (ranks.get(&it.partition.topic).copied(), it.partition));
@@ -160,7 +159,7 @@ impl Client {
     /// Queries all brokers, waiting up to `timeout` for each, and fails if none responds. Later requests go to the
     /// controller if it responded, and otherwise to another broker that did.
     pub async fn look(&self, timeout: Duration) -> Result<ClusterView, ClientError> {
-        let mut addresses: BTreeSet<String> = self.config().bootstrap.iter().cloned().collect_tree();
+        let mut addresses: BTreeSet<String> = self.config().bootstrap.iter().cloned().collect();
         addresses.extend(self.topology().addresses());
         let request_cluster_info =
             |address: String| spawn_local(request_cluster_info(self.open(&address, None), address, timeout));

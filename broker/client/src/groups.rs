@@ -26,7 +26,6 @@ use ringfence_protocol::kafka::offsets::{
 use ringfence_protocol::kafka::wire::Field;
 use ringfence_protocol::kafka::{Api, RequestHeader};
 use ringfence_protocol::native::{Isolation, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
-use ringfence_protocol::ordered::{CollectTree, SharedSort, Tree};
 
 use super::ClientError;
 use super::transport::Transport;
@@ -194,7 +193,7 @@ impl GroupClient {
     /// The groups that this client's brokers coordinate, by name.
     pub async fn lags(&mut self) -> Result<Vec<GroupLag>> {
         let mut groups = self.all_committed().await?;
-        groups.order_by(|(a, _), (b, _)| a.group.cmp(&b.group));
+        groups.sort_by(|(a, _), (b, _)| a.group.cmp(&b.group));
         let logs = self
             .log_bounds(
                 groups
@@ -290,7 +289,7 @@ impl GroupClient {
 
     /// Creates no topic.
     async fn metadata(&mut self, names: impl IntoIterator<Item = &str>) -> Result<MetadataResponse> {
-        let topics = BTreeSet::from_items(names).into_iter().map(|name| TopicNamed {
+        let topics = BTreeSet::from_iter(names).into_iter().map(|name| TopicNamed {
             name: Some(name.to_owned()),
             ..TopicNamed::default()
         });
@@ -350,7 +349,7 @@ impl GroupClient {
         let response = self
             .call_coordinator(group, (Api::OffsetFetch, 8), &fetch_all([group]), verdict)
             .await?;
-        Ok(response.groups.iter().flat_map(positions).collect_tree())
+        Ok(response.groups.iter().flat_map(positions).collect())
     }
 
     /// Commits as a member with its epoch, or from outside an empty group.
@@ -437,7 +436,7 @@ impl GroupClient {
     /// The members are sorted by id.
     pub async fn describe(&mut self, group: &str) -> Result<Description> {
         let mut described = self.describe_any_type(group).await?;
-        described.members.order_by(|a, b| a.id.cmp(&b.id));
+        described.members.sort_by(|a, b| a.id.cmp(&b.id));
         Ok(described)
     }
 
@@ -547,5 +546,5 @@ fn positions(group: &CommittedGroup) -> Positions {
             .iter()
             .map(|part| ((topic.name.clone(), part.index), part.offset))
     });
-    all.filter(|(_, offset)| *offset >= 0).collect_tree()
+    all.filter(|(_, offset)| *offset >= 0).collect()
 }

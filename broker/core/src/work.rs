@@ -18,7 +18,6 @@ use ringfence_protocol::native::{
     OffsetFound, OffsetLookup, PartitionProducers, ProduceBatch, ProducedPartition, RecordDeletion,
     RecordsDeleted, RepairCommand, Repaired,
 };
-use ringfence_protocol::ordered::Tree;
 
 use crate::call::CallRef;
 use crate::in_doubt::InDoubt;
@@ -199,7 +198,7 @@ pub(crate) struct Stability {
 impl Stability {
     /// Tells the batches that no application may see.
     pub(crate) fn marker_or_aborted(&self) -> impl Fn(&BatchHeader) -> bool {
-        let aborted = BTreeMap::from_items(self.aborted.iter().map(|it| ((it.producer_id, it.first), it)));
+        let aborted = BTreeMap::from_iter(self.aborted.iter().map(|it| ((it.producer_id, it.first), it)));
         move |header| {
             let begun = aborted
                 .range(..=(header.producer_id, header.base_offset))

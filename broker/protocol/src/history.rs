@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::native::PartitionInfo;
-use crate::ordered::SharedSort;
 use crate::timeline::{Change, ReplicaLog, Report, Truncation, TruncationCause};
 
 /// Whether committed records were lost.
@@ -106,7 +105,7 @@ impl Timeline {
                 events.push(event);
             }
         }
-        events.order_by_key(|event| event.time_ms);
+        events.sort_by_key(|event| event.time_ms);
         let replicas: Vec<Replica> = info
             .replicas
             .iter()

@@ -12,7 +12,6 @@ pub mod health;
 pub mod history;
 pub mod kafka;
 pub mod native;
-pub mod ordered;
 pub mod origin;
 mod pieces;
 pub mod sasl;

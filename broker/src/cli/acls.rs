@@ -10,7 +10,6 @@ use ringfence_protocol::kafka::security::{
     AclBinding, AclFilter, CreateAclsRequest, CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse,
     DescribeAclsResponse,
 };
-use ringfence_protocol::ordered::SharedSort;
 
 use super::Remote;
 use super::groups::printable;
@@ -265,7 +264,7 @@ fn cells(acl: &AclBinding) -> [String; COLUMNS.len()] {
 }
 
 fn print(remote: &Remote, mut acls: Vec<AclBinding>) -> Result<(), CliError> {
-    acls.order_by(|a, b| {
+    acls.sort_by(|a, b| {
         (&a.principal, a.resource_type, &a.name).cmp(&(&b.principal, b.resource_type, &b.name))
     });
     if remote.json {

@@ -5,7 +5,6 @@ use ringfence_core::settings::forecast::{Edit, meaning};
 use ringfence_core::settings::{is_alias, live};
 use ringfence_protocol::connection::spelling::suggestion;
 use ringfence_protocol::kafka::topics::SettingDescribed;
-use ringfence_protocol::ordered::SharedSort;
 use ringfence_protocol::origin::Origin;
 use serde_json::json;
 
@@ -166,7 +165,7 @@ impl Target {
             )));
         }
         settings.retain(|it| all || keys.contains(&it.name) || (keys.is_empty() && source(it) != "default"));
-        settings.order_by(|a, b| a.name.cmp(&b.name));
+        settings.sort_by(|a, b| a.name.cmp(&b.name));
         for it in &settings {
             if let Some(other) = overridden_by(it, &described) {
                 eprintln!("note: {other} applies instead of {}", it.name);

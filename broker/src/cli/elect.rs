@@ -5,7 +5,6 @@ use ringfence_client::{Client, ClusterView, Topic};
 use ringfence_core::settings::COMMIT_RULE;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{ElectionKind, ElectionResult, NodeId, PartitionStatus};
-use ringfence_protocol::ordered::SharedSort;
 use serde_json::{Value, json};
 
 use super::confirmation::{Confirmation, ask};
@@ -152,7 +151,7 @@ impl Elect {
             Kind::Unclean => ElectionKind::Unclean,
         };
         let mut results = client.elect(kind, self.topic(), self.partition.clone()).await?;
-        results.order_by_key(|result| result.partition);
+        results.sort_by_key(|result| result.partition);
         let outcomes: Vec<(&ElectionResult, Outcome)> = results
             .iter()
             .map(|result| {

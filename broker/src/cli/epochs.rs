@@ -6,7 +6,6 @@ use std::ops::Range;
 use clap::Args;
 use ringfence_core::text::joined;
 use ringfence_protocol::history::{Detail, Timeline};
-use ringfence_protocol::ordered::CollectTree;
 use ringfence_protocol::timeline::ReplicaLog;
 
 use super::Remote;
@@ -88,7 +87,7 @@ fn truncations(timeline: &Timeline) -> impl Iterator<Item = (u32, u32, Range<u64
 fn ticks(timeline: &Timeline) -> Vec<u64> {
     let mut offsets: BTreeSet<u64> = truncations(timeline)
         .flat_map(|(.., range)| [range.start, range.end])
-        .collect_tree();
+        .collect();
     for log in timeline
         .replicas
         .iter()

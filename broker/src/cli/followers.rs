@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_protocol::native::{ClusterInfo, ShardStatus};
-use ringfence_protocol::ordered::{CollectTree, Tree};
 use ringfence_protocol::slow_broker::SlowBroker;
 use serde_json::{Map, Value, json};
 
@@ -45,14 +44,14 @@ fn lags(shards: &[ShardStatus]) -> Lags<'_> {
 
 /// The followers that lag, and have either done so for a while or left an ISR.
 pub(super) fn behind(info: &ClusterInfo) -> BTreeSet<u32> {
-    let dropped = BTreeSet::from_items(info.partitions.iter().flat_map(out_of_sync).map(|node| node.0));
+    let dropped = BTreeSet::from_iter(info.partitions.iter().flat_map(out_of_sync).map(|node| node.0));
     let mut lags = lags(&info.shards);
     lags.retain(|node, figures| {
         let of = |name: &str| figures.get(name).copied().unwrap_or_default();
         of("follower_lagging_partitions") > 0
             && (dropped.contains(node) || of("follower_max_lag_ms") >= BEHIND_AFTER_MS)
     });
-    lags.into_keys().collect_tree()
+    lags.into_keys().collect()
 }
 
 /// A row for each follower, when there are any.

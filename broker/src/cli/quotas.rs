@@ -8,7 +8,6 @@ use ringfence_protocol::kafka::security::{
     AlterQuotasRequest, AlterQuotasResponse, DescribeQuotasRequest, DescribeQuotasResponse, EntityPart,
     QuotaChange, QuotaEntry, QuotaOperation,
 };
-use ringfence_protocol::ordered::SharedSort;
 use serde_json::{Map, json};
 
 use super::Remote;
@@ -205,7 +204,7 @@ async fn describe(remote: &Remote) -> Result<Vec<QuotaEntry>, CliError> {
 
 async fn list(remote: &Remote) -> Result<(), CliError> {
     let mut entries = describe(remote).await?;
-    entries.order_by_key(|entry| {
+    entries.sort_by_key(|entry| {
         let part = |kind| entry.entity.iter().find(|it| it.entity_type == kind);
         ENTITY_TYPES.map(|kind| part(kind).map(|it| it.name.clone()))
     });

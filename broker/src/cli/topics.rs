@@ -15,7 +15,6 @@ use ringfence_protocol::native::{
     Inspected, Inspection, NodeId, PartitionInfo, PartitionStatus, TopicDeletion, TopicDescription,
     TopicListed, TopicSetting,
 };
-use ringfence_protocol::ordered::CollectTree;
 use serde_json::{Value, json};
 
 use super::cluster::{self, state};
@@ -376,7 +375,7 @@ fn standings(look: &ClusterView, topic: &TopicDescription) -> BTreeMap<u32, Part
     let all = look.info.partitions.iter();
     let own = all.filter(|standing| standing.partition.topic == topic.id);
     own.map(|standing| (standing.partition.index, standing.clone()))
-        .collect_tree()
+        .collect()
 }
 
 async fn describe_all(client: &Client) -> Result<Vec<TopicDescription>, CliError> {

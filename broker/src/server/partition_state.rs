@@ -6,7 +6,6 @@ use std::fmt;
 use ringfence_core::metadata::records::awaited_replicas;
 use ringfence_core::text::joined;
 use ringfence_protocol::native::{NodeId, PartitionStatus};
-use ringfence_protocol::ordered::Tree;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum State {
@@ -87,7 +86,7 @@ fn awaited(standing: &PartitionStatus, live: &BTreeSet<NodeId>) -> Vec<NodeId> {
     let missing = awaited_replicas(&candidates, &standing.replicas, |node| live.contains(&node));
     // A candidate may have failed although its broker runs.
     let is_for_missing = !candidates.is_empty() && !missing.is_empty() && standing.fenced.is_empty();
-    Vec::from_iter(BTreeSet::from_items(if is_for_missing {
+    Vec::from_iter(BTreeSet::from_iter(if is_for_missing {
         missing
     } else {
         candidates

@@ -12,7 +12,6 @@ use ringfence_protocol::kafka::share::{
     ShareDescribeResponse, ShareOffsetsQuery, ShareTopicName, TopicStarts,
 };
 use ringfence_protocol::kafka::topics::{ConfigResource, DescribeConfigsRequest, DescribeConfigsResponse};
-use ringfence_protocol::ordered::CollectTree;
 use ringfence_protocol::origin::Origin;
 
 use super::{
@@ -138,7 +137,7 @@ impl GroupClient {
         }
         self.discount_deleted(&mut queues).await?;
         let added = self
-            .added_queues(queues.iter().map(QueueState::at).collect_tree())
+            .added_queues(queues.iter().map(QueueState::at).collect())
             .await?;
         queues.extend(added);
         queues.sort_by_cached_key(QueueState::at);

@@ -7,7 +7,6 @@ use ringfence_protocol::kafka::offsets::{DescribeProducersRequest, DescribeProdu
 use ringfence_protocol::kafka::records::{
     FetchRequest, FetchResponse, FetchTopic, FetchTopicPartition, PartitionFetched,
 };
-use ringfence_protocol::ordered::CollectTree;
 
 use super::{Result, check};
 use crate::transport::Transport;
@@ -81,6 +80,6 @@ impl StoredPartition {
         let producers = described.producers.iter();
         Ok(producers
             .filter_map(|producer| Some((producer.id, producer.transaction_start.try_into().ok()?)))
-            .collect_tree())
+            .collect())
     }
 }

@@ -13,7 +13,6 @@ use ringfence_protocol::kafka::transactions::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, DescribedTransaction, ListTransactionsRequest,
     ListTransactionsResponse, ListedTransaction,
 };
-use ringfence_protocol::ordered::{SharedSort, Tree};
 use ringfence_protocol::topic_name::TRANSACTIONS_TOPIC;
 
 use super::{CHUNK, GroupClient, RETRY_PAUSE, Result, address, check, check_each, retry_for};
@@ -115,9 +114,7 @@ impl GroupClient {
         });
         let mut listing = listing.await?;
         listing.transactions = by_id(listing.transactions, |described| &described.transactional_id);
-        listing
-            .transactions
-            .order_by_key(|described| described.started_ms);
+        listing.transactions.sort_by_key(|described| described.started_ms);
         listing.errors.extend(has_more.then(|| {
             format!(
                 "a broker has over {limit} open transactions; `ringfence transactions list --open` shows all"
@@ -199,6 +196,6 @@ impl GroupClient {
 
 /// Sorts, and keeps one item per id: during a failover two brokers may report the same.
 fn by_id<T>(items: Vec<T>, id: impl Fn(&T) -> &String) -> Vec<T> {
-    let unique = BTreeMap::from_items(items.into_iter().map(|item| (id(&item).clone(), item)));
+    let unique = BTreeMap::from_iter(items.into_iter().map(|item| (id(&item).clone(), item)));
     unique.into_values().collect()
 }

@@ -1,7 +1,6 @@
 //! Keystores and truststores in Java's JKS format.
 
 use ring::digest::{Context, Digest, SHA1_FOR_LEGACY_USE_ONLY, SHA1_OUTPUT_LEN};
-use ringfence_protocol::ordered::SharedSort;
 use rustls::pki_types::CertificateDer;
 use zeroize::Zeroizing;
 
@@ -34,7 +33,7 @@ impl JavaStore {
             .load(&*[content, checksum("", content).as_ref()].concat(), b"")
             .ok()?;
         let mut aliases = store.aliases();
-        aliases.order();
+        aliases.sort();
         Some(JavaStore { store, aliases })
     }
 

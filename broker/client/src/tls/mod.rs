@@ -25,7 +25,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringfence_protocol::connection::security::{CRL, ClientAuth, EtcdTls, NONE, Settings, list};
-use ringfence_protocol::ordered::SharedSort;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
@@ -168,7 +167,7 @@ pub fn provider() -> Arc<CryptoProvider> {
     // Prefer AES-128-GCM, which is the cheapest per byte.
     provider
         .cipher_suites
-        .order_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
+        .sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
     provider.signature_verification_algorithms =
         signatures::with_p521(provider.signature_verification_algorithms);
     Arc::new(provider)

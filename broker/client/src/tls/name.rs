@@ -1,6 +1,5 @@
 //! Distinguished names, compared as RFC 5280, 7.1, requires.
 
-use ringfence_protocol::ordered::SharedSort;
 use unicode_normalization::UnicodeNormalization;
 use x509_cert::attr::AttributeTypeAndValue;
 use x509_cert::der::Encode;
@@ -30,7 +29,7 @@ impl CanonicalName {
 fn attribute_set(part: &RelativeDistinguishedName) -> Vec<Attribute> {
     let mut attributes = Vec::from_iter(part.0.iter().map(attribute));
     // Their order in a certificate depends on their encoding.
-    attributes.order();
+    attributes.sort();
     attributes
 }
 

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 
-use ringfence_protocol::ordered::{CollectTree, SharedSort};
 use rustls::pki_types::CertificateRevocationListDer;
 use x509_cert::crl::{CertificateList, TbsCertList};
 use x509_cert::der::Decode;
@@ -63,7 +62,7 @@ impl List {
             next_update: list.next_update.map(seconds),
             serials: revoked
                 .map(|entry| entry.serial_number.as_bytes().to_vec())
-                .collect_tree(),
+                .collect(),
             issuer: CanonicalName::of(&list.issuer),
             issuer_text: list.issuer.to_string(),
             algorithm: list.signature,
@@ -130,7 +129,7 @@ impl Revocations {
     ) -> Result<Revocations, TlsError> {
         let read = |der| Ok(List::parse(der)?.verified(entries)?);
         let mut all: Vec<List> = lists.iter().map(read).collect::<Result<_, TlsError>>()?;
-        all.order_by(|a, b| (b.issued, &b.number).cmp(&(a.issued, &a.number)));
+        all.sort_by(|a, b| (b.issued, &b.number).cmp(&(a.issued, &a.number)));
         let mut current: Vec<List> = Vec::new();
         for list in all {
             if !current.iter().any(|newer| newer.replaces(&list)) {

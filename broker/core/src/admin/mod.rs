@@ -26,7 +26,6 @@ use ringfence_protocol::native::{
     ControllerEpoch, DeleteTopic, FailedReplica, MetricValue, NodeId, PartitionStatus, PartitionsDropped,
     Refusal, Response, ShardStatus, TopicGone,
 };
-use ringfence_protocol::ordered::CollectTree;
 
 use crate::canary::Canary;
 use crate::command::{ControlCommand, ShardEvent};
@@ -189,7 +188,7 @@ impl<S: MetadataStore> AdminService<S> {
             fenced: (0..node.shards)
                 .map(ShardId)
                 .filter(|shard| node.space.is_offline(*shard))
-                .collect_tree(),
+                .collect(),
             node,
             epoch,
             default_partitions,

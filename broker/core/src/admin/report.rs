@@ -8,7 +8,6 @@ use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::native::{
     ClusterInfo, MetricValue, PartitionInfo, PartitionStatus, Response, ShardStatus, TopicName,
 };
-use ringfence_protocol::ordered::CollectTree;
 
 use super::{AdminService, Commands, Job, RequestOrigin, refused};
 use crate::command::ControlCommand;
@@ -53,7 +52,7 @@ impl<S: MetadataStore> AdminService<S> {
 
     /// Partitions that no shard here has reported, as the metadata describes them.
     fn elsewhere(&self, topics: &[Arc<Topic>], here: &[PartitionStatus]) -> Vec<PartitionStatus> {
-        let here: BTreeSet<PartitionId> = here.iter().map(|standing| standing.partition).collect_tree();
+        let here: BTreeSet<PartitionId> = here.iter().map(|standing| standing.partition).collect();
         let all = topics.iter().flat_map(|topic| {
             self.partition_infos(topic)
                 .into_iter()

@@ -10,7 +10,6 @@ use ringfence_protocol::native::{
     AddPartitions, AlterTopic, CreateTopic, DeleteTopic, PartitionInfo, Refusal, Request, Response,
     TopicCreated, TopicDeletion, TopicDescription, TopicListed, TopicSetting,
 };
-use ringfence_protocol::ordered::{CollectTree, SharedSort};
 
 use super::{AdminService, Commands, Job, RequestOrigin, refused, respond};
 use crate::metadata::MetadataStore;
@@ -275,7 +274,7 @@ impl<S: MetadataStore> AdminService<S> {
 
     fn list(&self) -> Result<Response<BufSlice>, TopicError> {
         let mut topics = self.topics()?;
-        topics.order_by(|a, b| a.name.cmp(&b.name));
+        topics.sort_by(|a, b| a.name.cmp(&b.name));
         let listed = |topic: &Arc<Topic>| TopicListed {
             name: topic.name.clone(),
             id: topic.id,
@@ -301,7 +300,7 @@ impl<S: MetadataStore> AdminService<S> {
 
     fn describe(&self, name: &str) -> Result<Response<BufSlice>, TopicError> {
         let topic = self.topic(name)?;
-        let own: BTreeSet<&str> = topic.config.overrides().map(|(key, _)| key).collect_tree();
+        let own: BTreeSet<&str> = topic.config.overrides().map(|(key, _)| key).collect();
         let settings = Describer::new(&self.node.config.given).values(&topic.config, &topic.settings);
         Ok(Response::DescribeTopic(TopicDescription {
             name: topic.name.clone(),

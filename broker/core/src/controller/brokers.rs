@@ -9,7 +9,6 @@ use ringfence_engine::types::{LeaderEpoch, MonoTime, PartitionId};
 use ringfence_protocol::drives::Drives;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{BrokerInfo, DiskId, NodeId, Refusal};
-use ringfence_protocol::ordered::CollectTree;
 use ringfence_protocol::slow_broker::SlowBroker;
 
 use super::balancer::Goals;
@@ -318,7 +317,7 @@ impl Brokers {
                 .failed_replicas
                 .iter()
                 .map(|copy| copy.partition)
-                .collect_tree(),
+                .collect(),
             rewound: earlier
                 .as_ref()
                 .is_some_and(|earlier| earlier.info.generation >= request.broker.generation),
@@ -411,7 +410,7 @@ impl Brokers {
     /// These partitions need a new leader epoch before the broker is admitted.
     pub(super) fn require_new_epochs(&mut self, node: NodeId, led: impl Iterator<Item = PartitionId>) {
         if let Some(broker) = self.all.get_mut(&node) {
-            broker.pending.needs_epoch = led.collect_tree();
+            broker.pending.needs_epoch = led.collect();
         }
     }
 
@@ -651,7 +650,7 @@ impl Brokers {
             self.live()
                 .filter(|it| it.drives.are_several())
                 .map(failed)
-                .collect_tree(),
+                .collect(),
         )
     }
 
@@ -785,7 +784,7 @@ impl Brokers {
 
 fn suspects(request: &Heartbeat) -> BTreeMap<PartitionId, LeaderEpoch> {
     let suspects = request.failed_replicas.iter();
-    suspects.map(|copy| (copy.partition, copy.epoch)).collect_tree()
+    suspects.map(|copy| (copy.partition, copy.epoch)).collect()
 }
 
 impl Broker {

@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::formats::batch::TimestampType;
 use ringfence_protocol::native::NodeId;
-use ringfence_protocol::ordered::CollectTree;
 use serde::Serialize;
 
 use super::kept_defaults::{KEPT_DEFAULTS, Kept, KeptDefaults, kept_keys};
@@ -190,7 +189,7 @@ impl ClusterDefaults {
             Some((key.to_owned(), (rank, self.source(key, Some(rank)).holder()?)))
         });
         PrevailingDefaults {
-            ranks: ranks.collect_tree(),
+            ranks: ranks.collect(),
         }
     }
 

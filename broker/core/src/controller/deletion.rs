@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::native::{NodeId, PartitionsDropped, Request, Response, TopicDeletion};
-use ringfence_protocol::ordered::CollectTree;
 
 use super::admin::{Outcome, Result};
 use super::changes::Item;
@@ -44,7 +43,7 @@ impl Deletion {
             partitions: record.partitions,
             name: record.name,
             deleted_ms: record.deleted_ms,
-            replicas: offline.collect_tree(),
+            replicas: offline.collect(),
             refused: 0,
             is_removing_tombstone: false,
         }

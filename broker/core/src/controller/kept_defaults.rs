@@ -10,7 +10,6 @@
 use std::collections::BTreeMap;
 
 use ringfence_protocol::native::NodeId;
-use ringfence_protocol::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 
 use crate::canary::Canary;
@@ -96,7 +95,7 @@ impl KeptDefaults {
             return false;
         }
         let ranks = kept_keys().filter_map(|key| Some((key.to_owned(), rank_of(key)?)));
-        let (disk, ranks) = (disk.to_owned(), ranks.collect_tree());
+        let (disk, ranks) = (disk.to_owned(), ranks.collect());
         self.members.insert(node, Member { disk, ranks });
         true
     }

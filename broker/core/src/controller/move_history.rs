@@ -4,8 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_protocol::ordered::CollectTree;
-
 use super::alterations::Term;
 use crate::metadata::copy::MetadataCopy;
 use crate::metadata::records::CHUNK;
@@ -33,6 +31,6 @@ impl MoveHistory {
 
     pub(super) fn of_chunk(&self, chunk: u32) -> MoveHistory {
         let entries = self.0.range(chunk * CHUNK..(chunk + 1) * CHUNK);
-        MoveHistory(entries.map(|(index, term)| (*index, *term)).collect_tree())
+        MoveHistory(entries.map(|(index, term)| (*index, *term)).collect())
     }
 }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
-use ringfence_protocol::ordered::Tree;
 
 use super::MS;
 use crate::canary::Canary;
@@ -83,7 +82,7 @@ impl Newcomers {
             }
         }
         let unreached = UnreachedBrokers::from_iter(self.waiting().filter(|it| is_alive(it.node)));
-        let [before, after] = [&self.unreached, &unreached].map(|it| BTreeSet::from_items(it.iter()));
+        let [before, after] = [&self.unreached, &unreached].map(|it| BTreeSet::from_iter(it.iter()));
         changed.extend(before.symmetric_difference(&after).map(|it| it.node));
         self.unreached = unreached;
         changed

@@ -11,7 +11,6 @@ use std::collections::{BTreeSet, VecDeque};
 use ringfence_engine::types::{MonoTime, TopicId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{ControllerEpoch, NodeId, Refusal};
-use ringfence_protocol::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 
 use super::balancer::{GOALS, Goals};
@@ -488,7 +487,7 @@ impl Controller {
                 .brokers
                 .nodes()
                 .chain(self.restore.recovery.pending.iter().copied())
-                .collect_tree(),
+                .collect(),
             deleted: std::mem::take(&mut self.restore.recovery.deleted),
             ..Recovery::default()
         };
@@ -558,7 +557,7 @@ impl Controller {
             .iter()
             .copied()
             .filter(is_missing)
-            .collect_tree();
+            .collect();
         if missing != self.restore.recovery.pending {
             self.await_only(missing, out);
         }

@@ -336,7 +336,7 @@ mod tests {
                 self.now += 100 * MS;
                 (1..=3).for_each(|node| {
                     self.slow
-                        .on_report(MonoTime(self.now), NodeId(node), report(node), false)
+                        .on_report(MonoTime(self.now), NodeId(node), report(node), false);
                 });
                 verdict = self.slow.review(MonoTime(self.now), |_| true);
             }

@@ -12,7 +12,6 @@ use std::collections::BTreeSet;
 
 use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::NodeId;
-use ringfence_protocol::ordered::CollectTree;
 
 use super::SHORT_SESSION_NS;
 use super::brokers::Brokers;
@@ -56,7 +55,7 @@ impl Takeover {
     }
 
     pub(super) fn set_candidates(&mut self, nodes: impl Iterator<Item = NodeId>) {
-        self.candidates = nodes.collect_tree();
+        self.candidates = nodes.collect();
     }
 
     /// A registered incarnation has sent its first heartbeat of this term.

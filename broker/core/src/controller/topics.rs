@@ -7,7 +7,6 @@ use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
     AddPartitions, AlterTopic, CreateTopic, DeleteTopic, NodeId, Refusal, Response, TopicCreated,
 };
-use ringfence_protocol::ordered::CollectTree;
 
 use super::admin::{Outcome, Result, nodes, refuse};
 use super::elections::unprompted_record;
@@ -560,10 +559,6 @@ pub(super) fn tombstone_of(topic: &Topic, deleted_ms: i64) -> Tombstone {
         name: topic.name.clone(),
         partitions: topic.partitions.len() as u32,
         deleted_ms,
-        replicas: nodes
-            .copied()
-            .collect_tree::<BTreeSet<NodeId>>()
-            .into_iter()
-            .collect(),
+        replicas: nodes.copied().collect::<BTreeSet<NodeId>>().into_iter().collect(),
     }
 }

@@ -9,7 +9,6 @@ use std::ops::Range;
 use ringfence_engine::types::{MonoTime, Now, PartitionId, TopicId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{ElectionKind, ElectionResult, NodeId, Refusal, Response};
-use ringfence_protocol::ordered::CollectTree;
 
 use super::changes::Item;
 use super::elections::Decision;
@@ -288,7 +287,7 @@ impl Waiter {
 
     pub(super) fn elections(call: u64, kind: ElectionKind, partitions: Vec<PartitionId>) -> Waiter {
         Waiter {
-            chunks: partitions.iter().map(|at| chunk_of(*at)).collect_tree(),
+            chunks: partitions.iter().map(|at| chunk_of(*at)).collect(),
             then: WaiterAction::Elected {
                 call,
                 kind,
@@ -299,7 +298,7 @@ impl Waiter {
 
     pub(super) fn moves(call: u64, partitions: Vec<PartitionId>) -> Waiter {
         Waiter {
-            chunks: partitions.iter().map(|at| chunk_of(*at)).collect_tree(),
+            chunks: partitions.iter().map(|at| chunk_of(*at)).collect(),
             then: WaiterAction::Moved { call, partitions },
         }
     }
@@ -307,7 +306,7 @@ impl Waiter {
     /// Responds like [`Waiter::moves`], once these chunks are committed.
     pub(super) fn chunks(call: u64, chunks: BTreeSet<ChunkId>) -> Waiter {
         Waiter {
-            chunks: chunks.into_iter().collect_tree(),
+            chunks: chunks.into_iter().collect(),
             ..Waiter::moves(call, Vec::new())
         }
     }
@@ -502,7 +501,7 @@ impl Controller {
         self.paused_until = now.instant() + PAUSE_NS;
         match write {
             Write::Chunks(changes) => {
-                let chunks: BTreeSet<ChunkId> = changes.iter().map(|change| change.chunk).collect_tree();
+                let chunks: BTreeSet<ChunkId> = changes.iter().map(|change| change.chunk).collect();
                 changes
                     .into_iter()
                     .for_each(|change| self.elections.on_rejected(change));

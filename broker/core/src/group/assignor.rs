@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_protocol::ordered::CollectTree;
 
 use super::sliced::Budget;
 
@@ -111,7 +110,7 @@ async fn balance(
             .subscribers
             .iter()
             .map(|member| (loads[*member], *member))
-            .collect_tree();
+            .collect();
         for at in partitions(*id, topic.partitions) {
             budget.spend(1).await;
             let Some(&(least, taker)) = by_load.first() else {

@@ -19,7 +19,6 @@ use ringfence_protocol::kafka::groups::{
     SyncGroupRequest, SyncGroupResponse,
 };
 use ringfence_protocol::kafka::wire::Blob;
-use ringfence_protocol::ordered::CollectTree;
 
 use super::account::{NO_ROOM_FOR_ASSIGNMENT, NO_ROOM_FOR_MEMBER};
 use super::context::{Context, Env};
@@ -101,12 +100,12 @@ impl ClassicGroup {
             generation: value.generation,
             protocol_type: value.protocol_type,
             leader: value.leader.unwrap_or_default(),
-            instances: instances.collect_tree(),
+            instances: instances.collect(),
             members: value
                 .members
                 .into_iter()
                 .map(|member| Member::restore(member, &protocol))
-                .collect_tree(),
+                .collect(),
             protocol,
             ..ClassicGroup::default()
         };
@@ -163,7 +162,7 @@ impl ClassicGroup {
         self.members_weight = self.members.iter().map(|(id, member)| member.weight(id)).sum();
         let absent = self.members.iter().filter(|(_, member)| member.parked.is_none());
         self.awaited = match self.phase {
-            Phase::Preparing { .. } => absent.map(|(id, _)| id.clone()).collect_tree(),
+            Phase::Preparing { .. } => absent.map(|(id, _)| id.clone()).collect(),
             _ => BTreeSet::new(),
         };
     }
@@ -426,7 +425,7 @@ impl ClassicGroup {
         let mut votes: BTreeMap<&str, usize> = offered
             .filter(|own| self.protocols.all_support(&own.name))
             .map(|own| (&*own.name, 0))
-            .collect_tree();
+            .collect();
         for member in self.members.values() {
             if let Some(choice) = member.protocols.iter().find(|own| votes.contains_key(&*own.name)) {
                 *votes.entry(&choice.name).or_default() += 1;
@@ -706,7 +705,7 @@ impl ClassicGroup {
         let mut assignments: BTreeMap<_, _> = assignments
             .into_iter()
             .map(|own| (own.member, own.assignment))
-            .collect_tree();
+            .collect();
         for (id, member) in &mut self.members {
             member.assignment = assignments.remove(id).unwrap_or_default();
         }

@@ -22,7 +22,6 @@ use ringfence_protocol::kafka::groups::{
     OffsetFetchGroup,
 };
 use ringfence_protocol::kafka::wire::Nullable;
-use ringfence_protocol::ordered::{CollectTree, SharedSort};
 
 use super::account::NO_ROOM_FOR_MEMBER;
 use super::assignor::Assignor;
@@ -98,12 +97,7 @@ impl ConsumerGroup {
                 | Key::ShareState(..) => {}
             }
         }
-        group.taken = group
-            .members
-            .values()
-            .flat_map(Member::held)
-            .copied()
-            .collect_tree();
+        group.taken = group.members.values().flat_map(Member::held).copied().collect();
         group.index();
         Ok(group)
     }
@@ -114,7 +108,7 @@ impl ConsumerGroup {
         let instances = infos
             .clone()
             .filter_map(|(id, info)| Some((info.instance.clone()?, id.clone())));
-        self.instances = instances.collect_tree();
+        self.instances = instances.collect();
         self.subscriptions_weight = infos.clone().map(|(_, info)| weight::subscription(info)).sum();
         self.target_size = self.members.values().map(|member| member.target.len()).sum();
         self.classic = Protocols::of(infos.filter_map(|(_, info)| Some(&*info.classic()?.protocols)));
@@ -185,7 +179,7 @@ impl ConsumerGroup {
         infos
             .flat_map(|info| info.topics.iter().cloned())
             .chain(resolved)
-            .collect_tree()
+            .collect()
     }
 
     fn instance(&self, instance: &str) -> Option<(&String, &Member)> {
@@ -423,7 +417,7 @@ impl ConsumerGroup {
         }
         // Static members keep their rank when their member ids change.
         let mut ranked: Vec<(&String, &Member)> = self.members.iter().collect();
-        ranked.order_by_key(|(_, member)| (member.info.instance.is_none(), member.info.instance.as_deref()));
+        ranked.sort_by_key(|(_, member)| (member.info.instance.is_none(), member.info.instance.as_deref()));
         let topics = subscription::resolve(cx.env.metadata, ranked.iter().map(|(_, member)| &member.info));
         let hash = subscription::hash(&topics);
         let sizes = topics
@@ -609,10 +603,7 @@ impl ConsumerGroup {
                 client_host: info.client_host,
                 topics: info.topics,
                 regex: info.regex,
-                assignment: with_names(
-                    metadata,
-                    to_assignment(member.held().collect_tree::<BTreeSet<_>>()),
-                ),
+                assignment: with_names(metadata, to_assignment(member.held().collect::<BTreeSet<_>>())),
                 target: with_names(metadata, to_assignment(&member.target)),
                 member_type: member.info.classic().is_none().into(),
             }

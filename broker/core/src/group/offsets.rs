@@ -16,7 +16,6 @@ use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::{
     CommitTopic, CommittedPartition, CommittedTopic, OffsetCommitRequest, TopicPartitions,
 };
-use ringfence_protocol::ordered::{CollectTree, Tree};
 
 use super::account::NO_ROOM_FOR_OFFSETS;
 use super::context::Context;
@@ -117,7 +116,7 @@ impl Offsets {
             None => {
                 _ = self
                     .committed
-                    .insert(topic, BTreeMap::from_items([(partition, value)]));
+                    .insert(topic, BTreeMap::from_iter([(partition, value)]));
             }
         }
     }
@@ -266,7 +265,7 @@ impl Offsets {
         let mut gone: BTreeSet<(String, i32)> = (committed.chain(pending.clone()))
             .filter(|(topic, _, value)| goes(topic, value))
             .map(|(topic, partition, _)| (topic.clone(), partition))
-            .collect_tree();
+            .collect();
         for (topic, partition, _) in pending.filter(|(topic, _, value)| !goes(topic, value)) {
             gone.remove(&(topic.clone(), partition));
         }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_protocol::kafka::groups::JoinProtocol;
-use ringfence_protocol::ordered::CollectTree;
 
 use super::weight;
 
@@ -16,7 +15,7 @@ pub(super) struct Protocols {
 }
 
 fn names(protocols: &[JoinProtocol]) -> BTreeSet<&String> {
-    protocols.iter().map(|protocol| &protocol.name).collect_tree()
+    protocols.iter().map(|protocol| &protocol.name).collect()
 }
 
 impl Protocols {

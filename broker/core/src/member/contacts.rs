@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use ringfence_protocol::native::NodeId;
-use ringfence_protocol::ordered::CollectTree;
 
 use crate::metadata::unreached::{Incarnation, UnreachedBrokers};
 use crate::wire::Reach;
@@ -16,7 +15,7 @@ pub(super) struct Contacts {
 
 impl Contacts {
     pub(super) fn on_update(&mut self, me: NodeId, unreached: &UnreachedBrokers) {
-        self.listed = unreached.iter().filter(|it| it.node != me).collect_tree();
+        self.listed = unreached.iter().filter(|it| it.node != me).collect();
         self.report.is_reached |= !unreached.contains(me);
         self.report.connected.retain(|it| self.listed.contains(it));
     }

@@ -5,7 +5,6 @@ use std::mem::take;
 
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::native::{FailedReplica, PartitionsDropped};
-use ringfence_protocol::ordered::CollectTree;
 
 use super::HeartbeatId;
 use crate::metadata::handovers::HandoverId;
@@ -91,7 +90,7 @@ impl Reports {
             isr_changes: take(&mut self.isr_changes).into_values().collect(),
             logs: take(&mut self.logs),
             dropped: self.dropped.iter().map(|(_, it)| it.clone()).collect(),
-            ready_handovers: self.ready_handovers.keys().copied().collect_tree(),
+            ready_handovers: self.ready_handovers.keys().copied().collect(),
         }
     }
 

@@ -9,7 +9,6 @@ use std::ops::Range;
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::native::{CreateTopic, NodeId};
-use ringfence_protocol::ordered::CollectTree;
 use ringfence_protocol::topic_name::is_internal_topic;
 
 use crate::metadata::validation::TopicError;
@@ -75,7 +74,7 @@ pub(crate) fn id_on_working_drives(
 
 /// Checks that `replicas` are distinct and all among `available`.
 pub(crate) fn check_brokers(replicas: &[NodeId], available: &[NodeId]) -> Result<(), TopicError> {
-    let distinct: BTreeSet<NodeId> = replicas.iter().copied().collect_tree();
+    let distinct: BTreeSet<NodeId> = replicas.iter().copied().collect();
     let named = || {
         let named: Vec<String> = replicas.iter().map(NodeId::to_string).collect();
         named.join(", ")

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use ringfence_engine::types::TopicId;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::NodeId;
-use ringfence_protocol::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 
 use super::prevailing::PrevailingDefaults;
@@ -203,7 +202,7 @@ impl MetadataCopy {
             .registered_brokers()
             .iter()
             .map(|broker| broker.node)
-            .collect_tree();
+            .collect();
         let latest_term = self.brokers.latest_term.max(records.stamp().term);
         if (&self.brokers.nodes, self.brokers.latest_term) != (&nodes, latest_term) {
             self.brokers = Brokers { nodes, latest_term };

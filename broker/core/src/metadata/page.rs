@@ -2,7 +2,6 @@
 
 use ringfence_engine::types::TopicId;
 use ringfence_protocol::native::{ControllerEpoch, Setting, TopicGone};
-use ringfence_protocol::ordered::CollectTree;
 use ringfence_protocol::slow_broker::SlowBroker;
 
 use super::drives::FailedDrives;
@@ -102,8 +101,8 @@ impl TopicUpdate {
             TopicConfig::default()
         });
         (config.goal, config.held, config.closing) = (self.goal, self.held, self.closing);
-        config.fallbacks = self.fallbacks.into_iter().collect_tree();
-        config.replace_inherited(self.inherited.into_iter().collect_tree());
+        config.fallbacks = self.fallbacks.into_iter().collect();
+        config.replace_inherited(self.inherited.into_iter().collect());
         let mut partitions = known.map_or_else(Vec::new, |known| known.partitions);
         partitions.resize_with(self.partition_count as usize, || {
             PartitionRecord::without_leader(Vec::new())

@@ -6,8 +6,6 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_protocol::ordered::CollectTree;
-
 use crate::canary::Canary;
 
 /// The highest known count of each incarnation id.
@@ -30,7 +28,7 @@ impl HeartbeatCounts {
 
 impl FromIterator<(u64, u32)> for HeartbeatCounts {
     fn from_iter<I: IntoIterator<Item = (u64, u32)>>(counts: I) -> HeartbeatCounts {
-        HeartbeatCounts(counts.into_iter().collect_tree())
+        HeartbeatCounts(counts.into_iter().collect())
     }
 }
 

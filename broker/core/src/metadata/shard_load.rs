@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::types::{PartitionId, ShardId, TopicId};
 use ringfence_protocol::native::NodeId;
-use ringfence_protocol::ordered::CollectTree;
 
 use super::topic::Topic;
 
@@ -89,7 +88,7 @@ impl ShardLoad {
             )
         };
         ShardLoad {
-            brokers: brokers.into_iter().map(empty).collect_tree(),
+            brokers: brokers.into_iter().map(empty).collect(),
         }
     }
 

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::store::{PartitionView, Store};
 use ringfence_engine::types::{Offset, PartitionId, ShardId, TopicId};
-use ringfence_protocol::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 
 use super::records::{CLEAN_SHUTDOWN, CleanShutdownRecord, fetch};
@@ -82,7 +81,7 @@ impl LastShutdown {
             ShardStore::DriveOffline(_) => return !Canary::TrustsReturnedDrive.is_on(),
             ShardStore::Absent(_) => return false,
         };
-        let views: BTreeMap<PartitionId, PartitionView> = store.views().collect_tree();
+        let views: BTreeMap<PartitionId, PartitionView> = store.views().collect();
         let mut own = self.logs.iter().filter(|(id, _)| id.shard(shards) == shard);
         let changed = own.find(|(id, (_, epoch, end))| {
             views.get(id).map(|view| (view.epoch.0, view.log_end.0)) != Some((*epoch, *end))

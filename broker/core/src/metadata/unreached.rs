@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 
 use ringfence_protocol::native::NodeId;
-use ringfence_protocol::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 
 use super::records::PartitionRecord;
@@ -47,6 +46,6 @@ impl UnreachedBrokers {
 
 impl FromIterator<Incarnation> for UnreachedBrokers {
     fn from_iter<I: IntoIterator<Item = Incarnation>>(brokers: I) -> UnreachedBrokers {
-        UnreachedBrokers(brokers.into_iter().map(|it| (it.node, it.id)).collect_tree())
+        UnreachedBrokers(brokers.into_iter().map(|it| (it.node, it.id)).collect())
     }
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use ringfence_engine::types::TopicId;
 use ringfence_protocol::native::{BrokerInfo, ControllerEpoch, NodeId, PartitionsDropped, TopicGone};
-use ringfence_protocol::ordered::CollectTree;
 use ringfence_protocol::slow_broker::SlowBroker;
 
 use crate::canary::Canary;
@@ -118,7 +117,7 @@ impl Records {
             (self.notice, self.revision) = (page.notice.unwrap_or_default(), page.store_revision);
         }
         if page.begins_full_update {
-            self.unlisted = self.topics.keys().copied().collect_tree();
+            self.unlisted = self.topics.keys().copied().collect();
         }
         self.brokers = page.brokers;
         self.throttle = page.throttle;

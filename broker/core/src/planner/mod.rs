@@ -18,7 +18,6 @@ use ringfence_engine::types::{PartitionId, ShardId};
 use ringfence_protocol::drives::Drives;
 use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::balance::BrokerStatus;
-use ringfence_protocol::ordered::CollectTree;
 
 use board::{Board, Copying};
 pub use outage::{Healing, Outage};
@@ -189,7 +188,7 @@ fn even_out_shards(layout: &Layout, planned: &mut [Planned]) {
         .brokers
         .iter()
         .filter(|it| it.availability == Availability::Open);
-    let counts: Shards = open.map(|it| (it.node, it.shards)).collect_tree();
+    let counts: Shards = open.map(|it| (it.node, it.shards)).collect();
     if counts.values().all(|count| *count <= 1) {
         return;
     }

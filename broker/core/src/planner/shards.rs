@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::native::NodeId;
-use ringfence_protocol::ordered::CollectTree;
 
 /// The cheapest of this many helpful exchanges is made.
 const CANDIDATES: usize = 64;
@@ -40,7 +39,7 @@ struct Leaders(BTreeMap<NodeId, Vec<isize>>);
 impl Leaders {
     fn of(topic: &[Planned], shards: &Shards) -> Leaders {
         let empty = |(node, count): (&NodeId, &u16)| (*node, vec![0; usize::from(*count).max(1)]);
-        let mut leaders = Leaders(shards.iter().map(empty).collect_tree());
+        let mut leaders = Leaders(shards.iter().map(empty).collect());
         topic.iter().for_each(|planned| leaders.add(planned, 1));
         leaders
     }

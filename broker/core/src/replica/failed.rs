@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
 use ringfence_protocol::native::{FailedReplica, NodeId, PartitionsDropped};
-use ringfence_protocol::ordered::CollectTree;
 
 use crate::canary::Canary;
 use crate::metadata::records::PartitionRecord;
@@ -61,8 +60,7 @@ impl FailedReplicas {
         if self.failed.is_empty() {
             return Vec::new();
         }
-        let topics: BTreeMap<TopicId, &Arc<Topic>> =
-            topics.iter().map(|topic| (topic.id, topic)).collect_tree();
+        let topics: BTreeMap<TopicId, &Arc<Topic>> = topics.iter().map(|topic| (topic.id, topic)).collect();
         let mut dropped: BTreeMap<TopicId, Vec<u32>> = BTreeMap::new();
         for (at, replica) in self.failed.iter_mut().filter(|(_, replica)| !replica.is_deleting) {
             let topic = topics.get(&at.topic);

@@ -137,7 +137,7 @@ impl ResyncGuard {
             let evidence = last.compare(part);
             match evidence {
                 Evidence::Matches => {
-                    (verification.has_last_committed, verification.due) = (true, MonoTime::ZERO)
+                    (verification.has_last_committed, verification.due) = (true, MonoTime::ZERO);
                 }
                 Evidence::Inconclusive => verification.due = now.instant().after_ms(BACKOFF_MS),
                 Evidence::Lacks => verification.due = now.instant().after_ms(LACKING_PAUSE_MS),

@@ -8,7 +8,6 @@ use ring::digest;
 use ringfence_protocol::acl::ResourceType;
 use ringfence_protocol::connection::security::Settings;
 use ringfence_protocol::native::NodeId;
-use ringfence_protocol::ordered::SharedSort;
 use ringfence_protocol::sasl::Hash;
 use ringfence_protocol::scram::Verifier;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
@@ -124,7 +123,7 @@ pub(super) fn superseded_by_version<'a>(
                 .filter(|other| other.version != found.version)?,
             found,
         ];
-        pair.order_by_key(|record| record.version);
+        pair.sort_by_key(|record| record.version);
         let unmarked = |record: &Versioned| {
             decode::<UserRecord>(key, &record.value)
                 .ok()

@@ -5,8 +5,6 @@
 
 use std::sync::LazyLock;
 
-use ringfence_protocol::ordered::SharedSort;
-
 use super::compaction::POLICY;
 use super::topic::{Ranking, TOPIC_KEYS, TopicKey};
 use super::{Config, KEYS, TopicConfig, TopicSettings};
@@ -38,7 +36,7 @@ pub(crate) static EXTRAS: LazyLock<Vec<Extra>> = LazyLock::new(|| {
         })
     });
     let mut extras: Vec<Extra> = options.chain(others).collect();
-    extras.order_by_key(|extra| extra.position);
+    extras.sort_by_key(|extra| extra.position);
     extras
 });
 

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use ringfence_protocol::connection::security::EtcdTls;
 use ringfence_protocol::connection::{HostPort, is_loopback, redact};
-use ringfence_protocol::ordered::SharedSort;
 
 use super::etcd::EtcdUser;
 use super::key::ValueType;
@@ -31,7 +30,7 @@ impl Config {
         for layer in layers {
             // Gives synonyms Kafka's precedence: `.ms` over `.minutes` over `.hours`, `log.dirs` over `log.dir`.
             let mut entries = Vec::from_iter(&layer.entries);
-            entries.order_by_key(|(name, _)| name);
+            entries.sort_by_key(|(name, _)| name);
             let providers = layer
                 .entries
                 .iter()

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::limits::MAX_BATCH_BYTES;
 use ringfence_protocol::native::NodeId;
-use ringfence_protocol::ordered::Tree;
 
 use super::agreement::{self, Rule};
 use super::compaction::POLICY;
@@ -186,7 +185,7 @@ impl Forecast {
             .position(|broker| node.is_none_or(|node| node == broker.node));
         let target = target.ok_or("the broker has not described its settings")?;
         let (mut forecast, mut changed) = (Forecast::default(), topics.to_vec());
-        for setting in BTreeSet::from_items(edit.keys().map(meaning)) {
+        for setting in BTreeSet::from_iter(edit.keys().map(meaning)) {
             let Some(rule) = agreement::rule(setting) else {
                 forecast.change(
                     setting,

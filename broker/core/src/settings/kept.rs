@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 
-use ringfence_protocol::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 
 use super::agreement::{self, combine};
@@ -58,8 +57,7 @@ impl GivenLimits {
     /// The limits that apply although they are no longer given.
     pub fn kept(&self) -> Overrides {
         let kept = self.limits.iter().filter(|(name, _)| self.kept.contains(*name));
-        kept.map(|(name, value)| (name.clone(), value.clone()))
-            .collect_tree()
+        kept.map(|(name, value)| (name.clone(), value.clone())).collect()
     }
 
     /// `read` with the kept limits.
@@ -76,15 +74,15 @@ impl GivenLimits {
             .limits
             .keys()
             .filter_map(|name| deciding(&self.limits, name))
-            .collect_tree();
+            .collect();
         limits.retain(|name, _| {
             keeps_more(name, &before, now) && !is_chosen(name) && !Canary::AbsenceShortensRetention.is_on()
         });
-        self.kept = limits.keys().cloned().collect_tree();
+        self.kept = limits.keys().cloned().collect();
         self.accepted.retain(|name| self.kept.contains(name));
         let given = read.given.keys().filter(|name| is_limit(name));
         let given = Vec::from_iter(given.filter_map(|name| deciding(&read.given, name)));
-        self.entries = read.limit_entries.iter().chain(&given).cloned().collect_tree();
+        self.entries = read.limit_entries.iter().chain(&given).cloned().collect();
         let is_kept = |name: &str| self.kept.iter().any(|other| meaning(other) == meaning(name));
         limits.extend(given.into_iter().filter(|(name, _)| !is_kept(name)));
         self.limits = limits;
@@ -129,11 +127,7 @@ impl GivenLimits {
             Some((key.finer_units().last().unwrap_or(key.name).to_owned(), value))
         };
         let held = HeldChange {
-            settings: self
-                .kept
-                .difference(&self.accepted)
-                .filter_map(change)
-                .collect_tree(),
+            settings: self.kept.difference(&self.accepted).filter_map(change).collect(),
             ..HeldChange::new(Cause::MissingSetting)
         };
         (!held.settings.is_empty()).then_some(held)

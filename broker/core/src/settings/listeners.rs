@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
 
 use ringfence_protocol::connection::HostPort;
-use ringfence_protocol::ordered::SharedSort;
 
 use super::security::Policy;
 use super::shard_aware::is_shard_aware;
@@ -163,7 +162,7 @@ pub(super) fn set_advertised(draft: &mut Draft, text: &str) -> Result<(), String
 impl Named {
     /// [`Config`] has fields for the first Kafka listener only, so the merged lists go into its `given`.
     pub(super) fn finish(mut self, config: &mut Config) -> Result<(), String> {
-        self.addresses.order_by_key(|(name, _)| name != KAFKA);
+        self.addresses.sort_by_key(|(name, _)| name != KAFKA);
         let first = self.addresses.first().map_or(KAFKA, |(name, _)| name);
         let is_unknown =
             |name: &&String| *name != first && self.addresses.iter().all(|(known, _)| known != *name);

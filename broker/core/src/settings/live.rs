@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfence_engine::limits::MAX_BATCH_BYTES;
 use ringfence_protocol::connection::spelling::suggestion;
 use ringfence_protocol::native::NodeId;
-use ringfence_protocol::ordered::CollectTree;
 
 use super::agreement::{EXTRAS, RULES};
 use super::draft::check_message_size;
@@ -301,13 +300,13 @@ impl LiveSettings {
             .keys()
             .chain(new.keys())
             .filter(|name| old.get(*name) != new.get(*name))
-            .collect_tree();
+            .collect();
         let (changed, need_restart): (Vec<String>, _) =
             names.into_iter().cloned().partition(|name| has_live_row(name));
         let defaults = KEYS
             .iter()
             .filter_map(|key| Some((key.name.to_owned(), key.default_value()?)))
-            .collect_tree();
+            .collect();
         let mut reset = overlay(&self.base, &defaults);
         reset.given.retain(|name, _| !has_live_row(name));
         reset.limit_entries.clone_from(&fresh.limit_entries);

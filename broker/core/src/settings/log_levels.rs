@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use ringfence_protocol::ordered::CollectTree;
-
 pub(crate) const LOG_LEVEL: &str = "log.level";
 pub(crate) const ROOT: &str = "root";
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
@@ -69,7 +67,7 @@ impl LogLevels {
         let loggers = DESCRIBED.into_iter().chain(self.0.keys().map(String::as_str));
         loggers
             .map(|logger| (logger, self.level(logger).to_uppercase()))
-            .collect_tree()
+            .collect()
     }
 }
 

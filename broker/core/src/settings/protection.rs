@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_protocol::connection::security::{CRL, ClientAuth, NONE};
-use ringfence_protocol::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 
 use super::Config;
@@ -70,10 +69,10 @@ impl Protection {
     pub fn of(config: &Config) -> Protection {
         let listeners = config.policies().into_iter().map(|(policy, _)| {
             let safeguards = Safeguard::ALL.into_iter().filter(|it| it.guards(&policy));
-            (policy.name.clone(), safeguards.collect_tree())
+            (policy.name.clone(), safeguards.collect())
         });
         Protection {
-            listeners: listeners.collect_tree(),
+            listeners: listeners.collect(),
             acls: has_authorizer(&config.given),
         }
     }
@@ -92,7 +91,7 @@ impl Protection {
         // A new listener may stand for those that are gone, as the default one does after a lost file.
         let is_gone = |name: &str| name != CONTROLLER && policies.iter().all(|(it, _)| it.name != name);
         let gone = self.listeners.iter().filter(|(name, _)| is_gone(name));
-        let of_gone: BTreeSet<Safeguard> = gone.flat_map(|(_, had)| had).copied().collect_tree();
+        let of_gone: BTreeSet<Safeguard> = gone.flat_map(|(_, had)| had).copied().collect();
         for (policy, _) in &policies {
             losses.add_listener(
                 config,

@@ -5,7 +5,6 @@ use std::net::{IpAddr, SocketAddr};
 
 use ringfence_protocol::connection::security::{ClientAuth, NONE, SecurityProtocol, Settings};
 pub use ringfence_protocol::connection::security::{list, one_of};
-use ringfence_protocol::ordered::CollectTree;
 use ringfence_protocol::sasl::Mechanism;
 
 use super::listeners::{ADMIN, CONTROLLER, KAFKA, NATIVE, canonical, shard_listener_names};
@@ -45,7 +44,7 @@ pub(super) fn address_limits(text: &str) -> Result<BTreeMap<IpAddr, usize>, Stri
 }
 
 pub(super) fn users(text: &str) -> BTreeSet<String> {
-    text.split(';').map(|user| user.trim().to_owned()).collect_tree()
+    text.split(';').map(|user| user.trim().to_owned()).collect()
 }
 
 pub(super) fn principals(text: &str) -> Result<(), String> {

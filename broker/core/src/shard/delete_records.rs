@@ -11,7 +11,6 @@ use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
     NodeId, PartitionProducers, ProducerStatus, RecordDeletion, RecordsDeleted,
 };
-use ringfence_protocol::ordered::CollectTree;
 
 use super::partitions::Partitions;
 use super::{Shard, StoreCall, Task};
@@ -356,9 +355,7 @@ impl Shard {
                 .store
                 .participants(partition)
                 .filter(|_| response.error.is_none());
-            let extra = participants
-                .map(|(id, participant)| (id, *participant))
-                .collect_tree();
+            let extra = participants.map(|(id, participant)| (id, *participant)).collect();
             (
                 index,
                 ProducersResult {

@@ -31,7 +31,6 @@ use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::catch_up::CatchUpCredit;
 use ringfence_protocol::native::push::Registration;
 use ringfence_protocol::native::{Ack, FetchPartition, NodeId};
-use ringfence_protocol::ordered::Tree;
 
 use super::fetcher::FETCHES_PER_LAG;
 use super::parking::{Need, Request};
@@ -320,7 +319,7 @@ impl Shard {
 /// Counts this shard and the others that lead a partition with a throttled replica. All shards have the
 /// same metadata, so they agree.
 fn throttled_shards(metadata: &MetadataCache, shard: ShardId) -> u16 {
-    let mut shards = BTreeSet::from_items([shard]);
+    let mut shards = BTreeSet::from_iter([shard]);
     for topic in metadata.topics() {
         for (index, record) in (0..).zip(&topic.partitions) {
             let is_limited = |node: &NodeId| metadata.throttle() == 0 || record.adding.contains(node);

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset, PartitionId};
 use ringfence_protocol::native::NodeId;
-use ringfence_protocol::ordered::CollectTree;
 
 use super::partition::Partition;
 use super::partitions::{Partitions, Slot};
@@ -71,7 +70,7 @@ impl Handovers {
     /// Precedes the topics of an update. Returns the new handovers.
     pub(super) fn on_listed(&mut self, now: MonoTime, listed: Vec<PlannedHandover>) -> Vec<PlannedHandover> {
         self.tracked.values_mut().for_each(|it| it.is_listed = false);
-        let known = std::mem::replace(&mut self.known, listed.iter().map(|it| it.id).collect_tree());
+        let known = std::mem::replace(&mut self.known, listed.iter().map(|it| it.id).collect());
         let mut new = Vec::new();
         for handover in listed {
             match self.tracked.get_mut(&handover.partition) {

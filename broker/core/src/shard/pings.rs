@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::{BrokerInfo, NodeId};
-use ringfence_protocol::ordered::CollectTree;
 
 use crate::canary::Canary;
 use crate::metadata::slowness::{STALL_NS, is_outlier};
@@ -132,7 +131,7 @@ impl Pings {
         let least = delays().map(|(_, nanos)| nanos).min().unwrap_or(0);
         let slow =
             delays().filter(|(node, nanos)| is_outlier(*nanos, least) && Some(*nanos) > self.0[node].usual);
-        slow.map(|(node, _)| node).collect_tree()
+        slow.map(|(node, _)| node).collect()
     }
 
     pub(super) fn congested_peers(&self, now: MonoTime) -> BTreeSet<NodeId> {
@@ -148,7 +147,7 @@ impl Pings {
         pinged()
             .filter(|(_, peer)| peer.losses() >= LOSSES.max(4 * least))
             .map(|(node, _)| *node)
-            .collect_tree()
+            .collect()
     }
 }
 

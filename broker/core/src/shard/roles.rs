@@ -6,7 +6,6 @@ use ringfence_engine::error::{CommandError, FenceReason};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{Acks, NodeId};
-use ringfence_protocol::ordered::CollectTree;
 
 use super::fetcher::Fetcher;
 use super::partition::{Partition, Role};
@@ -313,10 +312,7 @@ impl Shard {
         brokers: Vec<ringfence_protocol::native::BrokerInfo>,
         out: &mut Outbox,
     ) {
-        let brokers = brokers
-            .into_iter()
-            .map(|broker| (broker.node, broker))
-            .collect_tree();
+        let brokers = brokers.into_iter().map(|broker| (broker.node, broker)).collect();
         if brokers == *self.metadata.brokers() {
             return;
         }
@@ -362,7 +358,7 @@ impl Shard {
         let ready = self.handovers.review(handovers::Context {
             now: now.instant(),
             partitions: &self.partitions,
-            appending: appending.collect_tree(),
+            appending: appending.collect(),
             connect: |id, node| self.fetcher.prepare_link(&self.metadata, id, node),
         });
         if !ready.is_empty() {

@@ -133,7 +133,7 @@ impl Shard {
             Job::Report { partitions, .. } => {
                 partitions.extend(slice.filter_map(|id| {
                     Some(self.reporter(now).partition_status(id, self.partitions.get(&id)?))
-                }))
+                }));
             }
         }
         match self.sweeps.end_slice(sweep) {

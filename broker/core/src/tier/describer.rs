@@ -4,7 +4,6 @@
 //! therefore shows that the metadata comes from a backup.
 
 use ringfence_engine::types::MonoTime;
-use ringfence_protocol::ordered::CollectTree;
 
 use super::bucket::{Op, Reply, TierError, TopicPrefix};
 use super::context::{Backoff, Context, Env, Output};
@@ -253,7 +252,7 @@ pub(super) fn describe(topic: &Topic) -> Descriptor {
         settings: own
             .chain(retention)
             .map(|(key, value)| (key.to_owned(), value))
-            .collect_tree(),
+            .collect(),
         ..Descriptor::default()
     }
 }

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{MonoTime, Now, TopicId};
 use ringfence_protocol::native::NodeId;
-use ringfence_protocol::ordered::{CollectTree, Tree};
 
 use super::bucket::{ClusterPrefix, LISTING_KEYS, Op, Reply, TierError};
 use super::claim::{Claim, Claimant, Standing, Version};
@@ -216,7 +215,7 @@ impl Identity {
             env.metadata.node().node,
             topic.partitions.iter().flat_map(|it| &it.replicas),
         );
-        let brokers = BTreeSet::from_items(env.metadata.brokers().keys().chain(replicas).copied());
+        let brokers = BTreeSet::from_iter(env.metadata.brokers().keys().chain(replicas).copied());
         let others = Vec::from_iter(brokers.difference(&found.brokers).copied().filter(|it| *it != me));
         match 2 * others.len() < brokers.len() {
             true => Ok(true),
@@ -262,7 +261,7 @@ impl Identity {
         } else {
             tuning.settle_ms
         });
-        self.sought = self.topics.values().flatten().copied().collect_tree();
+        self.sought = self.topics.values().flatten().copied().collect();
         let (step, op) = self.list(env);
         self.step = step;
         Some(op)
@@ -489,6 +488,6 @@ fn mark(key: String) -> (Step, Op) {
 fn has_majority(env: &Env<'_>) -> bool {
     let live = env.metadata.brokers();
     let partitions = env.metadata.topics().flat_map(|it| &it.partitions);
-    let all = BTreeSet::from_items(live.keys().chain(partitions.flat_map(|it| &it.replicas)).copied());
+    let all = BTreeSet::from_iter(live.keys().chain(partitions.flat_map(|it| &it.replicas)).copied());
     2 * live.len() > all.len()
 }

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::mem::{replace, take};
 
 use ringfence_engine::types::{MonoTime, Now, TopicId};
-use ringfence_protocol::ordered::CollectTree;
 
 use super::bucket::{Op, Reply, TierError, TopicPrefix};
 use super::context::{Backoff, Env};
@@ -114,10 +113,7 @@ impl Purge {
                 .config
                 .overrides()
                 .filter(|(key, _)| GRACE_KEYS.contains(key));
-            self.last_grace = Some(
-                own.map(|(key, it)| (key.to_owned(), it.to_owned()))
-                    .collect_tree(),
-            );
+            self.last_grace = Some(own.map(|(key, it)| (key.to_owned(), it.to_owned())).collect());
         }
         self.commands.extend(command);
     }

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use ringfence_engine::formats::batch;
-use ringfence_protocol::ordered::{CollectTree, SharedSort, Tree};
 
 use super::bucket::{LISTING_KEYS, Op, Prefix, parse_object};
 use super::manifest::{Entry, Index, Manifest, Name, Origin, Trailer, Writer};
@@ -177,7 +176,7 @@ impl Inventory {
     /// `before` is the highest manifest from before the listing, and `versions` are from after it.
     pub fn on_listed(&mut self, before: u64, keys: &[String], versions: Versions) {
         self.is_active |= before != versions.highest || ![0, before].contains(&self.versions.highest);
-        self.names = keys.iter().filter_map(|it| parse_object(it)).collect_tree();
+        self.names = keys.iter().filter_map(|it| parse_object(it)).collect();
         (self.unlisted, self.versions) = (before + 1..versions.highest + 1, versions);
     }
 
@@ -362,10 +361,10 @@ impl Inventory {
 
     /// The objects of records that the manifest, the pages and the trailers describe.
     fn described(&self) -> BTreeMap<Name, Entry> {
-        let mut all = BTreeMap::from_items(self.versions.manifest.entries.iter().map(|it| (it.name(), *it)));
+        let mut all = BTreeMap::from_iter(self.versions.manifest.entries.iter().map(|it| (it.name(), *it)));
         let mut contents = Vec::from_iter(&self.contents);
         // A page follows the one that has its checksum.
-        contents.order_by_key(|(name, _)| Reverse(name.1));
+        contents.sort_by_key(|(name, _)| Reverse(name.1));
         for (name, content) in contents {
             let entries = match content {
                 Content::Page(entries, crc) if all.get(name).is_none_or(|it| it.index_crc == *crc) => entries,
@@ -398,7 +397,7 @@ impl Inventory {
                 .into_values()
                 .filter(|it| from <= it.first && self.admits(goal, it.name())),
         );
-        chain.order_by_key(|it| Reverse(it.number));
+        chain.sort_by_key(|it| Reverse(it.number));
         chain.dedup_by(|older, newer| older.next > newer.first);
         chain.reverse();
         Ok(chain)
@@ -456,7 +455,7 @@ impl Inventory {
                 .filter_map(|it| self.records(it))
                 .flat_map(|it| &it.epochs),
         );
-        epochs.order_by_key(|(epoch, first)| (*first, *epoch));
+        epochs.sort_by_key(|(epoch, first)| (*first, *epoch));
         epochs.dedup_by(|later, earlier| later.0 <= earlier.0);
         Ok(epochs)
     }

@@ -5,7 +5,6 @@ use std::ops::RangeInclusive;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_protocol::ordered::SharedSort;
 use ringfence_protocol::timeline::{Change, Leadership, Truncation};
 
 use crate::metadata::records::PartitionRecord;
@@ -109,7 +108,7 @@ impl EventLog {
         };
         changed.sort_unstable();
         let mut runs: Vec<&[PartitionId]> = changed.chunk_by(PartialEq::eq).collect();
-        runs.order_by_key(|run| std::cmp::Reverse(run.len()));
+        runs.sort_by_key(|run| std::cmp::Reverse(run.len()));
         let events = self.events();
         let named = |run: &[PartitionId]| {
             Some((

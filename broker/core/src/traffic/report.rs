@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use ringfence_protocol::native::traffic::{Disk, MAX_ROWS, Row, Source, Traffic, TrafficRequest, Usage};
-use ringfence_protocol::ordered::CollectTree;
 
 use super::{Account, Accounting, Client};
 use crate::metadata_cache::MetadataCache;
@@ -95,7 +94,7 @@ impl Accounting {
                 ..account.map(|it| of_client(&it.client)).unwrap_or_default()
             }),
             open_connections: connections.len(),
-            disks: disk.into_iter().map(|(node, disk)| (node.0, disk)).collect_tree(),
+            disks: disk.into_iter().map(|(node, disk)| (node.0, disk)).collect(),
         }
     }
 }

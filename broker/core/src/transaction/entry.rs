@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::transactions::TxnTopic;
 use ringfence_protocol::native::transaction::MarkerRequest;
-use ringfence_protocol::ordered::CollectTree;
 
 use super::records::{PreviousValue, TransactionValue};
 use super::request::NamedPartition;
@@ -133,7 +132,7 @@ pub(super) enum Fate {
 fn flatten(topics: Vec<TxnTopic>) -> BTreeSet<NamedPartition> {
     let named =
         |topic: TxnTopic| (topic.partitions.into_iter()).map(move |index| (topic.name.clone(), index));
-    topics.into_iter().flat_map(named).collect_tree()
+    topics.into_iter().flat_map(named).collect()
 }
 
 fn by_topic(partitions: &BTreeSet<NamedPartition>) -> Vec<TxnTopic> {
@@ -401,8 +400,8 @@ impl Entry {
         if self.state == State::Ongoing && partitions.iter().all(|at| self.partitions.contains(at)) {
             return Ok(());
         }
-        let all: BTreeSet<&NamedPartition> = self.partitions.iter().chain(partitions).collect_tree();
-        let names: BTreeSet<&str> = all.iter().map(|(name, _)| &**name).collect_tree();
+        let all: BTreeSet<&NamedPartition> = self.partitions.iter().chain(partitions).collect();
+        let names: BTreeSet<&str> = all.iter().map(|(name, _)| &**name).collect();
         let name_bytes: usize = names.iter().map(|name| name.len()).sum();
         TOO_LARGE.unless(all.len() <= MAX_PARTITIONS && name_bytes <= MAX_NAME_BYTES)?;
         self.partitions.extend(partitions.iter().cloned());

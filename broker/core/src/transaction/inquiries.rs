@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::{MonoTime, Now, Offset};
-use ringfence_protocol::ordered::CollectTree;
 
 use super::Participation;
 
@@ -38,7 +37,7 @@ impl Inquiries {
             };
             (transaction, due)
         });
-        self.due = next.collect_tree();
+        self.due = next.collect();
         asked
     }
 }

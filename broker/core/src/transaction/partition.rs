@@ -9,7 +9,6 @@ use std::rc::Rc;
 use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::group_error::GroupError;
-use ringfence_protocol::ordered::Tree;
 
 use super::entries::Entries;
 use super::entry::{Decision, Entry, NEEDS_ID, State};
@@ -315,7 +314,7 @@ impl StatePartition {
                 );
             }
         }
-        let completed = BTreeSet::from_items(completed);
+        let completed = BTreeSet::from_iter(completed);
         if !completed.is_empty() {
             self.resume(cx, |parked| completed.contains(parked.request.transactional_id()));
         }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::{MonoTime, Now, Offset, PartitionId};
-use ringfence_protocol::ordered::CollectTree;
 
 const STUCK_MS: u64 = 60_000;
 
@@ -24,7 +23,7 @@ impl StuckOffsets {
             Some(known) if known.0 == stable => (at, *known),
             _ => (at, (stable, now.instant().after_ms(STUCK_MS))),
         });
-        self.lagging = aged.collect_tree();
+        self.lagging = aged.collect();
         self.lagging
             .values()
             .filter(|(_, at)| *at <= now.instant())

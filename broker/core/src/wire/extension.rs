@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
 use ringfence_protocol::native::NodeId;
-use ringfence_protocol::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 
 use super::{Heartbeat, Reach, Update};
@@ -123,12 +122,12 @@ impl UpdateExtension {
         let topics = page.topics.iter();
         let held: BTreeMap<_, _> = topics
             .filter_map(|it| it.held.clone().map(|held| (it.name.clone(), held)))
-            .collect_tree();
+            .collect();
         let closed = page
             .topics
             .iter()
             .filter_map(|it| it.closing.map(|id| (it.name.clone(), id)));
-        let closing: BTreeMap<_, _> = closed.collect_tree();
+        let closing: BTreeMap<_, _> = closed.collect();
         let by_topic = page
             .handovers
             .chunk_by(|a, b| a.partition.topic == b.partition.topic);

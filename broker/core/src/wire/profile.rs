@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_protocol::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 
 use crate::settings::agreement::{EXTRAS, RULES};
@@ -61,7 +60,7 @@ impl<'a> FromIterator<(&'a str, u64)> for Profile {
             ranks: ranks
                 .into_iter()
                 .map(|(key, rank)| (key.to_owned(), rank))
-                .collect_tree(),
+                .collect(),
         }
     }
 }

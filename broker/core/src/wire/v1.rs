@@ -9,7 +9,6 @@ use ringfence_protocol::native::{
     BrokerInfo, InSync, IsrProposal, MAX_STRING, NodeId, PartitionState, PartitionsDropped, ReplicaEnd,
     SessionRequest, SessionResponse, Setting, TopicGone, TopicState,
 };
-use ringfence_protocol::ordered::CollectTree;
 use ringfence_protocol::slow_broker::{SlowBroker, SlowPart};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -471,7 +470,7 @@ impl From<SessionResponse> for Update {
             match topic.id {
                 PREVAILING => {
                     update.metadata.prevailing.ranks =
-                        take_json(&mut topic.settings, "").into_iter().collect_tree();
+                        take_json(&mut topic.settings, "").into_iter().collect();
                 }
                 REGISTRY => update.registry = Some(json_of(topic)),
                 EXTENSION => extension = json_of(topic).unwrap_or_default(),
@@ -666,7 +665,7 @@ impl From<TopicState> for TopicUpdate {
         let origins = take_json::<Vec<NodeId>>(&mut topic.settings, ORIGIN).into_iter();
         let mut origins: std::collections::BTreeMap<u32, Vec<NodeId>> = origins
             .filter_map(|(index, replicas)| Some((index.parse().ok()?, replicas)))
-            .collect_tree();
+            .collect();
         let partitions = topic.partitions.into_iter().map(|state| {
             let (index, before) = (state.index, origins.remove(&state.index).unwrap_or_default());
             (

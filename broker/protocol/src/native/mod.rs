@@ -1,4 +1,4 @@
-//! The native protocol: little-endian frames with fixed layouts; `docs/internals/native-protocol.md` describes them to the byte.
+//! The native protocol: little-endian frames with fixed layouts. `docs/internals/native-protocol.md` gives an overview.
 //!
 //! A pure codec between bytes and typed requests and responses. Decoding is total: every length and count is checked
 //! before allocation, and trailing bytes are refused. Records are never copied, but stay slices of their frame. A

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::Api;
 use super::json::JsonRequest;
-use crate::ordered::SharedSort;
 
 /// The most rows of each kind in a response.
 pub const MAX_ROWS: usize = 1_000;
@@ -169,10 +168,10 @@ impl Traffic {
             all.shards.extend(report.shards);
         }
         all.shards
-            .order_by_key(|it| (Reverse(it.busy_percent), it.broker, it.shard));
+            .sort_by_key(|it| (Reverse(it.busy_percent), it.broker, it.shard));
         for (sums, rows) in sums.into_iter().zip(all.tables()) {
             rows.extend(sums.into_iter().map(|(source, usage)| Row { source, usage }));
-            rows.order_by_key(|row| sort.key(&row.usage));
+            rows.sort_by_key(|row| sort.key(&row.usage));
         }
         all
     }

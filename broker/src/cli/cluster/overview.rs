@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_client::ClusterView;
 use ringfence_core::text::joined;
-use ringfence_protocol::ordered::Tree;
 use ringfence_protocol::topic_name::is_internal_topic;
 
 use super::text::{self, Row};
@@ -99,7 +98,7 @@ fn healthy_topics(rows: &[Row<'_>], max_rows: usize) -> String {
     let mut table = Table::new(&["TOPIC", "HEALTHY PARTITIONS", "LEADERS"]);
     let mut topics = rows.chunk_by(|a, b| a.1 == b.1);
     for topic in topics.by_ref().take(max_rows) {
-        let leaders = BTreeSet::from_items(topic.iter().filter_map(|row| row.2.leader));
+        let leaders = BTreeSet::from_iter(topic.iter().filter_map(|row| row.2.leader));
         table.row(vec![
             topic[0].1.clone(),
             topic.len().to_string(),

@@ -10,7 +10,6 @@ use ringfence_core::planner::{self, Availability, Healing, Layout, Move, Scope};
 use ringfence_core::text::joined;
 use ringfence_protocol::native::balance::{BalanceRequest, BalanceStatus, BrokerStatus};
 use ringfence_protocol::native::{NodeId, PartitionStatus};
-use ringfence_protocol::ordered::{CollectTree, SharedSort};
 use serde::Serialize;
 use serde_json::json;
 
@@ -125,7 +124,7 @@ struct Preview {
 
 impl Preview {
     fn new(mut cluster: ClusterView, status: &BalanceStatus) -> Preview {
-        cluster.info.partitions.order_by_key(|it| it.partition);
+        cluster.info.partitions.sort_by_key(|it| it.partition);
         let (layout, began) = (layout(&cluster, status), Instant::now());
         let moves = planner::plan(&layout);
         let planning = began.elapsed();
@@ -146,7 +145,7 @@ impl Preview {
             .into_iter()
             .map(|it| (names.get(&it.partition.topic).cloned().unwrap_or_default(), it))
             .collect();
-        moves.order_by(|a, b| (&a.0, a.1.partition).cmp(&(&b.0, b.1.partition)));
+        moves.sort_by(|a, b| (&a.0, a.1.partition).cmp(&(&b.0, b.1.partition)));
         Preview {
             moves,
             loads,
@@ -271,7 +270,7 @@ fn loads(layout: &Layout, moves: &[Move]) -> BTreeMap<NodeId, [Load; 2]> {
         .brokers
         .iter()
         .map(|it| (it.node, Default::default()))
-        .collect_tree();
+        .collect();
     for partition in &layout.partitions {
         let after = targets.get(&partition.id).copied().unwrap_or(&partition.replicas);
         for (when, replicas) in [&partition.replicas, after].into_iter().enumerate() {

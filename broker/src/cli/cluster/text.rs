@@ -7,7 +7,6 @@ use ringfence_client::broker_state::BrokerProblem;
 use ringfence_core::metadata::view::UNRECONCILED;
 use ringfence_core::text::joined;
 use ringfence_protocol::native::{ClusterInfo, NodeId, PartitionStatus, ShardStatus};
-use ringfence_protocol::ordered::{SharedSort, Tree};
 
 use super::super::followers;
 use super::super::output::{Table, or_dash};
@@ -188,7 +187,7 @@ pub(super) fn shards(shards: &[ShardStatus]) -> String {
     let mut table = Table::new(&heads);
     let figures = shards.iter().flat_map(|shard| &shard.figures);
     let names = figures.map(|metric| metric.name.as_str());
-    for name in BTreeSet::from_items(names.filter(|name| !followers::is_by_node(name))) {
+    for name in BTreeSet::from_iter(names.filter(|name| !followers::is_by_node(name))) {
         let mut row = vec![name.to_owned()];
         for shard in shards {
             let metric = shard.figures.iter().find(|metric| metric.name == name);
@@ -223,7 +222,7 @@ pub(super) fn rows(look: &ClusterView) -> Vec<Row<'_>> {
             )
         })
         .collect();
-    rows.order_by(|(state, name, standing), (other, others_name, others)| {
+    rows.sort_by(|(state, name, standing), (other, others_name, others)| {
         let by_state = state.rank().cmp(&other.rank());
         let by_name = || name.cmp(others_name);
         by_state

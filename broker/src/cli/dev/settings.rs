@@ -6,7 +6,6 @@ use std::path::Path;
 
 use ringfence_core::settings::{Config, Layer, TopicSettings};
 use ringfence_engine::io::uring::{Reactor, RingConfig};
-use ringfence_protocol::ordered::CollectTree;
 
 use super::Dev;
 use crate::cli::output::CliError;
@@ -76,7 +75,7 @@ pub(super) fn of(
         .into_iter()
         .map(|(key, value)| (key.to_owned(), value))
         .chain(dev.settings.clone())
-        .collect_tree();
+        .collect();
     settings
         .entry(IO_DRIVER.to_owned())
         .or_insert_with(|| working_driver(directory).to_owned());

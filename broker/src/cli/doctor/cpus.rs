@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use ringfence_engine::io::probe::Finding;
-use ringfence_protocol::ordered::CollectTree;
 
 use super::advice::{Check, set};
 use super::devices::Device;
@@ -104,7 +103,7 @@ fn locality(host: &Host, drive: &Device, drives: &[&Device]) -> Finding {
         .iter()
         .filter_map(|drive| place(drive))
         .flat_map(|(_, cpus)| cpus)
-        .collect_tree();
+        .collect();
     if !near_any.is_disjoint(&allowed) {
         return NUMA.ok(found);
     }

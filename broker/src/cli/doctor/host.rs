@@ -4,8 +4,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use ringfence_protocol::ordered::SharedSort;
-
 /// Numbers of CPUs or of NUMA nodes.
 pub(super) type Ids = BTreeSet<u32>;
 
@@ -49,7 +47,7 @@ impl Host {
         let mut names: Vec<_> = entries
             .filter_map(|entry| entry.file_name().into_string().ok())
             .collect();
-        names.order();
+        names.sort();
         names
     }
 

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use ringfence_engine::io::probe::Finding;
-use ringfence_protocol::ordered::CollectTree;
 
 use super::advice::{Check, set};
 use super::devices::Device;
@@ -103,7 +102,7 @@ fn queue_irqs(host: &Host, device: &Path) -> Ids {
         .iter()
         .filter_map(|irq| irq.parse().ok())
         .filter(serves_queue)
-        .collect_tree()
+        .collect()
 }
 
 fn is_attribute(entry: &str) -> bool {

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use ringfence_engine::journal::RedoRecord;
 use ringfence_engine::types::PartitionId;
-use ringfence_protocol::ordered::SharedSort;
 
 use super::{Kind, collect, journal, small};
 
@@ -27,7 +26,7 @@ impl Discarded {
         }
         let mut ranges = self.ranges.get(&partition).cloned().unwrap_or_default();
         ranges.retain(|range| !range.is_empty());
-        ranges.order_by_key(|range| range.start);
+        ranges.sort_by_key(|range| range.start);
         ranges.dedup_by(|next, last| {
             let touches = next.start <= last.end;
             if touches {
@@ -91,7 +90,7 @@ impl Discarded {
             let mut changes: Vec<_> = of_kind(Kind::Journal)
                 .flat_map(|path| journal::changes(path).unwrap_or_default())
                 .collect();
-            changes.order_by_key(|(lsn, _)| *lsn);
+            changes.sort_by_key(|(lsn, _)| *lsn);
             for (lsn, record) in changes {
                 if let Some(partition) = record.partition()
                     && Some(lsn)

@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use ringfence_engine::names::{JOURNAL, LOGS};
-use ringfence_protocol::ordered::SharedSort;
 
 use super::{Discarded, Kind, collect};
 
@@ -24,7 +23,7 @@ impl SegmentEnds {
         let named = std::path::absolute(named).unwrap_or_default();
         let mut data_dirs = Vec::from_iter(self.0.keys().filter_map(|path| path.ancestors().nth(3)));
         data_dirs.extend(named.ancestors().take(3));
-        data_dirs.order();
+        data_dirs.sort();
         data_dirs.dedup();
         let mut found = Vec::new();
         for data_dir in data_dirs.into_iter().filter(|dir| dir.join(JOURNAL).is_dir()) {

@@ -6,7 +6,6 @@ use std::{fs, io};
 
 use ringfence_engine::maintenance::removal::DELETE_SUFFIX;
 use ringfence_engine::names::{self, SegmentName};
-use ringfence_protocol::ordered::SharedSort;
 
 use super::Kind;
 use crate::server::datadir;
@@ -19,7 +18,7 @@ pub(super) fn collect(path: &Path) -> io::Result<Vec<(PathBuf, Kind)>> {
     }
     let mut walk = Walk::default();
     walk.enter(path, false)?;
-    walk.found.order_by(|a, b| a.0.cmp(&b.0));
+    walk.found.sort_by(|a, b| a.0.cmp(&b.0));
     walk.found
         .chunk_by_mut(|a, b| a.0.parent() == b.0.parent())
         .for_each(mark_leftovers);

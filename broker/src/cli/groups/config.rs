@@ -5,7 +5,6 @@ use ringfence_client::Client;
 use ringfence_core::settings::forecast::Edit;
 use ringfence_core::settings::group::is_group_setting;
 use ringfence_protocol::kafka::topics::SettingDescribed;
-use ringfence_protocol::ordered::SharedSort;
 use serde_json::json;
 
 use super::{Named, printable};
@@ -55,7 +54,7 @@ impl Config {
     }
 
     fn print(&self, mut settings: Vec<SettingDescribed>) -> Result<(), CliError> {
-        settings.order_by(|a, b| a.name.cmp(&b.name));
+        settings.sort_by(|a, b| a.name.cmp(&b.name));
         if self.named.remote.json {
             let objects = settings
                 .iter()

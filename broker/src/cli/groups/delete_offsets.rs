@@ -3,7 +3,6 @@
 use clap::Args;
 use ringfence_client::Client;
 use ringfence_client::groups::{GroupClient, Positions, SHARE};
-use ringfence_protocol::ordered::CollectTree;
 use serde_json::json;
 
 use super::Named;
@@ -41,7 +40,7 @@ impl DeleteOffsets {
                 .await?
                 .iter()
                 .filter_map(|it| Some((it.at(), it.offset?)))
-                .collect_tree(),
+                .collect(),
             false => groups.committed(group).await?,
         };
         old.retain(|at, _| at.0 == *topic && chosen.iter().any(|it| it.index.cast_signed() == at.1));

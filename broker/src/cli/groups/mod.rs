@@ -10,7 +10,6 @@ use clap::{Args, Subcommand};
 use ringfence_client::Client;
 use ringfence_client::groups::{Description, GroupClient, GroupClientError, SHARE, TopicPartition};
 use ringfence_core::text::joined;
-use ringfence_protocol::ordered::CollectTree;
 use serde_json::{Value, json};
 
 use super::Remote;
@@ -206,8 +205,8 @@ async fn offsets(
         .members
         .iter()
         .flat_map(|member| member.partitions.iter().map(move |at| (at, member)))
-        .collect_tree();
-    let partitions: BTreeSet<&TopicPartition> = committed.keys().chain(owners.keys().copied()).collect_tree();
+        .collect();
+    let partitions: BTreeSet<&TopicPartition> = committed.keys().chain(owners.keys().copied()).collect();
     let logs = groups.log_bounds(partitions.iter().copied().collect()).await?;
     let mut table = Table::new(&["TOPIC", "PARTITION", "OFFSET", "END", "LAG", "MEMBER", "HOST"]);
     let mut objects = Vec::new();

@@ -5,7 +5,6 @@ use ringfence_client::Client;
 use ringfence_client::groups::{GroupClient, Positions, QueueState, SHARE, TopicPartition};
 use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
-use ringfence_protocol::ordered::CollectTree;
 use serde_json::json;
 
 use super::Named;
@@ -204,10 +203,10 @@ impl Reset {
             None => partitions
                 .iter()
                 .filter_map(|at| Some((at.clone(), self.shifted(old, at)?.max(0))))
-                .collect_tree(),
+                .collect(),
             Some(Target::End) => ends.clone(),
             Some(Target::Time(ms)) => groups.offsets_at(partitions.iter(), ms).await?,
-            Some(Target::Offset(offset)) => partitions.iter().map(|at| (at.clone(), offset)).collect_tree(),
+            Some(Target::Offset(offset)) => partitions.iter().map(|at| (at.clone(), offset)).collect(),
         };
         let resolved =
             partitions

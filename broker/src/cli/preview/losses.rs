@@ -9,7 +9,6 @@ use ringfence_core::settings::deletion::Tightening;
 use ringfence_core::tier::{EARLIEST_LOCAL, LATEST_TIERED, Usage};
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::native::PartitionStatus;
-use ringfence_protocol::ordered::Tree;
 use serde::Serialize;
 
 use crate::cli::cluster::REQUEST_TIMEOUT;
@@ -198,7 +197,7 @@ pub(super) async fn estimate(
         .refresh_topology(0, &Vec::from_iter(changes.keys().cloned()))
         .await?;
     let view = client.look(REQUEST_TIMEOUT).await?;
-    let names = BTreeMap::from_items(view.info.topics.iter().map(|it| (it.id, &it.name)));
+    let names = BTreeMap::from_iter(view.info.topics.iter().map(|it| (it.id, &it.name)));
     let (mut topics, mut wanted) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
     for status in &view.info.partitions {
         if let Some((name, change)) = names

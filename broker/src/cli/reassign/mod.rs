@@ -15,7 +15,6 @@ use ringfence_core::planner::{Availability, Broker, Partition};
 use ringfence_core::text::joined;
 use ringfence_protocol::native::balance::BalanceStatus;
 use ringfence_protocol::native::{Move, NodeId, PartitionStatus};
-use ringfence_protocol::ordered::{CollectTree, SharedSort, Tree};
 use serde_json::json;
 
 use super::output::{self, CliError, Table, line};
@@ -132,7 +131,7 @@ impl Reassign {
             .iter()
             .map(|topic| &topic.name)
             .filter(|_| self.topics.is_empty());
-        for topic in self.topics.iter().chain(all).collect_tree::<BTreeSet<_>>() {
+        for topic in self.topics.iter().chain(all).collect::<BTreeSet<_>>() {
             let standings = of_topic(&look, topic)?;
             let usual = standings
                 .iter()
@@ -182,9 +181,7 @@ impl Reassign {
 
     fn chosen_brokers(&self, look: &ClusterView) -> Result<Racks, CliError> {
         let live = look.info.brokers.iter();
-        let mut racks: Racks = live
-            .map(|broker| (broker.node, broker.rack.clone()))
-            .collect_tree();
+        let mut racks: Racks = live.map(|broker| (broker.node, broker.rack.clone())).collect();
         if let Some(missing) = self.brokers.iter().find(|node| !racks.contains_key(node)) {
             return Err(CliError::failed(format!(
                 "broker {missing} is not in the cluster, or is offline; `ringfence cluster` lists the live ones"
@@ -198,7 +195,7 @@ impl Reassign {
         let down: BTreeSet<NodeId> = holders
             .copied()
             .filter(|node| !racks.contains_key(node))
-            .collect_tree();
+            .collect();
         for node in down.iter().filter(|_| self.brokers.is_empty()) {
             eprintln!(
                 "Broker {node} is down, so this plan moves its replicas away. If it is only restarting, generate the plan again later."
@@ -421,7 +418,7 @@ fn of_topic<'a>(look: &'a ClusterView, name: &str) -> Result<Vec<&'a PartitionSt
         .ok_or_else(|| CliError::no_topic(name))?;
     let all = look.info.partitions.iter();
     let mut standings: Vec<_> = all.filter(|standing| standing.partition.topic == id).collect();
-    standings.order_by_key(|standing| standing.partition.index);
+    standings.sort_by_key(|standing| standing.partition.index);
     Ok(standings)
 }
 
@@ -436,7 +433,7 @@ pub(super) fn target(standing: &PartitionStatus) -> Vec<NodeId> {
 
 /// The partitions of the topics that are not being reassigned, by topic.
 fn other_partitions(look: &ClusterView, current: &[CurrentAssignment]) -> Vec<Partition> {
-    let named = BTreeSet::from_items(current.iter().map(|it| it.topic));
+    let named = BTreeSet::from_iter(current.iter().map(|it| it.topic));
     let all = look.info.partitions.iter();
     let others = all.filter(|it| !named.contains(&it.partition.topic));
     let mut others = Vec::from_iter(others.map(|it| fixed(it.partition, target(it))));
@@ -484,12 +481,12 @@ fn even_out_shards(topic: &mut [Planned], shards: &Shards, limits: &[Broker]) {
     topic.sort_by_cached_key(is_bound);
     let free = topic.partition_point(|it| !is_bound(it));
     balance_leaders(&mut topic[..free], shards);
-    topic.order_by_key(|it| it.partition);
+    topic.sort_by_key(|it| it.partition);
 }
 
 fn shard_counts(cluster: &ClusterView) -> Shards {
     let brokers = cluster.info.brokers.iter();
-    brokers.map(|broker| (broker.node, broker.shards)).collect_tree()
+    brokers.map(|broker| (broker.node, broker.shards)).collect()
 }
 
 /// A plan from another tool decides the shards too, without knowing of them.

@@ -6,7 +6,6 @@ use std::path::Path;
 
 use ringfence_protocol::connection::text;
 use ringfence_protocol::native::NodeId;
-use ringfence_protocol::ordered::SharedSort;
 use serde::{Deserialize, Serialize};
 
 use super::super::output::CliError;
@@ -75,7 +74,7 @@ impl Plan {
             }
         }
         plan.partitions
-            .order_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+            .sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
         Ok(plan)
     }
 

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use ringfence_core::planner::{self, Availability, Broker, Layout, Outage, Partition, Scope};
 use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::native::NodeId;
-use ringfence_protocol::ordered::Tree;
 
 /// Brokers with their racks.
 pub(super) type Racks = BTreeMap<NodeId, String>;
@@ -74,7 +73,7 @@ pub(super) fn spread(
         layout.partitions.extend(others);
         moves = planner::plan(&layout);
     }
-    let mut moved = BTreeMap::from_items(moves.into_iter().map(|it| (it.partition, it.to)));
+    let mut moved = BTreeMap::from_iter(moves.into_iter().map(|it| (it.partition, it.to)));
     layout
         .partitions
         .into_iter()

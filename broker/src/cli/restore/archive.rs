@@ -10,7 +10,6 @@ use ringfence_core::tier::register::Register;
 use ringfence_core::tier::{Descriptor, Op, TierError, TopicPrefix};
 use ringfence_engine::types::TopicId;
 use ringfence_protocol::native::ClusterId;
-use ringfence_protocol::ordered::SharedSort;
 
 use super::report::Report;
 use super::requests::Requests;
@@ -98,7 +97,7 @@ impl ArchivedTopic {
 async fn numbered(requests: &Requests, directory: String) -> Result<Vec<u32>, TierError> {
     let names = requests.names(Op::Directories(directory)).await?;
     let mut numbers = Vec::from_iter(names.iter().filter_map(|it| it.parse::<u32>().ok()));
-    numbers.order_by(Ord::cmp);
+    numbers.sort_by(Ord::cmp);
     Ok(numbers)
 }
 
@@ -156,7 +155,7 @@ impl Archive {
                 }
             }
         }
-        topics.order_by(|a, b| a.descriptor.name.cmp(&b.descriptor.name));
+        topics.sort_by(|a, b| a.descriptor.name.cmp(&b.descriptor.name));
         Ok(topics)
     }
 

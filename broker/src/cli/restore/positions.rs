@@ -2,7 +2,6 @@
 
 use ringfence_client::Client;
 use ringfence_client::groups::Positions;
-use ringfence_protocol::ordered::CollectTree;
 
 use super::report::PartitionReport;
 use crate::cli::groups;
@@ -25,7 +24,7 @@ pub(super) async fn limit_to_ends(client: &Client, topic: &str, partitions: &[Pa
             let end = partition.end().cast_signed();
             (*positions.get(at)? > end).then(|| (at.clone(), end))
         });
-        let (beyond, group): (Positions, _) = (beyond.collect_tree(), &listed.group);
+        let (beyond, group): (Positions, _) = (beyond.collect(), &listed.group);
         if !beyond.is_empty() {
             match groups.commit(group, None, &beyond).await {
                 Ok(()) => eprintln!(

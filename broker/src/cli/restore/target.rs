@@ -19,7 +19,6 @@ use ringfence_protocol::kafka::offsets::{
     ListOffsetsRequest, ListOffsetsResponse, PartitionTime, TopicTimes,
 };
 use ringfence_protocol::native::{ClusterId, NodeId, TIMESTAMP_EARLIEST, TopicDeletion};
-use ringfence_protocol::ordered::{CollectTree, Tree};
 
 use super::archive::{Archive, ArchivedTopic};
 use crate::cli::output::CliError;
@@ -49,7 +48,7 @@ impl Target {
             .await?
             .into_iter()
             .map(|it| (it.id, it.name))
-            .collect_tree();
+            .collect();
         Ok(Target { client, view, topics })
     }
 
@@ -119,7 +118,7 @@ impl Target {
         let shards = self.view.info.shards.iter();
         shards
             .filter_map(|it| Some((it.node, metric(it, name)?)))
-            .collect_tree()
+            .collect()
     }
 
     /// Of the brokers that respond and have a bucket.
@@ -235,7 +234,7 @@ impl Target {
                 .iter()
                 .filter(|it| it.partition.topic == topic.prefix.topic),
         );
-        let mut all = BTreeMap::from_items(partitions.iter().map(|it| {
+        let mut all = BTreeMap::from_iter(partitions.iter().map(|it| {
             (
                 it.partition.index,
                 Remembered {

@@ -14,7 +14,6 @@ use ringfence_protocol::kafka::transactions::DescribedTransaction;
 use ringfence_protocol::native::balance::BalanceStatus;
 use ringfence_protocol::native::traffic::{Sort, Traffic, TrafficRequest};
 use ringfence_protocol::native::{BrokerInfo, NodeId, PartitionStatus, ShardStatus, TopicSetting};
-use ringfence_protocol::ordered::CollectTree;
 use ringfence_protocol::topic_name::TRANSACTIONS_TOPIC;
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 
@@ -66,7 +65,7 @@ impl Snapshot {
                     .shards
                     .iter()
                     .map(|shard| ((shard.node, shard.shard), shard.clone()));
-                (shards.collect_tree(), earlier.taken.elapsed().as_secs_f64())
+                (shards.collect(), earlier.taken.elapsed().as_secs_f64())
             });
         Snapshot {
             names: look

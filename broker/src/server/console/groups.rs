@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use ringfence_client::groups::{Description, GroupClient, GroupLag, Member, SHARE, TopicPartition};
 use ringfence_core::security::Access;
 use ringfence_protocol::acl::{AclOperation, ResourceType};
-use ringfence_protocol::ordered::CollectTree;
 use serde_json::{Value, json};
 
 use super::api::{ApiError, Query};
@@ -97,8 +96,7 @@ async fn offsets(
     query: &Query,
 ) -> Result<(usize, Vec<Value>), ApiError> {
     let committed = client.committed(id).await?;
-    let mut owners: BTreeMap<&TopicPartition, Option<&str>> =
-        committed.keys().map(|at| (at, None)).collect_tree();
+    let mut owners: BTreeMap<&TopicPartition, Option<&str>> = committed.keys().map(|at| (at, None)).collect();
     for member in &description.members {
         owners.extend(member.partitions.iter().map(|at| (at, Some(member.id.as_str()))));
     }

@@ -7,7 +7,6 @@ use ringfence_engine::io::uring::now;
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::health::{Impact, Subject};
 use ringfence_protocol::native::NodeId;
-use ringfence_protocol::ordered::SharedSort;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -106,7 +105,7 @@ pub(super) async fn get(cluster: &Cluster, request: &ApiRequest) -> Value {
             error.to_string(),
         )),
     }
-    problems.order_by_key(|problem| problem.severity);
+    problems.sort_by_key(|problem| problem.severity);
     let info = snapshot.as_ref().ok().map(|snapshot| &snapshot.look.info);
     json!({
         "status": problems.first().map_or(Severity::Ok, |problem| problem.severity),
@@ -211,12 +210,12 @@ fn of_partitions(snapshot: &Snapshot, access: &Access) -> Vec<Problem> {
         .filter(|(state, ..)| Severity::of(state) != Severity::Ok)
         .collect();
     // Take the examples from as many topics as possible, user topics first.
-    unhealthy.order_by_key(|(state, topic, index)| (state.rank(), *index, topic.starts_with("__"), *topic));
+    unhealthy.sort_by_key(|(state, topic, index)| (state.rank(), *index, topic.starts_with("__"), *topic));
     let kinds = unhealthy.chunk_by(|a, b| a.0.rank() == b.0.rank()).map(|kind| {
         let (what, detail) = explain(&kind[0].0);
         let visible = kind.iter().filter(|(_, topic, _)| access.sees(topic));
         let mut examples = Vec::from_iter(visible.take(MAX_EXAMPLES));
-        examples.order_by_key(|(_, topic, index)| (topic.starts_with("__"), *topic, *index));
+        examples.sort_by_key(|(_, topic, index)| (topic.starts_with("__"), *topic, *index));
         Problem {
             partitions: examples
                 .iter()

@@ -8,7 +8,6 @@ use ringfence_core::security::Access;
 use ringfence_engine::types::ShardId;
 use ringfence_protocol::native::scenario::{LocalRequest, ScenarioReport, ScenarioRequest, Started};
 use ringfence_protocol::native::{InspectRequest, Inspection, NodeId, Request, Response};
-use ringfence_protocol::ordered::{CollectTree, SharedSort};
 use serde_json::{Value, json};
 
 use super::cluster::{REQUEST_TIMEOUT, Snapshot};
@@ -44,7 +43,7 @@ pub(super) async fn get(snapshot: &Snapshot, access: &Access) -> Value {
             .iter()
             .flat_map(|name| snapshot.nonzero(name))
             .map(|(shard, _)| shard.node)
-            .collect_tree()
+            .collect()
     };
     let mut errors: Vec<String> = snapshot
         .look
@@ -57,7 +56,7 @@ pub(super) async fn get(snapshot: &Snapshot, access: &Access) -> Value {
         damage(snapshot, access, node).await
     })
     .await;
-    damage.order_by(|a, b| {
+    damage.sort_by(|a, b| {
         let by_topic = a["topic"].as_str().cmp(&b["topic"].as_str());
         by_topic.then(a["partition"].as_u64().cmp(&b["partition"].as_u64()))
     });
@@ -74,7 +73,7 @@ pub(super) async fn get(snapshot: &Snapshot, access: &Access) -> Value {
     .await;
     let reports = with_crashes(snapshot).await.map_or(reports, |whole| vec![whole]);
     let scenarios = scenarios(reports, access);
-    let controller = snapshot.look.info.controller.into_iter().collect_tree();
+    let controller = snapshot.look.info.controller.into_iter().collect();
     let deletions = gather("deletions", controller, &mut errors, async |_| {
         deletions(snapshot, access).await
     })

@@ -8,7 +8,6 @@ use ringfence_core::tier::Usage;
 use ringfence_engine::types::{ShardId, TopicId};
 use ringfence_protocol::acl::{AclOperation, ResourceType};
 use ringfence_protocol::native::{NodeId, PartitionStatus};
-use ringfence_protocol::ordered::{CollectTree, SharedSort};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -50,7 +49,7 @@ impl BucketErrors {
                 raised.filter_map(|it| TopicId::parse(it.name.strip_prefix("tier_failing_partitions/")?));
             topics.map(|topic| (shard.node, shard.shard, topic))
         });
-        BucketErrors(failing.collect_tree())
+        BucketErrors(failing.collect())
     }
 
     fn affect(&self, snapshot: &Snapshot, standing: &PartitionStatus) -> bool {
@@ -95,7 +94,7 @@ pub(super) fn list(snapshot: &Snapshot, access: &Access, query: &Query) -> Resul
         .into_values()
         .filter(|topic| query.matches(topic.name) && access.sees(topic.name))
         .collect();
-    topics.order_by_key(|topic| topic.unhealthy == 0);
+    topics.sort_by_key(|topic| topic.unhealthy == 0);
     let page = query.page(&topics)?.map(|it| it.clone().with_bucket(snapshot));
     Ok(json!({"total": topics.len(), "topics": page.collect::<Vec<_>>()}))
 }
@@ -115,7 +114,7 @@ pub(super) async fn get(
             )
         })
         .collect();
-    partitions.order_by_key(|(state, standing)| (state.rank(), standing.partition.index));
+    partitions.sort_by_key(|(state, standing)| (state.rank(), standing.partition.index));
     let stable = snapshot.stable_offsets(name).await;
     let errors = BucketErrors::of(snapshot);
     let page: Vec<Value> = query

@@ -26,7 +26,6 @@ use ringfence_engine::types::ShardId;
 use ringfence_protocol::connection::HostPort;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{BrokerInfo, ClusterId, HelloRequest, Response, Role};
-use ringfence_protocol::ordered::{CollectTree, Tree};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
@@ -147,7 +146,7 @@ impl BrokerSession {
             host: broker.host.clone(),
             port: broker.port,
         };
-        let addresses = BTreeMap::from_items(brokers.iter().map(|it| (it.node.0, address(it).to_string())));
+        let addresses = BTreeMap::from_iter(brokers.iter().map(|it| (it.node.0, address(it).to_string())));
         for (_, address) in addresses
             .iter()
             .filter(|(node, it)| self.brokers.get(node) != Some(it))
@@ -166,7 +165,7 @@ impl BrokerSession {
     pub(super) fn reach(&mut self, peers: Vec<Incarnation>) {
         let with_address = |peer: Incarnation| Some((peer, self.brokers.get(&peer.node.0)?.clone()));
         self.greeter
-            .set_targets(peers.into_iter().filter_map(with_address).collect_tree());
+            .set_targets(peers.into_iter().filter_map(with_address).collect());
     }
 
     pub(super) fn set_current_as_of(&self, time: u64) {

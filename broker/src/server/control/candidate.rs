@@ -23,7 +23,6 @@ use ringfence_engine::io::uring::now;
 use ringfence_engine::types::TopicId;
 use ringfence_protocol::native::balance::BalanceRequest;
 use ringfence_protocol::native::{ClusterId, ControllerEpoch, NodeId, Request, Response};
-use ringfence_protocol::ordered::CollectTree;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::controller_watch::{ControllerIdentity, ControllerWatch, has_ended};
@@ -482,7 +481,7 @@ impl Term {
                         self.metrics.publish(Some(self.controller.metrics()));
                         self.metrics.unreconciled.set(self.controller.unreconciled().into());
                         self.metrics.overloaded.set(self.controller.is_overloaded().into());
-                        self.live.replace(self.controller.live().map(|broker| broker.node.0).collect_tree());
+                        self.live.replace(self.controller.live().map(|broker| broker.node.0).collect());
                         metrics_at = Some(Instant::now());
                     }
                     Event::Tick

@@ -17,7 +17,6 @@ use ringfence_protocol::native::{
     FaultAdd, FaultAdded, FaultClear, FaultCleared, FaultCount, FaultPlanInfo, FaultRule, FaultStatus,
     Refusal, Request, Response,
 };
-use ringfence_protocol::ordered::CollectTree;
 
 /// A rule with its id.
 pub(crate) type Numbered = (u32, PlannedFault);
@@ -129,7 +128,7 @@ impl FaultService {
             rules: numbered(&plan.faults)
                 .iter()
                 .map(|(id, planned)| (*id, planned.rule.clone()))
-                .collect_tree(),
+                .collect(),
             next_id: plan.faults.len() as u32 + 1,
         };
         FaultService {

@@ -10,7 +10,6 @@ use ringfence_core::metadata::{MetadataError, Version};
 use ringfence_core::metadata_cache::NodeInfo;
 use ringfence_core::settings::etcd::CompactionMode;
 use ringfence_protocol::native::ClusterId;
-use ringfence_protocol::ordered::CollectTree;
 
 use super::entry::cluster;
 use crate::server::http::{Blocker, Blockers, Health};
@@ -60,7 +59,7 @@ impl Monitor {
             };
             // An etcd without this cluster's records must not be compacted.
             let revision = probe.ok().filter(|_| etcd.is_none());
-            let blockers: Blockers = etcd.into_iter().chain(self.check_controller()).collect_tree();
+            let blockers: Blockers = etcd.into_iter().chain(self.check_controller()).collect();
             self.health.metadata.set_blockers(blockers);
             let size = self.store.size().await.ok().flatten();
             self.health.metadata.set_etcd_size(size);

@@ -8,7 +8,6 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 use ringfence_core::stats::{Kind, ShardStats};
 use ringfence_engine::io::uring::now;
-use ringfence_protocol::ordered::SharedSort;
 
 use super::encoding::encode_value;
 
@@ -27,7 +26,7 @@ impl Collector for IsrChanges {
             .iter()
             .flat_map(|stats| stats.events.isr_changes(&window_ms, MAX_SERIES));
         let mut partitions: Vec<_> = shards.collect();
-        partitions.order_by_key(|(.., count)| std::cmp::Reverse(*count));
+        partitions.sort_by_key(|(.., count)| std::cmp::Reverse(*count));
         let help = "ISR changes that this broker's replica saw in the last 10 minutes, by topic and partition; the 100 highest";
         let mut family = encoder.encode_descriptor("partition_isr_changes", help, None, MetricType::Gauge)?;
         for (topic, partition, count) in partitions.into_iter().take(MAX_SERIES) {

@@ -11,7 +11,6 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use ringfence_core::stats::ShardStats;
 use ringfence_protocol::native::traffic::Counts;
-use ringfence_protocol::ordered::SharedSort;
 
 const MAX_TOPICS: usize = 500;
 /// The label of the sum of all further topics. No topic can have this name.
@@ -68,7 +67,7 @@ impl TopicMetrics {
         let mut listed = self.listed.lock().unwrap_or_else(PoisonError::into_inner);
         listed.retain(|name| topics.contains_key(name));
         let (mut topics, mut series) = (Vec::from_iter(topics), BTreeMap::new());
-        topics.order_by_key(|(_, counts)| std::cmp::Reverse(counts.bytes_in + counts.bytes_out));
+        topics.sort_by_key(|(_, counts)| std::cmp::Reverse(counts.bytes_in + counts.bytes_out));
         for (name, counts) in topics {
             let is_listed =
                 listed.contains(&name) || (listed.len() < MAX_TOPICS && listed.insert(name.clone()));
@@ -90,7 +89,7 @@ impl TopicMetrics {
         }
         let mut topics = Vec::from_iter(topics);
         if topics.len() > MAX_TOPICS {
-            topics.order_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+            topics.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
             let rest = topics.drain(MAX_TOPICS..).map(|(_, bytes)| bytes).sum();
             topics.push((OTHERS.to_owned(), rest));
         }

@@ -23,7 +23,6 @@ use ringfence_core::settings::oauth::TokenPolicy;
 use ringfence_protocol::connection::oauth::Endpoint;
 use ringfence_protocol::exchange::{SaslError, TokenError};
 use ringfence_protocol::health::{Impact, Problem, Subject};
-use ringfence_protocol::ordered::Tree;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
@@ -75,7 +74,7 @@ impl TokenValidators {
 
     pub(super) fn problems(&self) -> Vec<Problem> {
         let problems = self.0.values().filter_map(|(_, it)| it.problem.borrow().clone());
-        Vec::from_iter(BTreeSet::from_items(problems))
+        Vec::from_iter(BTreeSet::from_iter(problems))
     }
 
     pub(super) fn submit(&self, listener: &str, token: BearerToken, done: Done) -> io::Result<()> {

@@ -1,7 +1,6 @@
 //! Chooses the number of shards, how many of them own partitions, and their cores.
 
 use ringfence_core::settings::{Config, Cores};
-use ringfence_protocol::ordered::SharedSort;
 
 use super::ServeError;
 use crate::server::sizing::{JournalDisk, Machine, default_shards, fitting_owners};
@@ -143,7 +142,7 @@ impl CorePlan {
         // Otherwise the owners of all brokers on a host would share its first cores.
         let cores = self.cpus.iter().filter(|it| !it.is_sibling).count();
         if self.is_pinned && cores > owners.into() {
-            self.cpus.order_by_key(|it| it.is_sibling);
+            self.cpus.sort_by_key(|it| it.is_sibling);
             self.cpus[..cores].rotate_left(self.place % cores * usize::from(owners) % cores);
         }
         let choose = |shard| {

@@ -18,7 +18,6 @@ use ringfence_engine::io::uring::{BlockQueue, Reactor, RingConfig, now};
 use ringfence_engine::io::{Disk, blocks};
 use ringfence_engine::recovery::open_drive_set;
 use ringfence_engine::types::ShardId;
-use ringfence_protocol::ordered::Tree;
 
 use super::{ServeError, random};
 use crate::server::datadir::drives::{self, DrivesError, Survey};
@@ -205,7 +204,7 @@ impl Storage {
             return Err(self.home.lost_metadata().into());
         }
         let devices =
-            std::collections::BTreeSet::from_items(self.online().map(|it| layout::device(it.data.path())));
+            std::collections::BTreeSet::from_iter(self.online().map(|it| layout::device(it.data.path())));
         if devices.len() < self.online().count() {
             tracing::warn!(
                 "some of log.dirs share a file system, so they fill and fail together; is every drive mounted?"

@@ -25,7 +25,6 @@ use ringfence_protocol::native::Refusal;
 use ringfence_protocol::native::scenario::{
     BROKER, Kind, LocalRequest, Scenario, ScenarioReport, ScenarioRequest, Started,
 };
-use ringfence_protocol::ordered::SharedSort;
 use tokio::sync::{Mutex, watch};
 
 use super::console::OwnBroker;
@@ -189,7 +188,7 @@ impl ScenarioService {
             _ => None,
         };
         let mut peers = self.peers().await?;
-        peers.order_by_key(|(node, _)| Some(*node) != target);
+        peers.sort_by_key(|(node, _)| Some(*node) != target);
         for (node, address) in peers {
             let peer = ScenarioClient::new(vec![address], (self.broker.credentials)());
             match peer

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use ringfence_protocol::ordered::CollectTree;
 use rustix::fs::{major, minor};
 
 use crate::server::datadir::layout;
@@ -87,7 +86,7 @@ impl BlockDevice {
         controllers
             .filter_map(|it| read(&it.path()))
             .chain(self.members().flat_map(|it| it.numa_nodes()))
-            .collect_tree()
+            .collect()
     }
 }
 

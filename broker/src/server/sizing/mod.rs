@@ -13,7 +13,6 @@ use ringfence_core::settings::{Config, Limits};
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::io::buf::THREAD_CACHE_BYTES;
 use ringfence_engine::names::{JOURNAL, LOGS};
-use ringfence_protocol::ordered::CollectTree;
 use thiserror::Error;
 
 use super::datadir::layout::{self, Journals};
@@ -259,7 +258,7 @@ pub(crate) fn host_defaults(
         .chain(sizes)
         .filter(|(name, _)| !config.given.contains_key(*name))
         .map(|(name, value)| (name.to_owned(), value.to_string()))
-        .collect_tree()
+        .collect()
 }
 
 /// The number of shards when none is configured.

@@ -14,7 +14,6 @@ use ringfence_core::settings::security::{Policy, brokers_use_tls};
 use ringfence_core::settings::{Config, MetadataChoice};
 use ringfence_protocol::connection::security::EtcdTls;
 use ringfence_protocol::health::{Impact, Problem, Subject};
-use ringfence_protocol::ordered::Tree;
 use rustls::{ClientConfig, ServerConfig};
 
 use super::peers::{CertifiedPeer, Chain, Peers};
@@ -196,7 +195,7 @@ impl Certificates {
             .entries
             .iter()
             .filter_map(|entry| entry.purpose.key_file());
-        for path in BTreeSet::from_items(keys) {
+        for path in BTreeSet::from_iter(keys) {
             secrets::check_file(path, "a private key");
         }
         certificates.warn();
@@ -204,9 +203,7 @@ impl Certificates {
     }
 
     pub(crate) fn problems(&self) -> Vec<Problem> {
-        Vec::from_iter(BTreeSet::from_items(
-            self.entries.iter().flat_map(Entry::problems),
-        ))
+        Vec::from_iter(BTreeSet::from_iter(self.entries.iter().flat_map(Entry::problems)))
     }
 
     /// A warning for each deadline that has passed.

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::balance::BalanceRequest;
-use ringfence_protocol::ordered::{CollectTree, Tree};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
@@ -99,11 +98,8 @@ impl Goals {
     ) -> Result<(), String> {
         cluster.check_registered(node)?;
         let stays = |other: &NodeId| *other != node && !self.decommissioning.contains(other);
-        let racks: BTreeMap<NodeId, &str> = cluster
-            .brokers
-            .nodes()
-            .map(|it| (it, cluster.rack(it)))
-            .collect_tree();
+        let racks: BTreeMap<NodeId, &str> =
+            cluster.brokers.nodes().map(|it| (it, cluster.rack(it))).collect();
         let open: Vec<NodeId> = cluster
             .brokers
             .nodes()
@@ -115,7 +111,7 @@ impl Goals {
             ));
         }
         let count_racks =
-            |nodes: &[NodeId]| BTreeSet::from_items(nodes.iter().filter_map(|it| racks.get(it))).len();
+            |nodes: &[NodeId]| BTreeSet::from_iter(nodes.iter().filter_map(|it| racks.get(it))).len();
         let impaired = Vec::from_iter(open.iter().copied().filter(|it| !cluster.brokers.can_write(*it)));
         let mut checked = BTreeSet::new();
         for partition in cluster

@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use ringfence_engine::types::{MonoTime, PartitionId};
 use ringfence_protocol::native::balance::{BalanceRequest, BalanceStatus, BrokerStatus};
 use ringfence_protocol::native::{DiskId, NodeId};
-use ringfence_protocol::ordered::CollectTree;
 
 use super::MS;
 use crate::canary::Canary;
@@ -222,7 +221,7 @@ impl Balancer {
                 .filter(|(was_live, _)| *was_live == cluster.is_live(node));
             (node, known.copied().unwrap_or((cluster.is_live(node), now)))
         });
-        let liveness = dated.collect_tree();
+        let liveness = dated.collect();
         if self.liveness.is_empty() {
             // The previous controller's moves stay throttled, and count towards the limit.
             let was_working = self.was_working();
@@ -358,7 +357,7 @@ impl Balancer {
             !is_live && self.is_overdue(now, **node, *since)
         };
         let dead = self.liveness.iter().filter(is_dead).map(|(node, _)| node);
-        dead.chain(&self.goals.decommissioning).copied().collect_tree()
+        dead.chain(&self.goals.decommissioning).copied().collect()
     }
 
     fn request_plan(&mut self, now: MonoTime, cluster: ClusterState<'_>) {
@@ -425,11 +424,8 @@ impl Balancer {
                 _ => Vec::new(),
             },
         };
-        let mut brokers: BTreeMap<NodeId, BrokerStatus> = cluster
-            .brokers
-            .nodes()
-            .map(|node| (node, status(node)))
-            .collect_tree();
+        let mut brokers: BTreeMap<NodeId, BrokerStatus> =
+            cluster.brokers.nodes().map(|node| (node, status(node))).collect();
         for record in cluster.partitions().map(|it| it.record) {
             for node in &record.replicas {
                 brokers.entry(*node).and_modify(|broker| {

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::native::NodeId;
-use ringfence_protocol::ordered::CollectTree;
 use ringfence_protocol::slow_broker::SlowPart;
 
 use super::rules::IsrChangeRequest;
@@ -47,7 +46,7 @@ pub(super) fn explain(
         .copied()
         .filter(|node| !after.isr.contains(node));
     let mut causes = Vec::new();
-    for node in left.chain(replaced).collect_tree::<BTreeSet<NodeId>>() {
+    for node in left.chain(replaced).collect::<BTreeSet<NodeId>>() {
         let lagged =
             (is_requested && !after.isr.contains(&node)).then_some("lagged for replica.lag.time.max.ms");
         let cause = trouble(node, after, at, brokers).or(lagged);

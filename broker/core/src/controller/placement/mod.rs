@@ -10,7 +10,6 @@ use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_protocol::ordered::CollectTree;
 
 use crate::metadata::shard_load::ShardLoad;
 use crate::planner::Availability;
@@ -136,7 +135,7 @@ impl<'a> Placement<'a> {
                 .into_iter()
                 .map(move |it| (it, (cluster.replicas_of(it) * count - sum) / count))
         };
-        by_rack_size.into_values().flat_map(above_mean).collect_tree()
+        by_rack_size.into_values().flat_map(above_mean).collect()
     }
 
     fn homes(

@@ -12,7 +12,6 @@ use ringfence_protocol::kafka::topics::{
     SettingDescribed, SettingGiven, Synonym,
 };
 use ringfence_protocol::native::{AlterTopic, Refusal, Request, Setting};
-use ringfence_protocol::ordered::CollectTree;
 use ringfence_protocol::origin::Origin;
 use ringfence_protocol::topic_name::is_internal_topic;
 
@@ -440,7 +439,7 @@ fn topic_changes(
 /// A list with items appended or removed; the others keep their order.
 fn changed_list(present: &str, append: bool, items: &str) -> String {
     let (added, removed) = if append { (items, "") } else { ("", items) };
-    let mut skipped: BTreeSet<&str> = removed.split(',').map(str::trim).collect_tree();
+    let mut skipped: BTreeSet<&str> = removed.split(',').map(str::trim).collect();
     let all = present.split(',').chain(added.split(',')).map(str::trim);
     let kept: Vec<&str> = all
         .filter(|item| !item.is_empty() && skipped.insert(item))

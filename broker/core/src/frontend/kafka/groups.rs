@@ -15,7 +15,6 @@ use ringfence_protocol::kafka::groups::{
 };
 use ringfence_protocol::kafka::metadata::OPERATIONS_UNKNOWN;
 use ringfence_protocol::kafka::wire::Field;
-use ringfence_protocol::ordered::CollectTree;
 use ringfence_protocol::topic_name::OFFSETS_TOPIC;
 
 use super::broker_view::BrokerView;
@@ -385,7 +384,7 @@ impl<'a> GroupHandler<'a> {
         let sees = move |group: &str| sees_all || access.allows(right, ResourceType::Group, group);
         let [states, types] = [request.states, request.types].map(|names| {
             let names: std::collections::BTreeSet<String> =
-                names.iter().map(|name| name.trim().to_lowercase()).collect_tree();
+                names.iter().map(|name| name.trim().to_lowercase()).collect();
             move |name: &str| names.is_empty() || names.contains(&name.to_lowercase())
         });
         call_all(

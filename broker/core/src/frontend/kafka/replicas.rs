@@ -20,7 +20,6 @@ use ringfence_protocol::native::{
     ClusterInfo, ElectRequest, ElectionKind, ForgetBroker, Move, NodeId, ReassignRequest, Refusal, Request,
     Response,
 };
-use ringfence_protocol::ordered::CollectTree;
 
 use super::handler::{Handler, code, code_and_message, or_minus_1, outcome, single_result};
 use super::log_dirs;
@@ -108,7 +107,7 @@ impl Handler<'_> {
         let (mut requests, mut pending): (Vec<Request<BufSlice>>, Vec<Pending>) = (Vec::new(), Vec::new());
         for TopicIndexes { name, partitions } in wanted {
             let topic = self.metadata.named(&name).map(|topic| &**topic);
-            let partitions: BTreeSet<i32> = partitions.into_iter().collect_tree();
+            let partitions: BTreeSet<i32> = partitions.into_iter().collect();
             let checked = partitions.into_iter().map(|index| {
                 let refusal = record(topic, index).and_then(|record| needs_election(record, kind));
                 (index, refusal.err())
@@ -434,7 +433,7 @@ fn by_partition(response: OperationResult) -> Result<BTreeMap<u32, Option<WireEr
         Response::Elect(results) => Ok(results
             .into_iter()
             .map(|result| (result.partition, result.error))
-            .collect_tree()),
+            .collect()),
         _ => Err(Refusal::of(WireError::UnknownServerError)),
     }
 }
@@ -458,16 +457,12 @@ fn pairs(topics: &[TopicIndexes]) -> BTreeSet<(&str, i32)> {
         let indexes = topic.partitions.iter();
         indexes.map(|index| (&*topic.name, *index))
     });
-    pairs.collect_tree()
+    pairs.collect()
 }
 
 /// The sizes of this broker's replicas of the requested partitions.
 fn sizes(info: &ClusterInfo, drive: Drives, wanted: Option<&[TopicIndexes]>) -> Vec<TopicSizes> {
-    let names: BTreeMap<TopicId, &str> = info
-        .topics
-        .iter()
-        .map(|topic| (topic.id, &*topic.name))
-        .collect_tree();
+    let names: BTreeMap<TopicId, &str> = info.topics.iter().map(|topic| (topic.id, &*topic.name)).collect();
     let wanted = wanted.map(pairs);
     let mut topics: BTreeMap<&str, Vec<PartitionSize>> = BTreeMap::new();
     for standing in info.partitions.iter().filter(|it| drive.holds(it.partition)) {

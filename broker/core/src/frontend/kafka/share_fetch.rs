@@ -13,7 +13,6 @@ use ringfence_protocol::kafka::share::{
     ShareFetchedTopic,
 };
 use ringfence_protocol::kafka::wire::{Field, Records};
-use ringfence_protocol::ordered::Tree;
 
 use super::draft::Leaders;
 use super::handler::{Handler, at_least_0};
@@ -137,7 +136,7 @@ impl Handler<'_> {
             let idle = topic.partitions.iter().filter(|it| it.batches.is_empty());
             idle.map(|it| partition(topic.id, it.index))
         });
-        let refused = BTreeMap::from_items(
+        let refused = BTreeMap::from_iter(
             idle.filter_map(|at| Some((at, Err(authorize(self.metadata, &self.access, at).err()?)))),
         );
         let call = self.share_call(right, request).map(|mut call| {

@@ -11,7 +11,6 @@ use ringfence_protocol::kafka::topic_partitions::{
     DescribedTopic,
 };
 use ringfence_protocol::kafka::wire::Nullable;
-use ringfence_protocol::ordered::CollectTree;
 
 use super::handler::Handler;
 use super::topics::check_name;
@@ -36,7 +35,7 @@ impl Handler<'_> {
         request: &DescribeTopicPartitionsRequest,
     ) -> DescribeTopicPartitionsResponse {
         let mut response = DescribeTopicPartitionsResponse::default();
-        let mut names: BTreeSet<&str> = request.topics.iter().map(|topic| &*topic.name).collect_tree();
+        let mut names: BTreeSet<&str> = request.topics.iter().map(|topic| &*topic.name).collect();
         let is_valid =
             |cursor: &Cursor| cursor.partition >= 0 && (names.is_empty() || names.contains(&*cursor.topic));
         if !request.cursor.0.as_ref().is_none_or(is_valid) {

@@ -13,7 +13,6 @@ use ringfence_protocol::kafka::topics::{
 use ringfence_protocol::native::{
     AddPartitions, CreateTopic, DeleteTopic, NodeId, Refusal, Request, Setting,
 };
-use ringfence_protocol::ordered::CollectTree;
 use ringfence_protocol::topic_name::{TopicNameError, check_topic_name};
 
 use super::broker_view::BrokerView;
@@ -311,7 +310,7 @@ fn assignment(view: BrokerView<'_>, topic: &CreatableTopic) -> Result<Vec<Vec<No
         .assignments
         .iter()
         .map(|named| (named.index, &named.brokers))
-        .collect_tree();
+        .collect();
     if !by_index.keys().copied().eq(0..topic.assignments.len() as i32) {
         return Err(Refusal::because(WireError::InvalidReplicaAssignment, GAPS));
     }

@@ -16,7 +16,6 @@ use ringfence_protocol::kafka::transactions::{
 };
 use ringfence_protocol::kafka::wire::Field;
 use ringfence_protocol::native::transaction::MarkerRequest;
-use ringfence_protocol::ordered::Tree;
 use ringfence_protocol::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC, is_internal_topic};
 
 use super::handler::{Handler, partition};
@@ -333,8 +332,8 @@ impl Handler<'_> {
             Err(error) => return Plan::respond(failed(error)),
         };
         let (states, producer_ids) = (
-            BTreeSet::from_items(request.states),
-            BTreeSet::from_items(request.producer_ids),
+            BTreeSet::from_iter(request.states),
+            BTreeSet::from_iter(request.producer_ids),
         );
         let access = self.access.clone();
         let led = self.view().led_partitions(TRANSACTIONS_TOPIC);

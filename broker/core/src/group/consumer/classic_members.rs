@@ -12,7 +12,6 @@ use ringfence_protocol::kafka::groups::{
     MemberSubscription, SyncGroupRequest, SyncGroupResponse, TopicPartitions,
 };
 use ringfence_protocol::kafka::wire::{Blob, Nullable};
-use ringfence_protocol::ordered::CollectTree;
 
 use super::ConsumerGroup;
 use super::member::{Member, Partitions, to_assignment};
@@ -41,7 +40,7 @@ fn resolve(metadata: &MetadataCache, topics: &[TopicPartitions]) -> Partitions {
             .filter_map(|index| u32::try_from(*index).ok());
         indexes.map(move |index| PartitionId { topic, index })
     });
-    all.collect_tree()
+    all.collect()
 }
 
 fn subscription_of(protocols: &[JoinProtocol]) -> Option<MemberSubscription> {
@@ -200,7 +199,7 @@ impl ConsumerGroup {
             value,
             classic
                 .map(|(id, _, classic)| (id.clone(), classic.protocols.clone()))
-                .collect_tree(),
+                .collect(),
         )
     }
 

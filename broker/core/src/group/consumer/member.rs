@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::{MonoTime, PartitionId};
 use ringfence_protocol::kafka::groups::{AssignedTopic, Assignment};
-use ringfence_protocol::ordered::CollectTree;
 
 use crate::canary::Canary;
 use crate::group::context::Env;
@@ -39,7 +38,7 @@ impl Member {
             info,
             epoch,
             previous_epoch: epoch,
-            assigned: target.iter().map(|at| (*at, epoch)).collect_tree(),
+            assigned: target.iter().map(|at| (*at, epoch)).collect(),
             target,
             ..Member::default()
         }
@@ -48,7 +47,7 @@ impl Member {
     /// Adds its partitions to `taken`, and gives up those that another member has there.
     pub(super) fn claim(&mut self, taken: &mut Partitions) {
         self.assigned.retain(|at, _| taken.insert(*at));
-        self.target = self.assigned.keys().copied().collect_tree();
+        self.target = self.assigned.keys().copied().collect();
     }
 
     pub(super) fn assigned(&self) -> impl Iterator<Item = &PartitionId> {
@@ -213,7 +212,7 @@ pub(super) fn to_partitions(topics: &[AssignedTopic]) -> Partitions {
             index: index.cast_unsigned(),
         })
     });
-    all.collect_tree()
+    all.collect()
 }
 
 fn encode_held(held: &Held) -> Vec<HeldTopic> {
@@ -237,5 +236,5 @@ fn decode_held(topics: &[HeldTopic]) -> Held {
         });
         partitions.zip(topic.epochs.iter().flatten().copied())
     });
-    all.collect_tree()
+    all.collect()
 }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use ring::digest;
 use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::ConsumerHeartbeatRequest;
-use ringfence_protocol::ordered::Tree;
 
 use super::pattern::compile;
 use super::{LEAVE, LEAVE_STATIC};
@@ -83,7 +82,7 @@ pub(super) fn resolve<'a>(
     metadata: &MetadataCache,
     members: impl Iterator<Item = &'a MemberValue>,
 ) -> Subscriptions {
-    let mut matches: BTreeMap<&str, Vec<&Topic>> = BTreeMap::from_items([("", Vec::new())]);
+    let mut matches: BTreeMap<&str, Vec<&Topic>> = BTreeMap::from_iter([("", Vec::new())]);
     let mut subscriptions = Subscriptions::new();
     for (number, info) in members.enumerate() {
         let matching = matches

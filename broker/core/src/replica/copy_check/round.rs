@@ -12,7 +12,6 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::Offset;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{FetchedPartition, NodeId};
-use ringfence_protocol::ordered::CollectTree;
 
 use crate::canary::Canary;
 use crate::replica::read_failures::OUTAGE_MS;
@@ -175,9 +174,7 @@ impl Round {
             .copied()
             .filter(|_| !scope.damaged.is_empty());
         Round {
-            candidates: starts
-                .chain(scope.stalls.iter().map(|offset| offset.0))
-                .collect_tree(),
+            candidates: starts.chain(scope.stalls.iter().map(|offset| offset.0)).collect(),
             damaged: scope.damaged,
             log_ends: BTreeMap::new(),
             position: awaited.map(|_| Position::new(BEYOND_ANY_LOG..BEYOND_ANY_LOG)),

@@ -2,7 +2,6 @@
 
 use ringfence_engine::types::{MonoTime, Offset};
 use ringfence_protocol::native::{InSync, NodeId};
-use ringfence_protocol::ordered::SharedSort;
 
 use super::Leader;
 use super::progress::Progress;
@@ -122,7 +121,7 @@ impl Leader {
             })
             .collect();
         let mut current_isr = self.isr.clone();
-        current_isr.order_by_key(|node| self.replicas.iter().position(|replica| replica == node));
+        current_isr.sort_by_key(|node| self.replicas.iter().position(|replica| replica == node));
         let settled = new_isr == current_isr && self.proposals.is_empty();
         let already_proposed =
             self.proposals.last() == Some(&new_isr) && now < self.proposed_at + PROPOSAL_RETRY_NS;

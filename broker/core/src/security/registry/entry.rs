@@ -5,7 +5,6 @@ use std::fmt;
 
 use ring::digest;
 use ringfence_protocol::native::ControllerEpoch;
-use ringfence_protocol::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -187,7 +186,7 @@ impl Entry {
             .keys()
             .chain(others.keys())
             .chain(other.serials.keys())
-            .collect_tree();
+            .collect();
         let mut fields = own.clone();
         for name in names {
             let serial = other.serial(name).max(other_baseline);

@@ -16,7 +16,6 @@ pub mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_protocol::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 
 use super::state::{ACLS, LISTENERS, PREFIX, SETTINGS, SecurityState, Write, superseded_by_version};
@@ -313,9 +312,7 @@ impl Registry {
             .chain(other.keys())
             .filter(|key| self.get(key) != other.get(key));
         Batch {
-            entries: keys
-                .map(|key| (key.clone(), other.get(key).clone()))
-                .collect_tree(),
+            entries: keys.map(|key| (key.clone(), other.get(key).clone())).collect(),
             head: other.head,
         }
     }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use ringfence_engine::formats::batch::TimestampType;
-use ringfence_protocol::ordered::CollectTree;
 
 use super::value::{CommitRule, Compression, NO_RECORD_LIMIT, Ratio};
 use super::{TOPIC_KEYS, TopicKey};
@@ -127,6 +126,6 @@ impl TopicSettings {
     pub fn describe(&self) -> BTreeMap<&'static str, String> {
         TopicKey::visible()
             .map(|key| (key.name, key.show(self)))
-            .collect_tree()
+            .collect()
     }
 }

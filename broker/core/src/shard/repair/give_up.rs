@@ -17,7 +17,6 @@ use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
     FetchedPartition, Inspected, Inspection, Loss, LossReport, Neighbour, RepairCommand, RepairKind, Repaired,
 };
-use ringfence_protocol::ordered::Tree;
 
 use super::{Context, Output, Repairs};
 use crate::call::CallRef;
@@ -173,7 +172,7 @@ impl Repairs {
         let skips = orders
             .iter()
             .filter(|(_, command)| command.kind != RepairKind::LogEnd);
-        let partitions = BTreeSet::from_items(skips.map(|(_, command)| command.partition));
+        let partitions = BTreeSet::from_iter(skips.map(|(_, command)| command.partition));
         partitions.iter().for_each(|id| self.copy_checks.restart(*id));
         self.waiting_repairs.push(WaitingRepair {
             call,

@@ -12,7 +12,6 @@ use std::collections::VecDeque;
 
 use ringfence_engine::store::Store;
 use ringfence_engine::types::{Now, Offset, PartitionId, TopicId};
-use ringfence_protocol::ordered::SharedSort;
 
 use super::StoreCall;
 use super::fetcher::ReadEvent;
@@ -66,7 +65,7 @@ impl Context<'_> {
         let mut others: Vec<NodeId> = others
             .filter(|node| *node != me && self.metadata.brokers().contains_key(node))
             .collect();
-        others.order_by_key(|node| (record.leader != Some(*node), !record.isr.contains(node)));
+        others.sort_by_key(|node| (record.leader != Some(*node), !record.isr.contains(node)));
         others
     }
 

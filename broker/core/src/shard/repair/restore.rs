@@ -30,7 +30,6 @@ use ringfence_engine::store::{ReadBytes, ReadRequest, Store};
 use ringfence_engine::types::{MonoTime, Now, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{FetchedPartition, NodeId};
-use ringfence_protocol::ordered::CollectTree;
 
 use super::copies::Copies;
 use super::{Context, PIECE, Repairs};
@@ -236,7 +235,7 @@ impl Restores {
 impl Repairs {
     /// Expires timed-out repair reads and starts the attempts that are due. Called periodically.
     pub(in crate::shard) fn repair_from_replicas(&mut self, cx: &mut Context<'_>) {
-        let damaged: BTreeSet<PartitionId> = cx.store.repairable_partitions().into_iter().collect_tree();
+        let damaged: BTreeSet<PartitionId> = cx.store.repairable_partitions().into_iter().collect();
         let in_store =
             |attempt: &Attempt| matches!(attempt.stage, RepairState::Reading | RepairState::Writing);
         self.restores

@@ -15,7 +15,6 @@ use reader::{Match, Reader};
 pub(super) use request::Order;
 use ringfence_client::groups::GroupClient;
 use ringfence_client::{Client, Topic};
-use ringfence_protocol::ordered::SharedSort;
 
 use super::api::{ApiError, Query};
 use super::cluster::{Cluster, OPTIONAL_TIMEOUT, REQUEST_TIMEOUT};
@@ -87,7 +86,7 @@ async fn open(client: &Client, request: &Rc<PageRequest>, topic: &Topic, indexes
         });
     }
     let mut readers = tasks.join_all().await;
-    readers.order_by_key(|reader| reader.partition.index);
+    readers.sort_by_key(|reader| reader.partition.index);
     readers
 }
 

@@ -18,7 +18,6 @@ use ringfence_engine::io::probe::{self, Finding};
 use ringfence_engine::names::{self, JOURNAL, LOGS};
 use ringfence_engine::recovery::JOURNAL_SET;
 use ringfence_engine::types::PartitionId;
-use ringfence_protocol::ordered::{SharedSort, Tree};
 use rustix::fs::{AtFlags, CWD, FileType, StatxAttributes, StatxFlags, statvfs, statx};
 use thiserror::Error;
 
@@ -133,7 +132,7 @@ pub(crate) fn inspect(data: &Path) -> Result<Vec<PathBuf>, LayoutError> {
 
 /// One of `paths` for each file system other than that of `data`.
 pub(crate) fn other_file_systems(data: &Path, paths: impl IntoIterator<Item = PathBuf>) -> Vec<PathBuf> {
-    let mut seen = std::collections::BTreeSet::from_items([None, device(data)]);
+    let mut seen = std::collections::BTreeSet::from_iter([None, device(data)]);
     paths
         .into_iter()
         .filter(|path| seen.insert(device(path)))
@@ -237,7 +236,7 @@ fn names_in(dir: &Path, wanted: impl Fn(&str) -> bool) -> Result<Vec<String>, Da
         let name = entry.map_err(super::io_error("cannot read", dir))?.file_name();
         found.extend(name.into_string().ok().filter(|name| wanted(name)));
     }
-    found.order();
+    found.sort();
     Ok(found)
 }
 

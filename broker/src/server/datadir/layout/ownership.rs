@@ -12,7 +12,6 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use ringfence_engine::names::{self, JOURNAL, LOGS};
-use ringfence_protocol::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 
 use super::location::{self, LOCATION};
@@ -184,7 +183,7 @@ impl Ownership {
         }
         let renewed = Record {
             tokens: self.token.iter().cloned().collect(),
-            external: external.iter().map(|part| part.path.clone()).collect_tree(),
+            external: external.iter().map(|part| part.path.clone()).collect(),
         };
         let before = std::mem::replace(&mut self.record, renewed);
         self.save()?;
@@ -192,7 +191,7 @@ impl Ownership {
         let in_use: BTreeSet<PathBuf> = self
             .external()
             .filter_map(|path| path.canonicalize().ok())
-            .collect_tree();
+            .collect();
         self.locks.retain(|path, _| in_use.contains(path));
         let mut moved_back = internal
             .iter()

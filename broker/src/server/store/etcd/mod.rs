@@ -36,7 +36,6 @@ pub(crate) use maintenance::DatabaseSize;
 use ringfence_core::metadata::records::{BROKERS, BrokerRecord, CONTROLLER, decode};
 use ringfence_core::metadata::{Commit, MetadataError, Transaction, Version, Versioned};
 use ringfence_core::settings::etcd::EtcdConfig;
-use ringfence_protocol::ordered::CollectTree;
 
 use members::Members;
 use outcome::Expected;
@@ -124,7 +123,7 @@ impl Etcd {
         let found = requested.chain(guards.iter().map(|(key, _)| key.as_str()));
         let found = found.map(|key| TxnOp::get(self.key(key), Some(GetOptions::new().with_keys_only())));
         // etcd allows only one write per key in a transaction, so the last one wins.
-        let writes: BTreeMap<String, Option<Vec<u8>>> = writes.into_iter().collect_tree();
+        let writes: BTreeMap<String, Option<Vec<u8>>> = writes.into_iter().collect();
         let expected = Expected::of(self, &guards, &writes).await?;
         let writes = writes.iter().map(|(key, value)| match value {
             Some(value) => TxnOp::put(self.key(key), value.as_slice(), None),
@@ -157,7 +156,7 @@ impl Etcd {
         let records = self.below(BROKERS).snapshot().await?.records;
         let parse =
             |(key, found): &(String, Versioned)| Some((key.parse().ok()?, decode(key, &found.value).ok()?));
-        Ok(records.iter().filter_map(parse).collect_tree())
+        Ok(records.iter().filter_map(parse).collect())
     }
 
     async fn transact(&self, request: Txn) -> Result<TxnResponse, MetadataError> {
