@@ -6,6 +6,7 @@ mod links;
 mod migrating;
 mod names;
 mod reference;
+mod rust;
 
 use std::path::Path;
 
