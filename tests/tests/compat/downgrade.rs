@@ -127,7 +127,7 @@ pub(super) fn open_stopped_replica(release: Release) {
     wait_until("an ISR of the others", || {
         members
             .record(at)
-            .is_some_and(|it| it.isr.len() == 2 && !it.isr.contains(&3))
+            .is_some_and(|it| it.isr.len() == 2 && !it.isr.contains(&ringfence_protocol::native::NodeId(3)))
     });
     members.brokers[..2].iter_mut().for_each(Broker::kill);
     for (data, backup) in backups {

@@ -1,11 +1,10 @@
 //! A tiered cluster upgrades one broker at a time.
 
 use ringfence_engine::types::PartitionId;
-use ringfence_harness::certificates::Authority;
 use ringfence_harness::members::Members;
 use ringfence_tests::process::{scratch, wait_until};
 
-use super::{Release, kafka, released_cluster, restart};
+use super::{Release, kafka, restart};
 
 /// Each broker leads in turn, with followers of both releases.
 pub(super) fn upgrade_tiered_cluster(release: Release) {

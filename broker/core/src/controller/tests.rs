@@ -20,15 +20,14 @@ mod stale;
 mod takeover;
 mod voters;
 
-use ringfence_engine::types::LeaderEpoch;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
-    AddPartitions, DeleteTopic, ElectRequest, ElectionKind, FailedReplica, Move, NodeId, ReassignRequest,
+    AddPartitions, DeleteTopic, ElectRequest, ElectionKind, FailedReplica, Move, ReassignRequest,
 };
 
 use super::*;
 use crate::metadata::MetadataStore;
 use crate::metadata::records::{CONTROLLER_EPOCH, PARTITIONS, TOMBSTONES, TopicRecord};
+use crate::{LeaderEpoch, NodeId, WireError};
 use rig::{Rig, assignment, create, create_on};
 
 fn delete(name: &str) -> Request<BufSlice> {
@@ -189,7 +188,8 @@ fn an_old_store_is_noticed_and_the_longest_log_leads() {
     }
     rig.store = backup;
     rig.take_over();
-    rig.run(3);
+    // It collects the brokers' copies for a session.
+    rig.run(rig.settings.session_ms as usize / 50 + 3);
     assert!(rig.resigned.take().is_some_and(|why| why.contains("backup")));
     let epoch = rig
         .store
@@ -369,6 +369,7 @@ fn a_controlled_shutdown_moves_all_leaders_away() {
     let id = rig.create("t", 30, &[]);
     rig.brokers.get_mut(&2).unwrap().leaving = true;
     rig.run(2);
+    rig.finish_handovers();
     assert!((0..30).all(|index| rig.record(id, index).leader != Some(NodeId(2))));
     assert!(
         (0..30).all(|index| rig.record(id, index).isr.len() == 2),
@@ -396,7 +397,8 @@ fn a_stopping_controller_waits_until_all_brokers_have_its_metadata() {
     rig.run(4);
     assert!(rig.controller.has_propagated_decisions(NodeId(2)));
     rig.brokers.get_mut(&2).unwrap().leaving = true;
-    rig.run(1);
+    rig.run(2);
+    rig.finish_handovers();
     assert!((0..30).all(|index| rig.record(id, index).leader != Some(NodeId(2))));
     assert!(
         !rig.controller.has_propagated_decisions(NodeId(2)),
@@ -937,7 +939,7 @@ fn a_disk_put_back_to_an_earlier_state_counts_as_another() {
     rig.start(2, 2);
     let fake = rig.brokers.get_mut(&2).unwrap();
     // Its boot generation equals that of the last incarnation.
-    (fake.generation, fake.lives) = (generation, vec![lives[0], 99]);
+    (fake.generation, fake.lives) = (generation, vec![lives[0], crate::features::incarnation_id(99)]);
     rig.run(3);
     let record = rig.record(id, 0);
     assert!(

@@ -1,14 +1,13 @@
 //! Forgotten brokers, duplicate node ids and the replication throttle.
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::balance::BalanceRequest;
-use ringfence_protocol::native::{ForgetBroker, NodeId, Refusal, Request, Response, ThrottleRequest};
+use ringfence_protocol::native::{ForgetBroker, Refusal, Request, Response, ThrottleRequest};
 
 use super::rig::Rig;
 use super::{delete, reassign};
 use crate::controller::Event;
 use crate::metadata::records::{BROKERS, THROTTLE, TOMBSTONES};
+use crate::{BufSlice, NodeId, WireError};
 
 fn forget(node: u32) -> Request<BufSlice> {
     Request::ForgetBroker(ForgetBroker { node: NodeId(node) })

@@ -1,8 +1,7 @@
 //! A completed deletion leaves no state behind.
 
-use ringfence_protocol::native::NodeId;
-
 use super::*;
+use crate::NodeId;
 
 fn left(rig: &Rig) -> (usize, bool) {
     let reported = rig

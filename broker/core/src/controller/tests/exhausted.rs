@@ -1,11 +1,11 @@
 //! Brokers whose disks are full.
 
-use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
-use ringfence_protocol::native::{ElectionKind, NodeId};
+use ringfence_protocol::native::ElectionKind;
 
 use super::elect;
 use super::rig::Rig;
 use crate::wire::{IsrChange, IsrRequest};
+use crate::{LeaderEpoch, NodeId, PartitionId, TopicId};
 
 fn cluster() -> (Rig, TopicId) {
     let mut rig = Rig::new(3);

@@ -1,8 +1,7 @@
 //! Features, and brokers of a release without them.
 
-use ringfence_protocol::native::NodeId;
-
 use super::*;
+use crate::NodeId;
 use crate::features::{FeatureLevel, incarnation_id};
 use crate::settings::tier::GRACE;
 
@@ -40,6 +39,8 @@ fn a_broker_before_the_previous_release_is_refused() {
     let mut rig = Rig::new(3);
     restart(&mut rig, 3, |life| previous_release(life) - (1 << 48));
     assert_was_refused(&mut rig, "broker 3 runs a release before 0.6.0");
+    // The session of the former process ends.
+    rig.run(rig.settings.session_ms as usize / 50);
     assert!(!rig.controller.brokers.is_alive(NodeId(3)));
 }
 

@@ -1,13 +1,10 @@
 //! Elections that wait for a planned handover, and moves that need no election.
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::TopicId;
-use ringfence_protocol::native::{
-    ElectRequest, ElectionKind, Move, NodeId, ReassignRequest, Request, Response,
-};
+use ringfence_protocol::native::{ElectRequest, ElectionKind, Move, ReassignRequest, Request, Response};
 
 use super::rig::Rig;
 use crate::metadata::handovers::Phase;
+use crate::{BufSlice, NodeId, TopicId};
 
 fn reassign(rig: &mut Rig, replicas: &[u32]) {
     let moves = vec![Move {

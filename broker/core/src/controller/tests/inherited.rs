@@ -1,10 +1,11 @@
 //! What topics inherit from the brokers' defaults, while defaults, brokers and replicas change.
 
+use ringfence_protocol::native::ForgetBroker;
 use ringfence_protocol::native::balance::BalanceRequest;
-use ringfence_protocol::native::{ForgetBroker, NodeId};
 
 use super::restores::{cluster, restore};
 use super::*;
+use crate::NodeId;
 use crate::features::incarnation_id;
 use crate::metadata::memory::Memory;
 use crate::metadata::records::topic_key;

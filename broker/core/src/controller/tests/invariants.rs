@@ -1,8 +1,7 @@
 //! Each invariant of the controller can fail.
 
-use ringfence_protocol::native::NodeId;
-
 use super::*;
+use crate::NodeId;
 use crate::invariants::assert_each_breaks;
 
 fn controller() -> Controller {

@@ -1,8 +1,7 @@
 //! A controller that reaches the store but loses its brokers.
 
-use ringfence_protocol::native::NodeId;
-
 use super::*;
+use crate::NodeId;
 
 #[test]
 fn it_resigns_before_evicting_the_last_other_broker() {

@@ -1,10 +1,11 @@
 //! Changes of replicas and members that are made before the newest copy of the metadata arrives.
 
+use ringfence_protocol::native::ForgetBroker;
 use ringfence_protocol::native::balance::BalanceRequest;
-use ringfence_protocol::native::{ForgetBroker, NodeId};
 
 use super::restores::{alter, cluster, restore, run_terms};
 use super::*;
+use crate::NodeId;
 use crate::metadata::memory::Memory;
 
 fn move_to(rig: &mut Rig, replicas: &[u32]) {

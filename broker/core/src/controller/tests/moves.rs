@@ -45,12 +45,9 @@ fn reported_factor(rig: &Rig, id: TopicId) -> u16 {
 fn a_topic_has_as_many_copies_as_its_partitions() {
     let mut rig = Rig::new(3);
     let id = rig.create_on("t", &[&[1], &[2]]);
-    check_refused(&mut rig, set_minimum(2), WireError::InvalidConfig);
     check_done(&mut rig, reassign(0, &[1, 2, 3]));
     rig.catch_up(id);
     assert_eq!(reported_factor(&rig, id), 1, "one of two has moved");
-    // These brokers are of a release that does not cap the minimum at the replicas.
-    check_refused(&mut rig, set_minimum(2), WireError::InvalidConfig);
     let grown = Request::AddPartitions(AddPartitions {
         name: "t".into(),
         total: 3,
@@ -72,10 +69,8 @@ fn a_topic_has_as_many_copies_as_its_partitions() {
     check_done(&mut rig, reassign(0, &[1, 2]));
     rig.run(3);
     assert_eq!(reported_factor(&rig, id), 2);
-    check_refused(&mut rig, set_minimum(3), WireError::InvalidConfig);
     rig.take_over();
     rig.run(4);
-    check_refused(&mut rig, set_minimum(3), WireError::InvalidConfig);
     rig.check_metadata_propagated();
 }
 

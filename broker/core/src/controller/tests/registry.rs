@@ -4,12 +4,13 @@ use ringfence_protocol::acl::ANY;
 use ringfence_protocol::kafka::security::{
     AclFilter, AlterUsersRequest, CredentialDeletion, DeleteAclsRequest,
 };
-use ringfence_protocol::native::{ForgetBroker, NodeId};
+use ringfence_protocol::native::ForgetBroker;
 use ringfence_protocol::sasl::Hash;
 use ringfence_protocol::scram::Verifier;
 
 use super::restores::{alter, cluster, restore, run_terms};
 use super::*;
+use crate::NodeId;
 use crate::budget::Budgets;
 use crate::metadata::memory::Memory;
 use crate::metadata::records::encode;

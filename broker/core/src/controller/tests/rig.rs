@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{Offset, ShardId};
-use ringfence_protocol::native::{CreateTopic, DiskId, FailedReplica, NodeId, PartitionsDropped, Setting};
+use ringfence_protocol::native::{CreateTopic, DiskId, FailedReplica, PartitionsDropped, Setting};
 
 use super::*;
 use crate::metadata::MetadataStore;
@@ -14,6 +13,7 @@ use crate::metadata::records::{CONTROLLER_EPOCH, ControllerEpochRecord, fetch};
 use crate::security::registry::{Edit, Mirror};
 use crate::security::state::ListenersRecord;
 use crate::wire::{Heartbeat, IsrChange, IsrRequest, LogReport, Profile, Reach, ShardHealth, Update};
+use crate::{NodeId, Offset, ShardId};
 
 /// A simulated broker: what it has received and what it will report.
 #[derive(Debug, Clone, Default)]
@@ -476,6 +476,28 @@ impl Rig {
             }
         }
         self.run(2);
+        self.finish_handovers();
+    }
+
+    /// Runs until the planned handovers have led to their elections.
+    pub(super) fn finish_handovers(&mut self) {
+        let is_pending = |rig: &Rig| {
+            let mut known = rig
+                .brokers
+                .values()
+                .filter(|it| it.up)
+                .flat_map(|it| &it.handovers);
+            known.any(|it| {
+                rig.controller
+                    .record(it.partition)
+                    .is_some_and(|record| record.leader_epoch == it.epoch.0)
+            })
+        };
+        for _ in 0..10 {
+            if is_pending(self) {
+                self.run(1);
+            }
+        }
     }
 
     pub(super) fn want(&mut self, topic: TopicId, index: u32, isr: &[(u32, u64)]) {

@@ -1,8 +1,7 @@
 //! Controller failover at every step of each operation, and the next controller's takeover.
 
-use ringfence_protocol::native::NodeId;
-
 use super::*;
+use crate::NodeId;
 use crate::tuning::Threshold;
 
 /// An operation on a cluster of four nodes, of which 1 to 3 have the topic `t`.

@@ -1,12 +1,10 @@
 //! Who stays a voter under quorum commit.
 
-use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
-use ringfence_protocol::native::NodeId;
-
 use super::rig::Rig;
 use crate::controller::elections::comparison::candidates;
 use crate::features::incarnation_id;
 use crate::wire::{IsrChange, IsrRequest};
+use crate::{LeaderEpoch, NodeId, PartitionId, TopicId};
 
 /// Node 1 leads the voters 1, 2 and 3.
 fn cluster() -> (Rig, TopicId) {

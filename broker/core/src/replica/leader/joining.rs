@@ -3,11 +3,8 @@
 //! ISR members are sent each record at once. A follower that is farther away, or has to ask for it, always trails them, and would
 //! stay out for as long as the writes go on. So the high watermark waits for one that keeps up, as in Kafka. That only delays commits.
 
-use ringfence_engine::types::{MonoTime, Offset};
-use ringfence_protocol::native::NodeId;
-
 use super::Leader;
-use crate::canary::Canary;
+use crate::{Canary, MonoTime, NodeId, Offset};
 
 /// A follower keeps up if it has all that the leader had this long ago. So one that fails delays commits by no more.
 const MAX_LAG_NS: u64 = 500_000_000;
@@ -110,7 +107,9 @@ mod tests {
                 session: node.into(),
             };
             if let Some(end) = lag.map(|lag| Offset(step.saturating_sub(lag))) {
-                leader.fetched(MonoTime(now), follower_id, end, end);
+                // What is only a round trip behind has been sent.
+                let sent = if step - end.0 <= 2 { Offset(step) } else { end };
+                leader.fetched(MonoTime(now), follower_id, sent, end);
             }
         }
         leader.review_joiner(MonoTime(now));

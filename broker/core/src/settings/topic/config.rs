@@ -291,7 +291,7 @@ mod tests {
         assert_eq!(serde_json::from_str::<TopicConfig>(&text).unwrap(), config);
         assert!(config.set("compression.type", "none").is_err());
         assert_eq!(
-            config.describe(&TopicSettings::default())["compression.type"],
+            config.describe(&config.over(&TopicSettings::default()))["compression.type"],
             "zstd"
         );
         for (key, _) in pairs {

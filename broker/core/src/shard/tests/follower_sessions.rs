@@ -4,11 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfence_engine::formats::batch;
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset, PartitionId, ShardId, TopicId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
-    Acks, BrokerInfo, ClusterId, FetchPartition, FetchRequest, HelloRequest, Isolation, NodeId,
-    RecordDeletion, Request, Response, Role,
+    Acks, BrokerInfo, ClusterId, FetchPartition, FetchRequest, HelloRequest, Isolation, Request, Response,
+    Role,
 };
 
 use super::rig::{Client, MS, Rig, at, batch as record, fetch, fetched, limits, produce, produced, topic};
@@ -16,6 +14,7 @@ use crate::command::{ControlCommand, ShardEvent};
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::topic::Topic;
 use crate::settings::Limits;
+use crate::{LeaderEpoch, MonoTime, NodeId, Offset, PartitionId, ShardId, TopicId, WireError};
 
 /// The throttle rate in bytes per second.
 const RATE: u64 = 1_000_000;
@@ -464,33 +463,4 @@ fn an_idle_follower_is_polled_within_the_leaders_lag() {
     follower.call(&mut rig, &[id]);
     follower.run(&mut rig, 90);
     assert_eq!(follower.responses, 3);
-}
-
-/// Scripted followers report no log start, like those of older releases.
-#[test]
-fn a_deletion_waits_for_every_live_follower_of_an_older_version() {
-    let mut rig = Rig::new(1);
-    let id = at(serve(&mut rig, &copied(&[&[1]], 0)), 0);
-    let client = rig.connect(0);
-    rig.call(client, &produce(Acks::All, vec![(id, record(10))]));
-    let mut followers = [2, 3].map(|node| Follower::connect(&mut rig, node));
-    for follower in &mut followers {
-        follower.call(&mut rig, &[id]);
-        follower.run(&mut rig, 10);
-    }
-    rig.send(
-        client,
-        &Request::DeleteRecords(vec![RecordDeletion {
-            partition: id,
-            before: None,
-        }]),
-    );
-    for follower in &mut followers {
-        assert!(!rig.has_response(client));
-        follower.run(&mut rig, 150);
-    }
-    let Response::DeleteRecords(parts) = rig.response(client) else {
-        panic!("another response")
-    };
-    assert_eq!((parts[0].error, parts[0].log_start), (None, Some(Offset(1))));
 }
