@@ -5,8 +5,6 @@ use std::ops::Range;
 use thiserror::Error;
 
 use crate::formats::batch::BatchError;
-#[doc(inline)]
-pub use crate::recovery::RecoverError;
 use crate::types::{LeaderEpoch, Offset, PartitionId};
 
 /// An environment failure that ends the process. Each has its own exit status.

@@ -71,4 +71,6 @@ pub mod batch {
 pub use embedded::{
     Batch, Engine, EngineError, EngineStats, Fetched, LogHandle, LogStatus, Options, Pending,
 };
+#[doc(inline)]
+pub use recovery::RecoverError;
 pub use types::{LeaderEpoch, Offset};

@@ -468,18 +468,12 @@ impl GroupClient {
                 .decode::<ConsumerAssignment>()
                 .ok()
                 .filter(|_| described.protocol_type == "consumer");
-            let partitions = flatten(
-                assignment
-                    .unwrap_or_default()
-                    .topics
-                    .into_iter()
-                    .map(|topic| (topic.name, topic.partitions)),
-            );
+            let topics = assignment.unwrap_or_default().topics.into_iter();
             Member {
                 id: member.member,
                 client: member.client_id,
                 host: member.client_host,
-                partitions,
+                partitions: flatten(topics.map(|topic| (topic.name, topic.partitions))),
             }
         });
         Ok(Description {
@@ -500,18 +494,12 @@ impl GroupClient {
             .await?;
         let described = response.groups.pop().unwrap_or_default();
         let members = described.members.into_iter().map(|member| {
-            let partitions = flatten(
-                member
-                    .assignment
-                    .topics
-                    .into_iter()
-                    .map(|topic| (topic.name, topic.partitions)),
-            );
+            let topics = member.assignment.topics.into_iter();
             Member {
                 id: member.member,
                 client: member.client_id,
                 host: member.client_host,
-                partitions,
+                partitions: flatten(topics.map(|topic| (topic.name, topic.partitions))),
             }
         });
         Ok(Description {

@@ -10,8 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use ringfence_engine::types::Now;
-
+use crate::Now;
 use crate::settings::memory::{MemoryLimits, StateKind};
 
 const WARNING_INTERVAL_MS: u64 = 10_000;

@@ -1,6 +1,6 @@
 //! Identifiers of requests in flight, by which a response finds its way back.
 
-use ringfence_engine::types::ShardId;
+use crate::ShardId;
 
 /// Identifies a request in flight at its home shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

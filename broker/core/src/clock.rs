@@ -7,11 +7,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ringfence_engine::clock::{Clock, RESTART_MS, SETTLE_MS, mono_ms};
-use ringfence_engine::types::Now;
-use ringfence_protocol::native::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::canary::Canary;
+use crate::{Canary, NodeId, Now};
 
 /// Clocks that are this close agree. It also covers the delay of a heartbeat.
 pub const AGREEMENT_MS: i64 = 30_000;

@@ -5,14 +5,13 @@ use std::sync::Arc;
 
 use ringfence_engine::error::{CommandError, FenceReason};
 use ringfence_engine::io::Socket;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{LeaderEpoch, MonoTime, PartitionId, ShardId, TopicId};
-use ringfence_protocol::native::{NodeId, PartitionStatus, Request, Response, ShardStatus};
+use ringfence_protocol::native::{PartitionStatus, Request, Response, ShardStatus};
 
 use crate::metadata::fenced::RegisteredBrokers;
 use crate::metadata::handovers::{HandoverId, PlannedHandover};
 use crate::metadata::topic::Topic;
 use crate::wire::{IsrRequest, LogReport, LogRequest};
+use crate::{BufSlice, LeaderEpoch, MonoTime, NodeId, PartitionId, ShardId, TopicId};
 
 /// A command from the control thread to a shard.
 #[derive(Debug)]

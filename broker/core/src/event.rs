@@ -2,8 +2,8 @@
 
 use ringfence_engine::io::{Completion, NetEvent, NetOp};
 use ringfence_engine::store;
-use ringfence_engine::types::ShardId;
 
+use crate::ShardId;
 use crate::command::ShardEvent;
 use crate::message::{Message, Peer};
 

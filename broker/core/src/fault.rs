@@ -5,10 +5,11 @@
 
 use ringfence_engine::io::FileClass;
 use ringfence_engine::io::fault::{CERTAIN, Effect, Fault, FaultError, OpKind, When};
-use ringfence_engine::types::ShardId;
 use ringfence_protocol::native::FaultRule;
 use serde::Deserialize;
 use thiserror::Error;
+
+use crate::ShardId;
 
 /// The maximum number of rules in a plan.
 pub const MAX_RULES: usize = 64;

@@ -4,7 +4,7 @@
 //! heartbeat and stores it unchanged in the broker's record, so the controller knows the level of absent brokers too,
 //! and no format changes.
 
-use ringfence_protocol::native::NodeId;
+use crate::NodeId;
 const RANDOM_BITS: u32 = 48;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,9 +3,7 @@
 //! A client that takes a batch as not stored may drop it, and give its sequence to other records. Those would be
 //! acknowledged as its duplicate, and lost. So code that runs after an append names a cause, never an error code.
 
-use ringfence_protocol::error::WireError;
-
-use crate::canary::Canary;
+use crate::{Canary, WireError};
 
 /// The error message of a leader that may have been replaced.
 pub(crate) const SESSION_EXPIRED: &str =

@@ -4,7 +4,7 @@
 
 use std::fmt::Arguments;
 
-use ringfence_protocol::native::NodeId;
+use crate::NodeId;
 
 /// A rule that does not hold.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -47,5 +47,12 @@ pub mod tuning;
 pub mod wire;
 pub(crate) mod work;
 
+// The vocabulary of every module.
+use canary::Canary;
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId, ShardId, TopicId};
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::group_error::GroupError;
+use ringfence_protocol::native::NodeId;
 #[cfg(costs)]
 use shard::tests::costs::main;

@@ -3,9 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::{ConnId, Socket};
-use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId};
 use ringfence_protocol::connection::security::Identity;
 use ringfence_protocol::exchange::SaslError;
 use ringfence_protocol::kafka::RequestHeader;
@@ -25,9 +23,9 @@ use crate::security::sasl::{Check, Verified};
 use crate::security::{Access, SecurityState};
 use crate::settings::live::LiveSettings;
 use crate::share::{ShareMessage, ShareResult};
-use crate::tier;
 use crate::transaction::{TransactionCall, TransactionResult};
 use crate::work::{Work, WorkDone};
+use crate::{BufSlice, LeaderEpoch, PartitionId, ShardId, tier};
 
 /// The sender or receiver of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

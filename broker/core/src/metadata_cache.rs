@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ringfence_engine::types::{MonoTime, Now, PartitionId, ShardId, TopicId};
 use ringfence_protocol::connection::HostPort;
-use ringfence_protocol::native::{BrokerInfo, ClusterId, NodeId};
+use ringfence_protocol::native::{BrokerInfo, ClusterId};
 use ringfence_protocol::slow_broker::SlowBroker;
 
 use crate::metadata::drives::FailedDrives;
@@ -25,6 +24,7 @@ use crate::settings::{Config, GroupConfig};
 use crate::space::DiskSpace;
 use crate::table::Map;
 use crate::tuning::Tuning;
+use crate::{MonoTime, NodeId, Now, PartitionId, ShardId, TopicId};
 
 /// What a shard knows about its node.
 #[derive(Debug, Clone, Default)]

@@ -4,13 +4,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::{ConnId, NetEvent, NetOp, Socket};
-use ringfence_engine::types::{MonoTime, Now, PartitionId, ShardId};
 use ringfence_protocol::Protocol;
 use ringfence_protocol::native::share::{StateRequest, StateResponse};
 use ringfence_protocol::native::transaction::{self};
-use ringfence_protocol::native::{Api, BrokerInfo, Frame, HelloRequest, NodeId, Request, Role};
+use ringfence_protocol::native::{Api, BrokerInfo, Frame, HelloRequest, Request, Role};
 
 use crate::command::ShardEvent;
 use crate::event::Outbox;
@@ -18,6 +16,7 @@ use crate::frontend::SOFTWARE;
 use crate::listener::assembler::{Assembler, Step};
 use crate::metadata_cache::NodeInfo;
 use crate::transaction::{TransactionCall, TransactionRequest, TransactionResult, UNAVAILABLE};
+use crate::{BufSlice, MonoTime, NodeId, Now, PartitionId, ShardId};
 
 /// Longer than a peer takes to give up on a call.
 const TIMEOUT_MS: u64 = 8_000;

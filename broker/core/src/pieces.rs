@@ -3,7 +3,8 @@
 use std::ops::Range;
 
 use ringfence_engine::formats::batch::{self, BatchHeader, HEADER_BYTES};
-use ringfence_engine::io::buf::BufSlice;
+
+use crate::BufSlice;
 
 #[inline]
 pub fn length(pieces: &[BufSlice]) -> usize {

@@ -8,12 +8,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use ringfence_engine::io::fault::CERTAIN;
 use ringfence_engine::io::rng::Rng;
-use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::{Api, error_names};
 use ringfence_protocol::native::scenario::{BROKER, COMMANDS, Kind, Moment, Scenario, Started};
 
 use super::fault::{DEFAULT_SEED, MAX_STALL_MS, RuleError, per_million};
+use crate::{PartitionId, TopicId, WireError};
 
 /// How long a broker runs between two pauses.
 const RUN_NS: u64 = 900_000_000;

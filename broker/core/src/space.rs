@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use ringfence_engine::store::Shortage;
-use ringfence_engine::types::{PartitionId, ShardId};
 use rustix::fs::StatVfs;
 
 use super::drives::DriveId;
+use crate::{PartitionId, ShardId};
 
 /// If a write fails for lack of space while this much is free, it has hit a quota, or the space was freed just now.
 const AMPLE_BYTES: u64 = 128 << 20;

@@ -9,20 +9,18 @@ use std::sync::Arc;
 
 use ringfence_engine::formats::batch::BatchHeader;
 use ringfence_engine::formats::transactions::{EndedTransaction, Participant};
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::validation::InvalidRecord;
-use ringfence_engine::types::{MonoTime, Offset, PartitionId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
-    Acks, EpochEnd, EpochLookup, FetchPartition, FetchedPartition, Inspected, Inspection, NodeId,
-    OffsetFound, OffsetLookup, PartitionProducers, ProduceBatch, ProducedPartition, RecordDeletion,
-    RecordsDeleted, RepairCommand, Repaired,
+    Acks, EpochEnd, EpochLookup, FetchPartition, FetchedPartition, Inspected, Inspection, OffsetFound,
+    OffsetLookup, PartitionProducers, ProduceBatch, ProducedPartition, RecordDeletion, RecordsDeleted,
+    RepairCommand, Repaired,
 };
 
 use crate::call::CallRef;
 use crate::in_doubt::InDoubt;
 use crate::stats::stages::ProduceTimes;
 use crate::transaction::TransactionRef;
+use crate::{BufSlice, MonoTime, NodeId, Offset, PartitionId, WireError};
 
 /// The part of a request that one owning shard executes. Each item is paired with its index in the request.
 #[derive(Debug)]

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::confirmation::{Confirmation, ask};
 use super::consume::choose_partitions;
+use super::names::Partitions;
 use super::output::{self, CliError, Table, line, or_dash};
 use super::{Remote, cluster};
 
@@ -30,16 +31,8 @@ pub(super) struct Elect {
     /// The topic [default: all, for preferred elections]
     #[arg(long, short, value_name = "T", required_if_eq("kind", "unclean"))]
     topic: Option<String>,
-    /// Only this partition; may be given more than once
-    #[arg(
-        long,
-        short,
-        alias = "partitions",
-        value_name = "P",
-        value_delimiter = ',',
-        requires = "topic"
-    )]
-    partition: Vec<u32>,
+    #[command(flatten)]
+    only: Partitions,
     /// Perform the unclean election; this cannot be undone
     #[arg(long)]
     confirm: bool,
@@ -64,7 +57,7 @@ impl Elect {
             return self.elect_all(&client).await;
         }
         let topic = client.topic(self.topic()).await?;
-        choose_partitions(&topic, &self.partition)?;
+        choose_partitions(&topic, &self.only.partition)?;
         let look = cluster::look(&client).await?;
         let before = self.chosen(&look, &topic);
         let asks =
@@ -140,7 +133,7 @@ impl Elect {
         let all = look.info.partitions.iter();
         all.filter(|standing| standing.partition.topic == topic.id)
             .filter(|standing| {
-                self.partition.is_empty() || self.partition.contains(&standing.partition.index)
+                self.only.partition.is_empty() || self.only.partition.contains(&standing.partition.index)
             })
             .collect()
     }
@@ -150,7 +143,9 @@ impl Elect {
             Kind::Preferred => ElectionKind::Preferred,
             Kind::Unclean => ElectionKind::Unclean,
         };
-        let mut results = client.elect(kind, self.topic(), self.partition.clone()).await?;
+        let mut results = client
+            .elect(kind, self.topic(), self.only.partition.clone())
+            .await?;
         results.sort_by_key(|result| result.partition);
         let outcomes: Vec<(&ElectionResult, Outcome)> = results
             .iter()

@@ -55,6 +55,14 @@ impl TopicNames {
     }
 }
 
+#[derive(Debug, Args)]
+pub(super) struct Partitions {
+    /// Only these partitions of the topic; may be repeated [default: all]
+    #[arg(long, short, alias = "partitions", value_name = "P")]
+    #[arg(value_delimiter = ',', requires = "topic")]
+    pub(super) partition: Vec<u32>,
+}
+
 /// Acts once on each name and prints the results, in JSON as an array if there are several names.
 /// Neither a failure nor a closed output keeps the other names from their turn.
 pub(super) async fn for_each(

@@ -11,6 +11,7 @@ use serde_json::json;
 use super::Remote;
 use super::consume::choose_partitions;
 use super::damage::{self, Named};
+use super::names::Partitions;
 use super::output::{self, CliError, line};
 
 /// Poll intervals: short at first, for small topics.
@@ -33,16 +34,8 @@ still yields to producers. Interrupting the command leaves the scrub running. Ex
 pub(super) struct Scrub {
     /// The topic [default: all]
     topic: Option<String>,
-    /// Only these partitions [default: all]
-    #[arg(
-        long,
-        short,
-        alias = "partitions",
-        value_name = "P",
-        value_delimiter = ',',
-        requires = "topic"
-    )]
-    partition: Vec<u32>,
+    #[command(flatten)]
+    only: Partitions,
     /// Start the scrub without waiting; `ringfence cluster` shows damage
     #[arg(long)]
     no_wait: bool,
@@ -88,7 +81,7 @@ impl Scrub {
                 .flat_map(|topic| damage::partitions(&topic.name, topic.id, topic.partitions))
                 .collect());
         };
-        let chosen = choose_partitions(&client.topic(name).await?, &self.partition)?;
+        let chosen = choose_partitions(&client.topic(name).await?, &self.only.partition)?;
         Ok(Vec::from_iter(chosen.into_iter().map(|id| Named {
             topic: name.clone(),
             id,

@@ -397,15 +397,10 @@ impl Store {
 
     fn record_start_at(&mut self, now: Now, no: LogNo, offset: Offset, out: &mut Outbox) {
         let Some(log) = self.log_mut(no) else { return };
-        let LogState::Cutting { token, to, reach, .. } = log.state else {
+        let LogState::Cutting { recorded, .. } = &mut log.state else {
             return;
         };
-        log.state = LogState::Cutting {
-            token,
-            to,
-            reach,
-            recorded: true,
-        };
+        *recorded = true;
         let partition = log.id;
         let before = Usage::of(log);
         let awaited = log.pin.take();
@@ -443,15 +438,16 @@ impl Store {
         let forgets = !Canary::ProducersOutliveCut.is_on();
         let restarts_checkpoint = !Canary::CutIgnoresCheckpoint.is_on();
         let Some(log) = self.log_mut(no) else { return };
-        let LogState::Cutting { token, to, reach, .. } = log.state else {
-            return;
-        };
-        log.state = LogState::Cutting {
-            token,
+        let LogState::Cutting {
+            ref mut recorded,
             to,
             reach,
-            recorded: true,
+            ..
+        } = log.state
+        else {
+            return;
         };
+        *recorded = true;
         let prefix = block_prefix(log, segment, pos, prefix);
         let partition = log.id;
         let before = Usage::of(log);

@@ -44,7 +44,7 @@ fn the_broker_has_its_names() {
     let config = ClientConfig::new(&address.expect("a port").to_string());
     let connected = executor::run(async {
         let client = Client::connect(config).await?;
-        Consumer::new(&client, ConsumerConfig::default());
+        let _consumer = Consumer::new(&client, ConsumerConfig::default());
         Producer::new(&client, ProducerConfig::default()).await.map(drop)
     });
     assert!(connected.expect("a runtime").is_err());

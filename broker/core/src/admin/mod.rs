@@ -15,19 +15,15 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use ringfence_engine::error::{CommandError, FenceReason};
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
 
 use self::notable_topics::NotableTopics;
 use self::relay::Relay;
 pub use self::relay::TopicChange;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
-    ControllerEpoch, DeleteTopic, FailedReplica, MetricValue, NodeId, PartitionStatus, PartitionsDropped,
-    Refusal, Response, ShardStatus, TopicGone,
+    ControllerEpoch, DeleteTopic, FailedReplica, MetricValue, PartitionStatus, PartitionsDropped, Refusal,
+    Response, ShardStatus, TopicGone,
 };
 
-use crate::canary::Canary;
 use crate::command::{ControlCommand, ShardEvent};
 use crate::metadata::catalog::Catalog;
 use crate::metadata::closing::Closings;
@@ -48,6 +44,7 @@ use crate::settings::goal::Factors;
 use crate::settings::live::LiveSettings;
 use crate::settings::tier::TierSupport;
 use crate::wire::Update;
+use crate::{BufSlice, Canary, LeaderEpoch, NodeId, PartitionId, ShardId, TopicId, WireError};
 
 /// Identifies an admin request that waits for its response at a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

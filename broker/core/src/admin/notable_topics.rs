@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ringfence_engine::types::TopicId;
-
+use crate::TopicId;
 use crate::health::{Held, Target};
 use crate::metadata::topic::Topic;
 

@@ -2,8 +2,7 @@
 //!
 //! The response and the metadata update travel on different connections, and a client relies on its change at once.
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_protocol::native::{AlterTopic, NodeId, ReassignRequest, Request, Response};
+use ringfence_protocol::native::{AlterTopic, ReassignRequest, Request, Response};
 
 use super::RequestOrigin;
 use crate::metadata::records::PartitionRecord;
@@ -11,6 +10,7 @@ use crate::metadata::view::Records;
 use crate::settings::TopicConfig;
 use crate::settings::goal::MIN_ISR;
 use crate::settings::held::{CONFIRM, DISCARD};
+use crate::{BufSlice, NodeId};
 
 /// What a successful request does to the metadata.
 #[derive(Debug)]

@@ -3,8 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::native::{
     ClusterInfo, MetricValue, PartitionInfo, PartitionStatus, Response, ShardStatus, TopicName,
 };
@@ -16,6 +14,7 @@ use crate::metadata::records::PartitionRecord;
 use crate::metadata::topic::Topic;
 use crate::metadata::view::{Records, UNRECONCILED};
 use crate::metadata_cache::broker_info;
+use crate::{BufSlice, PartitionId, TopicId};
 
 impl<S: MetadataStore> AdminService<S> {
     pub(super) fn request_report(&mut self, origin: RequestOrigin, commands: &mut Commands) {

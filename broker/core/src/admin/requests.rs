@@ -3,9 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
     AddPartitions, AlterTopic, CreateTopic, DeleteTopic, PartitionInfo, Refusal, Request, Response,
     TopicCreated, TopicDeletion, TopicDescription, TopicListed, TopicSetting,
@@ -23,6 +20,7 @@ use crate::metadata::validation::TopicError;
 use crate::settings::TopicConfig;
 use crate::settings::describe::Describer;
 use crate::settings::goal::warn_of_shortfall;
+use crate::{BufSlice, PartitionId, TopicId, WireError};
 
 impl<S: MetadataStore> AdminService<S> {
     pub(super) fn on_request(

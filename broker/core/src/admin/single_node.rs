@@ -1,10 +1,8 @@
 //! A single node's responses to the requests that a cluster's controller serves. It acts as a cluster of one broker would.
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::cause::RefusalCause;
 use ringfence_protocol::native::{
-    ElectRequest, ElectionKind, ElectionResult, NodeId, PartitionInfo, ReassignRequest, Refusal, Response,
+    ElectRequest, ElectionKind, ElectionResult, PartitionInfo, ReassignRequest, Refusal, Response,
 };
 
 use super::{AdminService, Commands, Job, RequestOrigin, to_all};
@@ -12,6 +10,7 @@ use crate::command::ControlCommand;
 use crate::metadata::MetadataStore;
 use crate::metadata::assignment::check_brokers;
 use crate::metadata::validation::TopicError;
+use crate::{BufSlice, NodeId, WireError};
 
 impl<S: MetadataStore> AdminService<S> {
     /// There is nothing to throttle, but tools expect to read the rate back.

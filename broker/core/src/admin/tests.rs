@@ -2,11 +2,12 @@
 
 use ringfence_protocol::native::{
     AddPartitions, AlterTopic, ClusterId, ControllerEpoch, CreateTopic, DeleteTopic, DescribeTopic,
-    ElectRequest, ElectionKind, ElectionResult, Move, NodeId, PartitionState, ReassignRequest, Request,
+    ElectRequest, ElectionKind, ElectionResult, Move, PartitionState, ReassignRequest, Request,
     SessionResponse, Setting, ThrottleRequest, TopicCreated, TopicState,
 };
 
 use super::*;
+use crate::NodeId;
 use crate::metadata::boot::{Start, boot};
 use crate::metadata::memory::Memory;
 use crate::metadata::validation::TopicLimits;

@@ -1,15 +1,13 @@
 //! Dispatch of admin requests, and what their handlers share.
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{Now, TopicId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{NodeId, Refusal, Request, Response};
+use ringfence_protocol::native::{Refusal, Request, Response};
 
 use super::{Controller, Outbox, StoredTopic, respond};
 use crate::metadata::assignment::Assignable;
 use crate::metadata::closing::TailReport;
 use crate::metadata::validation::TopicError;
 use crate::planner::Availability;
+use crate::{BufSlice, NodeId, Now, TopicId, WireError};
 
 /// The immediate result of an admin request.
 pub(super) enum Outcome {

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::TopicId;
 use serde::{Deserialize, Serialize};
 
-use crate::canary::Canary;
 use crate::metadata::copy::MetadataCopy;
 use crate::metadata::records::{decode, encode, topic_id};
 pub(super) use crate::metadata::stamp::Term;
@@ -14,6 +12,7 @@ use ringfence_protocol::native::AlterTopic;
 use crate::metadata::topic::Topic;
 use crate::metadata::{MetadataError, Transaction, Versioned};
 use crate::settings::TopicConfig;
+use crate::{Canary, TopicId};
 
 const PREFIX: &str = "altered/";
 

@@ -2,10 +2,8 @@
 
 use std::collections::VecDeque;
 
-use ringfence_engine::types::{MonoTime, PartitionId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::balance::{BalanceRequest, BalanceStatus};
-use ringfence_protocol::native::{NodeId, Refusal, Response};
+use ringfence_protocol::native::{Refusal, Response};
 
 use super::balancer::{Action, ClusterState, GOALS, Goals};
 use super::changes::Item;
@@ -16,6 +14,7 @@ use super::{Controller, Outbox, chunk_of, respond};
 use crate::metadata::Transaction;
 use crate::metadata::records::{broker_key, encode};
 use crate::planner::Layout;
+use crate::{MonoTime, NodeId, PartitionId, WireError};
 
 const RESTORED: &str = "the metadata was restored, and some brokers have not reported since; start them, or `ringfence cluster forget` them";
 

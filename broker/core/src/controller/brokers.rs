@@ -5,16 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{LeaderEpoch, MonoTime, PartitionId};
 use ringfence_protocol::drives::Drives;
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{BrokerInfo, DiskId, NodeId, Refusal};
+use ringfence_protocol::native::{BrokerInfo, DiskId, Refusal};
 use ringfence_protocol::slow_broker::SlowBroker;
 
 use super::balancer::Goals;
 use super::displaced::Directory;
 use super::newcomers::Newcomers;
-use crate::canary::Canary;
 use crate::features::FeatureLevel;
 use crate::metadata::Version;
 use crate::metadata::drives::{DriveIds, FailedDrives};
@@ -23,6 +20,7 @@ use crate::metadata::rollback::HeartbeatCounts;
 use crate::metadata::unreached::Incarnation;
 use crate::planner::Availability;
 use crate::wire::{Heartbeat, ShardHealth};
+use crate::{Canary, LeaderEpoch, MonoTime, NodeId, PartitionId, WireError};
 
 /// A broker's state in the controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 use std::ops::Bound;
 
-use ringfence_engine::types::{PartitionId, TopicId};
+use crate::{PartitionId, TopicId};
 
 /// A unit of metadata that brokers receive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

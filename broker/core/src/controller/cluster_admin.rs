@@ -6,9 +6,8 @@
 
 use std::collections::VecDeque;
 
-use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::Refusal;
 use ringfence_protocol::native::cause::RefusalCause;
-use ringfence_protocol::native::{NodeId, Refusal};
 
 use super::admin::Outcome;
 use super::brokers::BrokerState;
@@ -18,6 +17,7 @@ use super::registrar::Registrar;
 use super::{Controller, Outbox};
 use crate::metadata::records::{PartitionRecord, THROTTLE, ThrottleRecord, broker_key, encode};
 use crate::metadata::{Transaction, Version};
+use crate::{NodeId, WireError};
 
 fn refuse<T>(message: String) -> Result<T, Refusal> {
     Err(Refusal::because(WireError::InvalidRequest, message))

@@ -12,11 +12,9 @@
 use std::collections::BTreeMap;
 
 use ringfence_engine::formats::batch::TimestampType;
-use ringfence_protocol::native::NodeId;
 use serde::Serialize;
 
 use super::kept_defaults::{KEPT_DEFAULTS, Kept, KeptDefaults, kept_keys};
-use crate::canary::Canary;
 use crate::metadata::Transaction;
 use crate::metadata::copy::MetadataCopy;
 use crate::metadata::page::TopicUpdate;
@@ -33,6 +31,7 @@ use crate::settings::{
     CHOSEN_RETENTION, Holder, Inherited, MAX_MESSAGE_BYTES, TopicConfig, TopicSettings, ValueSource,
 };
 use crate::wire::Profile;
+use crate::{Canary, NodeId};
 
 const DIFFERENT: &str = "brokers differ in a topic default, and all use this value; configure them alike";
 const PARTITIONS: &str = "num.partitions";

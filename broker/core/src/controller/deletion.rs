@@ -8,8 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_protocol::native::{NodeId, PartitionsDropped, Request, Response, TopicDeletion};
+use ringfence_protocol::native::{PartitionsDropped, Request, Response, TopicDeletion};
 
 use super::admin::{Outcome, Result};
 use super::changes::Item;
@@ -17,6 +16,7 @@ use super::replica_machine::ReplicaStage;
 use super::{Controller, MS};
 use crate::metadata::closing::TailReport;
 use crate::metadata::records::Tombstone;
+use crate::{NodeId, PartitionId, TopicId};
 
 /// A deletion in progress.
 #[derive(Debug)]

@@ -6,17 +6,15 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::PartitionId;
-use ringfence_protocol::native::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::brokers::Brokers;
 use super::elections::comparison::candidates;
-use crate::canary::Canary;
 use crate::drives::DriveId;
 use crate::metadata::quorum::Quorum;
 use crate::metadata::records::{CHUNK, PartitionRecord};
 use crate::settings::{Durability, TopicSettings};
+use crate::{Canary, NodeId, PartitionId};
 
 /// Identifies the directory of a replica, and tells it from its own earlier backups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,19 +6,18 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ringfence_engine::types::{MonoTime, Offset, PartitionId, TopicId};
-use ringfence_protocol::native::{ControllerEpoch, NodeId, Response, TopicGone};
+use ringfence_protocol::native::{ControllerEpoch, Response, TopicGone};
 
 use super::brokers::BrokerState;
 use super::changes::Item;
 use super::{Controller, MS, Outbox, respond};
-use crate::canary::Canary;
 use crate::clock::ClockVotes;
 use crate::metadata::fenced::RegisteredBrokers;
 use crate::metadata::handovers::SPARE_HEARTBEATS;
 use crate::metadata::page::{MetadataPage, TopicUpdate};
 use crate::tuning::Threshold;
 use crate::wire::{Heartbeat, LogRequest, Update};
+use crate::{Canary, MonoTime, NodeId, Offset, PartitionId, TopicId};
 
 /// Time for ISR requests that leaders sent before a decision to reach the controller.
 const QUIET_PERIOD_NS: u64 = 100_000_000;

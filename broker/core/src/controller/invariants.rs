@@ -1,13 +1,11 @@
 //! The invariants of a controller.
 
-use ringfence_engine::types::PartitionId;
-use ringfence_protocol::native::NodeId;
-
 use super::elections::unprompted_record;
 use super::{Controller, StoredTopic, chunk_of};
 use crate::invariants::{Checked, Within, ensure, is_distinct, is_subset};
 use crate::metadata::records::{CHUNK, PartitionRecord};
 use crate::settings::TopicSettings;
+use crate::{NodeId, PartitionId};
 
 impl Controller {
     pub fn check_invariants(&self) -> Checked {

@@ -5,9 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{NodeId, Refusal, Response, TopicCreated};
+use ringfence_protocol::native::{Refusal, Response, TopicCreated};
 
 use super::balancer::Goals;
 use super::changes::Item;
@@ -20,6 +18,7 @@ use crate::metadata::topic::Topic;
 use crate::metadata::{MetadataError, Transaction, Version};
 use crate::settings::goal::warn_of_shortfall;
 use crate::tuning::{Threshold, Tuning};
+use crate::{NodeId, PartitionId, TopicId, WireError};
 
 /// An admin operation that is being written to the store.
 #[derive(Debug)]

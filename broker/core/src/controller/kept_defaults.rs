@@ -9,14 +9,13 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_protocol::native::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::canary::Canary;
 use crate::settings::Holder;
 use crate::settings::agreement::{combine, excess};
 use crate::settings::deletion::limit_keys;
 use crate::settings::goal::{DEFAULT_FACTOR, MIN_ISR, OFFSETS_FACTOR};
+use crate::{Canary, NodeId};
 
 /// Key of [`KeptDefaults`].
 pub(super) const KEPT_DEFAULTS: &str = "defaults";

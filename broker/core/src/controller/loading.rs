@@ -2,9 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{Now, TopicId};
-use ringfence_protocol::native::NodeId;
-
 use super::balancer::{GOALS, Goals};
 use super::changes::Item;
 use super::deletion::Deletion;
@@ -21,6 +18,7 @@ use crate::metadata::records::{
 };
 use crate::metadata::topic::Topic;
 use crate::metadata::{MetadataError, Version, Versioned};
+use crate::{NodeId, Now, TopicId};
 
 impl Controller {
     pub(super) fn load(

@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 use std::mem::take;
 
-use ringfence_engine::types::{MonoTime, PartitionId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::cause::RefusalCause;
-use ringfence_protocol::native::{DiskId, NodeId, Refusal, Response};
+use ringfence_protocol::native::{DiskId, Refusal, Response};
 
 use super::brokers::{HeartbeatOutcome, disk_name};
 use super::changes::Item;
@@ -14,11 +12,11 @@ use super::elections::comparison::is_candidate;
 use super::takeover::Readiness;
 use super::writes::Waiter;
 use super::{ChunkId, Controller, Effect, Outbox, respond};
-use crate::canary::Canary;
 use crate::features::{self, FeatureLevel};
 use crate::metadata::records::{CHUNK, PartitionRecord};
 use crate::settings::tier::GRACE;
 use crate::wire::{Heartbeat, Profile};
+use crate::{Canary, MonoTime, NodeId, PartitionId, WireError};
 
 impl Controller {
     pub(super) fn on_heartbeat(

@@ -8,9 +8,6 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
-use ringfence_engine::types::TopicId;
-use ringfence_protocol::native::NodeId;
-
 use super::elections::rules::{target_of, without};
 use super::jobs::{put_topic, steps_of};
 use super::move_history::MoveHistory;
@@ -18,13 +15,13 @@ use super::restored::Recovery;
 use super::topics::tombstone_of;
 use super::writes::MetadataBatch;
 use super::{Controller, StoredTopic};
-use crate::canary::Canary;
 use crate::metadata::copy::{Assignment, CopiedTopic, MetadataCopy};
 use crate::metadata::records::{CHUNK, PartitionRecord, encode, partitions_key, tombstone_key, topic_key};
 use crate::metadata::topic::Topic;
 use crate::metadata::{Transaction, Version};
 use crate::settings::TopicConfig;
 use crate::settings::held::{Cause, Limits};
+use crate::{Canary, NodeId, TopicId};
 
 /// Leaves room for the suffix of a renamed topic.
 const MAX_STEM: usize = 230;

@@ -1,8 +1,7 @@
 //! The controller's metrics.
 
-use ringfence_engine::types::PartitionId;
-
 use super::brokers::Brokers;
+use crate::PartitionId;
 use crate::metadata::records::PartitionRecord;
 
 /// The cause of a leader election.

@@ -5,9 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use ringfence_engine::types::TopicId;
-
 use super::changes::{Changes, Item};
+use crate::TopicId;
 use crate::metadata::topic::Topic;
 use crate::settings::min_isr::MinIsrDefault;
 use crate::tuning::{Threshold, Tuning};

@@ -55,13 +55,10 @@ mod writes;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{MonoTime, Now, PartitionId, TopicId};
 use ringfence_protocol::native::balance::BalanceRequest;
-use ringfence_protocol::native::{BrokerInfo, ControllerEpoch, NodeId, Request, Response};
+use ringfence_protocol::native::{BrokerInfo, ControllerEpoch, Request, Response};
 use ringfence_protocol::timeline::Change;
 
-use crate::canary::Canary;
 use crate::metadata::closing::Closings;
 use crate::metadata::records::{CHUNK, PartitionRecord};
 use crate::metadata::topic::Topic;
@@ -74,6 +71,7 @@ use crate::security::registry::{Listing, Serial};
 use crate::settings::live::LiveSettings;
 use crate::settings::{Config, TopicSettings};
 use crate::tuning::Tuning;
+use crate::{BufSlice, Canary, MonoTime, NodeId, Now, PartitionId, TopicId};
 use alterations::{Alterations, Term};
 use balancer::Balancer;
 use brokers::Brokers;

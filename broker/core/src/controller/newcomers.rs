@@ -2,13 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
-
 use super::MS;
-use crate::canary::Canary;
 use crate::metadata::unreached::{Incarnation, UnreachedBrokers};
 use crate::wire::Reach;
+use crate::{Canary, MonoTime, NodeId};
 
 /// An ordinary start takes far less. After this, the broker gives up the leaderships that it got, such as of new partitions.
 const OVERDUE_NS: u64 = 3_000 * MS;

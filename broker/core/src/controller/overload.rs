@@ -1,11 +1,9 @@
 //! Tells load from sickness by what evictions achieve. A sick broker stays slow, while load moves on with the leadership.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use ringfence_protocol::slow_broker::{SlowBroker, SlowPart};
 
 use super::MS;
-use crate::canary::Canary;
+use crate::{Canary, MonoTime, NodeId};
 
 /// Clients have followed a handover within this time.
 const HANDOVER_NS: u64 = 5_000 * MS;

@@ -1,8 +1,6 @@
 //! Admin requests about partitions: elections and reassignments.
 
-use ringfence_engine::types::PartitionId;
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{ElectRequest, NodeId, ReassignRequest, Refusal};
+use ringfence_protocol::native::{ElectRequest, ReassignRequest, Refusal};
 
 use super::admin::{Outcome, Result, refuse};
 use super::elections::rules::without;
@@ -11,6 +9,7 @@ use super::{Controller, Outbox, shortfall};
 use crate::metadata::assignment::check_brokers;
 use crate::metadata::drives::FailedDrives;
 use crate::settings::goal::MIN_ISR;
+use crate::{NodeId, PartitionId, WireError};
 
 impl Controller {
     /// The partitions that a request names; all when it names none.

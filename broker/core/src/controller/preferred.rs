@@ -4,10 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{MonoTime, PartitionId, TopicId};
-
 use super::{Controller, MS};
 use crate::metadata::records::PartitionRecord;
+use crate::{MonoTime, PartitionId, TopicId};
 
 /// Checks per rebalance delay.
 const CHECKS_PER_DELAY: u64 = 16;

@@ -6,7 +6,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use ringfence_protocol::native::NodeId;
+use crate::NodeId;
 
 /// How far a broker's copy of the metadata is believed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,14 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{NodeId, Refusal, Response};
+use ringfence_protocol::native::{Refusal, Response};
 
 use super::changes::Index;
 use super::{MS, Outbox, respond};
-use crate::canary::Canary;
 use crate::metadata::records::encode;
 use crate::metadata::{Commit, MetadataError, Transaction, Version, Versioned};
 use crate::security::broker_settings::settings_key;
@@ -18,6 +14,7 @@ use crate::security::registry::wire::{Page, Position, Proposal, Report, Start};
 use crate::security::registry::{Batch, Budget, Edit, Listing, Registry, Serial, Writer};
 use crate::security::state::{DRAINED, DrainedRecord, PREFIX};
 use crate::settings::live::StoredSettings;
+use crate::{BufSlice, Canary, MonoTime, NodeId, WireError};
 
 /// The pause after a write that the store refused.
 const RETRY_NS: u64 = 100 * MS;

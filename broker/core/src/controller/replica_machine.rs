@@ -3,8 +3,7 @@
 //! A replica's state is derived from its partition's record, and a record with an illegal transition is not written.
 //! The replicas of a deleted topic have no record; [`super::deletion`] tracks their states.
 
-use ringfence_protocol::native::NodeId;
-
+use crate::NodeId;
 use crate::metadata::records::PartitionRecord;
 
 /// A replica's state in the controller.

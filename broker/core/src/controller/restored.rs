@@ -8,9 +8,7 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, VecDeque};
 
-use ringfence_engine::types::{MonoTime, TopicId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{ControllerEpoch, NodeId, Refusal};
+use ringfence_protocol::native::{ControllerEpoch, Refusal};
 use serde::{Deserialize, Serialize};
 
 use super::balancer::{GOALS, Goals};
@@ -19,7 +17,6 @@ use super::merge::{Gate, Merge};
 use super::provenance::{Provenance, Witnesses};
 use super::writes::Write;
 use super::{Controller, Outbox};
-use crate::canary::Canary;
 use crate::metadata::copy::{MAX_DELETED, MetadataCopy};
 use crate::metadata::quorum::Quorum;
 use crate::metadata::records::{
@@ -29,6 +26,7 @@ use crate::metadata::stamp::Notice;
 use crate::metadata::{MetadataError, Transaction, Version, Versioned};
 use crate::settings::held::Limits;
 use crate::wire::{Heartbeat, Profile};
+use crate::{Canary, MonoTime, NodeId, TopicId, WireError};
 
 /// Key of the [`Recovery`].
 const RECOVERY: &str = "recovery";

@@ -2,8 +2,6 @@
 //!
 //! It starts ordinary reassignments, and keeps no state but the [`ReplicaGoal`] in the topic's record.
 
-use ringfence_engine::types::{MonoTime, PartitionId, TopicId};
-use ringfence_protocol::native::NodeId;
 use ringfence_protocol::topic_name::is_internal_topic;
 
 use super::placement::Load;
@@ -13,6 +11,7 @@ use crate::coordinator::topic::missing_settings;
 use crate::metadata::topic::Topic;
 use crate::settings::TopicConfig;
 use crate::settings::goal::ReplicaGoal;
+use crate::{MonoTime, NodeId, PartitionId, TopicId};
 
 const CHECK_INTERVAL_NS: u64 = 1_000 * MS;
 

@@ -5,18 +5,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{MonoTime, PartitionId};
 use ringfence_protocol::drives::Drives;
-use ringfence_protocol::native::NodeId;
 use ringfence_protocol::slow_broker::{SlowBroker, SlowPart};
 
 use super::MS;
 use super::brokers::Brokers;
 use super::elections::rules::{elect_any, set_isr, without};
 use super::overload::Overload;
-use crate::canary::Canary;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::slowness::{Latencies, is_kept_out, is_outlier};
+use crate::{Canary, MonoTime, NodeId, PartitionId};
 
 /// Live brokers report several times within this.
 const REPORT_LIFETIME_NS: u64 = 1_000 * MS;

@@ -10,12 +10,9 @@
 
 use std::collections::BTreeSet;
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
-
 use super::SHORT_SESSION_NS;
 use super::brokers::Brokers;
-use crate::canary::Canary;
+use crate::{Canary, MonoTime, NodeId};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Readiness {

@@ -2,10 +2,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use ringfence_engine::types::{Now, PartitionId, TopicId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
-    AddPartitions, AlterTopic, CreateTopic, DeleteTopic, NodeId, Refusal, Response, TopicCreated,
+    AddPartitions, AlterTopic, CreateTopic, DeleteTopic, Refusal, Response, TopicCreated,
 };
 
 use super::admin::{Outcome, Result, nodes, refuse};
@@ -16,7 +14,6 @@ use super::placement::{BrokerShape, Candidate, Count, Load, Placement};
 use super::restored::distinct_epoch;
 use super::writes::Write;
 use super::{ChunkId, Controller, Outbox, StoredTopic, min_isr};
-use crate::canary::Canary;
 use crate::features::{self, FeatureLevel};
 use crate::metadata::assignment::{check_added, check_drives, id_on_working_drives, of_new};
 use crate::metadata::records::{CHUNK, PartitionRecord, Tombstone, encode, tombstone_key, topic_key};
@@ -28,6 +25,7 @@ use crate::settings::TopicConfig;
 use crate::settings::goal::{Factors, MIN_ISR};
 use crate::settings::held::HoldRequest;
 use crate::settings::tier::{self, TierSupport};
+use crate::{Canary, NodeId, Now, PartitionId, TopicId, WireError};
 
 const AWAITED_KEYS: [&str; 8] = [
     tier::ENABLE,

@@ -6,9 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use ringfence_engine::types::{MonoTime, Now, PartitionId, TopicId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{ElectionKind, ElectionResult, NodeId, Refusal, Response};
+use ringfence_protocol::native::{ElectionKind, ElectionResult, Refusal, Response};
 
 use super::changes::Item;
 use super::elections::Decision;
@@ -22,6 +20,7 @@ use crate::metadata::records::{
 use crate::metadata::topic::Topic;
 use crate::metadata::{Commit, MetadataError, Transaction, Version};
 use crate::tuning::{Threshold, Tuning};
+use crate::{MonoTime, NodeId, Now, PartitionId, TopicId, WireError};
 
 /// Bytes per transaction; etcd allows 1.5 MiB.
 const MAX_BYTES: usize = 900 << 10;

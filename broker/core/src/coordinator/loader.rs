@@ -4,12 +4,10 @@
 //! It never skips what it cannot read.
 
 use ringfence_engine::formats::batch::{self, BatchHeader};
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{MonoTime, Now, Offset, PartitionId};
 
 use super::log::RETRY_MS;
 use super::{LogOperation, LogResult, RecordError};
-use crate::canary::Canary;
+use crate::{BufSlice, Canary, MonoTime, Now, Offset, PartitionId};
 
 /// The state that a log is read into.
 pub(crate) trait Replay {

@@ -7,11 +7,9 @@ use std::collections::VecDeque;
 
 use ringfence_engine::formats::batch::marker::Marker;
 use ringfence_engine::formats::batch::{BatchBuilder, NewRecord};
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{MonoTime, Now, Offset};
-use ringfence_protocol::error::WireError;
 
 use super::{BATCH_OVERHEAD, Producer, Record};
+use crate::{BufSlice, MonoTime, Now, Offset, WireError};
 
 /// Pause before a refused log operation is submitted again.
 pub(super) const RETRY_MS: u64 = 100;

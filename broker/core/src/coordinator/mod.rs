@@ -6,9 +6,8 @@ mod log;
 mod record;
 pub mod topic;
 
-use ringfence_engine::types::{LeaderEpoch, PartitionId};
-
 use crate::call::CallRef;
+use crate::{LeaderEpoch, PartitionId};
 pub(crate) use loader::{Loader, Replay};
 pub(crate) use log::{LogOperation, LogResult, LogWriter, Position};
 pub(crate) use record::{BATCH_OVERHEAD, RECORD_OVERHEAD, Record, RecordError, Value};

@@ -1,11 +1,10 @@
 //! The internal topics: one stores groups and their offsets, the other transactions.
 
-use ringfence_engine::types::PartitionId;
 use ringfence_protocol::native::{AlterTopic, CreateTopic, Setting};
 use ringfence_protocol::topic_name::{OFFSETS_TOPIC, is_internal_topic};
 
-use crate::canary::Canary;
 use crate::metadata::topic::Topic;
+use crate::{Canary, PartitionId};
 
 pub const PARTITIONS: u32 = 50;
 

@@ -4,12 +4,11 @@
 //! the labels a new token, so that a copy from another run is noticed. The order survives a crash: the record accepts the
 //! token beside the old one, the labels get it, and the record drops the old one. Only then does the broker serve.
 
-use ringfence_protocol::native::NodeId;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::DriveId;
-use crate::canary::Canary;
+use crate::{Canary, NodeId};
 
 /// Kept with the broker's metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,11 +1,10 @@
 //! Which directories count as which drives.
 
-use ringfence_engine::types::PartitionId;
 use ringfence_protocol::drives::Drives;
-use ringfence_protocol::native::NodeId;
 
 use super::identity::{Assignment, Content, Directory, DriveSet, Mismatch, Outage};
 use super::*;
+use crate::{NodeId, PartitionId};
 
 #[derive(Clone)]
 struct Host {

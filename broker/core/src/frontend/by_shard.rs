@@ -1,7 +1,8 @@
 //! The parts of a request, grouped by the shard that owns them.
 
-use ringfence_engine::types::ShardId;
 use smallvec::SmallVec;
+
+use crate::ShardId;
 
 /// A map in the order of the shards. Most requests have one owner, and then it does not allocate.
 #[derive(Debug, Default)]

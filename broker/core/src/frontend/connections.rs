@@ -7,12 +7,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ringfence_engine::io::{ConnId, NetOp, Socket};
-use ringfence_engine::types::ShardId;
 use ringfence_protocol::connection::security::{Identity, Settings};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{
-    Api, ApiVersions, HelloRequest, HelloResponse, NodeId, Refusal, Response, Role,
-};
+use ringfence_protocol::native::{Api, ApiVersions, HelloRequest, HelloResponse, Refusal, Response, Role};
 
 use super::kafka::KafkaConnection;
 use super::operation::NativeCall;
@@ -26,6 +22,7 @@ use crate::settings::Limits;
 use crate::stats::ShardStats;
 use crate::table::Table;
 use crate::traffic::Account;
+use crate::{NodeId, ShardId, WireError};
 
 /// Name and version of this software in Hello.
 pub(crate) const SOFTWARE: &str = concat!("ringfence ", env!("CARGO_PKG_VERSION"));

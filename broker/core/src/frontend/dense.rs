@@ -7,8 +7,6 @@ use std::task::{Poll, ready};
 
 use ringfence_engine::formats::batch::Densifier;
 use ringfence_engine::io::ConnId;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::Offset;
 use ringfence_protocol::native::{FetchResponse, FetchedPartition, Response};
 
 use super::connections::Listener;
@@ -16,6 +14,7 @@ use super::operation::{Fetch, NativeCall};
 use crate::call::Seq;
 use crate::pieces::{headers, length};
 use crate::tuning::{Threshold, Tuning};
+use crate::{BufSlice, Offset};
 
 /// The budget, in bytes, that setting up a decoder costs.
 const BATCH_COST: usize = 2 << 10;

@@ -5,15 +5,14 @@
 //! first batch of the response may exceed a limit (KIP-74), together with the empty batches that compaction left before it.
 //! A later round continues where the last one ended.
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{MonoTime, Offset, ShardId};
-use ringfence_protocol::native::{FetchPartition, NodeId};
+use ringfence_protocol::native::FetchPartition;
 use smallvec::SmallVec;
 
 use super::by_shard::ByShard;
 use super::gather::Gathered;
 use crate::pieces::{headers, length};
 use crate::work::{FetchResult, WorkKind, add_aborted};
+use crate::{BufSlice, MonoTime, NodeId, Offset, ShardId};
 
 /// Extra rounds that pass budget which some shards left unused on to the others.
 const MAX_REFILLS: u8 = 2;

@@ -1,13 +1,12 @@
 //! The results of an operation's partitions, as their owners deliver them.
 
-use ringfence_engine::types::PartitionId;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
     EpochEnd, FetchedPartition, Inspected, OffsetFound, PartitionProducers, RecordsDeleted, Repaired,
 };
 
 use super::operation::OperationResult;
 use crate::work::{ProduceResult, WorkResult};
+use crate::{PartitionId, WireError};
 
 /// Results in the order of their operation's items. They keep their numbers, so that none has to be moved.
 #[derive(Debug)]

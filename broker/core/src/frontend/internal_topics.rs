@@ -1,8 +1,5 @@
 //! The internal topics at the frontend: coordinators read and write them, clients only read them.
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::TopicId;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
     Acks, AlterTopic, CreateTopic, FetchPartition, Isolation, ProduceBatch, Refusal, Request,
 };
@@ -13,6 +10,7 @@ use crate::coordinator::{LogOperation, LogResult, Term};
 use crate::metadata_cache::MetadataCache;
 use crate::settings::held::HoldRequest;
 use crate::work::{WorkResult, Writer};
+use crate::{BufSlice, TopicId, WireError};
 
 /// The size of each read while the coordinator loads a partition.
 const READ_BYTES: u32 = 256 << 10;

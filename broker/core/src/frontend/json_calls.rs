@@ -1,8 +1,6 @@
 //! Requests of the JSON APIs that wait for another thread.
 
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_protocol::acl::AclOperation;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::balance::BalanceRequest;
 use ringfence_protocol::native::held::HeldDefaults;
 use ringfence_protocol::native::json::JsonRequest;
@@ -13,6 +11,7 @@ use ringfence_protocol::native::{Api, Frame, Refusal};
 use super::operation::NativeCall;
 use crate::message::{JsonCall, JsonResult};
 use crate::table::Table;
+use crate::{BufSlice, WireError};
 
 /// Each takes a connection to another broker.
 const MAX_CALLS: usize = 16;

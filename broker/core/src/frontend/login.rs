@@ -1,7 +1,5 @@
 //! The requests that a connection may send before it is authenticated: ApiVersions and SASL.
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::Now;
 use ringfence_protocol::exchange::SaslError;
 use ringfence_protocol::kafka::security::SaslAuthenticateResponse;
 use ringfence_protocol::kafka::wire::Blob;
@@ -10,6 +8,7 @@ use ringfence_protocol::kafka::{self, Api, Request, RequestHeader};
 use super::sessions::{Policies, Progress, Session};
 use crate::security::SecurityState;
 use crate::security::sasl::{Check, Verified};
+use crate::{BufSlice, Now};
 
 const SASL_AUTHENTICATION_FAILED: i16 = 58;
 pub(super) const LOGIN_REQUIRED: &str = "this listener requires SASL authentication; set security.protocol=SASL_SSL and credentials (--command-config)";

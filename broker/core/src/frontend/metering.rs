@@ -3,8 +3,6 @@
 use std::sync::Arc;
 
 use ringfence_engine::io::ConnId;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{MonoTime, ShardId, TopicId};
 use ringfence_protocol::kafka::{self, RequestHeader};
 use ringfence_protocol::native::Api;
 use ringfence_protocol::native::traffic::{ShardActivity, Traffic, TrafficRequest};
@@ -20,6 +18,7 @@ use crate::stats::ShardStats;
 use crate::stats::latency::{self, ApiIndex, Timer};
 use crate::stats::meter::Count;
 use crate::traffic::{Account, Accounting, Stopwatch};
+use crate::{BufSlice, MonoTime, ShardId, TopicId};
 
 #[derive(Debug)]
 pub(crate) struct Metering {

@@ -5,8 +5,6 @@ mod transactions;
 
 use std::collections::BTreeSet;
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
     Ack, FLAG_RESPONSE, FetchRequest, Frame, FrameError, Isolation, MetadataRequest, MetadataResponse,
     READS_SPARSE_BATCHES, Refusal, Request, Response, Scope, Setting, TopicInfo,
@@ -21,6 +19,7 @@ use crate::replica::leader::FollowerIdentity as Replica;
 use crate::settings::ValueSource;
 use crate::wire::replication::MAX_BATCHED_READS;
 use crate::work::Writer;
+use crate::{BufSlice, WireError};
 
 const NOT_A_BROKER: &str = "the replica id does not match this connection's Hello";
 const JOINING: &str = "this broker is still joining its cluster; retry, or use another broker";

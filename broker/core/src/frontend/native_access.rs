@@ -1,15 +1,13 @@
 //! Authorization of native requests. The match is exhaustive, so a new request cannot go unchecked.
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::acl::AclOperation::*;
 use ringfence_protocol::acl::{AclOperation, ResourceType};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{Inspection, Refusal, Request, Response, Scope, TopicInfo};
 
 use super::native::response::insert_failed;
 use crate::metadata_cache::MetadataCache;
 use crate::security::Access;
+use crate::{BufSlice, PartitionId, TopicId, WireError};
 
 /// The only authorization error that version 1 of the protocol has.
 pub(super) const DENIED: WireError = WireError::TopicAuthorizationFailed;

@@ -1,10 +1,7 @@
 //! Decodes, authorizes and dispatches the frames of the native protocol.
 
 use ringfence_engine::io::ConnId;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{PartitionId, ShardId};
 use ringfence_protocol::acl::AclOperation;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::catch_up::CatchUpCredit;
 use ringfence_protocol::native::json::JsonRequest;
 use ringfence_protocol::native::push::Registration;
@@ -21,6 +18,7 @@ use crate::message::{JsonCall, JsonResult, Message, TrafficSurvey};
 use crate::security::Access;
 use crate::share::ShareIo;
 use crate::transaction::TransactionCall;
+use crate::{BufSlice, PartitionId, ShardId, WireError};
 
 const DOWN: &str = "a fault scenario has taken this broker down; `ringfence fault clear` brings it back";
 

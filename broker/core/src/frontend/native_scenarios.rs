@@ -4,9 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfence_engine::io::ConnId;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::PartitionId;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::Api;
 use ringfence_protocol::native::scenario::Kind;
 use ringfence_protocol::native::{Acks, Refusal, Request, Response};
@@ -16,6 +13,7 @@ use super::operation::NativeCall;
 use crate::call::Seq;
 use crate::metadata_cache::MetadataCache;
 use crate::scenario::{Armed, RequestFacts, Sender};
+use crate::{BufSlice, PartitionId, WireError};
 
 pub(super) enum Interception {
     Close,

@@ -1,14 +1,10 @@
 //! The operations that both protocols share, independent of API numbers and encodings.
 
 use ringfence_engine::io::ConnId;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{MonoTime, PartitionId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::native::{
-    self, Acks, Api, EpochEnd, EpochLookup, FetchPartition, Inspected, Inspection, Isolation, NodeId,
-    OffsetFound, OffsetLookup, ProduceBatch, ProducerAssigned, RecordDeletion, RecordsDeleted, Refusal,
-    RepairCommand, Repaired,
+    self, Acks, Api, EpochEnd, EpochLookup, FetchPartition, Inspected, Inspection, Isolation, OffsetFound,
+    OffsetLookup, ProduceBatch, ProducerAssigned, RecordDeletion, RecordsDeleted, Refusal, RepairCommand,
+    Repaired,
 };
 
 use super::gather::Gathered;
@@ -19,6 +15,7 @@ use crate::security::broker_settings::SettingsChange;
 use crate::share::{ShareCall, ShareResult};
 use crate::transaction::{TransactionCall, TransactionResponse, TransactionResult};
 use crate::work::{FetchResult, ProduceResult, ProducersResult, Writer};
+use crate::{BufSlice, GroupError, MonoTime, NodeId, PartitionId, WireError};
 
 #[derive(Debug)]
 pub(crate) enum Operation {

@@ -5,11 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use ringfence_engine::io::ConnId;
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::validation::Inspection;
-use ringfence_engine::types::{MonoTime, PartitionId, ShardId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::native::{
     Acks, EpochLookup, FetchPartition, Isolation, OffsetLookup, ProduceBatch, ProducerAssigned,
     RecordDeletion, RepairCommand, Request, Response,
@@ -37,6 +33,7 @@ use crate::table::Table;
 use crate::transaction::TransactionResult;
 use crate::tuning::Threshold;
 use crate::work::{Inspections, Work, WorkDone, WorkKind, WorkResult, Writer};
+use crate::{BufSlice, GroupError, MonoTime, PartitionId, ShardId, WireError};
 
 /// A request for a producer id that maps to `index` of the coordinators' `partitions`.
 #[derive(Debug, Clone, Copy)]

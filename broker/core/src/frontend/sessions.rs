@@ -3,16 +3,15 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::connection::security::{Identity, Settings};
 use ringfence_protocol::exchange::SaslError;
 use ringfence_protocol::kafka::security::SaslHandshakeResponse;
-use ringfence_protocol::native::NodeId;
 use ringfence_protocol::sasl::Mechanism;
 
 use crate::security::sasl::{Check, LoginCredential, Server, ServerStep, Verified};
 use crate::security::{Caller, SecurityState};
 use crate::settings::security::{Policy, has_authorizer};
+use crate::{MonoTime, NodeId, Now};
 
 const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
 pub(super) const ILLEGAL_SASL_STATE: i16 = 34;

@@ -1,7 +1,5 @@
 //! The reads, lookups and stores of share groups, which take the same paths as a client's requests.
 
-use ringfence_engine::types::{LeaderEpoch, Offset};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::wire::Nullable;
 use ringfence_protocol::native::share::StateResponse;
 use ringfence_protocol::native::{Isolation, OffsetLookup, TIMESTAMP_LATEST};
@@ -9,8 +7,8 @@ use ringfence_protocol::native::{Isolation, OffsetLookup, TIMESTAMP_LATEST};
 use super::operation::{Fetch, Operation, OperationResult};
 use crate::group::{GroupCall, GroupRequest, GroupResponse, ShareGroupRequest};
 use crate::metadata_cache::MetadataCache;
-use crate::share;
 use crate::share::{ShareIo, ShareIoResult};
+use crate::{LeaderEpoch, Offset, WireError, share};
 
 pub(super) fn operation(metadata: &MetadataCache, io: ShareIo) -> Operation {
     let look_up = |lookup| Operation::ListOffsets(Isolation::Uncommitted, vec![lookup]);

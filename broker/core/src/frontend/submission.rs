@@ -1,13 +1,12 @@
 //! Admits the operations of both protocols, and returns each result to its requester.
 
 use ringfence_engine::io::ConnId;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{Api, FLAG_RESPONSE, Refusal, Request, Response, transaction};
 
 use super::metering::Metering;
 use super::operation::{NativeCall, Operation, OperationResult, ReplyTo};
 use super::{Action, Context, Frontend, internal_topics, native, share_io};
+use crate::{BufSlice, WireError};
 
 impl Frontend {
     /// Limits one fetch to a quarter of the free memory, which other requests share.

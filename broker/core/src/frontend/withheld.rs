@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfence_engine::io::ConnId;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::MonoTime;
 
 use super::Context;
 use super::connections::Listener;
 use crate::call::Seq;
 use crate::scenario::{Armed, ArmedScenarios};
+use crate::{BufSlice, MonoTime};
 
 #[derive(Debug)]
 struct Delayed {

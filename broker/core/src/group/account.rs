@@ -1,11 +1,9 @@
 //! One group's part of `group.memory.bytes`.
 
-use ringfence_engine::types::Now;
-use ringfence_protocol::group_error::GroupError;
-
 use super::weight;
 use crate::budget::{Budget, Charge, Owner};
 use crate::settings::memory::StateKind;
+use crate::{GroupError, Now};
 
 /// Each is an error that clients expect in the response to its request.
 pub(super) const NO_ROOM_FOR_MEMBER: GroupError =

@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{PartitionId, TopicId};
-
 use super::sliced::Budget;
+use crate::{PartitionId, TopicId};
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct SubscribedTopic {

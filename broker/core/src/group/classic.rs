@@ -11,8 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeBounds};
 
 use ringfence_engine::clock::Correction;
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::{
     ConsumerSubscription, DescribedGroup, DescribedMember, HeartbeatRequest, JoinGroupRequest,
     JoinGroupResponse, JoinProtocol, JoinedMember, LeavingMember, OffsetCommitRequest, SyncAssignment,
@@ -25,7 +23,7 @@ use super::context::{Context, Env};
 use super::protocols::Protocols;
 use super::records::{ClassicMemberValue, ClassicValue, Key, Value};
 use super::{Client, GroupResponse, Ticket, weight};
-use crate::canary::Canary;
+use crate::{Canary, GroupError, MonoTime};
 use member::Member;
 
 /// From this version of JoinGroup on a new member first fetches its id (KIP-394).

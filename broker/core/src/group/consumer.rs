@@ -14,8 +14,6 @@ pub(super) mod subscription;
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::Poll;
 
-use ringfence_engine::types::{MonoTime, PartitionId};
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::{
     Assignment, ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, DescribedConsumer,
     DescribedConsumerGroup, LeavingMember, NamedAssignment, NamedTopic, OffsetCommitRequest,
@@ -31,9 +29,9 @@ use super::protocols::Protocols;
 use super::records::{EpochValue, Key, MemberValue, RecordError, Value};
 use super::stored::Stored;
 use super::{Client, weight};
-use crate::canary::Canary;
 use crate::metadata_cache::MetadataCache;
 use crate::tuning::Threshold;
+use crate::{Canary, GroupError, MonoTime, PartitionId};
 use assigning::{Assigning, Inputs};
 use member::{Member, Partitions, to_assignment, to_partitions};
 

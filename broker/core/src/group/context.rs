@@ -3,7 +3,6 @@
 use std::cell::Cell;
 
 use ringfence_engine::clock::WallTime;
-use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::native::transaction::Stamp;
 
 use super::account::Account;
@@ -14,6 +13,7 @@ use crate::budget::Charge;
 use crate::coordinator::Producer;
 use crate::metadata_cache::MetadataCache;
 use crate::settings::group::ConsumerTiming;
+use crate::{MonoTime, Now};
 
 /// The part of a client or instance id that a member id repeats.
 const MAX_ID_PREFIX: usize = 255;

@@ -7,8 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::clock::Correction;
 use ringfence_engine::formats::batch::marker::Marker;
-use ringfence_engine::types::{MonoTime, TopicId};
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::{
     ConsumerHeartbeatRequest, HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, LeavingMember,
     LeftMember, ListedGroup, OffsetCommitRequest, OffsetFetchGroup, TopicPartitions,
@@ -26,6 +24,7 @@ use super::{
     Client, GroupRequest, GroupResponse, GroupResult, ShareGroupRequest, Ticket, TransactionalCommit, weight,
 };
 use crate::budget::Charge;
+use crate::{GroupError, MonoTime, TopicId};
 
 /// From this version on OffsetCommit knows KIP-848 and its errors.
 pub(super) const MODERN_COMMIT: i16 = 9;

@@ -1,9 +1,9 @@
 //! Limits the memory of responses that copy much of a group. Their requests are small, so clients can send many at once.
 
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::{DescribedConsumer, NamedAssignment};
 
 use super::{GroupResponse, GroupResult};
+use crate::GroupError;
 use crate::budget::Budget;
 
 /// The limit on requests in flight is enough for responses up to this size.

@@ -28,14 +28,13 @@ mod weight;
 use std::collections::BTreeMap;
 
 use ringfence_engine::clock::Clock;
-use ringfence_engine::types::{MonoTime, Now, PartitionId, TopicId};
-use ringfence_protocol::group_error::GroupError;
 
 use crate::budget::Budget;
 use crate::coordinator::{LogOperation, LogResult, Term, Ticket};
 use crate::metadata_cache::MetadataCache;
 pub(crate) use crate::settings::GroupConfig;
 use crate::tuning::Threshold;
+use crate::{GroupError, MonoTime, Now, PartitionId, TopicId};
 pub(crate) use consumer::pattern::compile as compile_pattern;
 pub(crate) use consumer::subscription::validate as validate_consumer_heartbeat;
 use partition::OffsetsPartition;

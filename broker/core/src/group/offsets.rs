@@ -11,8 +11,6 @@ use std::ops::Bound;
 
 use ringfence_engine::clock::Correction;
 use ringfence_engine::formats::batch::marker::Marker;
-use ringfence_engine::types::TopicId;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::{
     CommitTopic, CommittedPartition, CommittedTopic, OffsetCommitRequest, TopicPartitions,
 };
@@ -23,6 +21,7 @@ use super::records::{Key, OffsetValue, RECORD_OVERHEAD, Value};
 use super::weight;
 use crate::coordinator::Producer;
 use crate::metadata_cache::MetadataCache;
+use crate::{GroupError, TopicId};
 
 /// Upper bound of an offset's key and value, without their strings.
 const FIXED_BYTES: usize = 56;

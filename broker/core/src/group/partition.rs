@@ -9,9 +9,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use ringfence_engine::clock::Clock;
-use ringfence_engine::types::{MonoTime, Now, TopicId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::group_error::GroupError;
 
 use super::context::{Effects, Env};
 use super::entry::Group;
@@ -19,10 +16,10 @@ use super::{
     GroupCall, GroupConfig, GroupRequest, GroupResponse, GroupResult, LogOperation, LogResult, Term, Ticket,
 };
 use crate::budget::{Budget, Charge};
-use crate::canary::Canary;
 use crate::coordinator::{Loader, LogWriter, Position};
 use crate::metadata_cache::MetadataCache;
 use crate::tuning::Threshold;
+use crate::{Canary, GroupError, MonoTime, Now, TopicId, WireError};
 use groups::Groups;
 
 type Responses = Vec<(Ticket, GroupResult)>;

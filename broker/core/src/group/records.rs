@@ -1,11 +1,11 @@
 //! The records of `__consumer_offsets`, in Kafka's formats so that its tools and lag monitors read them.
 #![allow(unreachable_pub, reason = "the macro also defines public messages")]
 
-use ringfence_engine::types::TopicId;
-
 pub(super) use crate::coordinator::{BATCH_OVERHEAD, RECORD_OVERHEAD, Record, RecordError, Value};
 use ringfence_protocol::kafka::groups::{Assignment, JoinProtocol};
 use ringfence_protocol::kafka::wire::{Blob, Field, Nullable, Reader, Shape, Writer, messages};
+
+use crate::TopicId;
 
 /// Far above Kafka's types. Its tools skip those that they do not know.
 const SHARE_STATE: i16 = 1_000;

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 
 use ringfence_engine::formats::batch::marker::Marker;
-use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::{
     CommittedTopic, ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, DescribedConsumerGroup,
     DescribedGroup, HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, LeavingMember, LeftMember,
@@ -17,6 +15,7 @@ use ringfence_protocol::native::transaction::Stamp;
 use crate::budget::Loan;
 use crate::coordinator::Producer;
 use crate::transaction::TransactionRef;
+use crate::{GroupError, PartitionId, TopicId};
 
 /// Offsets that take effect when their transaction commits.
 #[derive(Debug)]

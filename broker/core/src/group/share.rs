@@ -7,8 +7,6 @@ pub(super) mod states;
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{MonoTime, PartitionId};
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::ConsumerHeartbeatResponse;
 use ringfence_protocol::kafka::share::{DescribedShareGroup, ShareHeartbeatRequest};
 use ringfence_protocol::kafka::wire::Nullable;
@@ -19,11 +17,11 @@ use super::context::{Context, Env, pause_after};
 use super::records::{Key, RecordError, ShareEpochValue, ShareMemberValue, Value};
 use super::stored::Stored;
 use super::{Client, GroupResponse, GroupResult, ShareGroupRequest, weight};
-use crate::canary::Canary;
 use crate::metadata::topic::Topic;
 use crate::metadata_cache::MetadataCache;
 use crate::settings::group::ConsumerTiming;
 use crate::settings::share::OffsetReset;
+use crate::{Canary, GroupError, MonoTime, PartitionId};
 use assignor::Subscriber;
 use member::Member;
 

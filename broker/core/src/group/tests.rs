@@ -7,9 +7,6 @@ mod migration;
 use std::sync::Arc;
 
 use ringfence_engine::formats::batch;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset, PartitionId, ShardId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::groups::*;
 use ringfence_protocol::kafka::wire::Blob;
 
@@ -19,6 +16,7 @@ use crate::coordinator::topic;
 use crate::metadata_cache::NodeInfo;
 use crate::settings::Config;
 use crate::shard::tests::rig;
+use crate::{BufSlice, LeaderEpoch, MonoTime, Offset, PartitionId, ShardId, WireError};
 
 const TOPIC: TopicId = TopicId([1; 16]);
 const SESSION_MS: i32 = 10_000;

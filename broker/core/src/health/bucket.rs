@@ -2,8 +2,9 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use ringfence_engine::types::MonoTime;
 use ringfence_protocol::health::Impact;
+
+use crate::MonoTime;
 
 /// A failed request that is not repeated says nothing about the bucket after this long.
 const ERROR_LIFETIME_NS: u64 = 60_000_000_000;

@@ -1,11 +1,11 @@
 //! The [held changes](crate::settings::held) that a broker knows of, as its report carries them to `ringfence recovery`.
 
-use ringfence_engine::types::TopicId;
 use ringfence_protocol::health::{Impact, Problem, Subject};
-use ringfence_protocol::native::{MetricValue, NodeId};
+use ringfence_protocol::native::MetricValue;
 use serde::{Deserialize, Serialize};
 
 use crate::settings::held::HeldChange;
+use crate::{NodeId, TopicId};
 
 const FIGURE: &str = "held/";
 

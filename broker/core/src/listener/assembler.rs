@@ -1,8 +1,10 @@
 //! Assembles frames from chunks of any size, or lends out a large frame's buffer to be filled in place.
 
-use ringfence_engine::io::buf::{AppendBuf, BufSlice};
+use ringfence_engine::io::buf::AppendBuf;
 use ringfence_protocol::Protocol;
 use ringfence_protocol::native::{FrameError, HEADER};
+
+use crate::BufSlice;
 
 /// A frame of up to this length is allocated in full at once, so it is never copied.
 const MAX_PREALLOCATED_BYTES: usize = 2 << 20;

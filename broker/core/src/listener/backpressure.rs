@@ -1,10 +1,10 @@
 //! The shard's memory budget: pauses connections that find no room, and resumes them when there is some.
 
 use ringfence_engine::io::{ConnId, NetOp};
-use ringfence_engine::types::Now;
 
 use super::Listener;
 use super::connection::{Connection, Stage};
+use crate::Now;
 
 /// Frames above this size may not use the last quarter of the shard's budget, so that a few of them cannot block all
 /// small ones.

@@ -3,9 +3,7 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::{ConnId, NetOp};
-use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::Protocol;
 use ringfence_protocol::native::HELLO_MAX_FRAME;
 
@@ -15,6 +13,7 @@ use super::quota::Permit;
 use crate::call::Seq;
 use crate::settings::Limits;
 use crate::stats::latency::Timer;
+use crate::{BufSlice, MonoTime, Now};
 
 /// The largest request before authentication.
 const LOGIN_MAX_FRAME: usize = 16 << 10;

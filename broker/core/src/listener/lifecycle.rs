@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 
 use ringfence_engine::io::{ConnId, NetOp};
-use ringfence_engine::types::Now;
 use ringfence_protocol::Protocol;
 
 use super::connection::{Connection, Slot, Stage};
 use super::{Listener, WARNING_INTERVAL_MS};
+use crate::Now;
 use crate::call::Seq;
 use crate::stats::latency::Timer;
 

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use ringfence_engine::io::ConnId;
-use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::{kafka, native};
 
 use crate::budget::{Budgets, ListingPermit};
 use crate::call::Seq;
 use crate::stats::latency::ApiIndex;
+use crate::{MonoTime, Now};
 
 /// The least estimate, because the weights of some state are updated only periodically.
 const MIN_BYTES: usize = 64 << 10;

@@ -25,19 +25,18 @@ mod responses;
 #[cfg(test)]
 mod tests;
 
-use ringfence_engine::types::MonoTime;
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ringfence_engine::io::ConnId;
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_protocol::Protocol;
 
 use crate::budget::Budgets;
 use crate::call::Seq;
 use crate::settings::Limits;
 use crate::stats::ShardStats;
+use crate::{BufSlice, MonoTime};
 use address::PerAddress;
 use by_conn::ByConn;
 use connection::Connection;

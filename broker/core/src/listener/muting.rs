@@ -1,10 +1,10 @@
 //! A connection over its quota is muted: nothing of it is dispatched, and no further request is parsed.
 
 use ringfence_engine::io::{ConnId, NetOp};
-use ringfence_engine::types::{MonoTime, Now};
 
 use super::connection::Slot;
 use super::{Incoming, Listener};
+use crate::{MonoTime, Now};
 
 impl<S> Listener<S> {
     /// Mutes a connection until a monotonic time. Its responses are still sent.

@@ -1,8 +1,7 @@
 //! From received bytes to dispatched request frames.
 
-use ringfence_engine::io::buf::{AppendBuf, BufSlice};
+use ringfence_engine::io::buf::AppendBuf;
 use ringfence_engine::io::{ConnId, NetOp};
-use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::native::FrameError;
 
 use super::assembler::{Assembler, Step};
@@ -12,6 +11,7 @@ use super::{Incoming, Listener, WARNING_INTERVAL_MS};
 use crate::call::Seq;
 use crate::settings::Limits;
 use crate::stats::latency::Timer;
+use crate::{BufSlice, MonoTime, Now};
 
 /// The slowest tolerated sender: a frame's deadline is the base timeout plus one second per this many bytes.
 const SLOWEST_BYTES_PER_SECOND: u64 = 1 << 20;

@@ -1,13 +1,12 @@
 //! Responses, which leave in request order.
 
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::{ConnId, NetOp};
-use ringfence_engine::types::Now;
 
 use super::Listener;
 use super::connection::{Slot, Stage};
 use crate::call::Seq;
 use crate::stats::stages::ProduceTimes;
+use crate::{BufSlice, Now};
 
 impl<S> Listener<S> {
     /// Queues the response to a request.

@@ -3,11 +3,11 @@
 use proptest::prelude::*;
 use ringfence_engine::io::NetOp;
 use ringfence_engine::io::buf::AppendBuf;
-use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::native::{HELLO_MAX_FRAME, Request, Response};
 
 use super::*;
 use crate::stats::stages::ProduceTimes;
+use crate::{MonoTime, Now};
 
 const CONN: ConnId = ConnId {
     slot: 1,

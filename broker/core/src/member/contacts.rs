@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ringfence_protocol::native::NodeId;
-
+use crate::NodeId;
 use crate::metadata::unreached::{Incarnation, UnreachedBrokers};
 use crate::wire::Reach;
 

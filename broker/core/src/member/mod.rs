@@ -12,17 +12,14 @@ mod session;
 use crate::settings::TopicSettings;
 use std::sync::Arc;
 
-use ringfence_engine::types::{MonoTime, Now, ShardId};
-
 use self::contacts::Contacts;
 pub use self::publisher::{Published, Publisher, SharedMirror};
 use self::reports::Reports;
 use self::session::Session;
 pub use self::session::{HeartbeatId, Timing};
-use ringfence_protocol::native::{BrokerInfo, ControllerEpoch, DiskId, NodeId};
+use ringfence_protocol::native::{BrokerInfo, ControllerEpoch, DiskId};
 
 use crate::admin::{AdminService, Commands, to_all};
-use crate::canary::Canary;
 use crate::clock::{AGREEMENT_MS, NodeClock};
 use crate::command::{ControlCommand, ShardEvent};
 use crate::metadata::drives::DriveIds;
@@ -34,6 +31,7 @@ use crate::settings::live::LiveSettings;
 use crate::stats::ShardStats;
 use crate::tuning::Tuning;
 use crate::wire::{Heartbeat, IsrChange, Profile, ShardHealth, Update};
+use crate::{Canary, MonoTime, NodeId, Now, ShardId};
 
 /// After this long, only the shards can tell that a broker is still catching up. One with a failed drive never rejoins all its ISRs.
 const MAX_REJOIN_NS: u64 = 60_000_000_000;

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
-use ringfence_engine::types::PartitionId;
 use ringfence_protocol::native::{FailedReplica, PartitionsDropped};
 
 use super::HeartbeatId;
+use crate::PartitionId;
 use crate::metadata::handovers::HandoverId;
 use crate::tuning::{Threshold, Tuning};
 use crate::wire::{IsrChange, LogReport, ShardHealth};

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::ControllerEpoch;
 
-use crate::canary::Canary;
 use crate::controller::SHORT_SESSION_NS;
 use crate::metadata::handovers::{Phase, SPARE_HEARTBEATS};
 use crate::metadata::records::FollowedRecord;
 use crate::wire::Update;
+use crate::{Canary, MonoTime};
 
 /// Numbers the heartbeats of one incarnation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

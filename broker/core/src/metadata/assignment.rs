@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use ringfence_engine::io::rng::Rng;
-use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_protocol::native::{CreateTopic, NodeId};
+use ringfence_protocol::native::CreateTopic;
 use ringfence_protocol::topic_name::is_internal_topic;
 
 use crate::metadata::validation::TopicError;
+use crate::{NodeId, PartitionId, TopicId};
 
 /// Enough to hit each of 32 drives.
 const ID_ATTEMPTS: usize = 1_000;

@@ -1,11 +1,10 @@
 //! The start of a node: its cluster id and its boot counter.
 
-use ringfence_engine::types::{LeaderEpoch, TopicId};
-
 use super::records::{
     BOOT, BootRecord, CLEAN_SHUTDOWN, CLUSTER, CleanShutdownRecord, ClusterRecord, encode, fetch, topic_id,
 };
 use super::{Commit, MetadataError, MetadataStore, Transaction, Version};
+use crate::{LeaderEpoch, TopicId};
 
 /// The result of [`boot`].
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,8 +6,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use ringfence_engine::types::{LeaderEpoch, TopicId};
-use ringfence_protocol::native::{AddPartitions, NodeId};
+use ringfence_protocol::native::AddPartitions;
 
 use super::assignment::{Assignable, check_added};
 use super::records::{
@@ -25,6 +24,7 @@ use crate::settings::held::HoldRequest;
 use crate::settings::min_isr::MinIsrDefault;
 use crate::settings::tier::TierSupport;
 use crate::settings::{TopicConfig, TopicSettings};
+use crate::{LeaderEpoch, NodeId, TopicId};
 
 /// The broker count of a single node.
 const NODES: u16 = 1;

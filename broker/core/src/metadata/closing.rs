@@ -4,13 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::TopicId;
 use ringfence_protocol::native::AlterTopic;
 use serde::{Deserialize, Serialize};
 
 use super::topic::Topic;
-use crate::canary::Canary;
 use crate::settings::tier::ClosingId;
+use crate::{Canary, TopicId};
 
 /// How long a deletion waits while no leader uploads. That covers a failover, a restart or a short transaction.
 pub(crate) const PATIENCE_MS: u64 = 15_000;

@@ -5,9 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ringfence_engine::types::TopicId;
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::prevailing::PrevailingDefaults;
@@ -18,6 +15,7 @@ use crate::metadata::topic::Topic;
 use crate::metadata::view::{Records, Update};
 use crate::settings::goal::MIN_ISR;
 use crate::settings::{Inheritance, ValueSource};
+use crate::{NodeId, TopicId, WireError};
 
 const HEAD: &str = "copy/head";
 const DELETED: &str = "copy/deleted";

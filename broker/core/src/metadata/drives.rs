@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::PartitionId;
 use ringfence_protocol::drives::Drives;
-use ringfence_protocol::native::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::records::{encode, encode_upgraded};
 use crate::drives::DriveId;
 use crate::space::DiskSpace;
+use crate::{NodeId, PartitionId};
 
 /// The ids of a broker's drives, in heartbeats and in its record. Empty if it has one directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]

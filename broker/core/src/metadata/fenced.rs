@@ -1,7 +1,8 @@
 //! Brokers that are registered but not in session.
 
-use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::native::BrokerInfo;
+
+use crate::{MonoTime, Now};
 
 /// Longer than a restart, and than the 9 s for which Kafka lists a broker that has crashed.
 const RECENT_MS: u64 = 30_000;

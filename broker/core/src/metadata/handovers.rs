@@ -4,8 +4,7 @@
 //! ISR has what it has appended. Only then, or after a timeout, does the controller store the election. Nothing of this
 //! is stored, and the election is an ordinary one, so no acknowledged `acks=all` record depends on it.
 
-use ringfence_engine::types::{LeaderEpoch, PartitionId};
-use ringfence_protocol::native::NodeId;
+use crate::{LeaderEpoch, NodeId, PartitionId};
 
 /// How long the controller waits for a leader to become ready.
 pub(crate) const PREPARATION_NS: u64 = 1_500_000_000;

@@ -1,6 +1,5 @@
 //! One page of the controller's metadata changes. Each record is in its latest form, so pages may be lost or repeated.
 
-use ringfence_engine::types::TopicId;
 use ringfence_protocol::native::{ControllerEpoch, Setting, TopicGone};
 use ringfence_protocol::slow_broker::SlowBroker;
 
@@ -11,6 +10,7 @@ use super::prevailing::PrevailingDefaults;
 use super::records::PartitionRecord;
 use super::stamp::Notice;
 use super::topic::Topic;
+use crate::TopicId;
 use crate::metadata::unreached::UnreachedBrokers;
 use crate::settings::goal::ReplicaGoal;
 use crate::settings::held::HeldChange;

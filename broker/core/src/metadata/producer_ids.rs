@@ -8,7 +8,7 @@ use std::ops::Range;
 use ringfence_engine::io::rng::Rng;
 
 use super::catalog::PRODUCER_BLOCK;
-use crate::canary::Canary;
+use crate::Canary;
 
 const BLOCK_BITS: u32 = 10;
 const BLOCKS: u64 = 1 << 52;

@@ -3,15 +3,13 @@
 //! Values are JSON with a format number, so that operators and later releases can read them. Unknown fields are
 //! ignored.
 
-use ringfence_engine::types::{LeaderEpoch, TopicId};
-use ringfence_protocol::native::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::quorum::Quorum;
 use super::{MetadataError, MetadataStore, Version};
-use crate::canary::Canary;
 use crate::settings::TopicConfig;
+use crate::{Canary, LeaderEpoch, NodeId, TopicId};
 
 /// Partitions described by one record.
 pub const CHUNK: u32 = 128;

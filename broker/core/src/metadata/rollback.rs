@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::canary::Canary;
+use crate::Canary;
 
 /// The highest known count of each incarnation id.
 #[derive(Debug, Default)]

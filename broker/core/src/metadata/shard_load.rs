@@ -5,10 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{PartitionId, ShardId, TopicId};
-use ringfence_protocol::native::NodeId;
-
 use super::topic::Topic;
+use crate::{NodeId, PartitionId, ShardId, TopicId};
 
 /// How many partitions a broker may be ahead of another, if that evens out its shards.
 const BROKER_SLACK: u32 = 1;

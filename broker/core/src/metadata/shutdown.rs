@@ -6,13 +6,12 @@
 use std::collections::BTreeMap;
 
 use ringfence_engine::store::{PartitionView, Store};
-use ringfence_engine::types::{Offset, PartitionId, ShardId, TopicId};
 use serde::{Deserialize, Serialize};
 
 use super::records::{CLEAN_SHUTDOWN, CleanShutdownRecord, fetch};
 use super::{MetadataError, MetadataStore};
-use crate::canary::Canary;
 use crate::drives::ShardStore;
+use crate::{Canary, Offset, PartitionId, ShardId, TopicId};
 
 /// Partition index, leader epoch and log end. A tuple keeps the record small.
 type StoppedLog = (u32, u32, u64);

@@ -4,13 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use ringfence_engine::types::ShardId;
 use ringfence_protocol::drives::Drives;
-use ringfence_protocol::native::NodeId;
 use ringfence_protocol::slow_broker::SlowBroker;
 
 use super::records::PartitionRecord;
-use crate::canary::Canary;
+use crate::{Canary, NodeId, ShardId};
 
 /// A latency is an outlier if it exceeds its reference by this much, and by this factor.
 const MARGIN_NS: u64 = 5_000_000;

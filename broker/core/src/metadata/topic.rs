@@ -1,8 +1,7 @@
 //! A topic as the metadata describes it.
 
-use ringfence_engine::types::TopicId;
-
 use super::records::PartitionRecord;
+use crate::TopicId;
 use crate::settings::{TopicConfig, TopicSettings};
 
 /// A topic's metadata. It is immutable: a change replaces the whole value.

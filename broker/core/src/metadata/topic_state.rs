@@ -1,10 +1,9 @@
 //! A topic's partitions as native responses describe them.
 
-use ringfence_engine::types::{LeaderEpoch, PartitionId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{NodeId, PartitionInfo};
+use ringfence_protocol::native::PartitionInfo;
 
 use crate::metadata::topic::Topic;
+use crate::{LeaderEpoch, NodeId, PartitionId, WireError};
 
 /// A topic's partitions in wire form.
 pub(crate) fn partition_infos(

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_protocol::native::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::records::PartitionRecord;
+use crate::NodeId;
 
 /// One run of a broker's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -1,8 +1,6 @@
 //! The checks of topic commands that a single node and the controller share, and their errors.
 
 use ringfence_engine::limits::MAX_BATCH_BYTES;
-use ringfence_engine::types::TopicId;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::Refusal;
 use ringfence_protocol::topic_name::{TopicNameError, check_topic_name, is_internal_topic};
 use thiserror::Error;
@@ -10,6 +8,7 @@ use thiserror::Error;
 use super::MetadataError;
 use super::topic::Topic;
 use crate::settings::{TopicConfig, TopicConfigError, TopicSettings};
+use crate::{TopicId, WireError};
 
 /// The broker's limits on topics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

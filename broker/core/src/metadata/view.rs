@@ -5,11 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ringfence_engine::types::TopicId;
-use ringfence_protocol::native::{BrokerInfo, ControllerEpoch, NodeId, PartitionsDropped, TopicGone};
+use ringfence_protocol::native::{BrokerInfo, ControllerEpoch, PartitionsDropped, TopicGone};
 use ringfence_protocol::slow_broker::SlowBroker;
 
-use crate::canary::Canary;
 use crate::metadata::drives::FailedDrives;
 use crate::metadata::fenced::RegisteredBrokers;
 use crate::metadata::handovers::PlannedHandover;
@@ -19,6 +17,7 @@ use crate::metadata::stamp::{Notice, Stamp};
 use crate::metadata::topic::Topic;
 use crate::metadata::unreached::UnreachedBrokers;
 use crate::settings::TopicSettings;
+use crate::{Canary, NodeId, TopicId};
 
 /// The name of the metric for [`Records::unreconciled`], which `ringfence cluster` shows too.
 pub const UNRECONCILED: &str = "metadata_unreconciled_brokers";

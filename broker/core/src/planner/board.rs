@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use ringfence_protocol::drives::Drives;
-use ringfence_protocol::native::NodeId;
 use smallvec::SmallVec;
 
 use super::shards::Planned;
 use super::{Availability, Layout, Partition};
+use crate::NodeId;
 
 /// 2^32 divided by the golden ratio.
 const GOLDEN: u32 = 0x9e37_79b9;

@@ -14,14 +14,14 @@ pub mod shards;
 #[cfg(test)]
 mod tests;
 
-use ringfence_engine::types::{PartitionId, ShardId};
 use ringfence_protocol::drives::Drives;
-use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::balance::BrokerStatus;
 
 use board::{Board, Copying};
 pub use outage::{Healing, Outage};
 use shards::{Planned, Shards};
+
+use crate::{NodeId, PartitionId, ShardId};
 
 /// What a broker may be given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,10 +1,9 @@
 //! What failed drives mean for a plan.
 
-use ringfence_engine::types::PartitionId;
 use ringfence_protocol::drives::Drives;
-use ringfence_protocol::native::NodeId;
 
 use super::Broker;
+use crate::{NodeId, PartitionId};
 
 /// The drives of a live broker that do not work.
 #[derive(Debug, Clone, Copy)]

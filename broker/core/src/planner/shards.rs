@@ -6,8 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::PartitionId;
-use ringfence_protocol::native::NodeId;
+use crate::{NodeId, PartitionId};
 
 /// The cheapest of this many helpful exchanges is made.
 const CANDIDATES: usize = 64;

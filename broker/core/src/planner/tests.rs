@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
-use ringfence_engine::types::TopicId;
-use ringfence_protocol::native::NodeId;
 
 use super::*;
+use crate::{NodeId, TopicId};
 
 const GIB: u64 = 1 << 30;
 

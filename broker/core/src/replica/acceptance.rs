@@ -7,7 +7,7 @@
 //! A follower accepts an epoch by copying its first batch, or by writing its own `EpochStart` once both logs end at the
 //! same offset. It then sends that epoch as its last fetched epoch.
 
-use ringfence_engine::types::Offset;
+use crate::Offset;
 
 /// Whether a follower has accepted the leader's epoch, according to its fetch. Ordered from strongest to weakest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

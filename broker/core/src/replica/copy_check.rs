@@ -9,14 +9,11 @@ mod round;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::formats::batch::BatchHeader;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{MonoTime, Now, PartitionId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{FetchedPartition, NodeId};
+use ringfence_protocol::native::FetchedPartition;
 
 use super::read_failures::{Failure, ReadFailures};
-use crate::canary::Canary;
 use crate::pieces::headers;
+use crate::{BufSlice, Canary, MonoTime, NodeId, Now, PartitionId, WireError};
 use round::Round;
 pub(crate) use round::{Findings, Kept, Probe, Scope};
 

@@ -11,12 +11,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
-use ringfence_protocol::native::{FailedReplica, NodeId, PartitionsDropped};
+use ringfence_protocol::native::{FailedReplica, PartitionsDropped};
 
-use crate::canary::Canary;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::topic::Topic;
+use crate::{Canary, LeaderEpoch, NodeId, PartitionId, TopicId};
 
 /// Resyncs per replica and broker incarnation, so that a failing disk is not refilled for ever.
 const MAX_RESYNCS: u32 = 3;

@@ -12,15 +12,13 @@ mod invariants;
 use std::ops::Range;
 
 use ringfence_engine::store::PartitionView;
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{FetchedPartition, NodeId};
+use ringfence_protocol::native::FetchedPartition;
 
 use super::safety_stop;
-use crate::canary::Canary;
 use crate::metadata::records::PartitionRecord;
 use crate::settings::TopicSettings;
 use crate::wire::replication::{Divergence, FetchOutcome};
+use crate::{Canary, LeaderEpoch, MonoTime, NodeId, Offset, WireError};
 
 /// The follower's fetch state. Only [`Follower::enter`] changes it.
 ///

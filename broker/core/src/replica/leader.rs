@@ -22,14 +22,12 @@ mod quorum;
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{Acks, NodeId};
+use ringfence_protocol::native::Acks;
 
 use super::log_start::LogStarts;
-use crate::canary::Canary;
 use crate::metadata::records::PartitionRecord;
 use crate::settings::{Durability, TopicSettings};
+use crate::{Canary, LeaderEpoch, MonoTime, NodeId, Offset, WireError};
 use progress::Progress;
 
 /// Identifies a follower by node, incarnation and fetch session. Offsets reported in one session prove nothing in

@@ -8,10 +8,9 @@ use std::collections::BTreeMap;
 use ringfence_engine::formats::batch::BatchHeader;
 use ringfence_engine::formats::remote_span::RemoteSpan;
 use ringfence_engine::io::ConnId;
-use ringfence_engine::types::Offset;
-use ringfence_protocol::native::NodeId;
 
 use super::leader::FollowerIdentity;
+use crate::{NodeId, Offset};
 
 /// A healthy follower has compared and truncated its log after fewer refused fetches.
 const STUCK_REFUSALS: u8 = 16;

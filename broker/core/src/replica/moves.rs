@@ -1,10 +1,8 @@
 //! The leader's view of reassignments: which copies may be throttled, and whether they make progress.
 
-use ringfence_engine::types::{MonoTime, Now};
-use ringfence_protocol::native::NodeId;
-
 use super::leader::Leader;
 use crate::metadata::records::PartitionRecord;
+use crate::{MonoTime, NodeId, Now};
 
 /// A broker that is down for longer is not just restarting, so a new replica stands in for its copy.
 const RESTART_NS: u64 = 10_000_000_000;

@@ -1,9 +1,8 @@
 //! Which of the parts that a leader pushes a follower may apply.
 
-use ringfence_engine::types::Offset;
 use ringfence_protocol::native::push::{PartHeader, Registration};
 
-use crate::canary::Canary;
+use crate::{Canary, Offset};
 
 #[inline]
 pub(crate) fn belongs_to(part: &PartHeader, registration: Registration) -> bool {

@@ -1,6 +1,6 @@
 //! Tells unreadable records from an outage of their disk.
 
-use ringfence_engine::types::{MonoTime, Now};
+use crate::{MonoTime, Now};
 
 /// Linux's default timeout of a disk command, within which a device is expected to come back from a reset.
 pub(super) const OUTAGE_MS: u64 = 30_000;

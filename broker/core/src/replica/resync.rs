@@ -12,16 +12,13 @@
 use std::collections::BTreeMap;
 
 use ringfence_engine::formats::batch;
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::PartitionView;
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId, TopicId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{FetchedPartition, NodeId};
+use ringfence_protocol::native::FetchedPartition;
 
-use crate::canary::Canary;
 use crate::metadata::records::PartitionRecord;
 use crate::replica::failed::is_replaceable;
 use crate::replica::safety_stop::{Evidence, LastCommitted};
+use crate::{BufSlice, Canary, LeaderEpoch, MonoTime, NodeId, Now, Offset, PartitionId, TopicId, WireError};
 
 /// The pauses after a read has shown that the leader lacks records, and after one has failed.
 const LACKING_PAUSE_MS: u64 = 5_000;

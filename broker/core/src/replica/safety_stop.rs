@@ -8,14 +8,12 @@
 //! up, so that a replica that returns in a later epoch does not stop.
 
 use ringfence_engine::formats::batch;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{LeaderEpoch, Offset};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{FetchedPartition, NodeId};
+use ringfence_protocol::native::FetchedPartition;
 
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::topic::Topic;
 use crate::settings::{Durability, TopicSettings};
+use crate::{BufSlice, LeaderEpoch, NodeId, Offset, WireError};
 
 /// Whether a topic has chosen availability over its committed records.
 pub(crate) fn accepts_loss(settings: &TopicSettings) -> bool {

@@ -3,7 +3,7 @@
 //! Each read adds a debt in time, and no read starts until the debt is paid. A read may exceed the budget, so a batch
 //! of any size passes at any rate, followed by a proportionally long pause.
 
-use ringfence_engine::types::MonoTime;
+use crate::MonoTime;
 /// Maximum credit that builds up while idle, which bounds a burst. A burst delays acknowledgements on the same disks.
 const BURST_NS: u64 = 20_000_000;
 

@@ -8,9 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{MonoTime, PartitionId};
-
-use crate::canary::Canary;
+use crate::{Canary, MonoTime, PartitionId};
 
 /// Longer than a client needs to find a new leader and retry.
 const REJECT_PERIOD_NS: u64 = 1_000_000_000;

@@ -283,25 +283,17 @@ fn delete_acls(state: Given<'_>, request: &DeleteAclsRequest, writes: &mut Edits
         let (error, message) = status(&selected);
         let acls = selected.into_iter().flatten().map(|acl| {
             deleted.insert(acl);
-            let Acl {
-                resource_type,
-                name,
-                pattern_type,
-                principal,
-                host,
-                operation,
-                permission,
-            } = acl.clone();
+            let acl = acl.clone();
             DeletedAcl {
                 error: 0,
                 message: None,
-                resource_type,
-                name,
-                pattern_type,
-                principal,
-                host,
-                operation,
-                permission,
+                resource_type: acl.resource_type,
+                name: acl.name,
+                pattern_type: acl.pattern_type,
+                principal: acl.principal,
+                host: acl.host,
+                operation: acl.operation,
+                permission: acl.permission,
             }
         });
         FilterResult {

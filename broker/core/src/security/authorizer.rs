@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use ringfence_engine::types::MonoTime;
 use ringfence_protocol::acl::{ALLOW, AclOperation, CLUSTER_NAME, LITERAL, PREFIXED, ResourceType, WILDCARD};
 use rpds::{HashTrieMapSync, RedBlackTreeMapSync, RedBlackTreeSetSync};
 
 use super::acl::Acl;
 use super::state::{set, set_member};
 use super::{LogBudget, SecurityState};
+use crate::MonoTime;
 use crate::settings::Config;
 use crate::settings::security::has_authorizer;
 use crate::stats::ShardStats;

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{NodeId, Refusal, Setting};
+use ringfence_protocol::native::{Refusal, Setting};
 use serde::{Deserialize, Serialize};
 
 use super::SecurityState;
@@ -16,6 +15,7 @@ use crate::metadata::records::encode;
 use crate::settings::GroupConfig;
 use crate::settings::live::{self, LiveSettings, Overrides, Scope};
 use crate::settings::memory::StateKind;
+use crate::{NodeId, WireError};
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct SettingsRecord {

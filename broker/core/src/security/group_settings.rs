@@ -1,11 +1,11 @@
 //! Changes of the settings of consumer groups. They are stored with users and ACLs, because every broker needs them too.
 
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{Refusal, Setting};
 use serde::{Deserialize, Serialize};
 
 use super::SecurityState;
 use super::state::{GROUPS, Write};
+use crate::WireError;
 use crate::metadata::records::encode;
 use crate::settings::GroupConfig;
 use crate::settings::group::{GroupOverrides, is_group_setting};

@@ -4,7 +4,6 @@ use std::sync::{Arc, LazyLock};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use proptest::prelude::*;
-use ringfence_engine::types::MonoTime;
 use ringfence_protocol::acl::*;
 use ringfence_protocol::exchange::{Client, Login, SaslError};
 use ringfence_protocol::sasl::{Hash, Mechanism};
@@ -14,6 +13,7 @@ use super::acl::*;
 use super::sasl::*;
 use super::state::{Write, write_acl, write_user};
 use super::*;
+use crate::MonoTime;
 use crate::metadata::{Version, Versioned};
 
 fn state_of(writes: impl IntoIterator<Item = Write>) -> SecurityState {

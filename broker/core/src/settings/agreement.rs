@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use super::compaction::POLICY;
 use super::topic::{Ranking, TOPIC_KEYS, TopicKey};
 use super::{Config, KEYS, TopicConfig, TopicSettings};
-use crate::canary::Canary;
+use crate::Canary;
 
 const FIRST_EXTRA: u32 = 100;
 

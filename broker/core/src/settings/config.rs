@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use ringfence_protocol::connection::HostPort;
-use ringfence_protocol::native::NodeId;
 
 use super::etcd::{CompactionMode, EtcdConfig};
 use super::{BalanceConfig, Draft, GroupConfig, KEYS, Key, TopicSettings, TransactionConfig};
+use crate::NodeId;
 
 /// Which cores carry shards.
 #[derive(Debug, Clone, PartialEq, Eq)]

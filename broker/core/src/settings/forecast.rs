@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::limits::MAX_BATCH_BYTES;
-use ringfence_protocol::native::NodeId;
 
 use super::agreement::{self, Rule};
 use super::compaction::POLICY;
@@ -13,6 +12,7 @@ use super::inert::InertKey;
 use super::live::{self, Overrides};
 use super::topic::TopicKey;
 use super::{Config, Key, MAX_MESSAGE_BYTES, TopicConfig, units};
+use crate::NodeId;
 
 const RETENTION: &str = "retention.ms";
 

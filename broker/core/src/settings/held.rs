@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::TopicId;
 use serde::{Deserialize, Serialize};
 
 use super::agreement::{self, Rule, combine};
@@ -15,7 +14,7 @@ use super::live::Overrides;
 use super::tier::{DELETE_ON_DISABLE, ENABLE, STATE};
 use super::topic::TOPIC_KEYS;
 use super::{TopicConfig, TopicConfigError, TopicSettings};
-use crate::canary::Canary;
+use crate::{Canary, TopicId};
 
 /// The keys with which an AlterTopic request carries a [`HoldRequest`]. Each value begins with the topic's id.
 pub const CONFIRM: &str = "recovery.confirm";

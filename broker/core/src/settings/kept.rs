@@ -12,7 +12,7 @@ use super::forecast::meaning;
 use super::held::{Cause, HeldChange};
 use super::live::{Overrides, StoredSettings};
 use super::{Config, KEYS, Key};
-use crate::canary::Canary;
+use crate::Canary;
 
 /// A setting's name and value.
 pub(super) type Entry = (String, String);

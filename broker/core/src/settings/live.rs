@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::limits::MAX_BATCH_BYTES;
 use ringfence_protocol::connection::spelling::suggestion;
-use ringfence_protocol::native::NodeId;
 
 use super::agreement::{EXTRAS, RULES};
 use super::draft::check_message_size;
@@ -12,6 +11,7 @@ use super::goal::MIN_ISR;
 use super::min_isr::MinIsrDefault;
 use super::topic::CHOSEN_RETENTION;
 use super::{Config, Draft, KEYS, Key, conflicts, foreign, inert, units};
+use crate::NodeId;
 
 const MAX_VALUE_BYTES: usize = 16 << 10;
 

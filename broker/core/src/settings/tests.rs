@@ -4,9 +4,8 @@ mod security;
 
 use std::path::PathBuf;
 
-use ringfence_protocol::native::NodeId;
-
 use super::*;
+use crate::NodeId;
 
 fn flags(entries: &[(&str, &str)]) -> Layer {
     Layer::flags(entries.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect())

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::str::FromStr;
 
-use ringfence_engine::types::TopicId;
 use ringfence_protocol::native::ClusterId;
 use ringfence_protocol::topic_name::is_internal_topic;
 use serde::{Deserialize, Serialize};
@@ -11,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::compaction::POLICY;
 use super::live::Overrides;
 use super::{Durability, TopicConfig, TopicConfigError, TopicSettings};
+use crate::TopicId;
 
 pub const URL: &str = "remote.storage.url";
 pub const OPTIONS: &str = "remote.storage.options";

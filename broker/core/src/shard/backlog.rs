@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{MonoTime, Offset, PartitionId};
+use crate::{MonoTime, Offset, PartitionId};
 
 /// A follower keeps pace if it has what was committed this long ago. A slow one is always a round trip behind.
 const MAX_LAG_NS: u64 = 2_000_000_000;

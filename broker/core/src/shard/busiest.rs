@@ -2,11 +2,11 @@
 
 use std::cmp::Reverse;
 
-use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::native::traffic::PartitionLoad;
 
 use super::partitions::Partitions;
 use crate::metadata_cache::MetadataCache;
+use crate::{MonoTime, Now};
 
 const INTERVAL_MS: u64 = 2_000;
 const LISTED: usize = 3;

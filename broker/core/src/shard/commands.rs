@@ -1,14 +1,13 @@
 //! Dispatches the control thread's commands, and reports each once its effects are durable.
 
 use ringfence_engine::error::CommandError;
-use ringfence_engine::types::{MonoTime, Now, PartitionId};
 
 use super::sweeps::{Job, Sweep};
 use super::topic_updates::TopicUpdate;
 use super::{Map, Shard};
-use crate::canary::Canary;
 use crate::command::{ControlCommand, ShardEvent};
 use crate::event::Outbox;
+use crate::{Canary, MonoTime, Now, PartitionId};
 
 /// Control commands whose effects are not all durable yet, by token.
 #[derive(Debug, Default)]

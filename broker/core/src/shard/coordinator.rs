@@ -3,9 +3,6 @@
 use std::sync::Arc;
 
 use ringfence_engine::formats::batch::marker::Marker;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::Now;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::native::{Acks, ProduceBatch};
 use ringfence_protocol::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 
@@ -13,13 +10,13 @@ use super::Shard;
 use super::produce::ProduceTask;
 use super::session::Authority;
 use super::transactions::{Action, Context, GatedWrite, HeldWrite, ShardTransactions, for_group};
-use crate::canary::Canary;
 use crate::coordinator::{LogResult, Term, Ticket};
 use crate::event::Outbox;
 use crate::group::{GroupCall, GroupRequest, GroupResult};
 use crate::message::Message;
 use crate::transaction::{Applicant, Participation, TransactionResult, Verdict};
 use crate::work::Writer;
+use crate::{BufSlice, Canary, GroupError, Now};
 
 /// How long a marker waits for its replicas. The coordinator then sends it again.
 const MARKER_TIMEOUT_MS: u64 = 5_000;

@@ -6,20 +6,16 @@
 
 use ringfence_engine::error::CommandError;
 use ringfence_engine::store::Store;
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{
-    NodeId, PartitionProducers, ProducerStatus, RecordDeletion, RecordsDeleted,
-};
+use ringfence_protocol::native::{PartitionProducers, ProducerStatus, RecordDeletion, RecordsDeleted};
 
 use super::partitions::Partitions;
 use super::{Shard, StoreCall, Task};
 use crate::call::CallRef;
-use crate::canary::Canary;
 use crate::event::Outbox;
 use crate::table::Table;
 use crate::tier::Tail;
 use crate::work::{ProducersResult, WorkResult};
+use crate::{Canary, LeaderEpoch, MonoTime, NodeId, Now, Offset, PartitionId, WireError};
 
 /// The deletions of one request.
 #[derive(Debug)]

@@ -1,16 +1,14 @@
 //! Deletes replicas: those of deleted topics, reassigned ones, and failed ones for a resync.
 
 use ringfence_engine::error::CommandError;
-use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use super::partition::Role;
 use super::partitions::{Partitions, Slot};
 use super::{Shard, StoreCall};
-use crate::canary::Canary;
 use crate::event::Outbox;
 use crate::in_doubt::InDoubt;
 use crate::metadata_cache::MetadataCache;
-use crate::tier;
+use crate::{Canary, Now, PartitionId, TopicId, tier};
 
 /// One control command's deletion of one replica.
 #[derive(Debug, Clone, Copy)]

@@ -5,15 +5,13 @@
 
 use ringfence_engine::error::ReadError;
 use ringfence_engine::formats::epochs::EpochOf;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{Now, PartitionId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{EpochLookup, FetchPartition, FetchedPartition, NodeId};
+use ringfence_protocol::native::{EpochLookup, FetchPartition, FetchedPartition};
 
 use super::fetch::FetchTask;
 use super::{Shard, StoreCall};
 use crate::call::CallRef;
 use crate::event::Outbox;
+use crate::{BufSlice, NodeId, Now, PartitionId, WireError};
 
 /// An operation that waits for old epochs.
 #[derive(Debug)]

@@ -12,8 +12,6 @@ use std::collections::{BTreeSet, VecDeque};
 use ringfence_engine::error::ReadError;
 use ringfence_engine::formats::epochs::EpochOf;
 use ringfence_engine::store::ReadBytes;
-use ringfence_engine::types::{MonoTime, Now, Offset, PartitionId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::FetchPartition;
 
 use super::epochs::EpochLookupWaiter;
@@ -26,6 +24,7 @@ use crate::table::{Map, Table};
 use crate::tier::Outcome;
 use crate::tuning::Threshold;
 use crate::work::WorkDone;
+use crate::{MonoTime, Now, Offset, PartitionId, WireError};
 pub(super) use part::{FetchPart, expected_bytes};
 use slices::Step;
 use source::Source;

@@ -26,11 +26,9 @@ use std::collections::BTreeSet;
 use ringfence_engine::error::ReadError;
 use ringfence_engine::io::ConnId;
 use ringfence_engine::store::{ReadBytes, Store};
-use ringfence_engine::types::{MonoTime, Now, PartitionId, ShardId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::catch_up::CatchUpCredit;
 use ringfence_protocol::native::push::Registration;
-use ringfence_protocol::native::{Ack, FetchPartition, NodeId};
+use ringfence_protocol::native::{Ack, FetchPartition};
 
 use super::fetcher::FETCHES_PER_LAG;
 use super::parking::{Need, Request};
@@ -42,6 +40,7 @@ use crate::replica::leader::FollowerIdentity;
 use crate::stats::ShardStats;
 use crate::table::Table;
 use crate::wire::replication::{Capability, FollowerAck};
+use crate::{MonoTime, NodeId, Now, PartitionId, ShardId, WireError};
 use window::Window;
 
 pub(super) use sessions::{FollowerRead, FollowerSessions};

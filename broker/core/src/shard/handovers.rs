@@ -5,15 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset, PartitionId};
-use ringfence_protocol::native::NodeId;
-
 use super::partition::Partition;
 use super::partitions::{Partitions, Slot};
-use crate::canary::Canary;
 use crate::metadata::handovers::{HandoverId, NOTICE_NS, PREPARATION_NS, Phase, PlannedHandover};
 use crate::metadata::records::PartitionRecord;
 use crate::metadata_cache::MetadataCache;
+use crate::{Canary, LeaderEpoch, MonoTime, NodeId, Offset, PartitionId};
 
 /// It leaves the controller a second to store the election.
 const LIFETIME_NS: u64 = PREPARATION_NS + 1_000_000_000;

@@ -1,8 +1,5 @@
 //! The leader's periodic check that shrinks and expands ISRs. The other periodic replication work shares its timer.
 
-use ringfence_engine::types::{MonoTime, Now, PartitionId};
-use ringfence_protocol::native::NodeId;
-
 use super::link_id::LinkId;
 use super::partition::{Partition, Role};
 use super::sweeps::{Job, Sweep};
@@ -15,6 +12,7 @@ use crate::metadata::slowness::Latencies;
 use crate::metadata_cache::MetadataCache;
 use crate::replica::leader::Leader;
 use crate::wire::IsrRequest;
+use crate::{MonoTime, NodeId, Now, PartitionId};
 
 /// The number of full ISR checks per `replica.lag.time.max.ms`, and the maximum nanoseconds between two.
 const ISR_CHECKS_PER_LAG: u64 = 20;

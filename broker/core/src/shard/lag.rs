@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 
 use ringfence_engine::store::Store;
-use ringfence_engine::types::Now;
-use ringfence_protocol::native::{MetricValue, NodeId};
+use ringfence_protocol::native::MetricValue;
 
 use super::partition::{Partition, Role};
 use crate::metadata::records::PartitionRecord;
 use crate::metadata_cache::MetadataCache;
 use crate::replica::moves::{Backlog, MoveProgress};
 use crate::stats::{FollowerLag, ShardStats};
+use crate::{NodeId, Now};
 
 #[derive(Debug, Default)]
 pub(super) struct PartitionCounts {

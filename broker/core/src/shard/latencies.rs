@@ -2,10 +2,9 @@
 
 use std::collections::VecDeque;
 
-use ringfence_engine::types::MonoTime;
-
 use super::backlog::Backlog;
 use super::pings::Pings;
+use crate::MonoTime;
 use crate::metadata::slowness::{STALL_NS, is_outlier};
 
 const MS: u64 = 1_000_000;

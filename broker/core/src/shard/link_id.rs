@@ -1,7 +1,6 @@
 //! Assigns partitions to the connections to their leaders.
 
-use ringfence_engine::types::{PartitionId, ShardId};
-use ringfence_protocol::native::NodeId;
+use crate::{NodeId, PartitionId, ShardId};
 
 /// Identifies a link: a shard of another node, and one of the connections (lanes) to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

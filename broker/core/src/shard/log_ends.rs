@@ -2,7 +2,6 @@
 
 use ringfence_engine::formats::epochs::EpochOf;
 use ringfence_engine::store::{Store, Unread};
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::epochs::EpochLookupWaiter;
 use super::partition::{Partition, Role};
@@ -14,6 +13,7 @@ use crate::event::Outbox;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata_cache::MetadataCache;
 use crate::wire::{LogPosition, LogReport, LogRequest};
+use crate::{LeaderEpoch, Now, Offset, PartitionId};
 
 /// Ends of earlier epochs in one heartbeat, over all partitions: well within the control port's frame limit.
 const MAX_EPOCH_ENDS: usize = 100_000;

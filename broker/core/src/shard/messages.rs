@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use ringfence_engine::types::{Now, ShardId};
-
 use super::Shard;
 use crate::event::Outbox;
 use crate::message::{Message, Peer, SecurityEvent};
 use crate::tier::Outcome;
+use crate::{Now, ShardId};
 
 impl Shard {
     /// Sends a message to any shard. One to this shard is handled at once.

@@ -61,7 +61,6 @@ use std::sync::Arc;
 use ringfence_engine::io::{ConnId, NetEvent};
 use ringfence_engine::store::validation::Validator;
 use ringfence_engine::store::{Store, StoreEvent};
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, PartitionId, ShardId};
 
 use crate::budget::Budgets;
 use crate::drives::{ShardKind, ShardStore};
@@ -80,6 +79,7 @@ use crate::table::{Map, Table};
 use crate::tier::Tier;
 use crate::transaction::TransactionCoordinator;
 use crate::tuning::Threshold;
+use crate::{LeaderEpoch, MonoTime, Now, PartitionId, ShardId};
 use commands::PendingCommands;
 use fetch::Fetches;
 use fetcher::Fetcher;

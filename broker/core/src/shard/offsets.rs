@@ -3,8 +3,6 @@
 use ringfence_engine::error::ReadError;
 use ringfence_engine::formats::epochs::EpochOf;
 use ringfence_engine::store::{Store, Unread};
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
     EpochEnd, EpochLookup, Isolation, OffsetFound, OffsetLookup, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST,
     TIMESTAMP_NEWEST,
@@ -16,10 +14,10 @@ use super::partitions::Partitions;
 use super::shutdown::RunState;
 use super::{Shard, StoreCall, Task};
 use crate::call::CallRef;
-use crate::canary::Canary;
 use crate::event::Outbox;
 use crate::tier::{EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST_TIERED, Miss};
 use crate::work::WorkResult;
+use crate::{Canary, LeaderEpoch, Now, Offset, PartitionId, WireError};
 
 /// How often, and for how long, a committed lookup checks on the markers that it waits for.
 const MARKER_POLL_MS: u64 = 1;

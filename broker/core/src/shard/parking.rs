@@ -2,19 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{LeaderEpoch, MonoTime, PartitionId};
+use ringfence_protocol::native::FetchPartition;
 use ringfence_protocol::native::push::Registration;
-use ringfence_protocol::native::{FetchPartition, NodeId};
 
 use super::handovers::Handovers;
 use super::partition::{Partition, Role};
 use super::partitions::Partitions;
 use super::produce::Intake;
 use crate::call::CallRef;
-use crate::canary::Canary;
 use crate::replica::leader::FollowerIdentity;
 use crate::wire::replication::FollowerAck;
 use crate::work::{Work, WorkKind};
+use crate::{Canary, LeaderEpoch, MonoTime, NodeId, PartitionId};
 
 /// A new epoch takes one sync. If it takes this long, a disk or a bucket has a problem, and clients had better hear of it.
 const MAX_EPOCH_START_NS: u64 = 1_000_000_000;

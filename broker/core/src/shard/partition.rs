@@ -7,18 +7,15 @@ use std::cell::{Cell, RefCell};
 
 use ringfence_engine::formats::remote_span::RemoteSpan;
 use ringfence_engine::store::{LogHandle, Store};
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::NodeId;
 
 use super::fetcher::Attachment;
 use super::partitions::Slot;
 use super::produce::Parked;
-use crate::canary::Canary;
 use crate::replica::follower::Follower;
 use crate::replica::leader::Leader;
 use crate::replica::log_start::LastReport;
 use crate::tier::Tier;
+use crate::{Canary, LeaderEpoch, NodeId, Offset, PartitionId, WireError};
 
 /// What a replica of a tiered partition has learnt in its role.
 #[derive(Debug, Default)]

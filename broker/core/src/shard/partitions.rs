@@ -1,12 +1,10 @@
 //! The partitions of a shard. A request resolves each id once, to a [`Slot`], and indexes by that afterwards.
 
-use ringfence_engine::types::{LeaderEpoch, PartitionId};
-use ringfence_protocol::error::WireError;
-
 use super::partition::Partition;
 use crate::metadata_cache::MetadataCache;
 use crate::settings::TopicConfig;
 use crate::table::{Map, Table};
+use crate::{LeaderEpoch, PartitionId, WireError};
 
 /// The handle of a replica. After the replica's deletion it finds nothing, even if the partition is assigned again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -4,12 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{MonoTime, Now, Offset, PartitionId};
-use ringfence_protocol::native::NodeId;
-
 use super::link_id::LinkId;
 use crate::metadata_cache::MetadataCache;
 use crate::wire::replication::{MAX_BATCHED_READS, ReplicaRead};
+use crate::{MonoTime, NodeId, Now, Offset, PartitionId};
 
 const TIMEOUT_MS: u64 = 5_000;
 /// Replication waits for a fork check, so its read is repeated early.

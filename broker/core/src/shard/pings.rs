@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::{BrokerInfo, NodeId};
+use ringfence_protocol::native::BrokerInfo;
 
-use crate::canary::Canary;
 use crate::metadata::slowness::{STALL_NS, is_outlier};
+use crate::{Canary, MonoTime, NodeId};
 
 /// Unless one stalls, it takes this many slow round trips in a row.
 const ROUND_TRIPS: usize = 3;

@@ -1,8 +1,7 @@
 //! What a shard reports to the control thread about itself and its partitions.
 
 use ringfence_engine::store::Store;
-use ringfence_engine::types::{PartitionId, ShardId};
-use ringfence_protocol::native::{self, NodeId, PartitionStatus, ShardStatus};
+use ringfence_protocol::native::{self, PartitionStatus, ShardStatus};
 
 use super::lag::follower_metrics;
 use super::partition::{Partition, Role};
@@ -16,6 +15,7 @@ use crate::space::UNREADABLE;
 use crate::stats::stages::RecentStages;
 use crate::stats::{METRICS, ShardStats};
 use crate::tier::Tier;
+use crate::{NodeId, PartitionId, ShardId};
 
 pub(super) struct Reporter<'a> {
     pub(super) id: ShardId,

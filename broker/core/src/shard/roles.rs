@@ -3,16 +3,13 @@
 use std::sync::Arc;
 
 use ringfence_engine::error::{CommandError, FenceReason};
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{Acks, NodeId};
+use ringfence_protocol::native::Acks;
 
 use super::fetcher::Fetcher;
 use super::partition::{Partition, Role};
 use super::partitions::Partitions;
 use super::topic_updates::{TopicDelta, TopicUpdate};
 use super::{Shard, StoreCall, handovers};
-use crate::canary::Canary;
 use crate::command::ShardEvent;
 use crate::drives::ShardKind;
 use crate::event::Outbox;
@@ -26,6 +23,7 @@ use crate::settings::compaction::DeletionHold;
 use crate::shard::timeline::record_change;
 use crate::tier::Reason;
 use crate::tuning::Threshold;
+use crate::{Canary, LeaderEpoch, NodeId, Now, Offset, PartitionId, TopicId, WireError};
 
 /// The token of a retry whose command has already been reported.
 const NO_COMMAND: u64 = u64::MAX;

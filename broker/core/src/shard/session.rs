@@ -3,17 +3,15 @@
 use std::cmp::Ordering;
 
 use ringfence_engine::store::Store;
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::Acks;
 
 use super::Shard;
 use super::follower_session::FollowerSessions;
 use super::partition::Partition;
 use super::partitions::Partitions;
-use crate::canary::Canary;
 use crate::metadata_cache::MetadataCache;
 use crate::replica::leader::Leader;
+use crate::{Canary, LeaderEpoch, MonoTime, Now, Offset, PartitionId, WireError};
 
 /// An active follower sends a request within this many nanoseconds.
 const FOLLOWER_CONTACT_NS: u64 = 1_000_000_000;

@@ -3,8 +3,6 @@
 use std::ops::Range;
 
 use ringfence_engine::store::Store;
-use ringfence_engine::types::{Now, Offset, PartitionId};
-use ringfence_protocol::error::WireError;
 
 use super::Shard;
 use super::partition::Role;
@@ -15,6 +13,7 @@ use crate::message::Message;
 use crate::peers::PeerCall;
 use crate::share::{Env, LogView, Logs, Output, ShareIo, Shares, target_of};
 use crate::tier::Tier;
+use crate::{Now, Offset, PartitionId, WireError};
 
 struct LedLogs<'a> {
     authority: Authority<'a>,

@@ -1,8 +1,7 @@
 //! Shutdown: finish the requests in progress, then stop the store and close the connections.
 
-use ringfence_engine::types::Now;
-
 use super::Shard;
+use crate::Now;
 use crate::event::Outbox;
 use crate::metadata::shutdown::StoppedLogs;
 

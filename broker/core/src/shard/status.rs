@@ -3,7 +3,6 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfence_engine::store::PartitionView;
-use ringfence_engine::types::{Now, PartitionId};
 
 use super::Shard;
 use super::lag::PartitionCounts;
@@ -12,6 +11,7 @@ use super::sweeps::{Job, Sweep};
 use super::topic_sizes::TopicSizes;
 use crate::event::Outbox;
 use crate::security::SecurityState;
+use crate::{Now, PartitionId};
 
 impl Shard {
     /// The offsets and epoch of the local replica, for outside observers.

@@ -1,20 +1,18 @@
 //! Dispatches the store's results and notifications.
 
 use ringfence_engine::error::{CommandError, FenceReason};
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::partition::compaction::Horizon;
 use ringfence_engine::store::StoreEvent;
 use ringfence_engine::store::stall::Wait;
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::follower_session::FollowerRead;
 use super::{Shard, epochs, repair};
 use crate::call::CallRef;
-use crate::canary::Canary;
 use crate::command::ShardEvent;
 use crate::event::Outbox;
 use crate::in_doubt::InDoubt;
 use crate::tier::Outcome;
+use crate::{BufSlice, Canary, LeaderEpoch, Now, Offset, PartitionId};
 
 /// The purpose of a pending store operation, looked up by its token.
 #[derive(Debug)]

@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 
-use ringfence_engine::types::PartitionId;
 use ringfence_protocol::native::PartitionStatus;
 
 use super::lag::PartitionCounts;
 use super::topic_sizes::TopicSizes;
+use crate::PartitionId;
 use crate::tuning::{Threshold, Tuning};
 
 #[derive(Debug)]

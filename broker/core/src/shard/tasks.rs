@@ -1,6 +1,5 @@
 //! Starts the work on this shard's partitions, expires it and returns its result.
 
-use ringfence_engine::types::{Now, PartitionId};
 use ringfence_protocol::native::{Acks, Isolation};
 
 use super::Shard;
@@ -19,6 +18,7 @@ use crate::stats::stages::ProduceTimes;
 use crate::transaction::TransactionResponse;
 use crate::tuning::Threshold;
 use crate::work::{Inspections, Work, WorkDone, WorkKind, WorkResult, Writer};
+use crate::{Now, PartitionId};
 
 /// The part of a request that runs on the shard that owns its partitions.
 #[derive(Debug)]

@@ -2,7 +2,6 @@
 
 use ringfence_engine::io::scheduler::IoClass;
 use ringfence_engine::store::{ReadRequest, Store};
-use ringfence_engine::types::{Now, Offset, PartitionId};
 use ringfence_protocol::native::Request;
 
 use super::partition::{Partition, Role};
@@ -13,6 +12,7 @@ use crate::event::Outbox;
 use crate::message::Message;
 use crate::metadata_cache::MetadataCache;
 use crate::tier::{Env, Io, Outcome, Output, Phase, Replicas, Tier, TierError};
+use crate::{Now, Offset, PartitionId};
 
 /// Of a request whose response nobody waits for.
 const NO_CALL: u64 = u64::MAX;

@@ -1,7 +1,6 @@
 //! Records leadership changes, truncations and resyncs for the partition's timeline.
 
 use ringfence_engine::store::Store;
-use ringfence_engine::types::{Now, Offset, PartitionId};
 use ringfence_protocol::timeline::{Truncation, TruncationCause};
 
 use super::partition::Partition;
@@ -11,6 +10,7 @@ use crate::metadata_cache::MetadataCache;
 use crate::replica::safety_stop::inherits_unclean;
 use crate::stats::{ShardStats, TruncationKind};
 use crate::timeline::change_between;
+use crate::{Now, Offset, PartitionId};
 
 /// Adds to the timeline that a replica is about to truncate to `to`.
 pub(super) fn record_truncation(

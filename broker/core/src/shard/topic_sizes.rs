@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 
 use ringfence_engine::store::Store;
-use ringfence_engine::types::{PartitionId, TopicId};
 
 use crate::metadata_cache::MetadataCache;
 use crate::stats::ShardStats;
+use crate::{PartitionId, TopicId};
 
 #[derive(Debug, Default)]
 pub(super) struct TopicSizes(BTreeMap<TopicId, (String, u64)>);

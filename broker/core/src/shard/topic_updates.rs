@@ -3,10 +3,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use ringfence_engine::types::{LeaderEpoch, PartitionId};
-
 use crate::message::Message;
 use crate::metadata::topic::Topic;
+use crate::{LeaderEpoch, PartitionId};
 
 #[derive(Debug)]
 pub(super) struct TopicUpdate {

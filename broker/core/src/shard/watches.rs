@@ -3,11 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{Now, PartitionId};
-
 use super::{Map, Shard};
 use crate::event::Outbox;
 use crate::message::{Message, Seen, Watcher};
+use crate::{Now, PartitionId};
 
 #[derive(Debug, Default)]
 pub(super) struct Watches {

@@ -2,8 +2,9 @@
 
 use std::ops::Range;
 
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::share::AcknowledgementBatch;
+
+use crate::GroupError;
 
 const DISORDERED: GroupError =
     GroupError::INVALID_REQUEST.because("acknowledge offsets from 0, in ascending order and each once");

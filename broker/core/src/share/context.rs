@@ -3,8 +3,6 @@
 use std::collections::VecDeque;
 use std::ops::{Deref, Range};
 
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, ShardId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::share::{StateRequest, StateResponse};
 use ringfence_protocol::native::{EpochLookup, FetchPartition, Isolation, OffsetLookup};
 use ringfence_protocol::topic_name::OFFSETS_TOPIC;
@@ -18,6 +16,7 @@ use crate::group::GroupResult;
 use crate::metadata_cache::MetadataCache;
 use crate::table::Table;
 use crate::work::FetchResult;
+use crate::{LeaderEpoch, Now, Offset, PartitionId, ShardId, WireError};
 
 /// A log that this shard leads.
 #[derive(Debug, Clone, Copy)]

@@ -8,7 +8,7 @@ use ringfence_protocol::kafka::share::AcquiredRecords;
 use super::message::{Allowance, Outcome};
 use super::pace::{Candidates, Pace};
 use super::window::{Lock, Window};
-use crate::canary::Canary;
+use crate::Canary;
 use crate::pieces::{headers, select};
 use crate::settings::share::{MAX_LOCKS, ShareSettings};
 use crate::work::FetchResult;

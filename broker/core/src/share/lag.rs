@@ -1,10 +1,10 @@
 //! Adds the lag to a coordinator's description of a share group's offsets. Only the leaders know the ends of the logs.
 
-use ringfence_engine::types::PartitionId;
 use ringfence_protocol::kafka::share::TopicShareOffsets;
 use ringfence_protocol::native::share::{StateRequest, StateResponse};
 
 use super::context::{Context, Output, Purpose, ShareIo};
+use crate::PartitionId;
 use crate::coordinator::Ticket;
 use crate::group::{GroupResponse, GroupResult};
 use crate::table::Table;

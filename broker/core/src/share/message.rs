@@ -4,15 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfence_engine::io::ConnId;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{MonoTime, PartitionId, ShardId};
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::share::AcquiredRecords;
 
 use super::Acknowledgements;
 use crate::call::CallRef;
 use crate::coordinator::{Ticket, topic};
 use crate::security::Access;
+use crate::{BufSlice, GroupError, MonoTime, PartitionId, ShardId};
 
 pub(super) type Connection = (ShardId, ConnId);
 

@@ -17,11 +17,10 @@ mod sessions;
 mod starts;
 mod window;
 
-use ringfence_engine::types::{MonoTime, PartitionId};
-
 use crate::budget::Budgets;
 use crate::coordinator::Ticket;
 use crate::group::GroupResult;
+use crate::{MonoTime, PartitionId};
 pub(crate) use acknowledgements::Acknowledgements;
 pub(crate) use context::target_of;
 use context::{Context, Effects, Purpose};

@@ -6,9 +6,6 @@ mod waiters;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::native::share::StateResponse;
 use ringfence_protocol::native::{FetchPartition, Isolation};
 
@@ -20,11 +17,11 @@ use super::pace::Pace;
 use super::window::{Lock, Window};
 use crate::budget::{Budget, Charge, Owner};
 use crate::call::CallRef;
-use crate::canary::Canary;
 use crate::pieces::headers;
 use crate::settings::memory::StateKind;
 use crate::settings::share::{MAX_LOCKS, ShareSettings};
 use crate::work::FetchResult;
+use crate::{Canary, GroupError, LeaderEpoch, MonoTime, Now, Offset, PartitionId, WireError};
 use storage::{Fenced, Storage};
 use waiters::{Wait, Waiters};
 

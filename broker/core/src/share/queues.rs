@@ -3,9 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ringfence_engine::types::{MonoTime, PartitionId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::native::share::StateResponse;
 
 use super::acknowledgements::Acknowledgements;
@@ -18,6 +15,7 @@ use crate::call::CallRef;
 use crate::settings::share::ShareSettings;
 use crate::table::Table;
 use crate::work::FetchResult;
+use crate::{GroupError, MonoTime, PartitionId, WireError};
 
 /// A fetch on its way through this shard's partitions.
 #[derive(Debug)]

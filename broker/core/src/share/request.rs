@@ -6,10 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ringfence_engine::types::{MonoTime, PartitionId, ShardId};
 use ringfence_protocol::acl::AclOperation;
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::group_error::GroupError;
 
 use super::Acknowledgements;
 use super::context::{Context, Output};
@@ -20,6 +17,7 @@ use crate::call::CallRef;
 use crate::coordinator::Ticket;
 use crate::metadata_cache::MetadataCache;
 use crate::security::Access;
+use crate::{GroupError, MonoTime, PartitionId, ShardId, WireError};
 
 /// An empty response tells a new group that its start offsets are stored. So a fetch waits this much longer for them.
 const LOAD_PATIENCE_MS: u64 = 1_000;

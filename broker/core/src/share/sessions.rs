@@ -2,9 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{MonoTime, PartitionId, ShardId};
-use ringfence_protocol::group_error::GroupError;
-
 use super::context::{Context, Output};
 use super::message::{Connection, FetchOptions, OwnerMessage, SessionEvent, SessionKey, ShareCall};
 use super::request::Request;
@@ -12,6 +9,7 @@ use crate::budget::{Budget, Charge, Owner};
 use crate::call::CallRef;
 use crate::coordinator::Ticket;
 use crate::table::Table;
+use crate::{GroupError, MonoTime, PartitionId, ShardId};
 
 const OPEN: i32 = 0;
 const CLOSE: i32 = -1;

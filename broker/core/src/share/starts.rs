@@ -4,12 +4,12 @@
 
 use std::sync::Arc;
 
-use ringfence_engine::types::PartitionId;
 use ringfence_protocol::kafka::wire::Nullable;
 use ringfence_protocol::native::share::{PROPOSAL, Progress, ShareState, StateRequest, StateResponse};
 use ringfence_protocol::native::transaction::Stamp;
 
 use super::context::{Context, Purpose, ShareIo};
+use crate::PartitionId;
 use crate::group::GroupResponse;
 
 #[derive(Debug)]

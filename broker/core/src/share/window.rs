@@ -6,14 +6,12 @@ mod tests;
 use std::ops::Range;
 use std::sync::Arc;
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::share::DeliveryCounts;
 use ringfence_protocol::native::share::{ASSUMED_EPOCH, Progress, Run};
 
 use super::acknowledgements::{Acknowledgements, Verdict};
 use super::lots::Lots;
-use crate::canary::Canary;
+use crate::{Canary, GroupError, MonoTime};
 
 const FINISHED: i8 = -1;
 const PAST_END: GroupError = GroupError::INVALID_REQUEST.because("these offsets have not been delivered yet");

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use ringfence_protocol::native::NodeId;
+use crate::NodeId;
 
 /// One follower's lag on the partitions that a shard leads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -1,9 +1,9 @@
 //! Request latency by API. A request's histogram is found by its number on the wire, without allocation or hashing.
 
-use ringfence_engine::types::MonoTime;
 use ringfence_protocol::native::{self, Header};
 use ringfence_protocol::{Protocol, kafka};
 
+use crate::MonoTime;
 use crate::stats::Histogram;
 
 /// API numbers that each table has room for; a test checks that every served API fits.

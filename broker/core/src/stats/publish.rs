@@ -4,11 +4,11 @@ use std::sync::PoisonError;
 
 use ringfence_engine::io::uring::{Injector, RingStats};
 use ringfence_engine::store::{Shortage, Store, StoreGauges};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::Api;
 use ringfence_protocol::native::traffic::PartitionLoad;
 
 use super::{ShardStats, TruncationKind};
+use crate::WireError;
 use crate::budget::Budgets;
 use crate::metadata::slowness::Latencies;
 

@@ -1,8 +1,7 @@
 //! Mean and p99 of the last few seconds of a histogram, for readers that keep no history themselves.
 
-use ringfence_engine::types::MonoTime;
-
 use super::{BOUNDS, Histogram};
+use crate::MonoTime;
 
 const WINDOW_NS: u64 = 5_000_000_000;
 

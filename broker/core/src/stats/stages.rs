@@ -1,8 +1,7 @@
 //! Where the time of a produce request goes. Its stages follow each other without a gap.
 
-use ringfence_engine::types::MonoTime;
-
 use super::{Histogram, RecentLatency};
+use crate::MonoTime;
 
 /// The labels of the stages, in their order.
 pub const STAGES: [&str; 4] = ["queue", "journal", "replication", "response"];

@@ -6,8 +6,6 @@ use std::sync::{Arc, Mutex};
 use ringfence_engine::io::fault::Effect;
 use ringfence_engine::io::uring::CLASS_ROWS;
 use ringfence_engine::store::Shortage;
-use ringfence_engine::types::TopicId;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::Api;
 
 use super::meter::Meter;
@@ -15,6 +13,7 @@ use super::stages::ProduceStages;
 use super::{Followers, Group, Histogram, Kind, Metric, MetricCell, TruncationKind};
 use crate::stats::latency::RequestLatencies;
 use crate::timeline::EventLog;
+use crate::{TopicId, WireError};
 
 macro_rules! define_metrics {
     (@by_shard) => { false };

@@ -2,12 +2,11 @@
 
 use std::ops::Range;
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::health::Impact;
-use ringfence_protocol::native::{ClusterId, NodeId};
+use ringfence_protocol::native::ClusterId;
 
 use crate::settings::tier::BucketId;
+use crate::{BufSlice, NodeId, PartitionId, TopicId};
 
 /// The most keys in one listing.
 pub const LISTING_KEYS: usize = 1_000;

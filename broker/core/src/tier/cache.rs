@@ -6,9 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use ringfence_engine::types::{MonoTime, Now, PartitionId};
-
 use super::bucket::{Op, Prefix};
+use crate::{MonoTime, Now, PartitionId};
 
 const PROTECTION_MS: u64 = 2_000;
 /// Read-ahead spares an unread download for longer, or slow readers would cause many downloads of each chunk.

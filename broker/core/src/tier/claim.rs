@@ -8,15 +8,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::canary::Canary;
 use crate::metadata::directory::Directory;
 use crate::metadata::stamp::Term;
 use crate::settings::MetadataChoice;
 use crate::settings::tier::CopyTag;
+use crate::{Canary, MonoTime, NodeId};
 
 /// Where a cluster keeps its metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

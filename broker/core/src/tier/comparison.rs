@@ -4,13 +4,12 @@
 //! the log is already known to agree that far.
 
 use ringfence_engine::store::{ReadBytes, ReadRequest};
-use ringfence_engine::types::Offset;
 
 use super::cache::Miss;
 use super::context::Env;
 use super::reader::Reader;
-use crate::canary::Canary;
 use crate::pieces::headers;
+use crate::{Canary, Offset};
 
 pub(super) enum Verdict {
     Same,

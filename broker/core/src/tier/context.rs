@@ -6,7 +6,6 @@ use std::fmt::Display;
 use ringfence_engine::clock::WallTime;
 use ringfence_engine::formats::remote_span::RemoteSpan;
 use ringfence_engine::store::{ReadBytes, ReadRequest, Store};
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId, TopicId};
 use ringfence_protocol::native::{AlterTopic, ClusterId, Setting};
 
 use super::bucket::{Op, Prefix, Reply, TierError};
@@ -21,6 +20,7 @@ use crate::metadata_cache::MetadataCache;
 use crate::settings::tier::{CopyTag, STATE, TierState};
 use crate::stats::ShardStats;
 use crate::tuning::TierTuning;
+use crate::{LeaderEpoch, MonoTime, Now, Offset, PartitionId, TopicId};
 
 const MIN_BACKOFF_MS: u64 = 100;
 const MAX_BACKOFF_MS: u64 = 5_000;

@@ -3,13 +3,12 @@
 //! The descriptor gets new settings only under a *revision* that the metadata has recorded first. A descriptor with a higher one
 //! therefore shows that the metadata comes from a backup.
 
-use ringfence_engine::types::MonoTime;
-
 use super::bucket::{Op, Reply, TierError, TopicPrefix};
 use super::context::{Backoff, Context, Env, Output};
 use super::manifest::{Descriptor, Settings};
 use super::register::{Progress, Register};
 use super::rollback;
+use crate::MonoTime;
 use crate::metadata::topic::Topic;
 use crate::settings::tier::{Limits, STATE, TierState, TierSupport};
 

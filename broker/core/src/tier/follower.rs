@@ -1,11 +1,10 @@
 //! A follower drops what its leader has dropped only after it has found those records in the bucket that its own broker sees.
 
-use ringfence_engine::types::{MonoTime, Now, Offset};
-
 use super::bucket::{Prefix, TierError};
 use super::context::{Backoff, Context, Io, Outcome, Phase};
 use super::manifest::Manifest;
 use super::register::{Progress, Register};
+use crate::{MonoTime, Now, Offset};
 
 /// A replica that is behind its leader's local start waits this long for a bucket that does not answer.
 const PATIENCE_MS: u64 = 1_000;

@@ -1,9 +1,8 @@
 //! Spaces a shard's attempts while the bucket fails, so that their number does not follow that of its partitions.
 
-use ringfence_engine::types::{MonoTime, Now};
-
 use super::bucket::TierError;
 use crate::tuning::TierTuning;
+use crate::{MonoTime, Now};
 
 /// Failures in a row that close a gate.
 const TOLERATED: u32 = 3;

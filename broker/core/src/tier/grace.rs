@@ -1,14 +1,13 @@
 //! How long the bucket keeps the objects of deleted records, so that a mistake can be undone.
 
-use ringfence_engine::types::Now;
 use serde::{Deserialize, Serialize};
 
 use super::context::Env;
 use super::manifest::{Descriptor, Entry, Manifest};
-use crate::canary::Canary;
 use crate::metadata::topic::Topic;
 use crate::metadata_cache::MetadataCache;
 use crate::settings::tier::grace_ms;
+use crate::{Canary, Now};
 
 /// Releases within the same part of the grace period are merged, so an object stays that much longer at most.
 const PARTS: u64 = 24;

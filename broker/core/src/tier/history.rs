@@ -3,12 +3,12 @@
 use std::ops::Range;
 
 use ringfence_engine::formats::remote_span::RemoteSpan;
-use ringfence_engine::types::{Now, Offset};
 use ringfence_protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST, TIMESTAMP_NEWEST};
 
 use super::cache::Miss;
 use super::reader::{Caches, Reader};
 use super::remote_log::RemoteLog;
+use crate::{Now, Offset};
 
 /// Kafka's special timestamps in ListOffsets.
 pub const EARLIEST_LOCAL: i64 = -4;

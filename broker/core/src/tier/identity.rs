@@ -8,19 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
 use std::sync::Arc;
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{MonoTime, Now, TopicId};
-use ringfence_protocol::native::NodeId;
-
 use super::bucket::{ClusterPrefix, LISTING_KEYS, Op, Reply, TierError};
 use super::claim::{Claim, Claimant, Standing, Version};
 use super::context::{Backoff, Env};
 use super::register::{self, Progress, Register};
-use crate::canary::Canary;
 use crate::metadata::stamp::Term;
 use crate::metadata::topic::Topic;
 use crate::settings::tier::BucketId;
 use crate::tuning::TierTuning;
+use crate::{BufSlice, Canary, MonoTime, NodeId, Now, TopicId};
 
 /// Obsolete versions of the claim are deleted once there are so many.
 const OBSOLETE_CLAIMS: usize = 16;

@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ringfence_engine::types::{PartitionId, TopicId};
-
 use super::cache::Location;
 use crate::table::Table;
+use crate::{PartitionId, TopicId};
 
 const MAX_RUNNING: usize = 64;
 

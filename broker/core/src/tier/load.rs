@@ -2,13 +2,11 @@
 
 use std::ops::ControlFlow::{self, Break, Continue};
 
-use ringfence_engine::types::Offset;
-
 use super::bucket::{LISTING_KEYS, Op, Prefix, Reply, TierError};
 use super::context::{Context, Env};
 use super::manifest::{Descriptor, Entry, Manifest};
 use super::register::{Progress, Register};
-use crate::canary::Canary;
+use crate::{Canary, Offset};
 
 #[derive(Debug)]
 enum Step {

@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use ringfence_engine::formats::remote_span::RemoteSpan;
-use ringfence_engine::types::{LeaderEpoch, Offset};
 use ringfence_protocol::native::ClusterId;
 use serde::{Deserialize, Serialize};
 
 use super::bucket::{Prefix, TierError};
 use super::claim::Place;
 use super::grace::Release;
-use crate::canary::Canary;
+use crate::{Canary, LeaderEpoch, Offset};
 
 pub(crate) type Settings = BTreeMap<String, String>;
 

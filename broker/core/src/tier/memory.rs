@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::io::buf::BufSlice;
-
 use super::{LISTING_KEYS, Op, Reply, TierError};
+use crate::BufSlice;
 
 #[derive(Debug, Clone, Default)]
 pub struct MemoryBucket(BTreeMap<String, Vec<u8>>);

@@ -43,7 +43,6 @@ use std::sync::Arc;
 
 use ringfence_engine::formats::remote_span::RemoteSpan;
 use ringfence_engine::store::Store;
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId, ShardId, TopicId};
 
 pub use self::bucket::{
     ClusterPrefix, LISTING_KEYS, Op, Prefix, Reply, TierError, TopicPrefix, parse_object,
@@ -74,12 +73,12 @@ use self::rollback::Rollback;
 use self::tail::ClosedTopics;
 pub(crate) use self::tail::Tail;
 pub use self::usage::{COPY, DISPLACED, INCARNATION, LOCATION, PLACE, Usage};
-use crate::canary::Canary;
 use crate::metadata::stamp::Term;
 use crate::metadata::topic::Topic;
 use crate::metadata_cache::MetadataCache;
 use crate::settings::tier::TierConfig;
 use crate::tuning::{Threshold, TierTuning};
+use crate::{Canary, LeaderEpoch, MonoTime, Now, Offset, PartitionId, ShardId, TopicId};
 
 const REVIEW_MS: u64 = 250;
 

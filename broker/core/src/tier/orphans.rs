@@ -4,7 +4,6 @@ use std::mem::take;
 use std::ops::Range;
 
 use ringfence_engine::formats::remote_span::RemoteSpan;
-use ringfence_engine::types::{MonoTime, Now};
 
 use super::audit::Audit;
 use super::bucket::{LISTING_KEYS, Op, Prefix, Reply, TierError, parse_object};
@@ -12,8 +11,8 @@ use super::context::{Backoff, Context};
 use super::grace::{Grace, Release};
 use super::manifest::{Entry, Manifest, Name};
 use super::reader::Reader;
-use crate::canary::Canary;
 use crate::tuning::TierTuning;
+use crate::{Canary, MonoTime, Now};
 
 /// A sweep finds the garbage that there is no room for.
 const MAX_GARBAGE: usize = 128;

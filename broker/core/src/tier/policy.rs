@@ -2,15 +2,14 @@
 
 use ringfence_engine::formats::remote_span::RemoteSpan;
 use ringfence_engine::store::PartitionView;
-use ringfence_engine::types::{Offset, PartitionId};
 
 use super::bucket::{Prefix, TierError};
 use super::context::Context;
 use super::grace;
 use super::manifest::{Entry, Manifest};
-use crate::canary::Canary;
 use crate::settings::Durability;
 use crate::settings::tier::Retention;
+use crate::{Canary, Offset, PartitionId};
 
 /// The bounds of the time for which records wait for their object to fill.
 const MIN_WAIT_MS: u64 = 1_000;

@@ -6,18 +6,16 @@
 use std::collections::BTreeMap;
 use std::mem::{replace, take};
 
-use ringfence_engine::types::{MonoTime, Now, TopicId};
-
 use super::bucket::{Op, Reply, TierError, TopicPrefix};
 use super::context::{Backoff, Env};
 use super::grace;
 use super::identity::Identity;
 use super::manifest::{Descriptor, Manifest, Settings};
 use super::register::{Progress, Register};
-use crate::canary::Canary;
 use crate::metadata::topic::Topic;
 use crate::settings::tier::{self, GRACE_KEYS};
 use crate::tuning::TierTuning;
+use crate::{Canary, MonoTime, Now, TopicId};
 
 /// The pause between two looks at a stray topic grows with each, up to this many.
 const MAX_STRAY_PASSES: u32 = 10;

@@ -5,13 +5,12 @@ use std::sync::Arc;
 
 use ringfence_engine::formats::batch::{self, BatchHeader};
 use ringfence_engine::formats::transactions::EndedTransaction;
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::ReadBytes;
-use ringfence_engine::types::{Now, Offset};
 
 use super::bucket::Prefix;
 use super::cache::{Cache, Location, Miss};
 use super::manifest::{Chunk, Entry, Index, Manifest};
+use crate::{BufSlice, Now, Offset};
 
 /// Chunks ahead of a reader. Together they hide the bucket's latency.
 const READ_AHEAD: usize = 24;

@@ -5,12 +5,11 @@
 
 use std::ops::Range;
 
-use ringfence_engine::io::buf::BufSlice;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::bucket::{LISTING_KEYS, Op, Reply, TierError};
-use crate::canary::Canary;
+use crate::{BufSlice, Canary};
 
 const FORMAT: &str = "1";
 /// With several versions, a listing that runs beside a write still finds a recent one.

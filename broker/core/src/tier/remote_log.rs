@@ -7,7 +7,6 @@ use std::mem::{replace, take};
 use std::ops::ControlFlow;
 
 use ringfence_engine::store::{ReadBytes, ReadRequest};
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId};
 
 use super::bucket::{Op, Prefix, Reply, TierError};
 use super::cache::Miss;
@@ -22,9 +21,9 @@ use super::register::{Progress, Register};
 use super::retention::{self, Expiry};
 use super::upload::{Staged, Upload};
 use super::wait::{Reason, Wait};
-use crate::canary::Canary;
 use crate::settings::tier::TierState;
 use crate::tuning::TierTuning;
+use crate::{Canary, LeaderEpoch, MonoTime, Now, Offset, PartitionId};
 
 #[derive(Debug)]
 enum Step {

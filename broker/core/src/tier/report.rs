@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{MonoTime, Now, PartitionId, TopicId};
 use ringfence_protocol::health::Impact;
 use ringfence_protocol::native::MetricValue;
 
@@ -13,6 +12,7 @@ use super::purge::Purge;
 use super::remote_log::RemoteLog;
 use super::usage::{COPY, DISPLACED, INCARNATION, LOCATION, PLACE, Usage};
 use super::{Tier, TierError, grace, orphans};
+use crate::{MonoTime, Now, PartitionId, TopicId};
 
 const UPLOADS_FAIL: &str = "uploads to the bucket fail, so records stay on the disks";
 const IF_FULL: &str = ". If the bucket is full, free the objects of deleted records: set remote.storage.delete.delay.ms=0 on a topic, and run `ringfence topics purge` for a deleted one";

@@ -2,12 +2,11 @@
 //!
 //! A new start is recorded on the replicas first. The manifest follows, so retention needs no write to the bucket.
 
-use ringfence_engine::types::Offset;
-
 use super::context::Io;
 use super::manifest::{Entry, Index, Manifest};
 use super::policy::Policy;
 use super::reader::Reader;
+use crate::Offset;
 
 /// The objects at the two starts, which may be on pages.
 #[derive(Debug, Default)]

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, PartitionId, TopicId};
 use ringfence_protocol::topic_name::is_internal_topic;
 
 use super::bucket::{Op, Reply, TierError, TopicPrefix};
@@ -17,11 +16,11 @@ use super::identity::Identity;
 use super::manifest::{Descriptor, Settings};
 use super::register::{Progress, Register};
 use super::wait::{Reason, Wait};
-use crate::canary::Canary;
 use crate::metadata::topic::Topic;
 use crate::settings::compaction::DeletionHold;
 use crate::settings::tier::{GRACE, TierState};
 use crate::tuning::TierTuning;
+use crate::{Canary, LeaderEpoch, MonoTime, Now, PartitionId, TopicId};
 
 /// In what the bucket is ahead of a topic's metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

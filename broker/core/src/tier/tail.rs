@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use ringfence_engine::store::Store;
-use ringfence_engine::types::{Now, Offset, PartitionId, TopicId};
 
 use super::context::{Env, Output};
 use super::grace::{self, elapsed_ms};
@@ -12,6 +11,7 @@ use crate::metadata::closing::TailReport;
 use crate::metadata::topic::Topic;
 use crate::metadata_cache::MetadataCache;
 use crate::settings::tier::ClosingId;
+use crate::{Now, Offset, PartitionId, TopicId};
 
 const REPORT_MS: u64 = 1_000;
 /// A bucket that takes longer for an object counts as failing.

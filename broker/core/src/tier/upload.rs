@@ -4,11 +4,11 @@ use std::ops::Range;
 
 use crc32fast::Hasher;
 use ringfence_engine::formats::transactions::EndedTransaction;
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::ReadBytes;
 
 use super::manifest::{Chunk, Entry, Index, Manifest, Origin, Trailer};
 use super::policy::Policy;
+use crate::BufSlice;
 use crate::pieces::{headers, length};
 
 /// An object that is ready to be stored.

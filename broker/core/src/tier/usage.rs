@@ -1,8 +1,9 @@
 //! What topics hold in the bucket, as a shard reports it.
 
-use ringfence_engine::types::TopicId;
 use ringfence_protocol::native::{ClusterInfo, MetricValue};
 use serde::Serialize;
+
+use crate::TopicId;
 
 /// Of the partitions that a shard leads, or of a whole topic.
 #[derive(Debug, Clone, Copy, Default, Serialize)]

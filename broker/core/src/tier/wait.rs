@@ -1,8 +1,7 @@
 //! A new leader's wait for the bucket, which may have records that its log lacks.
 
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, PartitionId};
-
 use super::context::{Output, Outputs};
+use crate::{LeaderEpoch, MonoTime, Now, PartitionId};
 
 /// Why a leader does not begin its epoch at once. Each outranks those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

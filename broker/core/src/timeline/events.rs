@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::timeline::{Change, Leadership, Truncation};
 
 use crate::metadata::records::PartitionRecord;
+use crate::{PartitionId, TopicId};
 
 /// Per kind of event, so that a flapping ISR does not displace a truncation.
 const CAPACITY: usize = 16_384;

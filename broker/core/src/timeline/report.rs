@@ -1,10 +1,10 @@
 //! Builds a broker's report on a partition from its store and its event log.
 
 use ringfence_engine::store::Store;
-use ringfence_engine::types::PartitionId;
 use ringfence_protocol::timeline::{EpochRange, ReplicaLog, Report};
 
 use super::EventLog;
+use crate::PartitionId;
 
 fn log_of(store: &Store, partition: PartitionId) -> Option<ReplicaLog> {
     let view = store.view(partition)?;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId};
 use ringfence_protocol::history::{Loss, Timeline};
-use ringfence_protocol::native::{NodeId, PartitionInfo};
+use ringfence_protocol::native::PartitionInfo;
 use ringfence_protocol::timeline::{Change, Leadership, Report, Truncation, TruncationCause};
 
 use super::*;
+use crate::{LeaderEpoch, NodeId, PartitionId, ShardId};
 
 fn election(epoch: u32, unclean: bool) -> Change {
     let led = |leader_epoch, isr: &[u32]| Leadership {

@@ -7,8 +7,7 @@ mod stopwatch;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 
-use ringfence_engine::types::TopicId;
-
+use crate::TopicId;
 use crate::metadata_cache::MetadataCache;
 use crate::security::Caller;
 use crate::security::acl::MAX_TEXT_BYTES;

@@ -11,12 +11,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use ringfence_engine::formats::batch::marker::Marker;
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, PartitionId};
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::native::transaction::{AdmissionRequest, MarkerRequest};
 
 use super::{Stamp, TransactionRef};
-use crate::canary::Canary;
+use crate::{Canary, GroupError, LeaderEpoch, MonoTime, Now, PartitionId};
 
 /// How long a marker is remembered here. The log has it by then.
 const CLOSED_MS: u64 = 60_000;

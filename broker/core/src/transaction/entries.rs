@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use ringfence_engine::formats::batch::{self, BatchHeader};
-use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, TopicId};
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::transactions::{DescribedTransaction, ListedTransaction};
 use ringfence_protocol::native::transaction::{AdmissionRequest, InquiryRequest, MarkerRequest};
 use ringfence_protocol::topic_name::TRANSACTIONS_TOPIC;
@@ -17,6 +15,7 @@ use super::usage::{Footprint, Usage};
 use super::{Context, Stamp, TransactionRequest, TransactionResponse, TransactionResult, UNAVAILABLE};
 use crate::budget::Budget;
 use crate::coordinator::{Producer, RecordError, Replay, Value};
+use crate::{GroupError, LeaderEpoch, Now, PartitionId, TopicId};
 
 /// Transactional ids of one partition.
 const MAX_IDS: usize = 100_000;

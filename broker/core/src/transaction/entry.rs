@@ -7,14 +7,13 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::transactions::TxnTopic;
 use ringfence_protocol::native::transaction::MarkerRequest;
 
 use super::records::{PreviousValue, TransactionValue};
 use super::request::NamedPartition;
-use crate::canary::Canary;
 use crate::coordinator::{Position, Producer, RecordError};
+use crate::{Canary, GroupError};
 
 /// Partitions of one transaction, and the bytes of their topics' names. Every change stores all of them.
 const MAX_PARTITIONS: usize = 10_000;

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{MonoTime, Now, Offset};
-
 use super::Participation;
+use crate::{MonoTime, Now, Offset};
 
 const INTERVAL_MS: u64 = 10_000;
 /// For a transaction that the coordinator may not know, as after an election.

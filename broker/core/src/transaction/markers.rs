@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ringfence_engine::types::{MonoTime, Now, PartitionId};
 use ringfence_protocol::native::transaction::{MarkerRequest, Stamp};
 
 use super::entry::Decision;
 use super::request::{NamedPartition, TransactionCall, TransactionRequest};
 use crate::metadata_cache::MetadataCache;
+use crate::{MonoTime, Now, PartitionId};
 
 const RETRY_MS: u64 = 50;
 

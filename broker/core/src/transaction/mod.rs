@@ -24,8 +24,6 @@ mod usage;
 use std::collections::BTreeMap;
 
 use ringfence_engine::clock::Clock;
-use ringfence_engine::types::{MonoTime, Now, PartitionId};
-use ringfence_protocol::group_error::GroupError;
 
 use crate::budget::Budget;
 use crate::coordinator::{LogOperation, LogResult, Term, Ticket, topic};
@@ -35,6 +33,7 @@ pub(crate) use ringfence_protocol::native::transaction::Stamp;
 use ringfence_protocol::topic_name::TRANSACTIONS_TOPIC;
 
 use crate::settings::TransactionConfig;
+use crate::{GroupError, MonoTime, Now, PartitionId};
 pub(crate) use admissions::{
     Admissions, Applicant, MarkerVerdict, OpenTransaction, Participation, ProducerLog, Verdict,
 };

@@ -6,10 +6,6 @@ mod invariants;
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
-use ringfence_engine::types::{MonoTime, Now};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::group_error::GroupError;
-
 use super::entries::Entries;
 use super::entry::{Decision, Entry, NEEDS_ID, State};
 use super::markers::{Delivery, Markers};
@@ -17,8 +13,8 @@ use super::records::record;
 use super::timers::Timers;
 use super::{Context, Output, TransactionRequest, TransactionResponse, TransactionResult, UNAVAILABLE};
 use crate::budget::Budget;
-use crate::canary::Canary;
 use crate::coordinator::{Loader, LogOperation, LogResult, LogWriter, Position, Term, Ticket};
+use crate::{Canary, GroupError, MonoTime, Now, WireError};
 
 /// Records share a batch up to this size, which the smallest journal takes.
 const BATCH_BYTES: usize = 32 << 10;

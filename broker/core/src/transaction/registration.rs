@@ -2,9 +2,8 @@
 
 use std::hash::Hash;
 
-use ringfence_protocol::group_error::GroupError;
-
 use super::UNAVAILABLE;
+use crate::GroupError;
 use crate::table::Map;
 
 type Outcome<T> = Result<T, GroupError>;

@@ -1,14 +1,13 @@
 //! What the transaction coordinator and a partition's leader take and return.
 
 use ringfence_engine::formats::batch::marker::Marker;
-use ringfence_engine::types::PartitionId;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::transactions::{DescribedTransaction, ListedTransaction};
 use ringfence_protocol::native::transaction::{
     AdmissionRequest, InquiryRequest, MarkerRequest, PeerRequest, PeerResponse, Stamp,
 };
 
 use crate::coordinator::Producer;
+use crate::{GroupError, PartitionId};
 
 /// How a client's request names its transaction.
 #[derive(Debug)]

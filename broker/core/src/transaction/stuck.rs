@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{MonoTime, Now, Offset, PartitionId};
+use crate::{MonoTime, Now, Offset, PartitionId};
 
 const STUCK_MS: u64 = 60_000;
 

@@ -5,12 +5,12 @@ mod rig;
 
 use std::sync::Arc;
 
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 use ringfence_protocol::native::transaction::MarkerRequest;
 
 use super::entry::{Entry, Fate, NEEDS_ID, State};
 use super::*;
 use crate::coordinator::{Producer, Value};
+use crate::{LeaderEpoch, Offset, PartitionId};
 
 const FIRST: Producer = Producer { id: 7, epoch: 0 };
 const NOW: Now = Now { mono: 0, wall_ms: 0 };

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use ringfence_engine::types::{MonoTime, Now};
+use crate::{MonoTime, Now};
 
 #[derive(Debug, Default)]
 pub(super) struct Timers {

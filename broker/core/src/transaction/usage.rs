@@ -1,12 +1,10 @@
 //! Running totals over the transactional ids of one partition, and the admission of what adds to their memory.
 
-use ringfence_engine::types::Now;
-use ringfence_protocol::group_error::GroupError;
-
 use super::entry::{Entry, State};
 use super::request::NamedPartition;
 use crate::budget::{Budget, Charge, Owner};
 use crate::settings::memory::StateKind;
+use crate::{GroupError, Now};
 
 /// A partition of a transaction, with the longest topic name and while its marker is on its way.
 const PARTITION_BYTES: usize = 1_024;

@@ -4,8 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
-use ringfence_protocol::native::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::{Heartbeat, Reach, Update};
@@ -14,6 +12,7 @@ use crate::metadata::handovers::{HandoverId, Phase, PlannedHandover};
 use crate::metadata::unreached::UnreachedBrokers;
 use crate::settings::held::HeldChange;
 use crate::settings::tier::ClosingId;
+use crate::{LeaderEpoch, NodeId, PartitionId, TopicId};
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

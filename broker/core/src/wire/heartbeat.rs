@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId};
 use ringfence_protocol::native::{
-    BrokerInfo, ControllerEpoch, DiskId, FailedReplica, InSync, NodeId, PartitionsDropped,
+    BrokerInfo, ControllerEpoch, DiskId, FailedReplica, InSync, PartitionsDropped,
 };
 
 use super::Profile;
@@ -17,6 +16,7 @@ use crate::metadata::slowness::Latencies;
 use crate::metadata::stamp::Stamp;
 use crate::metadata::unreached::Incarnation;
 use crate::security::registry::wire::Report;
+use crate::{LeaderEpoch, NodeId, Offset, PartitionId, ShardId};
 
 /// A long poll for metadata changes.
 #[derive(Debug)]

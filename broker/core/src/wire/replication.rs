@@ -2,10 +2,10 @@
 
 use ringfence_engine::formats::remote_span::RemoteSpan;
 use ringfence_engine::partition::compaction::Horizon;
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, TopicId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::push::Registration;
 use ringfence_protocol::native::{Ack, FetchPartition, FetchedPartition};
+
+use crate::{LeaderEpoch, Offset, PartitionId, TopicId, WireError};
 
 /// Out of range in any log.
 const PROBE_OFFSET: Offset = Offset(i64::MAX as u64);

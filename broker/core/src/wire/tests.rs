@@ -1,9 +1,8 @@
 //! Pins each reserved value of protocol version 1. The literals are what released brokers send, and must not change.
 
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId};
 use ringfence_protocol::drives::Drives;
 use ringfence_protocol::native::{
-    BrokerInfo, ControllerEpoch, DiskId, InSync, NodeId, PartitionsDropped, ReplicaEnd, SessionRequest,
+    BrokerInfo, ControllerEpoch, DiskId, InSync, PartitionsDropped, ReplicaEnd, SessionRequest,
     SessionResponse, Setting, TopicGone, TopicState,
 };
 use ringfence_protocol::slow_broker::{SlowBroker, SlowPart};
@@ -14,6 +13,7 @@ use crate::metadata::quorum::Quorum;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::slowness::Latencies;
 use crate::metadata::stamp::{Notice, Stamp};
+use crate::{LeaderEpoch, NodeId, Offset, PartitionId, ShardId, TopicId};
 
 const TOPIC: &[u8; 16] = b"an ordinary id..";
 const PARTITION: PartitionId = PartitionId {

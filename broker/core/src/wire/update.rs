@@ -1,11 +1,10 @@
 //! What the controller sends to a broker.
 
-use ringfence_engine::types::{Offset, PartitionId};
-
 use crate::clock::AgreedTime;
 use crate::metadata::page::MetadataPage;
 use crate::metadata::rollback::HeartbeatCounts;
 use crate::security::registry::wire::Page;
+use crate::{Offset, PartitionId};
 
 /// The response to a [heartbeat](super::Heartbeat). The controller leaves out what the broker's release would misread.
 #[derive(Debug, Default)]

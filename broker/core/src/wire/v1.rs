@@ -3,10 +3,9 @@
 //! What they have no field for travels in list entries with reserved values (`docs/internals/native-protocol.md`). The
 //! order of the entries is part of the protocol.
 
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId};
 use ringfence_protocol::drives::Drives;
 use ringfence_protocol::native::{
-    BrokerInfo, InSync, IsrProposal, MAX_STRING, NodeId, PartitionState, PartitionsDropped, ReplicaEnd,
+    BrokerInfo, InSync, IsrProposal, MAX_STRING, PartitionState, PartitionsDropped, ReplicaEnd,
     SessionRequest, SessionResponse, Setting, TopicGone, TopicState,
 };
 use ringfence_protocol::slow_broker::{SlowBroker, SlowPart};
@@ -24,6 +23,7 @@ use crate::metadata::records::{PartitionRecord, decode, encode};
 use crate::metadata::slowness::Latencies;
 use crate::metadata::stamp::{Notice, Stamp};
 use crate::settings::agreement::{EXTRAS, RULES};
+use crate::{LeaderEpoch, NodeId, Offset, PartitionId, ShardId, TopicId};
 
 /// The first half of a reserved topic id. The second half is a number.
 type Tag = [u8; 8];

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::Named;
 use crate::cli::consume::choose_partitions;
+use crate::cli::names::Partitions;
 use crate::cli::output::{self, CliError, Table, or_dash};
 use crate::cli::position::LEAST_NUMERIC_TIME;
 
@@ -19,16 +20,8 @@ pub(super) struct Reset {
     /// This topic [default: every partition with a committed offset]
     #[arg(long, short)]
     topic: Option<String>,
-    /// Only these partitions of the topic
-    #[arg(
-        long,
-        short,
-        alias = "partitions",
-        value_name = "P",
-        value_delimiter = ',',
-        requires = "topic"
-    )]
-    partition: Vec<u32>,
+    #[command(flatten)]
+    only: Partitions,
     /// The new position; it is kept within each partition's records. A TIME is like 2026-12-01T00:00:00Z or -1h
     #[arg(long, value_name = "beginning|end|OFFSET|TIME", value_parser = target, allow_hyphen_values = true, required_unless_present = "shift_by")]
     to: Option<Target>,
@@ -86,7 +79,7 @@ impl Reset {
         }
         let mut partitions: Vec<TopicPartition> = match &self.topic {
             Some(name) => {
-                let chosen = choose_partitions(&client.topic(name).await?, &self.partition)?;
+                let chosen = choose_partitions(&client.topic(name).await?, &self.only.partition)?;
                 chosen
                     .iter()
                     .map(|at| (name.clone(), at.index.cast_signed()))
@@ -134,7 +127,7 @@ impl Reset {
         let Some((topic, index)) = missing.first() else {
             return Ok(());
         };
-        if partitions.is_empty() || !self.partition.is_empty() {
+        if partitions.is_empty() || !self.only.partition.is_empty() {
             return Err(CliError::failed(format!(
                 "{topic}-{index} has no offset to shift, so nothing was changed; set one with --to"
             )));

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
-
 use super::ClusterState;
+use crate::{MonoTime, NodeId};
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Failure {

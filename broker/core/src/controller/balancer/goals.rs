@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_protocol::native::NodeId;
 use ringfence_protocol::native::balance::BalanceRequest;
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
+use crate::NodeId;
 use crate::controller::elections::rules::without;
 
 pub(in crate::controller) const GOALS: &str = "balancer";

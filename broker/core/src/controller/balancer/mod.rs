@@ -9,14 +9,13 @@ mod state;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ringfence_engine::types::{MonoTime, PartitionId};
+use ringfence_protocol::native::DiskId;
 use ringfence_protocol::native::balance::{BalanceRequest, BalanceStatus, BrokerStatus};
-use ringfence_protocol::native::{DiskId, NodeId};
 
 use super::MS;
-use crate::canary::Canary;
 use crate::planner::{Availability, Healing, Layout, Move, Scope};
 use crate::settings::BalanceConfig;
+use crate::{Canary, MonoTime, NodeId, PartitionId};
 use drives::DriveFailures;
 pub(super) use goals::{GOALS, Goals};
 pub(super) use state::ClusterState;

@@ -3,15 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::drives::Drives;
-use ringfence_protocol::native::NodeId;
 
 use crate::controller::StoredTopic;
 use crate::controller::brokers::{BrokerState, Brokers};
 use crate::controller::elections::rules::target_of;
 use crate::metadata::records::PartitionRecord;
 use crate::planner::{self, Availability, Healing, Layout, Outage, Scope};
+use crate::{NodeId, PartitionId, TopicId};
 
 #[derive(Clone, Copy)]
 pub(in crate::controller) struct ClusterState<'a> {

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use ringfence_engine::types::PartitionId;
-use ringfence_protocol::native::NodeId;
 use ringfence_protocol::slow_broker::SlowPart;
 
 use super::rules::IsrChangeRequest;
 use crate::controller::brokers::Brokers;
 use crate::metadata::records::PartitionRecord;
 use crate::wire::IsrRequest;
+use crate::{NodeId, PartitionId};
 
 pub(super) fn explain(
     before: &PartitionRecord,

@@ -8,13 +8,10 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset, PartitionId};
-use ringfence_protocol::native::NodeId;
-
-use crate::canary::Canary;
 use crate::controller::brokers::Brokers;
 use crate::metadata::records::{PartitionRecord, awaited_replicas};
 use crate::wire::{LogPosition, LogReport};
+use crate::{Canary, LeaderEpoch, MonoTime, NodeId, Offset, PartitionId};
 
 impl LogReport {
     fn start(&self) -> Offset {

@@ -1,7 +1,5 @@
 //! Computes the new records of a dirty chunk.
 
-use ringfence_engine::types::PartitionId;
-use ringfence_protocol::native::NodeId;
 use ringfence_protocol::timeline;
 
 use super::rules::{PartitionInputs, next_record};
@@ -16,6 +14,7 @@ use crate::metadata::Version;
 use crate::metadata::records::{CHUNK, PartitionRecord};
 use crate::replica::safety_stop::stays_unclean;
 use crate::timeline::change_between;
+use crate::{NodeId, PartitionId};
 
 /// The new records of a chunk, which count once they are committed.
 #[derive(Debug, Default)]

@@ -3,13 +3,10 @@
 //! Unlike a fenced replica, an exhausted one can still lead: it serves reads and deletions, with which the operator makes room. So it
 //! only yields to an ISR member that can write. It stays in the ISR until it fails to copy a batch, and then asks to leave.
 
-use ringfence_engine::types::PartitionId;
-use ringfence_protocol::native::NodeId;
-
 use super::rules::{elect, set_isr};
-use crate::canary::Canary;
 use crate::controller::brokers::Brokers;
 use crate::metadata::records::PartitionRecord;
+use crate::{Canary, NodeId, PartitionId};
 
 /// Moves leadership to an ISR member that can write. `withdrawing` is a replica that asks to leave the ISR, so that acknowledgements need
 /// not wait for `replica.lag.time.max.ms`.

@@ -5,11 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{MonoTime, PartitionId};
-
 use super::{ChunkId, Context, IsrChange, IsrRequest, MS, chunk_of};
 use crate::metadata::records::CHUNK;
 use crate::tuning::Threshold;
+use crate::{MonoTime, PartitionId};
 
 const MAX_WAIT_NS: u64 = 2_000 * MS;
 

@@ -2,15 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{LeaderEpoch, MonoTime, PartitionId};
-use ringfence_protocol::native::NodeId;
-
 use super::Context;
 use super::rules::RequestedElection;
-use crate::canary::Canary;
 use crate::controller::{ChunkId, MS, chunk_of};
 use crate::metadata::handovers::{HandoverId, NOTICE_NS, PREPARATION_NS, Phase, PlannedHandover};
 use crate::metadata::records::{CHUNK, PartitionRecord};
+use crate::{Canary, LeaderEpoch, MonoTime, NodeId, PartitionId};
 
 /// A handover stays listed this long after it is due, for the replicas that have not had the election yet.
 const LISTED_NS: u64 = 1_000 * MS;

@@ -1,9 +1,8 @@
 //! The invariants of [`Elections`].
 
-use ringfence_engine::types::PartitionId;
-
 use super::Elections;
 use super::rules::{has_lost_tail, has_unverified_candidate};
+use crate::PartitionId;
 use crate::controller::brokers::Brokers;
 use crate::controller::{ChunkId, chunk_of};
 use crate::invariants::{Checked, ensure};

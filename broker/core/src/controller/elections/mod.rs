@@ -34,11 +34,9 @@ mod unreadable;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{MonoTime, PartitionId, TopicId};
-
 use self::comparison::Verdict;
 pub(super) use self::decision::Decision;
-use ringfence_protocol::native::{ElectionKind, NodeId};
+use ringfence_protocol::native::ElectionKind;
 
 use self::rules::{IsrChangeRequest, PartitionInputs, RequestedElection};
 use self::surveys::{LogComparison, SurveyScope};
@@ -52,6 +50,7 @@ use crate::metadata::records::PartitionRecord;
 use crate::settings::TopicSettings;
 use crate::tuning::Tuning;
 use crate::wire::{IsrChange, IsrRequest};
+use crate::{MonoTime, NodeId, PartitionId, TopicId};
 
 /// The rest of the controller, as far as elections need it.
 pub(super) struct Context<'a> {

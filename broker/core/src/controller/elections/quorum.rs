@@ -7,18 +7,16 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{MonoTime, PartitionId};
-use ringfence_protocol::native::NodeId;
 use ringfence_protocol::slow_broker::SlowPart;
 
 use super::comparison::candidates;
 use super::rules::{PartitionInputs, RequestedElection, start_epoch};
-use crate::canary::Canary;
 use crate::controller::brokers::Brokers;
 use crate::controller::{ChunkId, MS, chunk_of};
 use crate::metadata::quorum::Quorum;
 use crate::metadata::records::{CHUNK, PartitionRecord};
 use crate::metadata::slowness::least_copies;
+use crate::{Canary, MonoTime, NodeId, PartitionId};
 
 /// A stopped voter repeats its objection several times within this.
 const OBJECTION_NS: u64 = 3_000 * MS;

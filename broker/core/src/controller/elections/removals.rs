@@ -6,11 +6,9 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use ringfence_engine::types::{MonoTime, PartitionId};
-use ringfence_protocol::native::NodeId;
-
 use crate::controller::MS;
 use crate::metadata::records::PartitionRecord;
+use crate::{MonoTime, NodeId, PartitionId};
 
 /// Several times as long as a follower keeps a connection on which its fetch gets no response.
 const MEMORY_NS: u64 = 30_000 * MS;

@@ -4,12 +4,10 @@
 //! `next_record` computes the next record from the present state, whichever event changed it. The controller therefore
 //! keeps no history of events.
 
-use ringfence_engine::types::PartitionId;
-use ringfence_protocol::native::{InSync, NodeId};
+use ringfence_protocol::native::InSync;
 
 use super::comparison::{Verdict, candidates};
 use super::quorum;
-use crate::canary::Canary;
 use crate::controller::brokers::Brokers;
 use crate::controller::displaced::DisplacedReplica;
 use crate::controller::restored::reset_to_floor;
@@ -19,6 +17,7 @@ use crate::metadata::records::PartitionRecord;
 use crate::replica::failed::is_replaceable;
 use crate::settings::{Durability, TopicSettings};
 use crate::wire::{IsrChange, IsrRequest};
+use crate::{Canary, NodeId, PartitionId};
 
 /// A leader's request to change the ISR, or a follower's [withdrawal](IsrChangeRequest::is_withdrawal).
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,9 +3,6 @@
 //! That is a clean election when enough replicas take part. It is an unclean one, among the replicas that respond, when an operator asks for it, one
 //! session timeout after the loss if `unclean.leader.election.enable` is set, or when a `durability=memory` topic has lost all candidates.
 
-use ringfence_engine::types::{MonoTime, Offset, PartitionId};
-use ringfence_protocol::native::NodeId;
-
 use super::comparison::{self, Reports, is_candidate};
 use super::rules::{RequestedElection, has_lost_tail, has_unverified_candidate};
 use super::{Context, Elections};
@@ -13,6 +10,7 @@ use crate::controller::{ChunkId, MS, chunk_of};
 use crate::metadata::records::{CHUNK, PartitionRecord};
 use crate::settings::{Durability, TopicSettings};
 use crate::wire::LogReport;
+use crate::{MonoTime, NodeId, Offset, PartitionId};
 
 /// How long replicas have to report.
 const SURVEY_TIMEOUT_NS: u64 = 2_000 * MS;

@@ -7,12 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_protocol::native::NodeId;
-
 use super::rules::PartitionInputs;
-use crate::canary::Canary;
 use crate::controller::ChunkId;
 use crate::metadata::records::PartitionRecord;
+use crate::{Canary, NodeId};
 
 /// The replica that `next` leaves as the only candidate of a larger ISR, if that change can wait.
 pub(super) fn sole_survivor(

@@ -5,12 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::PartitionId;
-use ringfence_protocol::native::NodeId;
-
 use super::comparison::candidates;
 use crate::controller::brokers::Brokers;
 use crate::metadata::records::PartitionRecord;
+use crate::{NodeId, PartitionId};
 
 /// The deposed leaders of leaderless partitions. Losing this costs only time.
 #[derive(Debug, Default)]

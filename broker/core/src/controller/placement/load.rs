@@ -1,10 +1,8 @@
 //! What each broker, shard and drive holds, of one topic or of all.
 
-use ringfence_engine::types::{PartitionId, ShardId};
-use ringfence_protocol::native::NodeId;
-
 use crate::metadata::shard_load::Start;
 use crate::metadata::topic::Topic;
+use crate::{NodeId, PartitionId, ShardId};
 
 /// How a broker divides its partitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

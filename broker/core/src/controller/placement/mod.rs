@@ -6,13 +6,11 @@
 mod load;
 mod revision;
 
-use ringfence_protocol::native::NodeId;
 use std::collections::BTreeMap;
-
-use ringfence_engine::types::{PartitionId, TopicId};
 
 use crate::metadata::shard_load::ShardLoad;
 use crate::planner::Availability;
+use crate::{NodeId, PartitionId, TopicId};
 pub(super) use load::{BrokerShape, Count, Load};
 use revision::{Draft, Home, Revision};
 

@@ -5,10 +5,8 @@
 
 use std::ops::{Add, Sub};
 
-use ringfence_engine::types::PartitionId;
-use ringfence_protocol::native::NodeId;
-
 use super::load::{Count, Load, Role, Site};
+use crate::{NodeId, PartitionId};
 
 /// A replica may exchange its broker with this many of the next ones. The limit keeps a pass linear.
 const PARTNERS: usize = 24;

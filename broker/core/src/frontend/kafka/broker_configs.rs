@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::topics::SettingChange;
-use ringfence_protocol::native::{NodeId, Refusal, Request, Setting, ThrottleRequest};
+use ringfence_protocol::native::{Refusal, Request, Setting, ThrottleRequest};
 use ringfence_protocol::origin::Origin;
 use ringfence_protocol::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 
@@ -18,6 +17,7 @@ use crate::settings::goal::{DEFAULT_FACTOR, Factors, OFFSETS_FACTOR};
 use crate::settings::live::{self, Scope, is_live};
 use crate::settings::log_levels::{LOG_LEVEL, LogLevels, ROOT};
 use crate::settings::{Durability, LOG_DIRS_THROTTLE};
+use crate::{NodeId, WireError};
 
 /// Kafka's reassignment tool sets these on every broker. Here they are one throttle for the whole cluster.
 const THROTTLES: [&str; 2] = [

@@ -3,13 +3,13 @@
 //! A shard-aware listener presents each shard as a broker, with the id `node + shard * SHARD_ID_STEP` and a port of its
 //! own. Every shard still serves every request, so a client with a stale view only pays for a hop.
 
-use ringfence_engine::types::{PartitionId, ShardId};
 use ringfence_protocol::kafka::metadata::MetadataBroker;
-use ringfence_protocol::native::{BrokerInfo, NodeId};
+use ringfence_protocol::native::BrokerInfo;
 
 use super::handler::or_minus_1;
 use crate::metadata_cache::{MetadataCache, broker_info};
 use crate::settings::shard_aware::SHARD_ID_STEP;
+use crate::{NodeId, PartitionId, ShardId};
 
 #[derive(Clone, Copy)]
 pub(super) struct BrokerView<'a> {

@@ -3,8 +3,6 @@
 use std::collections::BTreeSet;
 
 use ringfence_protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED, ResourceType};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::topics::{
     AlterConfigsRequest, AlterConfigsResponse, ConfigResource, DescribeConfigsRequest,
     DescribeConfigsResponse, IncrementalAlterConfigsRequest, ListConfigResourcesRequest,
@@ -31,6 +29,7 @@ use crate::settings::describe::{Described, Describer, ValueType, topic_value_typ
 use crate::settings::live::is_live;
 use crate::settings::tier::{STATE, TierSupport};
 use crate::settings::{MAX_MESSAGE_BYTES, TopicConfig};
+use crate::{GroupError, WireError};
 
 /// Kinds of resources.
 const TOPIC: i8 = 2;

@@ -1,7 +1,6 @@
 //! FindCoordinator. The first one of each kind creates its internal topic.
 
 use ringfence_protocol::acl::{AclOperation, ResourceType};
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::metadata::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse, MetadataBroker,
 };
@@ -11,7 +10,7 @@ use super::handler::{Handler, outcome};
 use super::plan::{Plan, finish};
 use crate::coordinator::topic;
 use crate::frontend::operation::Operation;
-use crate::transaction;
+use crate::{GroupError, transaction};
 
 /// From this version on a request has a list of keys.
 const BATCHED: i16 = 4;

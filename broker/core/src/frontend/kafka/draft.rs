@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use ringfence_engine::types::PartitionId;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::records::{CurrentLeader, Endpoint};
 
 use super::fetch::FetchDraft;
 use super::handler::{Handler, or_minus_1};
 use super::produce::ProduceDraft;
 use crate::frontend::operation::OperationResult;
+use crate::{PartitionId, WireError};
 
 /// The topics of a response, with an entry for each partition of the request. An entry has the internal code of its
 /// refusal as its error, or 0 if the partition is an item of the operation.

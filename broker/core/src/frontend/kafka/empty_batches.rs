@@ -5,8 +5,7 @@
 
 use std::ops::Range;
 
-use ringfence_engine::io::buf::BufSlice;
-
+use crate::BufSlice;
 use crate::pieces::{headers, length, select};
 
 #[inline]

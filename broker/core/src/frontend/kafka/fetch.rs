@@ -3,15 +3,12 @@
 use std::sync::Arc;
 
 use ringfence_engine::formats::transactions::EndedTransaction;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{LeaderEpoch, Offset};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::Spares;
 use ringfence_protocol::kafka::records::{
     Aborted, DivergingEpoch, FetchRequest, FetchResponse, FetchTopicPartition, PartitionFetched, TopicFetched,
 };
 use ringfence_protocol::kafka::wire::Records;
-use ringfence_protocol::native::{FetchPartition, NodeId};
+use ringfence_protocol::native::FetchPartition;
 
 use super::dispatch::FETCH_RIGHT;
 use super::draft::{Draft, Leaders, Outcomes, error_code};
@@ -26,6 +23,7 @@ use super::purged_markers::end_before_hidden;
 use crate::frontend::operation::{Fetch, Operation, OperationResult};
 use crate::metadata::topic::Topic;
 use crate::work::FetchResult;
+use crate::{BufSlice, LeaderEpoch, NodeId, Offset, WireError};
 
 /// From this version on, clients know KAFKA_STORAGE_ERROR.
 const FETCH_KNOWS_STORAGE_ERROR: i16 = 6;

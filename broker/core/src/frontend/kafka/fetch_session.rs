@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::{replace, take};
 
 use ringfence_engine::io::ConnId;
-use ringfence_engine::types::{MonoTime, Now, PartitionId, ShardId};
 use ringfence_protocol::kafka::records::{FetchRequest, FetchResponse};
 use ringfence_protocol::kafka::{ResponseEncoder, Spares};
 
@@ -24,6 +23,7 @@ use crate::frontend::operation::{OperationResult, ReplyTo};
 use crate::message::{Message, Watcher};
 use crate::metadata_cache::NodeInfo;
 use crate::settings::Limits;
+use crate::{MonoTime, Now, PartitionId, ShardId};
 use partitions::{Partitions, is_error};
 
 /// Session epochs of a full fetch: without a session, and for a new one.

@@ -1,9 +1,9 @@
 //! The group resources of DescribeConfigs, IncrementalAlterConfigs and AlterConfigs.
 
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::Refusal;
 
 use super::handler::Handler;
+use crate::WireError;
 use crate::security::group_settings::{GroupChange, MAX_GROUP_BYTES};
 use crate::settings::describe::{Described, Describer};
 

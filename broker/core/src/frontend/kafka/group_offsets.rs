@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use ringfence_engine::types::TopicId;
 use ringfence_protocol::acl::{AclOperation, ResourceType};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::{
     CommitPartition, CommitTopic, CommittedGroup, CommittedPartition, CommittedTopic, OffsetCommitRequest,
     OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse, OffsetFetchGroup, OffsetFetchRequest,
@@ -28,6 +25,7 @@ use crate::group::{GroupRequest, GroupResponse, GroupResult, TransactionalCommit
 use crate::metadata::topic::Topic;
 use crate::security::Access;
 use crate::transaction::TransactionRef;
+use crate::{GroupError, TopicId, WireError};
 
 /// From this version of OffsetCommit and OffsetFetch on topics are named by id.
 const BY_TOPIC_ID: i16 = 10;

@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use ringfence_engine::types::PartitionId;
 use ringfence_protocol::acl::{AclOperation, ResourceType};
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::RequestHeader;
 use ringfence_protocol::kafka::groups::{
     ConsumerDescribeRequest, ConsumerDescribeResponse, ConsumerHeartbeatRequest, ConsumerHeartbeatResponse,
@@ -26,6 +24,7 @@ use crate::frontend::operation::{Operation, OperationResult};
 use crate::group::{self, Client, GroupCall, GroupConfig, GroupRequest, GroupResponse, GroupResult};
 use crate::metadata_cache::MetadataCache;
 use crate::security::Access;
+use crate::{GroupError, PartitionId};
 
 /// Groups that one request may name.
 const MAX_GROUPS: usize = 20_000;

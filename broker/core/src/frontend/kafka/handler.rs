@@ -1,10 +1,7 @@
 //! What the handlers share. A handler turns a Kafka request into a plan, using only metadata. Errors that are known at
 //! once keep their position among the results of the other partitions.
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset, PartitionId, ShardId, TopicId};
 use ringfence_protocol::acl::AclOperation;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{Isolation, Refusal, Request, Response, TopicCreated};
 
 use super::broker_view::BrokerView;
@@ -14,6 +11,7 @@ use crate::frontend::operation::OperationResult;
 use crate::metadata::topic::Topic;
 use crate::metadata_cache::MetadataCache;
 use crate::security::Access;
+use crate::{BufSlice, LeaderEpoch, MonoTime, Offset, PartitionId, ShardId, TopicId, WireError};
 
 pub(super) struct Handler<'a> {
     pub(super) metadata: &'a MetadataCache,

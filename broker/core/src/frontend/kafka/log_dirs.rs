@@ -1,13 +1,12 @@
 //! The broker's drives as Kafka's log directories.
 
-use ringfence_engine::types::{PartitionId, ShardId};
 use ringfence_protocol::drives::Drives;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::replicas::{LogDir, TopicSizes};
 use ringfence_protocol::native::ClusterInfo;
 
 use crate::metadata_cache::{MetadataCache, NodeInfo};
 use crate::space::Usage;
+use crate::{PartitionId, ShardId, WireError};
 
 const INVALID_REPLICA_ASSIGNMENT: i16 = 39;
 

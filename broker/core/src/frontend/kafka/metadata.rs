@@ -3,16 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::acl::{AclOperation, ResourceType};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka;
 use ringfence_protocol::kafka::metadata::{
     ApiVersionsRequest, ApiVersionsResponse, BrokerDescribed, DescribeClusterRequest,
     DescribeClusterResponse, MetadataBroker, MetadataPartition, MetadataRequest, MetadataResponse,
     MetadataTopic, OPERATIONS_UNKNOWN, TopicNamed,
 };
-use ringfence_protocol::native::{CreateTopic, NodeId, Request};
+use ringfence_protocol::native::{CreateTopic, Request};
 use ringfence_protocol::topic_name::{KRAFT_TOPIC, check_topic_name};
 
 use super::handler::{Handler, code, or_minus_1, outcome};
@@ -22,6 +20,7 @@ use super::topics::check_name;
 use crate::frontend::native_access::DENIED;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::topic::Topic;
+use crate::{NodeId, PartitionId, TopicId, WireError};
 
 /// The maximum number of topics that one request auto-creates.
 const MAX_AUTO_CREATED: usize = 100;

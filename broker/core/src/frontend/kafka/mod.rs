@@ -35,9 +35,6 @@ use std::fmt;
 use std::sync::Arc;
 
 use ringfence_engine::io::ConnId;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{MonoTime, ShardId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::{
     self, DecodedRequest, Request, RequestError, RequestHeader, ResponseEncoder, Spares,
 };
@@ -62,6 +59,7 @@ use crate::settings::Limits;
 use crate::table::Table;
 use crate::traffic::Account;
 use crate::tuning::Threshold;
+use crate::{BufSlice, MonoTime, ShardId, WireError};
 use draft::Draft;
 use fetch_session::{FetchSession, FetchSessions};
 use handler::Handler;

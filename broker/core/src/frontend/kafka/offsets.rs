@@ -2,9 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{LeaderEpoch, Offset, TopicId};
 use ringfence_protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::offsets::{
     ActiveProducer, DeleteRecordsRequest, DeleteRecordsResponse, DescribeProducersRequest,
     DescribeProducersResponse, EpochEndsRequest, EpochEndsResponse, InitProducerIdRequest,
@@ -28,6 +26,7 @@ use crate::frontend::operation::{Operation, OperationResult};
 use crate::security::Access;
 use crate::tier::{EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST_TIERED};
 use crate::work::ProducersResult;
+use crate::{LeaderEpoch, Offset, TopicId, WireError};
 
 /// Kafka's code for DeleteRecords on a compact-only topic, and the internal error that stands in for it.
 const POLICY_VIOLATION: i16 = 44;

@@ -7,7 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::io::ConnId;
-use ringfence_engine::types::{MonoTime, Now};
+
+use crate::{MonoTime, Now};
 
 /// Half of the shortest transaction timeout in common use.
 const SILENCE_MS: u64 = 5_000;

@@ -1,6 +1,5 @@
 //! The operations that a Kafka request needs, and how their results become its response.
 
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::records::FetchRequest;
 use ringfence_protocol::kafka::wire::Field;
 use smallvec::{SmallVec, smallvec};
@@ -8,6 +7,7 @@ use smallvec::{SmallVec, smallvec};
 use super::draft::Draft;
 use super::handler::{AdminItem, Handler, Outcome, outcome, refused};
 use super::sliced::SlicedResponse;
+use crate::WireError;
 use crate::frontend::operation::{Operation, OperationResult};
 use crate::security::admin::AdminRequest;
 

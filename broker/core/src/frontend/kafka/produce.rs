@@ -3,11 +3,8 @@
 use std::sync::Arc;
 
 use ringfence_engine::formats::batch::{self, BatchError, BatchHeader, attribute, field};
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::validation::{InvalidRecord, Violation};
 use ringfence_protocol::acl::AclOperation;
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::Spares;
 use ringfence_protocol::kafka::records::{
     PartitionAppended, PartitionProduced, ProduceRequest, ProduceResponse, RecordError, TopicAppended,
@@ -23,6 +20,7 @@ use crate::metadata::topic::Topic;
 use crate::settings::Durability;
 use crate::transaction::TransactionRef;
 use crate::work::{ProduceResult, Writer};
+use crate::{BufSlice, GroupError, WireError};
 
 /// The first version whose records are batches of magic 2.
 const FIRST_WITH_BATCHES: i16 = 3;

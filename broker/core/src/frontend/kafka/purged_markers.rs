@@ -6,11 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::Offset;
-
-use crate::canary::Canary;
 use crate::pieces::{headers, select};
+use crate::{BufSlice, Canary, Offset};
 
 /// `aborted` has the producer and the marker's offset of each listed transaction, by marker.
 pub(super) fn end_before_hidden(pieces: &mut Vec<BufSlice>, aborted: impl Iterator<Item = (i64, Offset)>) {

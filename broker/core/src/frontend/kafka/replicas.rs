@@ -2,11 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
 use ringfence_protocol::drives::Drives;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::offsets::TopicIndexes;
 use ringfence_protocol::kafka::replicas::{
     AlterLogDirsRequest, AlterLogDirsResponse, AlterReassignmentsRequest, AlterReassignmentsResponse,
@@ -17,8 +14,7 @@ use ringfence_protocol::kafka::replicas::{
 };
 use ringfence_protocol::native::cause::RefusalCause;
 use ringfence_protocol::native::{
-    ClusterInfo, ElectRequest, ElectionKind, ForgetBroker, Move, NodeId, ReassignRequest, Refusal, Request,
-    Response,
+    ClusterInfo, ElectRequest, ElectionKind, ForgetBroker, Move, ReassignRequest, Refusal, Request, Response,
 };
 
 use super::handler::{Handler, code, code_and_message, or_minus_1, outcome, single_result};
@@ -27,6 +23,7 @@ use super::plan::{Plan, finish};
 use crate::frontend::operation::OperationResult;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::topic::Topic;
+use crate::{BufSlice, NodeId, PartitionId, TopicId, WireError};
 
 /// A broker has one data directory.
 const LOG_DIR_NOT_FOUND: i16 = 57;

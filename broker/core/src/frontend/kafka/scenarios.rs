@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::acl::ResourceType;
 use ringfence_protocol::kafka::records::FetchResponse;
 use ringfence_protocol::kafka::{Api, Request, RequestHeader};
@@ -18,6 +17,7 @@ use crate::frontend::NATIVE_LISTENER;
 use crate::metadata_cache::MetadataCache;
 use crate::scenario::{RequestFacts, Sender};
 use crate::security::Denied;
+use crate::{PartitionId, TopicId};
 
 /// Returns a plan if the request is not to be dispatched.
 #[cold]

@@ -2,10 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::acl::{AclOperation, ResourceType};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::records::CurrentLeader;
 use ringfence_protocol::kafka::share::{
     AcknowledgedTopic, AcknowledgementBatch, ConfirmedPartition, ConfirmedTopic, ShareAcknowledgeRequest,
@@ -21,6 +18,7 @@ use crate::frontend::operation::OperationResult;
 use crate::share::{
     Acknowledgements, Allowance, FetchOptions, Outcome, SessionKey, ShareCall, ShareResult, authorize,
 };
+use crate::{GroupError, PartitionId, TopicId, WireError};
 
 const RECORD_LIMIT_MODE: i8 = 1;
 /// That of a UUID.

@@ -1,9 +1,6 @@
 //! The membership and the offsets of share groups: each request becomes one call per group to its coordinator.
 
-use ringfence_engine::types::TopicId;
 use ringfence_protocol::acl::AclOperation;
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::{ConsumerDescribeRequest, ConsumerHeartbeatResponse};
 use ringfence_protocol::kafka::share::{
     AlterShareOffsetsRequest, AlterShareOffsetsResponse, AlteredSharePartition, AlteredShareTopic,
@@ -25,6 +22,7 @@ use crate::frontend::operation::Operation;
 use crate::group::{GroupRequest, GroupResponse, GroupResult, ShareGroupRequest};
 use crate::metadata::topic::Topic;
 use crate::security::Access;
+use crate::{GroupError, TopicId, WireError};
 
 const ENABLING_TIMEOUT_MS: u64 = 5_000;
 

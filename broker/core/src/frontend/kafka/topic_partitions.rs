@@ -3,9 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use ringfence_engine::types::PartitionId;
 use ringfence_protocol::acl::{AclOperation, ResourceType};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::topic_partitions::{
     Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, DescribedPartition,
     DescribedTopic,
@@ -16,6 +14,7 @@ use super::handler::Handler;
 use super::topics::check_name;
 use crate::frontend::native_access::DENIED;
 use crate::metadata::topic::Topic;
+use crate::{PartitionId, WireError};
 
 /// The partitions of one page; Kafka's default.
 const MAX_PARTITIONS: i32 = 2_000;

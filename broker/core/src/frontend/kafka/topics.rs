@@ -2,17 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::TopicId;
 use ringfence_protocol::acl::{AclOperation, ResourceType};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::topics::{
     CreatableTopic, CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest,
     CreateTopicsResponse, CreatedTopic, CreatedTopicConfig, DeleteTopicsRequest, DeleteTopicsResponse,
     TopicDeleted, TopicGrown, TopicToGrow,
 };
-use ringfence_protocol::native::{
-    AddPartitions, CreateTopic, DeleteTopic, NodeId, Refusal, Request, Setting,
-};
+use ringfence_protocol::native::{AddPartitions, CreateTopic, DeleteTopic, Refusal, Request, Setting};
 use ringfence_protocol::topic_name::{TopicNameError, check_topic_name};
 
 use super::broker_view::BrokerView;
@@ -25,6 +21,7 @@ use crate::metadata::validation::TopicError;
 use crate::metadata_cache::MetadataCache;
 use crate::security::Access;
 use crate::settings::describe::{Described, Describer};
+use crate::{NodeId, TopicId, WireError};
 
 const TWICE: &str = "the topic is named twice in this request";
 const NAME_AND_ID: &str = "a topic needs either its name or its id";

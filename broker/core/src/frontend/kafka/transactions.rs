@@ -2,10 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED, ResourceType};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::PartitionError;
 use ringfence_protocol::kafka::offsets::{InitProducerIdRequest, InitProducerIdResponse};
 use ringfence_protocol::kafka::transactions::{
@@ -28,6 +25,7 @@ use crate::security::Access;
 use crate::transaction::{
     self, Stamp, TransactionCall, TransactionRequest, TransactionResponse, TransactionResult,
 };
+use crate::{GroupError, PartitionId, TopicId, WireError};
 
 /// From these versions on, InitProducerId and the other requests know PRODUCER_FENCED.
 const INIT_KNOWS_FENCED: i16 = 4;

@@ -1,8 +1,5 @@
 //! Turns the results of operations into native responses.
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{LeaderEpoch, PartitionId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
     CurrentLeader, FetchResponse, FetchedPartition, PartitionProducers, ProduceResponse, ProducedPartition,
     RecordsDeleted, Refusal, Response,
@@ -12,6 +9,7 @@ use crate::frontend::gather::{no_epoch_end, no_offset};
 use crate::frontend::operation::OperationResult;
 use crate::metadata_cache::MetadataCache;
 use crate::work::ProduceResult;
+use crate::{BufSlice, LeaderEpoch, PartitionId, WireError};
 
 /// Produce and fetch responses name the current leaders of partitions that this node does not lead, so that the client
 /// can retry without a Metadata request.

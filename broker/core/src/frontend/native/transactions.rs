@@ -2,9 +2,9 @@
 //! markers and, in a committed read, of aborted batches.
 
 use ringfence_engine::formats::batch::{self, BatchHeader};
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_protocol::native::FetchedPartition;
 
+use crate::BufSlice;
 use crate::pieces::headers;
 use crate::work::FetchResult;
 

@@ -1,13 +1,12 @@
 //! A member of a classic group.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::{JoinGroupRequest, JoinProtocol};
 use ringfence_protocol::kafka::wire::Blob;
 
 use crate::group::context::{Context, Env};
 use crate::group::records::ClassicMemberValue;
 use crate::group::{Client, Ticket, weight};
+use crate::{GroupError, MonoTime};
 
 #[derive(Debug, Default)]
 pub(super) struct Member {

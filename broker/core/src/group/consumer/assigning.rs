@@ -2,9 +2,8 @@
 
 use std::task::{Poll, ready};
 
-use ringfence_engine::types::PartitionId;
-
 use super::member::Partitions;
+use crate::PartitionId;
 use crate::group::assignor::{Assignor, Subscriptions};
 use crate::group::sliced::{Budget, Sliced};
 

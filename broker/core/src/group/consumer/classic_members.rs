@@ -5,8 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::PartitionId;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::{
     HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, JoinProtocol, MemberAssignment,
     MemberSubscription, SyncGroupRequest, SyncGroupResponse, TopicPartitions,
@@ -20,6 +18,7 @@ use crate::group::classic::{NEEDS_MEMBER_ID, check_protocol_size};
 use crate::group::context::{Context, Env};
 use crate::group::records::{ClassicMemberValue, ClassicMetadata, ClassicValue, Key, MemberValue};
 use crate::metadata_cache::MetadataCache;
+use crate::{GroupError, PartitionId};
 
 const PROTOCOL_TYPE: &str = "consumer";
 

@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{MonoTime, PartitionId};
 use ringfence_protocol::kafka::groups::{AssignedTopic, Assignment};
 
-use crate::canary::Canary;
 use crate::group::context::Env;
 use crate::group::records::{CurrentValue, HeldTopic, MemberValue};
+use crate::{Canary, MonoTime, PartitionId};
 
 pub(super) type Partitions = BTreeSet<PartitionId>;
 

@@ -3,7 +3,8 @@
 //! Topic names are ASCII, so the matcher has no Unicode tables, and Unicode classes become their ASCII members.
 
 use regex_lite::{Regex, RegexBuilder};
-use ringfence_protocol::group_error::GroupError;
+
+use crate::GroupError;
 
 /// Bounds the memory of a compiled expression, and so the time of a match.
 const MAX_REGEX_BYTES: usize = 256 << 10;
@@ -21,7 +22,8 @@ const FOREIGN_CLASSES: &str = "C Cc Cf Co Cs Lm Lo Lt M Mc Me Mn Nl No Pe Pf Pi 
 
 /// The expression has to match a whole name.
 pub(crate) fn compile(pattern: &str) -> Result<Regex, GroupError> {
-    let pattern = Translator::new(pattern).run().ok_or(GroupError::INVALID_REGEX)?;
+    let (rest, out) = (pattern, String::new());
+    let pattern = Translator { rest, out }.run().ok_or(GroupError::INVALID_REGEX)?;
     let build = |pattern: &str| RegexBuilder::new(pattern).size_limit(MAX_REGEX_BYTES).build();
     // Alone first: `a)|(b` is valid only once it is wrapped.
     build(&pattern)
@@ -55,13 +57,6 @@ struct Translator<'a> {
 }
 
 impl<'a> Translator<'a> {
-    fn new(pattern: &'a str) -> Translator<'a> {
-        Translator {
-            rest: pattern,
-            out: String::new(),
-        }
-    }
-
     fn run(mut self) -> Option<String> {
         while let Some(letter) = self.next() {
             match letter {

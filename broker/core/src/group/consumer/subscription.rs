@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use ring::digest;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::ConsumerHeartbeatRequest;
 
 use super::pattern::compile;
 use super::{LEAVE, LEAVE_STATIC};
+use crate::GroupError;
 use crate::group::Client;
 use crate::group::assignor::{Assignor, Subscriptions};
 use crate::group::records::MemberValue;

@@ -1,8 +1,7 @@
 //! The invariants of a group under either protocol.
 
-use ringfence_engine::types::MonoTime;
-
 use super::{Group, Membership};
+use crate::MonoTime;
 use crate::group::records::Key;
 use crate::invariants::{Checked, ensure};
 

@@ -6,7 +6,7 @@ use ringfence_engine::formats::batch::marker::Marker;
 use ringfence_engine::formats::batch::{self, BatchHeader};
 use ringfence_protocol::topic_name::OFFSETS_TOPIC;
 
-use crate::canary::Canary;
+use crate::Canary;
 use crate::coordinator::{RecordError, Replay};
 use crate::group::entry::Group;
 use crate::group::records::Key;

@@ -6,8 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::PartitionId;
-
+use crate::PartitionId;
 use crate::metadata_cache::MetadataCache;
 
 pub(super) struct Subscriber<'a> {

@@ -1,12 +1,12 @@
 //! A member of a share group.
 
-use ringfence_engine::types::{MonoTime, PartitionId};
 use ringfence_protocol::kafka::groups::{AssignedTopic, Assignment, NamedAssignment, NamedTopic};
 use ringfence_protocol::kafka::share::DescribedShareMember;
 
 use crate::group::records::ShareMemberValue;
 use crate::group::weight;
 use crate::metadata_cache::MetadataCache;
+use crate::{MonoTime, PartitionId};
 
 #[derive(Debug, Default)]
 pub(super) struct Member {

@@ -3,19 +3,17 @@
 //! A load or a reset replaces the token, and a store needs it. One log orders all three, so a successor sees every confirmed
 //! acknowledgement, and its predecessor can confirm no more.
 
-use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::groups::TopicPartitions;
 use ringfence_protocol::kafka::share::{ShareOffset, TopicShareOffsets};
 use ringfence_protocol::native::share::{ASSUMED_EPOCH, PROPOSAL, Progress, ShareState, StateRequest};
 use ringfence_protocol::native::transaction::Stamp;
 
-use crate::canary::Canary;
 use crate::group::account::NO_ROOM_FOR_ASSIGNMENT;
 use crate::group::context::Context;
 use crate::group::records::{Key, RecordError, Value};
 use crate::group::{GroupResponse, GroupResult, weight};
 use crate::metadata::topic::Topic;
+use crate::{Canary, GroupError, PartitionId, TopicId};
 
 /// A state with so few runs is stored whatever the budget says, so that its group goes on.
 const FREE_RUNS: usize = 8;

@@ -8,14 +8,11 @@ use std::fmt;
 use std::ops::Range;
 
 use ringfence_engine::formats::batch;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::Offset;
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{FetchedPartition, NodeId};
+use ringfence_protocol::native::FetchedPartition;
 
-use crate::canary::Canary;
 use crate::replica::read_failures::OUTAGE_MS;
 use crate::wire::replication::SourceLog;
+use crate::{BufSlice, Canary, NodeId, Offset, WireError};
 
 /// A round first reads here, because the error has the follower's log end.
 const BEYOND_ANY_LOG: u64 = u64::MAX >> 1;

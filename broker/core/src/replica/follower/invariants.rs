@@ -1,8 +1,7 @@
 //! The invariants of a follower.
 
-use ringfence_engine::types::Offset;
-
 use super::{Follower, Stage};
+use crate::Offset;
 use crate::invariants::{Checked, ensure};
 
 impl Follower {

@@ -5,13 +5,10 @@
 //! check. Until then nobody joins the ISR. Among voters, the leader also skips nobody, sends only committed records, and does
 //! not end the quorum.
 
-use ringfence_engine::types::{MonoTime, Offset};
-use ringfence_protocol::native::NodeId;
-
 use super::Leader;
-use crate::canary::Canary;
 use crate::metadata::records::PartitionRecord;
 use crate::replica::read_failures::OUTAGE_MS;
+use crate::{Canary, MonoTime, NodeId, Offset};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Confirmations {

@@ -1,10 +1,8 @@
 //! When a leader asks to be replaced, because clients cannot get on with it, and when it is ready for a planned handover.
 
-use ringfence_engine::types::{MonoTime, Offset};
-use ringfence_protocol::native::NodeId;
-
 use super::{FollowerIdentity, Leader};
 use crate::metadata::records::PartitionRecord;
+use crate::{MonoTime, NodeId, Offset};
 
 /// How long live replicas must stay silent. One that has just come back needs a moment to connect.
 const SILENCE_NS: u64 = 1_000_000_000;

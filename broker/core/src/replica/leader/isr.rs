@@ -1,12 +1,11 @@
 //! ISR changes: the leader proposes them, and the controller's partition record decides.
 
-use ringfence_engine::types::{MonoTime, Offset};
-use ringfence_protocol::native::{InSync, NodeId};
+use ringfence_protocol::native::InSync;
 
 use super::Leader;
 use super::progress::Progress;
-use crate::canary::Canary;
 use crate::metadata::records::PartitionRecord;
+use crate::{Canary, MonoTime, NodeId, Offset};
 
 /// An undecided ISR proposal is resent after this interval.
 const PROPOSAL_RETRY_NS: u64 = 500_000_000;

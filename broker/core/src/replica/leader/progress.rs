@@ -2,13 +2,12 @@
 
 use std::collections::VecDeque;
 
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset};
-use ringfence_protocol::native::{FetchPartition, NodeId};
+use ringfence_protocol::native::FetchPartition;
 
 use super::{FollowerIdentity, Leader, ReplicaLag};
-use crate::canary::Canary;
 use crate::replica::acceptance::Acceptance;
 use crate::settings::Durability;
+use crate::{Canary, LeaderEpoch, MonoTime, NodeId, Offset};
 
 /// Maximum log end samples kept per follower to measure its lag in time.
 const MAX_LAG_SAMPLES: usize = 64;

@@ -3,16 +3,13 @@
 //! A commit skips one follower only in the steady state, in which the ISR is the voters. In any other state it waits for all
 //! voters, and the leader asks to end the quorum.
 
-use ringfence_engine::types::{MonoTime, Offset};
-use ringfence_protocol::native::NodeId;
-
 use super::Leader;
-use crate::canary::Canary;
 use crate::metadata::quorum::Quorum;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::slowness::least_copies;
 use crate::settings::Durability;
 use crate::wire::IsrRequest;
+use crate::{Canary, MonoTime, NodeId, Offset};
 
 /// An undecided request is repeated after this long.
 const RETRY_NS: u64 = 500_000_000;

@@ -1,10 +1,8 @@
 //! Tests of the leader's state machine on scripted event sequences.
 
-use ringfence_engine::types::MonoTime;
-use ringfence_protocol::native::NodeId;
-
 use super::isr::FLAP_SHRINKS;
 use super::*;
+use crate::{MonoTime, NodeId};
 
 fn settings(durability: Durability, min_insync_replicas: u32) -> TopicSettings {
     TopicSettings {

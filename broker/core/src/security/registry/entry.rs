@@ -8,7 +8,7 @@ use ringfence_protocol::native::ControllerEpoch;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::canary::Canary;
+use crate::Canary;
 use crate::metadata::MetadataError;
 use crate::security::state::{GROUPS, LISTENERS, QUOTAS, SETTINGS, USERS, Write};
 

@@ -11,7 +11,7 @@ use ringfence_protocol::native::ControllerEpoch;
 use super::revocation::{REVOCATIONS, Revocations};
 use super::wire::{Page, Position, Report, Start};
 use super::{Batch, Budget, Edit, Entry, Head, Listing, Registry, Serial, below};
-use crate::canary::Canary;
+use crate::Canary;
 use crate::metadata::page::MetadataPage;
 use crate::metadata::{MetadataError, MetadataStore, Transaction};
 use crate::security::SecurityState;

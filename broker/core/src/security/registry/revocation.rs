@@ -6,7 +6,7 @@ use ringfence_protocol::kafka::security::AclFilter;
 use serde::{Deserialize, Serialize};
 
 use super::{Edit, Entry, Serial};
-use crate::canary::Canary;
+use crate::Canary;
 use crate::metadata::records::{decode, encode};
 use crate::security::acl::{Acl, selects};
 use crate::security::state::ACLS;

@@ -1,11 +1,11 @@
 //! The registry's messages between brokers and the controller.
 
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::Api;
 use ringfence_protocol::native::json::JsonRequest;
 use serde::{Deserialize, Serialize};
 
 use super::{Batch, Edit};
+use crate::WireError;
 
 /// A state of the controller's registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::os::unix::ffi::OsStringExt;
 
 use ringfence_protocol::connection::security::ClientAuth;
-use ringfence_protocol::native::NodeId;
 
+use crate::NodeId;
 use crate::settings::protection::Protection;
 use crate::settings::security::Policy;
 use crate::settings::*;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_protocol::native::NodeId;
 use ringfence_protocol::topic_name::is_internal_topic;
 use serde::{Deserialize, Serialize};
 
 use super::{TopicConfig, TopicKey, TopicSettings};
+use crate::NodeId;
 
 pub const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 /// Extreme defaults for these would keep an internal topic from being compacted or read, or give each commit a segment.

@@ -2,19 +2,16 @@
 
 use ringfence_engine::formats::batch::{self, BatchHeader};
 use ringfence_engine::formats::epochs::EpochOf;
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::partition::compaction::Horizon;
 use ringfence_engine::store::{PartitionView, ReadBytes, Store, Unread};
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{FetchPartition, FetchedPartition};
 
-use crate::canary::Canary;
 use crate::pieces::{headers, length};
 use crate::replica::leader::divergence;
 use crate::shard::partition::Partition;
 use crate::shard::partitions::{Partitions, Slot};
 use crate::wire::replication::{Divergence, FetchOutcome};
+use crate::{BufSlice, Canary, LeaderEpoch, Offset, PartitionId, WireError};
 
 /// In one response. Further partitions fetch again.
 const MAX_PRODUCER_BYTES: usize = 1 << 20;

@@ -2,13 +2,10 @@
 
 use ringfence_engine::formats::epochs::EpochOf;
 use ringfence_engine::store::{self, Store};
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{FetchPartition, NodeId};
+use ringfence_protocol::native::FetchPartition;
 use ringfence_protocol::topic_name::is_internal_topic;
 
 use super::part::{FetchPart, compare, view_of};
-use crate::canary::Canary;
 use crate::shard::partition::Partition;
 use crate::shard::partitions::Partitions;
 use crate::shard::session::Authority;
@@ -17,6 +14,7 @@ use crate::stats::ShardStats;
 use crate::table::Table;
 use crate::tier::Tier;
 use crate::tuning::Tuning;
+use crate::{Canary, LeaderEpoch, NodeId, Offset, PartitionId, WireError};
 
 /// What a fetch's first batch counts for until it is read.
 const FIRST_BATCH_BYTES: usize = 1 << 20;

@@ -11,10 +11,7 @@ use std::ops::Range;
 use ringfence_engine::formats::batch;
 use ringfence_engine::formats::epochs::EpochOf;
 use ringfence_engine::formats::transactions::EndedTransaction;
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::{ReadBytes, ReadRequest};
-use ringfence_engine::types::{MonoTime, Now, Offset, PartitionId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{FetchPartition, FetchedPartition};
 
 use super::part::{FetchPart, expected_bytes, view_of};
@@ -26,6 +23,7 @@ use crate::shard::partitions::{Slot, not_hosted};
 use crate::shard::store_events::StoreCall;
 use crate::tier::Miss;
 use crate::work::{FetchResult, Reader, Stability, WorkDone, WorkResult, add_aborted};
+use crate::{BufSlice, MonoTime, Now, Offset, PartitionId, WireError};
 
 /// A fetch that already has records starts no read with less memory available than this.
 const MIN_READ_BYTES: usize = 64 << 10;

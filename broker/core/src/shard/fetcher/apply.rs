@@ -5,20 +5,16 @@ use std::task::Poll;
 use ringfence_engine::error::{AppendError, CommandError};
 use ringfence_engine::formats::batch;
 use ringfence_engine::formats::epochs::EpochOf;
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::compaction::MustResync;
 use ringfence_engine::store::validation::Checked;
 use ringfence_engine::store::{AppendRequest, Appended, LogHandle, Unread};
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{FetchedPartition, NodeId};
+use ringfence_protocol::native::FetchedPartition;
 use ringfence_protocol::timeline::TruncationCause;
 
 use super::diverged_tails::{self, DivergedTails};
 use super::probe::Probed;
 use super::steps::{self, Fetched};
 use super::{Context, Fetcher, STORE_ERROR_BACKOFF_MS, tiered};
-use crate::canary::Canary;
 use crate::command::ShardEvent;
 use crate::message::{Message, Peer};
 use crate::replica::follower::{Follower, Stage, Step};
@@ -29,6 +25,7 @@ use crate::shard::partitions::{Key, Slot};
 use crate::stats::TruncationKind;
 use crate::wire::IsrRequest;
 use crate::wire::replication::FetchOutcome;
+use crate::{BufSlice, Canary, LeaderEpoch, NodeId, Offset, PartitionId, WireError};
 
 /// The request with which an eligible replica gives up its eligibility, so that it may truncate below damage or be
 /// resynced.

@@ -13,13 +13,12 @@ use ringfence_engine::error::{CommandError, ReadError};
 use ringfence_engine::io::DiskError;
 use ringfence_engine::io::scheduler::IoClass;
 use ringfence_engine::store::{Outbox, ReadBytes, ReadRequest, Store};
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
-use crate::canary::Canary;
 use crate::replica::read_failures::{Failure, ReadFailures};
 use crate::shard::StoreCall;
 use crate::stats::ShardStats;
 use crate::table::Table;
+use crate::{Canary, LeaderEpoch, Now, Offset, PartitionId};
 
 /// Together these bound the memory of all saves.
 const FILE_BYTES: usize = 1 << 20;

@@ -3,7 +3,7 @@
 use ringfence_protocol::native::Ack;
 use ringfence_protocol::native::push::PushedPart;
 
-use crate::canary::Canary;
+use crate::Canary;
 use crate::wire::replication::FollowerAck;
 
 /// Less credit than this waits for another request to travel with.

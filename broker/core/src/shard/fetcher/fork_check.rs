@@ -13,16 +13,13 @@ use std::ops::Range;
 use ringfence_engine::error::ReadError;
 use ringfence_engine::formats::batch::BatchHeader;
 use ringfence_engine::io::DiskError;
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::{PartitionView, ReadBytes};
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::FetchedPartition;
 
-use crate::canary::Canary;
 use crate::pieces::headers;
 use crate::replica::read_failures::{Failure, ReadFailures};
 use crate::wire::replication::{Divergence, FetchOutcome};
+use crate::{BufSlice, Canary, LeaderEpoch, Now, Offset, PartitionId, WireError};
 
 /// The limits of one step of a comparison.
 pub(super) const PIECE_BYTES: usize = 256 << 10;

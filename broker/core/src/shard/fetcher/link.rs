@@ -2,9 +2,7 @@
 
 use std::collections::VecDeque;
 
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::{ConnId, NetOp, Socket};
-use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::Protocol;
 use ringfence_protocol::native::catch_up::CatchUpCredit;
 use ringfence_protocol::native::push::Registration;
@@ -14,7 +12,6 @@ use ringfence_protocol::native::{
 
 use super::feedback::Feedback;
 use super::{FETCH_BYTES, LinkId};
-use crate::canary::Canary;
 use crate::command::ShardEvent;
 use crate::event::Outbox;
 use crate::frontend::SOFTWARE;
@@ -24,6 +21,7 @@ use crate::shard::partitions::Slot;
 use crate::shard::peer_reads::{PeerRead, PeerReads};
 use crate::tuning::{Threshold, Tuning};
 use crate::wire::replication::{Capability, FollowerAck, MAX_BATCHED_READS};
+use crate::{BufSlice, Canary, MonoTime, Now};
 
 /// Maximum fetches in flight per link.
 pub(super) const MAX_IN_FLIGHT: usize = 3;

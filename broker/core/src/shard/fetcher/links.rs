@@ -3,9 +3,8 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use ringfence_engine::io::{ConnId, NetOp, Socket};
-use ringfence_engine::types::{MonoTime, Now, Offset, PartitionId, ShardId};
+use ringfence_protocol::native::Ack;
 use ringfence_protocol::native::push::{PartHeader, PushedPart, Registration};
-use ringfence_protocol::native::{Ack, NodeId};
 
 use super::LinkId;
 use super::link::{Link, Windows};
@@ -19,6 +18,7 @@ use crate::shard::partition::Partition;
 use crate::shard::partitions::{Partitions, Slot};
 use crate::shard::peer_reads::{PeerReads, Purpose};
 use crate::table::Map;
+use crate::{MonoTime, NodeId, Now, Offset, PartitionId, ShardId};
 
 /// The position of a link. Links are never removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

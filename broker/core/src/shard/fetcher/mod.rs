@@ -28,13 +28,12 @@ mod tiered;
 
 use ringfence_engine::error::{FenceReason, ReadError};
 use ringfence_engine::formats::epochs::EpochOf;
-use ringfence_engine::io::buf::{AppendBuf, BufSlice};
+use ringfence_engine::io::buf::AppendBuf;
 use ringfence_engine::io::{ConnId, NetEvent, NetOp, Socket};
 use ringfence_engine::partition::compaction::Horizon;
 use ringfence_engine::store::{ReadBytes, Store};
-use ringfence_engine::types::{MonoTime, Now, Offset, PartitionId, ShardId};
 use ringfence_protocol::native::{
-    Ack, FetchPartition, FetchRequest, FetchedPartition, Frame, Isolation, NodeId, push,
+    Ack, FetchPartition, FetchRequest, FetchedPartition, Frame, Isolation, push,
 };
 use ringfence_protocol::timeline::TruncationCause;
 
@@ -47,7 +46,6 @@ use super::partition::{Partition, Role};
 use super::partitions::{Key, Partitions, Slot};
 use super::peer_reads::{PeerRead, PeerReads, Purpose};
 use super::watches::Watches;
-use crate::canary::Canary;
 use crate::event::Outbox;
 use crate::listener::assembler;
 use crate::metadata::records::PartitionRecord;
@@ -59,6 +57,7 @@ use crate::table::Table;
 use crate::tier::Tier;
 use crate::tuning::Threshold;
 use crate::wire::replication::{FetchPosition, FollowerAck};
+use crate::{BufSlice, Canary, MonoTime, NodeId, Now, Offset, PartitionId, ShardId};
 use diverged_tails::DivergedTails;
 use fork_check::ForkCheck;
 use link::{Call, MAX_RESPONSE_BYTES, WAIT_MS, Windows};

@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 
-use ringfence_engine::types::{MonoTime, Now};
 use ringfence_protocol::native::push::{PartHeader, PushedPart};
+
+use crate::{MonoTime, Now};
 
 /// How long awaited parts wait for a log that takes none. They hold credit that the link's other partitions may need.
 const MAX_HOLD_MS: u64 = 1_000;

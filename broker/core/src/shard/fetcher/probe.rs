@@ -1,20 +1,18 @@
 //! Connects a follower's [fork check](super::fork_check) to the store and the links.
 
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::scheduler::IoClass;
 use ringfence_engine::store::{Outbox, ReadRequest, Store};
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
-use ringfence_protocol::native::{FetchedPartition, NodeId};
+use ringfence_protocol::native::FetchedPartition;
 
 use super::fork_check::{Fork, ForkCheck, Needed, Next, OwnLog, PIECE_BYTES, Resolution, Side, Uncompared};
 use super::link::MAX_IN_FLIGHT;
-use crate::canary::Canary;
 use crate::metadata_cache::MetadataCache;
 use crate::replica::follower::Follower;
 use crate::shard::StoreCall;
 use crate::shard::peer_reads::{PeerRead, PeerReads, Purpose};
 use crate::table::Table;
 use crate::wire::replication::ReplicaRead;
+use crate::{BufSlice, Canary, LeaderEpoch, NodeId, Now, Offset, PartitionId};
 
 /// What a check borrows from its shard.
 pub(super) struct Context<'a> {

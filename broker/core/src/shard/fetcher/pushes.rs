@@ -7,7 +7,7 @@ use ringfence_protocol::native::push::{PartHeader, PushedPart};
 use super::links::LinkNo;
 use super::open_fetch::OpenFetch;
 use super::{Context, Fetcher, tiered};
-use crate::canary::Canary;
+use crate::Canary;
 use crate::replica::follower::{Follower, Stage};
 use crate::shard::partitions::Slot;
 use crate::wire::replication::FollowerAck;

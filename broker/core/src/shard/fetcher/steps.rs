@@ -3,21 +3,18 @@
 use std::ops::Range;
 
 use ringfence_engine::formats::batch::BatchHeader;
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::partition::compaction::Horizon;
 use ringfence_engine::store::compaction::MustResync;
 use ringfence_engine::store::{LogHandle, PartitionView, Store};
-use ringfence_engine::types::{LeaderEpoch, Offset};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::FetchedPartition;
 
 use super::diverged_tails::{self, DivergedTails, Tail};
 use super::{Context, tiered};
-use crate::canary::Canary;
 use crate::metadata_cache::MetadataCache;
 use crate::replica::follower::{Follower, Step};
 use crate::shard::partitions::Slot;
 use crate::wire::replication::FetchOutcome;
+use crate::{BufSlice, Canary, LeaderEpoch, Offset, WireError};
 
 /// A partition of a response, resolved to the local replica.
 pub(super) struct Fetched<'a> {

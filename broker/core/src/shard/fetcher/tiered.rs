@@ -2,15 +2,13 @@
 //! its own broker has seen the records in the bucket.
 
 use ringfence_engine::formats::remote_span::RemoteSpan;
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::Store;
-use ringfence_engine::types::{Offset, PartitionId};
-use ringfence_protocol::native::{FetchedPartition, NodeId};
+use ringfence_protocol::native::FetchedPartition;
 
 use super::Context;
-use crate::canary::Canary;
 use crate::shard::partition::Partition;
 use crate::wire::replication::SpanUpdate;
+use crate::{BufSlice, Canary, NodeId, Offset, PartitionId};
 
 /// Keeps a span from node `from` for the part that follows it. Returns false if `part` is no span.
 #[inline]

@@ -1,6 +1,6 @@
 //! Measures how many bytes a follower takes per round trip. Whatever a leader pushes beyond that only waits in a queue.
 
-use ringfence_engine::types::MonoTime;
+use crate::MonoTime;
 /// A push whose credit is awaited.
 #[derive(Debug, Clone, Copy)]
 struct Timed {

@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
-use ringfence_engine::types::{MonoTime, Offset};
 use ringfence_protocol::native::push::{PartHeader, Registration};
 
 use super::session::{BufferedBytes, Session};
 use crate::shard::fetch::FetchPart;
 use crate::shard::partitions::Slot;
+use crate::{MonoTime, Offset};
 
 /// Identifies a parked fetch by its session and its partition.
 pub(super) type FetchKey = (u64, Slot);

@@ -2,13 +2,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ringfence_engine::types::{MonoTime, Now, PartitionId};
-
 use super::PendingRequest;
 use super::window::Window;
 use crate::replica::leader::FollowerIdentity;
 use crate::shard::fetch::FetchPart;
 use crate::shard::partitions::Slot;
+use crate::{MonoTime, Now, PartitionId};
 
 /// Maximum pending requests per session. One more completes the oldest, so that the follower can send another.
 const MAX_PENDING_REQUESTS: usize = 2;

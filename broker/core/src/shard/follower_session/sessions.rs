@@ -5,14 +5,11 @@ use std::collections::BTreeSet;
 use ringfence_engine::error::ReadError;
 use ringfence_engine::formats::epochs::EpochOf;
 use ringfence_engine::io::ConnId;
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::scheduler::IoClass;
 use ringfence_engine::partition::compaction::Horizon;
 use ringfence_engine::store::{LogHandle, ReadBytes, ReadRequest};
-use ringfence_engine::types::{MonoTime, Now, Offset, PartitionId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::push::{self, PartHeader, PushedPart, Registration};
-use ringfence_protocol::native::{FetchPartition, FetchedPartition, NodeId};
+use ringfence_protocol::native::{FetchPartition, FetchedPartition};
 
 use super::parked::{FetchKey, FetchState, ParkedFetch, ParkedFetches, Queues};
 use super::session::{BufferedBytes, PUSH_BYTES, Session};
@@ -20,7 +17,6 @@ use super::shipment::{len_of, may_stream, must_send_starts, ship, ship_open, spa
 use super::unclean_copies::{UncleanCopies, purgeable};
 use super::window::Window;
 use super::{Context, PendingRequest};
-use crate::canary::Canary;
 use crate::metadata_cache::MetadataCache;
 use crate::replica::acceptance::Acceptance;
 use crate::replica::leader::{FollowerIdentity, Leader};
@@ -33,6 +29,7 @@ use crate::shard::partition::Partition;
 use crate::shard::partitions::{Slot, not_hosted};
 use crate::tuning::Threshold;
 use crate::wire::replication::{FetchOutcome, FetchPosition};
+use crate::{BufSlice, Canary, MonoTime, NodeId, Now, Offset, PartitionId, WireError};
 
 /// How long a new high watermark waits for records to travel with. That saves a busy partition every second message.
 const WATERMARK_LINGER_MS: u64 = 1;

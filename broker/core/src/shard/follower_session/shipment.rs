@@ -1,23 +1,20 @@
 //! Turns a fetch that is ready into a part of a response or push, and records what the follower has been sent.
 
 use ringfence_engine::formats::batch;
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::Store;
-use ringfence_engine::types::{Offset, PartitionId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::FetchedPartition;
 use ringfence_protocol::native::push::PushedPart;
 
 use super::Context;
 use super::parked::{FetchState, ParkedFetch, Queues};
 use super::session::Session;
-use crate::canary::Canary;
 use crate::replica::leader::{FollowerIdentity, Leader};
 use crate::replica::log_start::is_copied_whole;
 use crate::shard::fetch::FetchPart;
 use crate::shard::partition::Partition;
 use crate::shard::partitions::{Slot, not_hosted};
 use crate::wire::replication::{FetchOutcome, SpanUpdate};
+use crate::{BufSlice, Canary, Offset, PartitionId, WireError};
 
 /// Whether a follower's fetch may stay open at the offset `next`.
 #[inline]

@@ -8,11 +8,9 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::partition::compaction::Horizon;
 use ringfence_engine::store::Store;
-use ringfence_engine::types::{Offset, PartitionId};
-use ringfence_protocol::native::NodeId;
 
-use crate::canary::Canary;
 use crate::shard::fetch::FetchPart;
+use crate::{Canary, NodeId, Offset, PartitionId};
 
 /// No tombstone from here on is removed until this offset has risen above it.
 #[inline]

@@ -4,11 +4,10 @@
 //! because a new record waits behind all that has been pushed.
 
 use ringfence_engine::io::ConnId;
-use ringfence_engine::types::MonoTime;
 
 use super::capacity::Capacity;
-use crate::canary::Canary;
 use crate::settings::Limits;
+use crate::{Canary, MonoTime};
 
 /// Any burst of this size leaves at once, whatever is known about the path.
 const MIN_BURST_BYTES: usize = 3 << 20;

@@ -2,10 +2,10 @@
 
 use ringfence_engine::formats::batch;
 use ringfence_engine::store::{AppendRequest, LogHandle, ProducerCounts, Store};
-use ringfence_engine::types::{Now, PartitionId};
 
 use crate::budget::{Budgets, Charge, Owner};
 use crate::settings::memory::StateKind;
+use crate::{Now, PartitionId};
 
 /// Each of these includes the entry's indexes, and its copies while a checkpoint is written or read.
 const PRODUCER_BYTES: usize = 512;

@@ -19,12 +19,8 @@ use std::task::Poll;
 
 use ringfence_engine::error::AppendError;
 use ringfence_engine::formats::batch;
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::validation::{Checked, Outcome, Rules, Validated, Validator};
 use ringfence_engine::store::{self, AppendRequest, Appended, LogHandle, Store};
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId, TopicId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::native::{Acks, ProduceBatch};
 
 use super::parking::{Need, Outlook, Parking, Request};
@@ -35,7 +31,6 @@ use super::session::Authority;
 use super::store_events::StoreCall;
 use super::transactions::{GatedWrite, ShardTransactions};
 use crate::call::CallRef;
-use crate::canary::Canary;
 use crate::in_doubt::{InDoubt, SESSION_EXPIRED};
 use crate::metadata_cache::MetadataCache;
 use crate::replica::unknown_producers::UnknownProducers;
@@ -44,6 +39,9 @@ use crate::table::Table;
 use crate::transaction::{Applicant, Participation};
 use crate::tuning::{Threshold, Tuning};
 use crate::work::{Inspections, ProduceResult, Writer};
+use crate::{
+    BufSlice, Canary, GroupError, LeaderEpoch, MonoTime, Now, Offset, PartitionId, TopicId, WireError,
+};
 pub(super) use memory::ProducerMemory;
 pub(super) use parked::Parked;
 use purgatory::Purgatory;

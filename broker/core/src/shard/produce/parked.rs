@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 
-use ringfence_engine::types::Offset;
 use ringfence_protocol::native::Acks;
 
 use super::PartRef;
+use crate::Offset;
 
 /// Batches in the order of their end offsets.
 #[derive(Debug, Default)]

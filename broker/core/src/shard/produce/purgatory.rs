@@ -5,13 +5,13 @@ use std::collections::{BinaryHeap, VecDeque};
 
 use ringfence_engine::formats::batch;
 use ringfence_engine::store::Appended;
-use ringfence_engine::types::{MonoTime, Now, Offset};
 use smallvec::SmallVec;
 
 use super::{Batches, ProduceTask};
 use crate::in_doubt::InDoubt;
 use crate::table::Table;
 use crate::work::ProduceResult;
+use crate::{MonoTime, Now, Offset};
 
 /// The deadlines of finished requests are removed once they outnumber the others by this many.
 const STALE_DEADLINES: usize = 64;

@@ -5,11 +5,10 @@
 use std::collections::VecDeque;
 
 use ringfence_engine::store::validation::Inspection;
-use ringfence_engine::types::{MonoTime, TopicId};
 
 use super::{Batches, Intake};
-use crate::canary::Canary;
 use crate::table::Map;
+use crate::{Canary, MonoTime, TopicId};
 
 /// A queue that never empties forgets the topics of past requests beyond this number.
 const MAX_STALE_TOPICS: usize = 1 << 17;

@@ -2,12 +2,10 @@
 
 use ringfence_engine::error::AppendError;
 use ringfence_engine::store::validation::{InvalidRecord, Rejection};
-use ringfence_engine::types::PartitionId;
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::group_error::GroupError;
 
 use super::Context;
 use crate::work::{ErrorDetails, ProduceResult};
+use crate::{GroupError, PartitionId, WireError};
 
 pub(super) const AWAITS_REPAIR: &str =
     "the sequence cannot be checked until damaged records are repaired; try again, and start all replicas";

@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use ringfence_engine::types::Offset;
-use ringfence_protocol::native::NodeId;
+use crate::{NodeId, Offset};
 
 #[derive(Debug, Default)]
 pub(super) struct Copies {

@@ -9,18 +9,14 @@ use std::ops::Range;
 
 use ringfence_engine::error::{CommandError, FenceReason, ReadError};
 use ringfence_engine::formats::batch;
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::partition::damage::{Cause, Damage};
 use ringfence_engine::store::{ReadBytes, ReadRequest, Store};
-use ringfence_engine::types::{MonoTime, Offset, PartitionId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
     FetchedPartition, Inspected, Inspection, Loss, LossReport, Neighbour, RepairCommand, RepairKind, Repaired,
 };
 
 use super::{Context, Output, Repairs};
 use crate::call::CallRef;
-use crate::canary::Canary;
 use crate::command::ShardEvent;
 use crate::metadata_cache::MetadataCache;
 use crate::replica::copy_check::{Findings, Kept, Probe, Scope, Step};
@@ -28,6 +24,7 @@ use crate::shard::StoreCall;
 use crate::shard::peer_reads::{PeerRead, Purpose};
 use crate::wire::replication::ReplicaRead;
 use crate::work::WorkResult;
+use crate::{BufSlice, Canary, MonoTime, Offset, PartitionId, WireError};
 
 /// Maximum damaged ranges reported per partition.
 const MAX_REPORTED_RANGES: usize = 1000;

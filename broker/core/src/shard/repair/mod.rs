@@ -7,18 +7,15 @@ mod restore;
 mod resync;
 mod source;
 
-use ringfence_protocol::native::NodeId;
 use std::collections::VecDeque;
 
 use ringfence_engine::store::Store;
-use ringfence_engine::types::{Now, Offset, PartitionId, TopicId};
 
 use super::StoreCall;
 use super::fetcher::ReadEvent;
 use super::partitions::Partitions;
 use super::peer_reads::{PeerReads, Purpose};
 use crate::call::CallRef;
-use crate::canary::Canary;
 use crate::event::Outbox;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata_cache::MetadataCache;
@@ -27,6 +24,7 @@ use crate::replica::resync::ResyncGuard;
 use crate::stats::ShardStats;
 use crate::table::Table;
 use crate::work::WorkResult;
+use crate::{Canary, NodeId, Now, Offset, PartitionId, TopicId};
 pub(super) use give_up::LossRead;
 use give_up::{RepairTask, WaitingRepair};
 use restore::Restores;

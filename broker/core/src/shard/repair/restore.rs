@@ -21,19 +21,15 @@ use std::ops::Range;
 
 use ringfence_engine::error::{CommandError, ReadError};
 use ringfence_engine::formats::batch::{self, BatchHeader};
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::scheduler::IoClass;
 use ringfence_engine::partition::compaction::Horizon;
 use ringfence_engine::partition::damage::{Cause, Damage};
 use ringfence_engine::partition::repair::in_place::RepairableRange;
 use ringfence_engine::store::{ReadBytes, ReadRequest, Store};
-use ringfence_engine::types::{MonoTime, Now, Offset, PartitionId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{FetchedPartition, NodeId};
+use ringfence_protocol::native::FetchedPartition;
 
 use super::copies::Copies;
 use super::{Context, PIECE, Repairs};
-use crate::canary::Canary;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata_cache::MetadataCache;
 use crate::replica::follower::Follower;
@@ -41,6 +37,7 @@ use crate::shard::StoreCall;
 use crate::shard::partition::Partition;
 use crate::shard::peer_reads::{PeerRead, Purpose};
 use crate::wire::replication::{ReplicaRead, SourceLog};
+use crate::{BufSlice, Canary, MonoTime, NodeId, Now, Offset, PartitionId, WireError};
 
 /// Maximum partitions under repair at once.
 const MAX_CONCURRENT_REPAIRS: usize = 16;

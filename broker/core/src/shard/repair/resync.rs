@@ -1,14 +1,13 @@
 //! Reads the leader's log before a failed replica is [deleted for a resync](crate::replica::resync).
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::PartitionId;
-use ringfence_protocol::native::{FetchedPartition, NodeId};
+use ringfence_protocol::native::FetchedPartition;
 
 use super::{Context, Output, PIECE, Repairs};
 use crate::replica::resync::ResyncStep;
 use crate::replica::safety_stop::{Evidence, LastCommitted};
 use crate::shard::peer_reads::{PeerRead, Purpose};
 use crate::wire::replication::ReplicaRead;
+use crate::{BufSlice, NodeId, PartitionId};
 
 impl Repairs {
     /// Advances the deferred deletions of failed replicas.

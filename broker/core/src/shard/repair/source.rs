@@ -4,8 +4,6 @@ use ringfence_engine::error::ReadError;
 use ringfence_engine::io::scheduler::IoClass;
 use ringfence_engine::partition::compaction::Horizon;
 use ringfence_engine::store::{ReadBytes, ReadRequest, Store};
-use ringfence_engine::types::{Offset, PartitionId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{FetchPartition, FetchedPartition};
 
 use super::{Context, Output, Repairs};
@@ -15,6 +13,7 @@ use crate::shard::StoreCall;
 use crate::shard::partition::Partition;
 use crate::wire::replication::{ReplicaRead, SourceLog};
 use crate::work::{FetchResult, WorkResult};
+use crate::{Offset, PartitionId, WireError};
 
 impl Repairs {
     /// Serves a repair read of committed records. Any replica may do so, whatever its role.

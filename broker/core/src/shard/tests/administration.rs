@@ -1,8 +1,5 @@
 //! Kafka admin requests to the control thread: queueing, timeouts, and cancellation when the client disconnects.
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::TopicId;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::Api;
 use ringfence_protocol::kafka::offsets::{
     ListOffsetsRequest, ListOffsetsResponse, PartitionTime, TopicIndexes, TopicTimes,
@@ -17,6 +14,7 @@ use ringfence_protocol::native::{Refusal, Request, Response, TopicCreated};
 use super::rig::{MS, Rig, limits};
 use crate::command::ControlCommand;
 use crate::settings::Limits;
+use crate::{BufSlice, TopicId, WireError};
 
 fn new_topics(count: usize) -> CreateTopicsRequest {
     let topic = |number| CreatableTopic {

@@ -2,10 +2,7 @@
 
 use ringfence_engine::formats::batch::marker::Marker;
 use ringfence_engine::formats::batch::{BatchBuilder, NewRecord};
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::AppendRequest;
-use ringfence_engine::types::{LeaderEpoch, PartitionId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::Api;
 use ringfence_protocol::kafka::metadata::{MetadataRequest, MetadataResponse, TopicNamed};
 use ringfence_protocol::kafka::records::{FetchRequest, FetchResponse, FetchTopic, FetchTopicPartition};
@@ -15,6 +12,7 @@ use ringfence_protocol::native::{Acks, Refusal, Request, Response};
 
 use super::rig::{MS, Rig, at, batch_of, limits, produce, produced};
 use crate::settings::memory::StateKind;
+use crate::{BufSlice, LeaderEpoch, PartitionId, WireError};
 
 fn limited(key: &str) -> Rig {
     Rig::with_settings(1, limits(), &[(key, "65536")])

@@ -3,8 +3,6 @@
 //! `scripts/costs` runs the same workloads under Valgrind, for instructions and copied bytes.
 
 use allocation_counter::AllocationInfo;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::TopicId;
 use ringfence_protocol::kafka::Api;
 use ringfence_protocol::kafka::records::{
     FetchRequest, FetchResponse, FetchTopic, FetchTopicPartition, PartitionProduced, ProduceRequest,
@@ -17,6 +15,7 @@ use super::meter::measure;
 use super::replicas::{Nodes, partition};
 use super::rig::{Client, MS, Rig, SentRequest, at, batch, batch_of};
 use crate::work::{WorkKind, WorkResult};
+use crate::{BufSlice, TopicId};
 
 /// Requests that arrive in one turn, each on its own connection.
 const CLIENTS: usize = 8;

@@ -3,12 +3,12 @@
 use ringfence_engine::formats::batch;
 use ringfence_engine::io::sim::{Fault, FaultKind, OpKind, SimDisk, When};
 use ringfence_engine::io::{DiskError, FileClass};
-use ringfence_engine::types::Offset;
 use ringfence_protocol::native::Acks;
 
 use super::replica_repair::spoil;
 use super::replicas::{Nodes, partition};
 use super::rig::{self, MS, Rig};
+use crate::Offset;
 use crate::shard::fetcher::diverged_tails::Tail;
 
 const BATCHES: u64 = 25;

@@ -2,10 +2,8 @@
 
 use ringfence_engine::formats::batch::{self, BatchBuilder, NewRecord};
 use ringfence_engine::io::DiskError;
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::sim::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::partition::compaction::CompactionPolicy;
-use ringfence_engine::types::Offset;
 
 use super::replica_repair::rot;
 use super::replicas::{Nodes, partition};
@@ -15,6 +13,7 @@ use crate::canary::Canary;
 use ringfence_protocol::native::{Acks, ProduceBatch};
 
 use crate::work::WorkKind;
+use crate::{BufSlice, Offset};
 
 /// It deletes offset 0, which is 4 MB away in the same segment.
 const TOMBSTONE: Offset = Offset(200);

@@ -1,7 +1,5 @@
 //! Incremental fetch sessions, on two shards.
 
-use ringfence_engine::types::TopicId;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::Api;
 use ringfence_protocol::kafka::records::{
     FetchRequest, FetchResponse, FetchTopic, FetchTopicPartition, TopicForgotten,
@@ -10,6 +8,7 @@ use ringfence_protocol::native::Acks;
 
 use super::rig::{Client, MS, Rig, SentRequest, at, batch, produce};
 use crate::command::ControlCommand;
+use crate::{TopicId, WireError};
 
 const PARTITIONS: i32 = 20;
 

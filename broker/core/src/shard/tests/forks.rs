@@ -1,13 +1,12 @@
 //! A leader is rolled back within its epoch, and the forked batches are hard to compare.
 
 use ringfence_engine::io::sim::{Crash, SimDisk};
-use ringfence_engine::types::Offset;
-use ringfence_protocol::native::NodeId;
 
 use super::diverged_tails::{read_errors, saved};
 use super::replica_repair::{rot, spoil};
 use super::replicas::{Nodes, partition};
 use super::rig::MS;
+use crate::{NodeId, Offset};
 
 /// Each batch fills an index interval and a segment.
 const BYTES: usize = 40_000;

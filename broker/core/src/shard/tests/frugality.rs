@@ -1,12 +1,12 @@
 //! The cost of large Kafka requests: memory is proportional to their size and is freed on disconnect, and each name is
 //! looked up a few times, not once per item.
 
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::Api;
 use ringfence_protocol::kafka::samples::{Source, sample_frame};
 use ringfence_protocol::native::{Refusal, Response};
 
 use super::rig::{MS, Rig};
+use crate::WireError;
 
 /// Approximate size of a request.
 const BYTES: usize = 100_000;

@@ -7,13 +7,13 @@ use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::sim::{Crash, Fault, FaultKind, OpKind, SimDisk, When};
 use ringfence_engine::io::{DiskError, FileClass};
 use ringfence_engine::partition::damage::Cause;
-use ringfence_engine::types::Offset;
 use ringfence_protocol::native::{Acks, ProduceBatch, RecordDeletion, RepairCommand, RepairKind, Repaired};
 
 use super::diverged_tails::read_errors;
 use super::replica_repair::{lose_file, place_of, rot, spoil};
 use super::replicas::{Nodes, partition};
 use super::rig::{MS, batch_of};
+use crate::Offset;
 use crate::work::{WorkKind, WorkResult};
 
 fn skip_damaged() -> WorkKind {

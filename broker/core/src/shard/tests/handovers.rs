@@ -1,14 +1,13 @@
 //! Planned handovers from node 1 to node 2. The test acts as the controller.
 
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, TopicId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{Acks, NodeId, OffsetLookup, ProduceBatch};
+use ringfence_protocol::native::{Acks, OffsetLookup, ProduceBatch};
 
 use super::replicas::{Nodes, partition};
 use super::rig::{MS, batch_of};
 use crate::command::ControlCommand;
 use crate::metadata::handovers::{HandoverId, Phase, PlannedHandover};
 use crate::work::{ProduceResult, WorkKind, WorkResult};
+use crate::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId, WireError};
 
 const HANDOVER: PlannedHandover = PlannedHandover {
     id: HandoverId(7),

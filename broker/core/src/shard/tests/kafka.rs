@@ -2,11 +2,8 @@
 
 use std::sync::Arc;
 
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::sim::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::{DiskError, FileClass};
-use ringfence_engine::types::{LeaderEpoch, TopicId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::Api;
 use ringfence_protocol::kafka::metadata::{
     ApiVersionsRequest, ApiVersionsResponse, FindCoordinatorRequest, FindCoordinatorResponse,
@@ -28,12 +25,13 @@ use ringfence_protocol::kafka::transactions::{
     TxnTopic, WritableMarker, WriteMarkersRequest, WriteMarkersResponse,
 };
 use ringfence_protocol::kafka::wire::Records;
-use ringfence_protocol::native::{Acks, BrokerInfo, NodeId};
+use ringfence_protocol::native::{Acks, BrokerInfo};
 use ringfence_protocol::topic_name::TRANSACTIONS_TOPIC;
 
 use super::rig::{MS, Rig, at, batch, produce, topic};
 use crate::command::ControlCommand;
 use crate::metadata::topic::Topic;
+use crate::{BufSlice, LeaderEpoch, NodeId, TopicId, WireError};
 
 /// A broker of the cluster; without a port it does not serve Kafka.
 fn broker(node: u32, kafka_port: u16) -> BrokerInfo {

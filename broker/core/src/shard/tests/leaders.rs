@@ -2,13 +2,12 @@
 
 use ringfence_engine::io::FileClass;
 use ringfence_engine::io::sim::{Fault, FaultKind, OpKind, When};
-use ringfence_engine::types::Offset;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{Acks, FetchPartition, ProduceBatch};
 
 use super::replicas::{Nodes, partition};
 use super::rig::{MS, batch_of};
 use crate::work::{WorkKind, WorkResult};
+use crate::{Offset, WireError};
 
 fn produce(acks: Acks) -> WorkKind {
     let batch = ProduceBatch {

@@ -28,20 +28,18 @@ mod validation;
 
 use std::sync::Arc;
 
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::sim::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::{DiskError, FileClass};
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
-    Acks, ClusterId, EpochLookup, HelloRequest, MetadataRequest, NodeId, OffsetLookup, Refusal, Request,
-    Response, Role, Scope, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST,
+    Acks, ClusterId, EpochLookup, HelloRequest, MetadataRequest, OffsetLookup, Refusal, Request, Response,
+    Role, Scope, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST,
 };
 
 use crate::command::{ControlCommand, ShardEvent};
 use crate::message::Message;
 use crate::metadata::records::PartitionRecord;
 use crate::settings::Limits;
+use crate::{BufSlice, LeaderEpoch, MonoTime, NodeId, Offset, WireError};
 use rig::{MS, Rig, at, batch, batch_of, fetch, fetched, hello, limits, produce, produced, topic};
 
 fn metadata() -> Request<BufSlice> {

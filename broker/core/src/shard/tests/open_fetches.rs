@@ -1,10 +1,10 @@
 //! Fetches that stay open, between node 1 as the leader and node 2.
 
-use ringfence_engine::types::Offset;
 use ringfence_protocol::native::RecordDeletion;
 
 use super::replicas::{Nodes, partition};
 use super::rig::MS;
+use crate::Offset;
 use crate::work::{WorkKind, WorkResult};
 
 const BATCH: usize = 50_000;

@@ -2,9 +2,7 @@
 
 use ringfence_engine::formats::batch::marker::Marker;
 use ringfence_engine::formats::batch::{self, BatchHeader};
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::partition::compaction::Horizon;
-use ringfence_engine::types::Offset;
 use ringfence_protocol::kafka::Api;
 use ringfence_protocol::kafka::records::{FetchRequest, FetchResponse, FetchTopic, FetchTopicPartition};
 
@@ -13,6 +11,7 @@ use super::replica_repair::{place_of, rot};
 use super::replicas::partition;
 use super::rig::{MS, Rig};
 use crate::pieces::headers;
+use crate::{BufSlice, Offset};
 
 const PRODUCER: i64 = 7;
 const ABORT: Offset = Offset(1);

@@ -2,13 +2,12 @@
 
 use ringfence_engine::formats::batch;
 use ringfence_engine::io::sim::{SimConfig, SimDisk};
-use ringfence_engine::types::Offset;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{FetchPartition, RecordDeletion, RepairCommand, RepairKind};
 
 use super::replicas::{Nodes, partition};
 use super::rig::MS;
 use crate::work::{WorkKind, WorkResult};
+use crate::{Offset, WireError};
 
 /// Path and position of the middle of a record's batch in its segment file.
 pub(super) fn place_of(disk: &SimDisk, offset: u64) -> (String, u64) {

@@ -11,11 +11,7 @@ use ringfence_engine::io::sim::{Crash, SimConfig, SimDisk};
 use ringfence_engine::io::{ConnId, NetEvent, NetOp};
 use ringfence_engine::recovery::open_set;
 use ringfence_engine::store::{ReadRequest, Store, StoreEvent};
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId, ShardId, TopicId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{
-    Acks, BrokerInfo, ClusterId, FetchPartition, NodeId, ProduceBatch, RecordDeletion,
-};
+use ringfence_protocol::native::{Acks, BrokerInfo, ClusterId, FetchPartition, ProduceBatch, RecordDeletion};
 
 use super::meter::shard_call;
 use super::rig::{MS, at, batch_of, limits, topic};
@@ -29,6 +25,7 @@ use crate::metadata_cache::NodeInfo;
 use crate::shard::{NodeResources, Shard};
 use crate::stats::{ShardStats, TruncationKind};
 use crate::work::{Work, WorkKind, WorkResult};
+use crate::{LeaderEpoch, MonoTime, NodeId, Now, Offset, PartitionId, ShardId, TopicId, WireError};
 
 const STEP: u64 = 100_000;
 /// The home shard of the test's requests. No node has such a shard.

@@ -1,6 +1,5 @@
 //! The limits and timeouts of a request mean the same on any number of shards.
 
-use ringfence_engine::types::TopicId;
 use ringfence_protocol::kafka::Api;
 use ringfence_protocol::kafka::records::{
     FetchRequest, FetchResponse, FetchTopic, FetchTopicPartition, PartitionProduced, ProduceRequest,
@@ -11,6 +10,7 @@ use ringfence_protocol::native::Acks;
 
 use super::rig::{MS, Rig, SentRequest, at, batch, produce, produced};
 use super::stall_journal;
+use crate::TopicId;
 use crate::pieces::length;
 
 const VALUE: usize = 10_000;

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use ringfence_engine::types::{Offset, TopicId};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::Api;
 use ringfence_protocol::kafka::groups::{
     ConsumerDescribeRequest, ConsumerDescribeResponse, DescribeGroupsRequest, DescribeGroupsResponse,
@@ -25,6 +23,7 @@ use ringfence_protocol::native::{
 
 use super::rig::{Rig, at, batch};
 use crate::settings::live::{LiveSettings, StoredSettings};
+use crate::{Offset, TopicId, WireError};
 
 const INVALID: WireError = WireError::InvalidRequest;
 

@@ -6,16 +6,16 @@ use std::sync::Arc;
 
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::formats::batch::{BatchBuilder, NewRecord};
-use ringfence_engine::io::buf::{AppendBuf, BufSlice};
+use ringfence_engine::io::buf::AppendBuf;
 use ringfence_engine::io::sim::{SimConfig, SimDisk};
 use ringfence_engine::io::{ConnId, NetEvent, NetOp};
 use ringfence_engine::store::Store;
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Now, Offset, PartitionId, ShardId, Term, TopicId};
+use ringfence_engine::types::Term;
 use ringfence_protocol::kafka;
 use ringfence_protocol::kafka::wire::Field;
 use ringfence_protocol::native::{
-    Acks, Api, ClusterId, FetchPartition, FetchRequest, Frame, Header, HelloRequest, Isolation, NodeId,
-    ProduceBatch, ProduceRequest, Request, Response, Role,
+    Acks, Api, ClusterId, FetchPartition, FetchRequest, Frame, Header, HelloRequest, Isolation, ProduceBatch,
+    ProduceRequest, Request, Response, Role,
 };
 
 use super::meter::shard_call;
@@ -30,6 +30,7 @@ use crate::settings::{Config, Layer, Limits, TopicConfig};
 use crate::shard::{NodeResources, Shard};
 use crate::stats::ShardStats;
 use crate::tuning::Tuning;
+use crate::{BufSlice, LeaderEpoch, MonoTime, NodeId, Now, Offset, PartitionId, ShardId, TopicId};
 
 pub(super) const MS: u64 = 1_000_000;
 const STEP: u64 = 50_000;

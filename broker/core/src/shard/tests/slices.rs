@@ -1,7 +1,5 @@
 //! Work that follows the number of topics or partitions takes several turns, and has the same result.
 
-use ringfence_engine::types::LeaderEpoch;
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::Api;
 use ringfence_protocol::kafka::metadata::{MetadataRequest, MetadataResponse};
 use ringfence_protocol::kafka::offsets::{
@@ -13,6 +11,7 @@ use ringfence_protocol::native::Acks;
 use super::rig::{MS, Rig, at, batch, fetch, fetched, produce, produced, topic};
 use crate::command::{ControlCommand, ShardEvent};
 use crate::tuning::{Threshold, Tuning};
+use crate::{LeaderEpoch, WireError};
 
 #[test]
 fn long_updates_reports_and_requests_yield() {

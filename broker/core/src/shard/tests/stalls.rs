@@ -4,14 +4,13 @@ use std::sync::Arc;
 
 use ringfence_engine::io::sim::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::{DiskError, FileClass};
-use ringfence_engine::types::{LeaderEpoch, PartitionId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{Acks, NodeId, Response, ShardStatus};
+use ringfence_protocol::native::{Acks, Response, ShardStatus};
 
 use super::rig::{MS, Rig, STALL_LIMIT, at, batch, batch_of, fetch, fetched, produce, produced, topic};
 use super::{metadata, stall_journal};
 use crate::command::{ControlCommand, ShardEvent};
 use crate::metadata::records::PartitionRecord;
+use crate::{LeaderEpoch, NodeId, PartitionId, WireError};
 
 /// One partition on each of two shards, the first of which is the one whose disk will hang.
 fn two_shards(rig: &mut Rig) -> [PartitionId; 2] {

@@ -1,14 +1,12 @@
 //! Batches whose validation takes many turns.
 
 use ringfence_engine::formats::batch::compress;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{MonoTime, Offset};
-use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{Acks, ProduceBatch};
 
 use super::replicas::{Nodes, partition};
 use super::rig::{MS, Rig, at, batch, produce, produced};
 use crate::work::{WorkKind, WorkResult};
+use crate::{BufSlice, MonoTime, Offset, WireError};
 
 fn zstd(value_bytes: usize) -> BufSlice {
     BufSlice::copy_of(&compress(&batch(value_bytes), 4).unwrap())

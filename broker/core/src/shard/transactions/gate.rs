@@ -2,8 +2,6 @@
 
 use ringfence_engine::formats::transactions::Participant;
 use ringfence_engine::store::validation::Validated;
-use ringfence_engine::types::Now;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::native::transaction::AdmissionRequest;
 
 use super::{Action, Context, Purpose, ShardTransactions};
@@ -13,6 +11,7 @@ use crate::shard::partition::Partition;
 use crate::shard::partitions::Partitions;
 use crate::shard::produce::PartRef;
 use crate::transaction::{Applicant, Participation, TransactionRequest};
+use crate::{GroupError, Now};
 
 const INSIDE_TRANSACTION: GroupError = GroupError::INVALID_TXN_STATE
     .because("the batch is not transactional, but its producer has an open transaction; end that first");

@@ -1,17 +1,16 @@
 //! A partition's leader asks the coordinators about its open transactions.
 
 use ringfence_engine::store::Store;
-use ringfence_engine::types::Now;
 use ringfence_protocol::native::transaction::InquiryRequest;
 
 use super::{Action, Context, Purpose, ShardTransactions};
-use crate::canary::Canary;
 use crate::coordinator::Ticket;
 use crate::shard::partitions::Partitions;
 use crate::stats::ShardStats;
 use crate::transaction::{
     OpenTransaction, Participation, TransactionRequest, TransactionResponse, TransactionResult,
 };
+use crate::{Canary, Now};
 
 impl ShardTransactions {
     /// Notes which last stable offsets lag, and sets the metrics.

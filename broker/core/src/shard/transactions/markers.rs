@@ -1,13 +1,11 @@
 //! A partition's leader decides on the markers that end its transactions.
 
-use ringfence_engine::types::{LeaderEpoch, PartitionId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::native::transaction::MarkerRequest;
 
 use super::{Action, Context, ShardTransactions};
 use crate::coordinator::Ticket;
 use crate::transaction::{MarkerVerdict, Participation, TransactionResponse};
+use crate::{GroupError, LeaderEpoch, PartitionId, WireError};
 
 impl Context<'_> {
     /// The epoch in which this shard may write markers to a partition.

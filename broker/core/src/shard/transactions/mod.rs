@@ -10,8 +10,6 @@ mod markers;
 
 use ringfence_engine::formats::batch::marker::Marker;
 use ringfence_engine::store::Store;
-use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, ShardId};
-use ringfence_protocol::group_error::GroupError;
 
 use super::partition::Partition;
 use super::partitions::Partitions;
@@ -27,6 +25,7 @@ use crate::transaction::{
     Admissions, HeldResponses, Inquiries, OpenTransaction, Participation, ProducerLog, StuckOffsets,
     TransactionCall, TransactionCoordinator, TransactionRequest, TransactionResult, Verdict,
 };
+use crate::{GroupError, LeaderEpoch, Now, PartitionId, ShardId};
 use calls::Purpose;
 pub(super) use gate::{GatedWrite, HeldWrite, for_group};
 

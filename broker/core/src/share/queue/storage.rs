@@ -2,9 +2,6 @@
 //!
 //! One call is in flight, and later changes merge. Nothing is rolled back: a failed store is repeated with the newest window.
 
-use ringfence_engine::types::{LeaderEpoch, MonoTime, Now};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::wire::Nullable;
 use ringfence_protocol::native::share::{Progress, ShareState, StateRequest, StateResponse};
 use ringfence_protocol::native::transaction::Stamp;
@@ -14,6 +11,7 @@ use super::Identity;
 use crate::settings::share::{OffsetReset, ShareSettings};
 use crate::share::context::ShareIo;
 use crate::share::window::Window;
+use crate::{GroupError, LeaderEpoch, MonoTime, Now, WireError};
 
 const RETRY_MS: u64 = 50;
 /// The delay of changes that nobody waits for.

@@ -2,8 +2,7 @@
 
 use std::collections::VecDeque;
 
-use ringfence_engine::types::MonoTime;
-
+use crate::MonoTime;
 use crate::call::CallRef;
 use crate::share::context::Context;
 use crate::share::message::SessionEvent;

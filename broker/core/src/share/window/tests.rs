@@ -1,10 +1,10 @@
 //! A window against one state per offset.
 
 use ringfence_engine::io::rng::Rng;
-use ringfence_engine::types::MonoTime;
 use ringfence_protocol::kafka::share::AcknowledgementBatch;
 
 use super::*;
+use crate::MonoTime;
 
 const LIMIT: i32 = 3;
 

@@ -1,13 +1,12 @@
 //! A coordinator over a log in memory.
 
 use ringfence_engine::formats::batch;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::ShardId;
 
 use super::*;
 use crate::metadata_cache::NodeInfo;
 use crate::settings::Config;
 use crate::settings::memory::StateKind;
+use crate::{BufSlice, ShardId};
 
 pub(super) struct Rig {
     pub(super) coordinator: TransactionCoordinator,

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use ringfence_protocol::native::NodeId;
 
+use crate::NodeId;
 use crate::controller::placement::*;
 use crate::planner::{self, Broker, Layout, Move, Outage, Partition, Scope};
 

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
 use ringfence_protocol::kafka::records::{
     FetchResponse, FetchTopic, FetchTopicPartition, PartitionFetched, TopicForgotten,
 };
 
 use crate::frontend::kafka::handler::{Handler, known, partition};
 use crate::message::Seen;
+use crate::{LeaderEpoch, PartitionId, TopicId};
 
 /// The memory of a partition, with its watch. Each of the three maps may have its own copy of the topic's name.
 fn partition_weight(name_bytes: usize) -> usize {
