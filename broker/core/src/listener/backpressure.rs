@@ -160,6 +160,15 @@ impl<S> Listener<S> {
     }
 }
 
+/// Whether a frame without room should wait for the bytes that other requests and responses hold.
+///
+/// Backlogs can exceed the budget, and shrink only when their frames are admitted. A little is always held by parked
+/// fetches, which may wait for those very frames. So an eighth of the budget may be in progress whatever the backlogs hold.
+#[inline]
+pub(super) fn is_worth_waiting(in_progress: usize, budget: usize) -> bool {
+    in_progress > budget / 8
+}
+
 /// Whether a frame of `len` bytes may be reserved with `free` of `budget` bytes left. A large frame must leave a
 /// quarter of the budget free. It counts as half of the budget at most, or it might never get its turn.
 #[inline]

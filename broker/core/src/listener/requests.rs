@@ -5,7 +5,7 @@ use ringfence_engine::io::{ConnId, NetOp};
 use ringfence_protocol::native::FrameError;
 
 use super::assembler::{Assembler, Step};
-use super::backpressure::{LARGE_FRAME, fits};
+use super::backpressure::{LARGE_FRAME, fits, is_worth_waiting};
 use super::connection::{Slot, Stage};
 use super::{Incoming, Listener, WARNING_INTERVAL_MS};
 use crate::call::Seq;
@@ -119,22 +119,18 @@ impl<S> Listener<S> {
     /// Runs one step of a connection's assembler, and reserves the memory that it took. Also returns whether only the
     /// shard's budget stopped it.
     fn parse(&mut self, now: Now, id: ConnId, data: &mut &[u8]) -> Option<(Step, bool)> {
-        let free = match self.held == self.backlog_bytes {
-            // Only backlogs hold memory, so waiting would free none. Ignore the budget to avoid a deadlock.
-            true => usize::MAX,
-            false => self.free_bytes(),
-        };
+        let (free, in_progress) = (self.free_bytes(), self.held - self.backlog_bytes);
         let (limits, conn) = (&self.limits, self.conns.get_mut(&id)?);
         let at_request_limit = self.in_flight.saturating_sub(self.fetches) >= limits.max_requests;
         let (max_frame, _) = conn.request_limits(limits);
         // A first frame is small and must get through however busy the shard is.
         let greeting = matches!(conn.stage, Stage::Greeting { .. });
         let (deposit, is_new) = (conn.assembler.deposit(), conn.assembler.is_between_frames());
-        let address_room = if free == usize::MAX {
-            free
-        } else {
-            conn.address_room(limits)
-        };
+        let (free, address_room) =
+            match is_worth_waiting(in_progress.saturating_sub(deposit), limits.max_shard_bytes) {
+                true => (free, conn.address_room(limits)),
+                false => (usize::MAX, usize::MAX),
+            };
         let mut is_starved = false;
         let step = if conn.may_read(limits) {
             conn.assembler.feed(data, max_frame, |len| {

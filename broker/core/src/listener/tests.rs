@@ -295,6 +295,52 @@ fn of_those_that_wait_for_everything_one_is_served() {
     assert_eq!(bench.count(|op| matches!(op, NetOp::Resume { .. })), 1);
 }
 
+/// Sends each of `crowd` connections the first `early` bytes of a frame, then the rest, and responds to whatever is dispatched.
+fn served_of_crowd(crowd: u32, early: usize, address: fn(u32) -> u8, has_parked: bool) -> u32 {
+    let mut bench = bench(Limits {
+        max_connections: 100,
+        max_shard_bytes: 1 << 20,
+        ..limits()
+    });
+    if has_parked {
+        bench.open(CONN);
+        bench.receive(CONN, &request(1));
+        assert_eq!(bench.frames().len(), 1, "it never gets a response");
+    }
+    let ids = Vec::from_iter((2..2 + crowd).map(|slot| ConnId { slot, generation: 1 }));
+    for id in &ids {
+        let peer = SocketAddr::from(([10, 0, 0, address(id.slot)], 1));
+        bench
+            .listener
+            .accept(at(0), *id, peer, Protocol::Native, (), &mut bench.net);
+        bench.listener.greeted(*id);
+    }
+    let frame = frame_of(400_000);
+    for part in [&frame[..early], &frame[early..]] {
+        ids.iter().for_each(|id| bench.receive(*id, part));
+    }
+    let mut served = 0;
+    while let Some(Incoming { conn, .. }) = bench.listener.next_frame() {
+        served += 1;
+        bench.closed(conn);
+    }
+    served
+}
+
+#[test]
+fn a_crowd_whose_backlogs_exceed_the_budget_is_served() {
+    let addresses: [fn(u32) -> u8; 2] = [|slot| slot as u8, |_| 1];
+    for (early, has_parked) in [(100, true), (40_000, true), (40_000, false), (200_000, true)] {
+        for address in addresses {
+            assert_eq!(
+                served_of_crowd(50, early, address, has_parked),
+                50,
+                "{early} {has_parked}"
+            );
+        }
+    }
+}
+
 #[test]
 fn a_shard_takes_so_many_requests_at_a_time() {
     let mut bench = bench(Limits {
