@@ -83,16 +83,17 @@ fn a_follower_serves_a_record_once_it_is_committed_and_not_before() {
         batch.len()
     );
 
-    for (flag, preferred) in [("", -1), (" --cancel", near.cast_signed())] {
+    // Each names the other. After an error, some clients would stay with the follower.
+    let (of_leader, of_near) = (leader.cast_signed(), near.cast_signed());
+    for (flag, preferred) in [("", [-1, of_leader]), (" --cancel", [of_near, -1])] {
         cluster
             .node(leader)
             .run(&format!("cluster drain {near}{flag}"), "");
         wait_until("only a follower in service has consumers", || {
             send(&mut to_leader, near, 0, 0);
             send(&mut to_follower, near, 0, 0);
-            let (of_leader, of_follower) = (receive(&mut to_leader), receive(&mut to_follower));
-            of_leader.preferred_read_replica.0 == preferred
-                && (of_follower.error_code == 0) == (preferred > 0)
+            let parts = [receive(&mut to_leader), receive(&mut to_follower)];
+            parts.map(|it| (it.error_code, it.preferred_read_replica.0)) == preferred.map(|it| (0, it))
         });
     }
 
@@ -102,6 +103,16 @@ fn a_follower_serves_a_record_once_it_is_committed_and_not_before() {
     wait_until("the leader serves all racks", || {
         send(&mut to_leader, near, 0, 0);
         bytes(&receive(&mut to_leader)) > 0
+    });
+
+    cluster
+        .node(leader)
+        .run("config unset replica.selector.class", "");
+    reassign(&cluster, "t", &[leader, slow]);
+    wait_until("a follower that was moved names the leader", || {
+        send(&mut to_follower, near, 0, 0);
+        let part = receive(&mut to_follower);
+        (part.error_code, part.preferred_read_replica.0) == (0, of_leader)
     });
 }
 

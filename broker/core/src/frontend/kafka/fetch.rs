@@ -125,11 +125,16 @@ impl Handler<'_> {
             partitions: wanted,
         };
         let committed_only = request.isolation != 0;
+        let rack_epochs = match request.rack.is_empty() {
+            true => Vec::new(),
+            false => fetch.partitions.iter().map(|it| it.epoch).collect(),
+        };
         (
             Operation::Fetch(fetch),
             FetchDraft {
                 topics,
                 committed_only,
+                rack_epochs,
             },
         )
     }
@@ -140,6 +145,8 @@ impl Handler<'_> {
 pub(super) struct FetchDraft {
     topics: Vec<TopicFetched>,
     committed_only: bool,
+    /// If the consumer names a rack: the leader epoch that it knows for each partition of the operation.
+    rack_epochs: Vec<Option<LeaderEpoch>>,
 }
 
 impl FetchDraft {
@@ -152,7 +159,10 @@ impl FetchDraft {
         for topic in &mut self.topics {
             for part in &mut topic.partitions {
                 let error = match outcomes.next(part.error) {
-                    Ok((_, result)) => {
+                    Ok((at, result)) => {
+                        if let Some(epoch) = self.rack_epochs.get(*at as usize) {
+                            return_to_leader(handler, result, *epoch);
+                        }
                         if self.committed_only {
                             part.aborted = Some(result.stability.aborted.iter().map(aborted).collect());
                         }
@@ -170,6 +180,30 @@ impl FetchDraft {
             endpoints: leaders.endpoints(handler),
             ..FetchResponse::default()
         }
+    }
+}
+
+/// Turns the refusal of a follower that no longer serves consumers into a redirection. After an error in an unchanged
+/// leader epoch, franz-go and KafkaJS would ask the same follower again.
+fn return_to_leader(handler: &Handler<'_>, result: &mut FetchResult, known_epoch: Option<LeaderEpoch>) {
+    let (at, metadata) = (result.fetched.partition, handler.metadata);
+    let error = result.fetched.error.map(|error| handler.client_error(at, error));
+    let Some(record) = metadata
+        .partition(at)
+        .filter(|_| error == Some(WireError::NotLeaderOrFollower))
+    else {
+        return;
+    };
+    let me = metadata.node().node;
+    // The leader would send the consumer straight back to one that is merely behind.
+    let is_in_service =
+        record.isr.contains(&me) && !metadata.is_drained(me) && metadata.settings().selects_by_rack;
+    let leader = record
+        .leader
+        .filter(|it| *it != me)
+        .and_then(|it| handler.view().reachable(it));
+    if leader.is_some() && !is_in_service && known_epoch.is_none_or(|it| it.0 == record.leader_epoch) {
+        (result.fetched.error, result.stability.preferred_replica) = (None, leader);
     }
 }
 

@@ -210,7 +210,9 @@ impl Kafka {
                     batches: part.records.as_deref().unwrap_or_default().to_vec(),
                     has_gaps: true,
                 };
-                (at.partition, error(part.error_code).map_or(Ok(fetched), Err))
+                let is_sent_back = part.preferred_read_replica.0 >= 0 && part.high_watermark < 0;
+                let error = error(part.error_code).or(is_sent_back.then_some(WireError::NotLeaderOrFollower));
+                (at.partition, error.map_or(Ok(fetched), Err))
             });
             Reply::Fetched(parts.collect()).unless(error(response.error_code))
         })
