@@ -1,10 +1,15 @@
 //! The sizes of socket buffers that the settings ask for. Without them, the kernel fits a buffer to its connection.
+//!
+//! They are set before the handshake, as tcp(7) demands. Afterwards, Linux 6.1 leaves the window at 64 KiB.
 
+use std::io;
+use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsFd;
 use std::sync::Once;
+use std::time::Duration;
 
 use ringfence_core::settings::Config;
-use socket2::SockRef;
+use socket2::{Domain, SockRef, Socket, Type};
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct SocketBuffers {
@@ -27,6 +32,13 @@ impl SocketBuffers {
             send: None,
             receive: settings.replica_receive_bytes,
         }
+    }
+
+    pub(crate) fn connect(self, target: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
+        let socket = Socket::new(Domain::for_address(target), Type::STREAM, None)?;
+        self.apply(&socket);
+        socket.connect_timeout(&target.into(), timeout)?;
+        Ok(socket.into())
     }
 
     /// A connection also works with other sizes, so a failure is only logged.

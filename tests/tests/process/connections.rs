@@ -107,11 +107,13 @@ fn the_settings_size_the_buffers_of_accepted_connections() {
             .config("socket.receive.buffer.bytes", "70000")
     });
     let _connection = TcpStream::connect(f.broker.setup.kafka).expect("the broker listens");
-    let filter = ["-tmn", "src", &f.broker.setup.kafka.to_string()];
-    // The kernel doubles them.
-    wait_until("the sizes", || {
-        let listed = Command::new("ss").args(filter).output().expect("ss runs").stdout;
-        let listed = String::from_utf8_lossy(&listed);
-        listed.contains(",tb100000,") && listed.contains(",rb140000,")
-    });
+    // The listener has them too, so they apply from the handshake on. The kernel doubles them.
+    for sockets in ["-tmn", "-tmnl"] {
+        let filter = [sockets, "src", &f.broker.setup.kafka.to_string()];
+        wait_until("the sizes", || {
+            let listed = Command::new("ss").args(filter).output().expect("ss runs").stdout;
+            let listed = String::from_utf8_lossy(&listed);
+            listed.contains(",tb100000,") && listed.contains(",rb140000,")
+        });
+    }
 }

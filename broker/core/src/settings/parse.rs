@@ -41,8 +41,12 @@ pub(super) fn put_number<T: TryFrom<u64>>(
 /// `None` leaves the size to the kernel.
 pub(super) fn socket_buffer(text: &str) -> Result<Option<usize>, String> {
     match text.parse::<i32>() {
-        Ok(bytes @ -1..) => Ok(usize::try_from(bytes).ok().filter(|it| *it > 0)),
-        _ => Err(format!("expected a number between -1 and {}", i32::MAX)),
+        Ok(-1 | 0) => Ok(None),
+        Ok(bytes @ 4096..) => Ok(usize::try_from(bytes).ok()),
+        _ => Err(format!(
+            "expected -1 for the kernel's choice, or a number between 4096 and {}",
+            i32::MAX
+        )),
     }
 }
 

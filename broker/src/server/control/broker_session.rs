@@ -7,7 +7,6 @@ mod pool;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -199,10 +198,11 @@ fn not_controller(message: &str) -> ClientError {
 
 async fn connect(gateway: &Gateway, address: String, node: u32) -> Option<(Socket, TlsState)> {
     let targets = names::resolve(&address).await.ok()?;
+    let buffers = gateway.link_buffers;
     let dial = move || {
         targets
             .iter()
-            .find_map(|target| TcpStream::connect_timeout(target, DIAL_TIMEOUT).ok())
+            .find_map(|target| buffers.connect(*target, DIAL_TIMEOUT).ok())
     };
     let stream = tokio::task::spawn_blocking(dial).await.ok()??;
     let secured = tokio::time::timeout(DIAL_TIMEOUT, gateway.secure_link(stream, &address, node))

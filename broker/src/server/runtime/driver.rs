@@ -309,7 +309,6 @@ impl Driver {
 
     fn place_connections(&mut self, now: u64) {
         while let Some((socket, listener, peer)) = self.reactor.next_accepted() {
-            self.socket_buffers.apply(&socket);
             match self.placement.place(now, self.id, listener) {
                 shard if shard == self.id => self.serve(socket, listener, peer),
                 shard => self.outgoing.send(
@@ -327,7 +326,9 @@ impl Driver {
     }
 
     fn listen(&mut self, address: SocketAddr) -> io::Result<()> {
-        let (index, _) = self.reactor.listen(address)?;
+        let (index, _) = self
+            .reactor
+            .listen_with(address, &|socket| self.socket_buffers.apply(socket))?;
         // Only a shard with a drive can be blocked by it.
         if self.drive.set.is_some() {
             self.pulse.add_listener(self.reactor.listener_socket(index)?);

@@ -77,7 +77,7 @@ pub(crate) struct Gateway {
     principal_rules: BTreeMap<String, PrincipalRules>,
     shard_listeners: Vec<String>,
     log: LogBudget,
-    link_buffers: SocketBuffers,
+    pub(crate) link_buffers: SocketBuffers,
 }
 
 fn broker_names(config: &Config) -> BrokerNames {
@@ -204,7 +204,6 @@ impl Gateway {
         node: u32,
     ) -> io::Result<(Socket, TlsState)> {
         let peer = socket.peer_addr()?;
-        self.link_buffers.apply(&socket);
         socket.set_nonblocking(true)?;
         let (socket, session) = match secure(
             TcpStream::from_std(socket)?,

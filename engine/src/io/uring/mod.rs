@@ -324,7 +324,17 @@ impl Reactor {
     /// # Errors
     /// When the address cannot be bound.
     pub fn listen(&mut self, addr: SocketAddr) -> std::io::Result<(u16, SocketAddr)> {
-        self.net.listen(&mut self.ring, addr)
+        self.listen_with(addr, &|_| {})
+    }
+
+    /// [`Reactor::listen`] with socket options that `prepare` sets, and that connections inherit before their handshake.
+    #[doc(hidden)]
+    pub fn listen_with(
+        &mut self,
+        addr: SocketAddr,
+        prepare: &dyn Fn(&OwnedFd),
+    ) -> std::io::Result<(u16, SocketAddr)> {
+        self.net.listen(&mut self.ring, addr, prepare)
     }
 
     /// Uses up a listener's index, so that later ones have the same index as on the reactors that listen there.

@@ -356,10 +356,11 @@ impl NetDriver {
         &mut self,
         ring: &mut Ring,
         addr: SocketAddr,
+        prepare: &dyn Fn(&OwnedFd),
     ) -> Result<(u16, SocketAddr), std::io::Error> {
         let index = u16::try_from(self.listeners.len())
             .map_err(|_| std::io::Error::from(std::io::ErrorKind::QuotaExceeded))?;
-        let fd = socket::listen(addr)?;
+        let fd = socket::listen(addr, prepare)?;
         let bound = socket::local_addr(&fd)?;
         self.listeners.push(Listener {
             fd: Some(fd),

@@ -17,7 +17,7 @@ fn check(result: i32) -> io::Result<i32> {
 }
 
 /// A listening TCP socket on `addr` that shares its port with those of the other shards.
-pub(super) fn listen(addr: SocketAddr) -> io::Result<OwnedFd> {
+pub(super) fn listen(addr: SocketAddr, prepare: &dyn Fn(&OwnedFd)) -> io::Result<OwnedFd> {
     let family = if addr.is_ipv4() {
         libc::AF_INET
     } else {
@@ -30,6 +30,7 @@ pub(super) fn listen(addr: SocketAddr) -> io::Result<OwnedFd> {
     };
     set(&fd, libc::SOL_SOCKET, libc::SO_REUSEADDR)?;
     set(&fd, libc::SOL_SOCKET, libc::SO_REUSEPORT)?;
+    prepare(&fd);
     bind(&fd, addr)?;
     start_listening(&fd).map(|()| fd)
 }
