@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use clap::builder::TypedValueParser;
 use indicatif::HumanBytes;
 use ringfence_client::Client;
 use ringfence_protocol::native::NodeId;
@@ -27,7 +28,7 @@ The broker may be running or dead. It gets no new replicas, and keeps each one u
 empty it is unregistered, and its process ends. The controller does the work, so this command may be interrupted.")]
 pub(super) struct Decommission {
     /// Broker id
-    #[arg(value_name = "ID", value_parser = super::node_id())]
+    #[arg(value_name = "ID", value_parser = super::node_id().map(NodeId))]
     node: NodeId,
     #[command(flatten)]
     moving: Moving,
@@ -122,7 +123,7 @@ Nothing is copied. The broker keeps following, and stays drained across restarts
 other replica can lead.")]
 pub(super) struct Drain {
     /// Broker id
-    #[arg(value_name = "ID", value_parser = super::node_id())]
+    #[arg(value_name = "ID", value_parser = super::node_id().map(NodeId))]
     node: NodeId,
     /// Proceed although some partitions have no other in-sync replica
     #[arg(long, conflicts_with = "cancel")]
