@@ -13,6 +13,8 @@ struct Layers {
     order: &'static [&'static str],
     /// Files that may import anything, and that nothing imports, not even a test.
     facade: &'static [&'static str],
+    /// Types at the crate's root that come from lower crates, or from the lowest layer.
+    vocabulary: &'static [&'static str],
 }
 
 const ENGINE: Layers = Layers {
@@ -38,6 +40,7 @@ const ENGINE: Layers = Layers {
         "embedded",
     ],
     facade: &["lib"],
+    vocabulary: &[],
 };
 
 const BROKER_CORE: Layers = Layers {
@@ -89,6 +92,20 @@ const BROKER_CORE: Layers = Layers {
         "shard",
     ],
     facade: &["lib"],
+    vocabulary: &[
+        "BufSlice",
+        "Canary",
+        "GroupError",
+        "LeaderEpoch",
+        "MonoTime",
+        "NodeId",
+        "Now",
+        "Offset",
+        "PartitionId",
+        "ShardId",
+        "TopicId",
+        "WireError",
+    ],
 };
 
 impl Layers {
@@ -96,9 +113,10 @@ impl Layers {
         self.order.iter().position(|name| *name == module)
     }
 
-    /// Why a file in the layer `own` may not import `target`. A released path names no layer.
+    /// Why a file in the layer `own` may not import `target`.
     fn objection(&self, own: usize, target: &str, is_test: bool) -> Option<&'static str> {
         match self.rank(target) {
+            None if self.vocabulary.contains(&target) => None,
             None => Some("which is not a layer"),
             Some(rank) => (rank > own && !is_test).then_some("which is a higher layer"),
         }
