@@ -400,6 +400,8 @@ pub enum Canary {
     ElectionIgnoresHandover,
     /// A leader that hands over reports that it is ready before its ISR has its last records.
     HandoverSkipsCommit,
+    /// The controller stores a planned election while the followers are still receiving a backlog.
+    HandoverDropsBacklog,
     /// A leader that hands over goes on appending.
     HandoverKeepsAppending,
     /// A leader holds its writes for as long as the controller stays silent.

@@ -62,6 +62,11 @@ fn a_rough_operation_is_noticed() {
             "ends in doubt",
         ),
         (
+            Canary::HandoverDropsBacklog,
+            &["drain behind a burst"],
+            "records for",
+        ),
+        (
             Canary::NextLeaderRefuses,
             &["preferred election"],
             "refuses a write",

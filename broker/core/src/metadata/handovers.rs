@@ -1,12 +1,12 @@
 //! Planned handovers: leader changes for which the old leader has time to prepare.
 //!
 //! The controller announces one to the partition's replicas, and then tells the leader to hold new writes. That reports when the whole
-//! ISR has what it has appended. Only then, or after a timeout, does the controller store the election. Nothing of this
-//! is stored, and the election is an ordinary one, so no acknowledged `acks=all` record depends on it.
+//! ISR has what it has appended. Only then does the controller store the election, unless the leader
+//! has a fault. Nothing of this is stored, and the election is an ordinary one, so no acknowledged `acks=all` record depends on it.
 
 use crate::{LeaderEpoch, NodeId, PartitionId};
 
-/// How long the controller waits for a leader to become ready.
+/// How long the controller waits for a leader to become ready, before it announces the handover again.
 pub(crate) const PREPARATION_NS: u64 = 1_500_000_000;
 /// How much of that the controller waits for the other replicas to hear of it, and the leader for its connection to the successor.
 pub(crate) const NOTICE_NS: u64 = PREPARATION_NS / 3;

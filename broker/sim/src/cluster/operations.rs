@@ -36,6 +36,9 @@ const LARGE_BYTES: usize = 128 << 10;
 const PLACES: [[u32; 3]; 4] = [[1, 2, 3], [2, 3, 1], [3, 1, 2], [1, 3, 2]];
 const BACKLOG_PARTITIONS: u32 = 60;
 const BURST_PORT_BYTES_PER_SECOND: u64 = 25_000_000;
+/// Longer than one announcement of a handover lasts.
+const LAG_NS: u64 = 3 * SECOND;
+const LAG_PORT_BYTES_PER_SECOND: u64 = 8_000_000;
 
 type Timeline = fn(&mut Run<'_>) -> Result<(), Violation>;
 
@@ -46,6 +49,8 @@ pub(super) struct Operation {
     round_trip_tenths: u64,
     hands_over: bool,
     has_backlog: bool,
+    /// Off where followers have slow links on purpose, because an eviction is no planned handover.
+    evicts: bool,
     timeline: Timeline,
 }
 
@@ -57,6 +62,15 @@ const fn handover(name: &'static str, timeline: Timeline) -> Operation {
     }
 }
 
+/// Writes are held until the followers have caught up.
+const fn behind_burst(name: &'static str, timeline: Timeline) -> Operation {
+    Operation {
+        round_trip_tenths: 10 * (LAG_NS + SECOND) / ROUND_TRIP_NS,
+        evicts: false,
+        ..handover(name, timeline)
+    }
+}
+
 /// Every leader stays.
 const fn in_place(name: &'static str, timeline: Timeline) -> Operation {
     Operation {
@@ -64,11 +78,12 @@ const fn in_place(name: &'static str, timeline: Timeline) -> Operation {
         round_trip_tenths: 30,
         hands_over: false,
         has_backlog: false,
+        evicts: true,
         timeline,
     }
 }
 
-const OPERATIONS: [Operation; 11] = [
+const OPERATIONS: [Operation; 13] = [
     handover("rolling restart", restart_in_turn),
     handover("preferred election", elect_in_turn),
     handover("move of a leader", |run| {
@@ -94,6 +109,18 @@ const OPERATIONS: [Operation; 11] = [
         round_trip_tenths: 10 + 2 * 10 * 6_000_000 * SECOND / BURST_PORT_BYTES_PER_SECOND / ROUND_TRIP_NS,
         ..in_place("burst", burst)
     },
+    behind_burst("drain behind a burst", |run| {
+        run.add_bulk()?;
+        run.leave_followers_behind()?;
+        drain(run)
+    }),
+    behind_burst("election behind a burst", |run| {
+        run.add_bulk()?;
+        run.reassign(|[first, second, third]| vec![second, third, first])?;
+        run.leave_followers_behind()?;
+        elect(run)?;
+        run.run_for(LAG_NS)
+    }),
 ];
 
 impl Operation {
@@ -129,6 +156,10 @@ pub(super) fn topology() -> Topology {
 
 pub(super) fn owners(plan: &Plan) -> Option<u16> {
     (plan.scenario == Some(Scenario::Operations)).then(|| plan.choose(OWNERS.into_iter().zip([1, 4])))
+}
+
+pub(super) fn evicts_slow_brokers(plan: &Plan) -> bool {
+    plan.scenario == Some(Scenario::Operations) && Operation::of(plan).evicts
 }
 
 /// How long a message between a node and the controller takes. `None` in other scenarios, which draw it.
@@ -324,7 +355,7 @@ impl<'a> Run<'a> {
     }
 
     fn administer(&mut self, request: impl Fn(&Producer) -> Request<BufSlice>) {
-        for producer in &self.producers {
+        for producer in self.producers.iter().chain(self.bulk.iter().map(|(it, ..)| it)) {
             load::administer(self.cluster, request(producer), TopicId::default());
         }
     }
@@ -378,6 +409,26 @@ impl<'a> Run<'a> {
         topology.port(node).bytes_per_second = Some(bytes_per_second);
     }
 
+    /// Adds a producer with `acks=1` that writes nothing by itself.
+    fn add_bulk(&mut self) -> Result<(), Violation> {
+        self.bulk = Some((self.bulk_producer(1)?, 0, u64::MAX));
+        Ok(())
+    }
+
+    /// Has the bulk producer's leader acknowledge what its followers need [`LAG_NS`] for.
+    fn leave_followers_behind(&mut self) -> Result<(), Violation> {
+        for node in [2, 3] {
+            self.limit_port(NodeId(node), LAG_PORT_BYTES_PER_SECOND);
+        }
+        let (producer, ..) = self.bulk.as_mut().expect("it was added");
+        for _ in 0..LAG_PORT_BYTES_PER_SECOND * LAG_NS / SECOND / LARGE_BYTES as u64 {
+            producer.write(self.cluster, 0, LARGE_BYTES)?;
+        }
+        self.run_until("the burst is acknowledged", |run| {
+            run.bulk.iter().all(|(it, ..)| it.in_flight() == 0)
+        })
+    }
+
     fn bulk_producer(&mut self, acks: i16) -> Result<Producer, Violation> {
         self.finish()?;
         let topic = topic(
@@ -401,15 +452,19 @@ fn restart_in_turn(run: &mut Run<'_>) -> Result<(), Violation> {
 fn elect_in_turn(run: &mut Run<'_>) -> Result<(), Violation> {
     (0..3).try_for_each(|_| {
         run.reassign(|[first, second, third]| vec![second, third, first])?;
-        run.administer(|producer| {
-            Request::Elect(ElectRequest {
-                kind: ElectionKind::Preferred,
-                topic: producer.name.clone(),
-                partitions: Vec::new(),
-            })
-        });
-        run.settle()
+        elect(run)
     })
+}
+
+fn elect(run: &mut Run<'_>) -> Result<(), Violation> {
+    run.administer(|producer| {
+        Request::Elect(ElectRequest {
+            kind: ElectionKind::Preferred,
+            topic: producer.name.clone(),
+            partitions: Vec::new(),
+        })
+    });
+    run.settle()
 }
 
 fn balance(run: &mut Run<'_>, request: BalanceRequest) {

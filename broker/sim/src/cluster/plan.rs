@@ -323,13 +323,10 @@ impl Plan {
             || matches!(
                 self.scenario,
                 Some(
-                    Scenario::SlowBroker
-                        | Scenario::IsolatedLeader
-                        | Scenario::Drives
-                        | Scenario::RoundTrips
-                        | Scenario::Operations
+                    Scenario::SlowBroker | Scenario::IsolatedLeader | Scenario::Drives | Scenario::RoundTrips
                 )
             )
+            || super::operations::evicts_slow_brokers(self)
     }
 
     /// A canary is there to test the judges, so by default no invariant ends its run before they see the effect.

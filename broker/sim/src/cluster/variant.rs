@@ -58,13 +58,13 @@ const RESUMED_SNAPSHOT: &[Choice] = &[
         ],
     ),
 ];
-/// The strides reach each operation with each number of owners in 22 seeds, and every combination on the first link in 176.
+/// The strides reach each operation with each number of owners in 26 seeds, and every combination on the first link in 208.
 const OPERATIONS: &[Choice] = &[
     choice(1, &Operation::NAMES),
     choice(1, &operations::OWNERS),
     choice(2, &operations::RULES),
     choice(4, &operations::CONTROLLERS),
-    choice(176, &operations::LINKS),
+    choice(208, &operations::LINKS),
 ];
 const RESUMED_ALONE: &[Choice] = &[
     choice(1, &["controller stays", "controller is lost"]),

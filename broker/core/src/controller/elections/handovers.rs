@@ -22,8 +22,26 @@ struct Pending {
     revision: Option<u64>,
     holds_at: MonoTime,
     due_at: MonoTime,
+    /// Of the first announcement.
+    began_at: MonoTime,
     /// Its election may be stored.
     is_due: bool,
+}
+
+impl Pending {
+    /// Followers either get the leader's records within the lag limit, or leave the ISR. A leader that is not ready
+    /// after that has a fault of its own.
+    fn awaits_followers(&self, cx: &Context<'_>) -> bool {
+        self.handover.phase != Phase::Ready
+            && cx.now < self.began_at.after_ms(cx.settings.replica_lag_ms) + PREPARATION_NS
+            && !Canary::HandoverDropsBacklog.is_on()
+    }
+}
+
+/// The time makes it differ from the ids of earlier terms.
+fn next_id(last: &mut HandoverId, now: MonoTime) -> HandoverId {
+    *last = HandoverId(now.0.max(last.0 + 1));
+    *last
 }
 
 #[derive(Debug, Default)]
@@ -64,10 +82,8 @@ impl Handovers {
         election: Option<RequestedElection>,
     ) -> bool {
         if self.of(at, record).is_none() {
-            // The time makes it differ from the ids of earlier terms.
-            self.last_id = HandoverId(now.0.max(self.last_id.0 + 1));
             let handover = PlannedHandover {
-                id: self.last_id,
+                id: next_id(&mut self.last_id, now),
                 partition: at,
                 epoch: LeaderEpoch(record.leader_epoch),
                 successor,
@@ -80,6 +96,7 @@ impl Handovers {
                 revision: None,
                 holds_at: now + NOTICE_NS,
                 due_at: now + PREPARATION_NS,
+                began_at: now,
                 is_due: false,
             };
             self.pending.insert(at, pending);
@@ -123,6 +140,11 @@ impl Handovers {
                         .is_some_and(|record| record.isr.iter().all(has_heard)))
             {
                 (it.handover.phase, self.has_news) = (Phase::Holding, true);
+            }
+            if !it.is_due && now >= it.due_at && it.awaits_followers(cx) {
+                // A leader ends its hold unless it hears of a new one.
+                it.handover.id = next_id(&mut self.last_id, now);
+                (it.due_at, self.has_news) = (now + PREPARATION_NS, true);
             }
             if !it.is_due && now >= it.due_at {
                 (it.is_due, it.due_at) = (true, now);
