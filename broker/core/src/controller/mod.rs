@@ -111,8 +111,8 @@ pub struct Settings {
     pub replication_factor: u16,
     /// How long a partition waits for its remaining replicas when no live one is known to have its newest records.
     pub recovery_wait_ms: u64,
-    /// How long a follower may lag before it leaves the ISR.
-    pub replica_lag_ms: u64,
+    /// How long a planned election waits for its leader. See [`crate::metadata::handovers::patience_ms`].
+    pub handover_ms: u64,
     /// How long a preferred replica must be in the ISR before it gets the leadership back; 0 disables this.
     pub rebalance_ms: u64,
 }
@@ -121,7 +121,7 @@ impl Default for Settings {
     fn default() -> Settings {
         Settings {
             session_ms: 3_000,
-            replica_lag_ms: 10_000,
+            handover_ms: crate::metadata::handovers::patience_ms(10_000),
             defaults: TopicSettings::default(),
             partitions: 1,
             limits: TopicLimits::default(),

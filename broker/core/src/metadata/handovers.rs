@@ -13,6 +13,12 @@ pub(crate) const NOTICE_NS: u64 = PREPARATION_NS / 3;
 /// A broker that takes part in a handover can get this many further updates within one round trip.
 pub(crate) const SPARE_HEARTBEATS: usize = 7;
 
+/// Followers either get the leader's records within the lag limit, or leave the ISR. A leader that is not ready soon
+/// after that has a fault of its own, and is replaced anyway.
+pub fn patience_ms(replica_lag_ms: u64) -> u64 {
+    replica_lag_ms + PREPARATION_NS / 1_000_000
+}
+
 /// Tells a handover from an earlier one of the same partition and epoch, which was withdrawn.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,

@@ -3,7 +3,7 @@
 //! A record is a value under a key, with a version that changes at every write. A transaction names the versions that
 //! it was based on and applies atomically (compare-and-set), so a decision based on stale records cannot be written. A
 //! transaction is durable before `commit` returns. [`records`] defines the records, and [`catalog`] the topic
-//! operations. A single node stores them in a file, a cluster in etcd ([`ringfence_broker::server::store`]).
+//! operations. A single node stores them in a file, a cluster in etcd.
 
 pub(crate) mod assignment;
 pub mod boot;
@@ -13,7 +13,7 @@ pub mod copy;
 pub mod directory;
 pub mod drives;
 pub mod fenced;
-pub(crate) mod handovers;
+pub mod handovers;
 pub mod memory;
 pub mod page;
 pub(crate) mod prevailing;

@@ -55,6 +55,8 @@ pub(super) enum Outcome {
 }
 
 pub(super) struct Control {
+    /// For the controllers of later terms.
+    pub(super) handover_ms: u64,
     tuning: Tuning,
     store: Memory,
     /// The store's topics, decoded on demand while there is no controller.
@@ -94,6 +96,7 @@ fn settings() -> Settings {
 impl Control {
     pub(super) fn new(tuning: Tuning, given: BTreeMap<String, String>) -> Control {
         Control {
+            handover_ms: settings().handover_ms,
             tuning,
             given,
             store: Memory::default(),
@@ -173,6 +176,7 @@ impl Control {
         let records = self.store.snapshot();
         let settings = Settings {
             defaults: self.defaults.clone(),
+            handover_ms: self.handover_ms,
             ..settings()
         };
         let controller =

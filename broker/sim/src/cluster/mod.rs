@@ -384,6 +384,10 @@ impl Cluster {
             rng: FaultRng::new(rng.bits()),
             jitter: rng,
         };
+        if plan.scenario == Some(Scenario::ElectedInBackoff) {
+            // Its elections are those of leaders that never get ready.
+            cluster.control.handover_ms = 0;
+        }
         cluster.judge.rewinds = plan.is_tiered() && plan.scenario != Some(Scenario::Tiered);
         cluster.add_wide_clients();
         nodes.iter().for_each(|node| cluster.start(*node));

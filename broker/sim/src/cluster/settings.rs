@@ -139,7 +139,12 @@ impl Variety {
         // Beside two replicas alone, the producers outrun the throttle.
         if matches!(
             self.plan.scenario,
-            Some(Scenario::SlowBroker | Scenario::QuorumFailover | Scenario::Drives)
+            Some(
+                Scenario::SlowBroker
+                    | Scenario::QuorumFailover
+                    | Scenario::Drives
+                    | Scenario::ElectedInBackoff
+            )
         ) {
             flags.insert("leader.replication.throttled.rate", "0");
         }

@@ -488,7 +488,7 @@ fn membership(
         address: advertised(cluster.advertised_control.as_ref(), own),
         settings: controller::Settings {
             session_ms: cluster.session_ms,
-            replica_lag_ms: config.limits.replica_lag_ms,
+            handover_ms: ringfence_core::metadata::handovers::patience_ms(config.limits.replica_lag_ms),
             recovery_wait_ms: cluster.recovery_wait_ms,
             defaults: config.topic_defaults.clone(),
             partitions: config.num_partitions,

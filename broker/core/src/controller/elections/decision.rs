@@ -168,10 +168,7 @@ impl Elections {
             self.handovers.withdraw(at, record);
             return None;
         };
-        (!self
-            .handovers
-            .permits(cx.now, (at, record), nodes, inputs.requested))
-        .then_some(kept)
+        (!self.handovers.permits(cx, (at, record), nodes, inputs.requested)).then_some(kept)
     }
 }
 

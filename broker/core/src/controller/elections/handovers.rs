@@ -22,20 +22,10 @@ struct Pending {
     revision: Option<u64>,
     holds_at: MonoTime,
     due_at: MonoTime,
-    /// Of the first announcement.
-    began_at: MonoTime,
+    /// When the leader is replaced although it is not ready.
+    deadline: MonoTime,
     /// Its election may be stored.
     is_due: bool,
-}
-
-impl Pending {
-    /// Followers either get the leader's records within the lag limit, or leave the ISR. A leader that is not ready
-    /// after that has a fault of its own.
-    fn awaits_followers(&self, cx: &Context<'_>) -> bool {
-        self.handover.phase != Phase::Ready
-            && cx.now < self.began_at.after_ms(cx.settings.replica_lag_ms) + PREPARATION_NS
-            && !Canary::HandoverDropsBacklog.is_on()
-    }
 }
 
 /// The time makes it differ from the ids of earlier terms.
@@ -76,12 +66,17 @@ impl Handovers {
     /// Returns whether `successor` may replace `leader` now. Otherwise the handover is announced.
     pub(super) fn permits(
         &mut self,
-        now: MonoTime,
+        cx: &Context<'_>,
         (at, record): (PartitionId, &PartitionRecord),
         [leader, successor]: [NodeId; 2],
         election: Option<RequestedElection>,
     ) -> bool {
         if self.of(at, record).is_none() {
+            let now = cx.now;
+            let deadline = match Canary::HandoverDropsBacklog.is_on() {
+                true => now + PREPARATION_NS,
+                false => now.after_ms(cx.settings.handover_ms),
+            };
             let handover = PlannedHandover {
                 id: next_id(&mut self.last_id, now),
                 partition: at,
@@ -95,9 +90,9 @@ impl Handovers {
                 election,
                 revision: None,
                 holds_at: now + NOTICE_NS,
-                due_at: now + PREPARATION_NS,
-                began_at: now,
-                is_due: false,
+                due_at: deadline.min(now + PREPARATION_NS),
+                deadline,
+                is_due: deadline <= now,
             };
             self.pending.insert(at, pending);
             self.has_news = true;
@@ -141,10 +136,10 @@ impl Handovers {
             {
                 (it.handover.phase, self.has_news) = (Phase::Holding, true);
             }
-            if !it.is_due && now >= it.due_at && it.awaits_followers(cx) {
+            if !it.is_due && now >= it.due_at && now < it.deadline && it.handover.phase != Phase::Ready {
                 // A leader ends its hold unless it hears of a new one.
                 it.handover.id = next_id(&mut self.last_id, now);
-                (it.due_at, self.has_news) = (now + PREPARATION_NS, true);
+                (it.due_at, self.has_news) = (it.deadline.min(now + PREPARATION_NS), true);
             }
             if !it.is_due && now >= it.due_at {
                 (it.is_due, it.due_at) = (true, now);

@@ -61,14 +61,14 @@ fn a_leader_that_is_never_ready_is_replaced_after_the_lag_limit() {
     rig.call(elect());
     rig.run(3);
     let first = rig.brokers[&1].handovers[0].id;
-    rig.run(rig.settings.replica_lag_ms as usize / 50);
+    rig.run(rig.settings.handover_ms as usize / 50 - 10);
     let renewed = rig.brokers[&1].handovers[0];
     assert_eq!(
         (rig.record(topic, 0).leader, renewed.phase),
         (Some(NodeId(1)), Phase::Holding)
     );
     assert!(renewed.id > first, "the leader would end its hold");
-    rig.run(45);
+    rig.run(12);
     assert_eq!(rig.record(topic, 0).leader, Some(NodeId(2)));
     assert!(
         rig.brokers[&2]
