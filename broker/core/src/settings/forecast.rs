@@ -108,7 +108,7 @@ pub struct TopicView {
 }
 
 impl TopicView {
-    /// See [`TopicConfig::ages_from_append`].
+    /// Whether only the built-in retention applies, which counts from the write.
     fn ages_from_append(&self, brokers: &[BrokerLayers]) -> bool {
         let is_built_in = |broker: &BrokerLayers| spelling(broker.deciding(RETENTION), RETENTION).is_none();
         !self.chosen.contains(RETENTION) && brokers.iter().any(is_built_in)
