@@ -36,12 +36,12 @@ fn leader(log_end: u64, high_watermark: u64) -> Leader {
 
 /// A follower has everything below `end` on its disk.
 fn has(leader: &mut Leader, now: u64, node: u32, end: u64) {
-    let asker = FollowerIdentity {
+    let follower = FollowerIdentity {
         node: NodeId(node),
         generation: 1,
         session: u64::from(node),
     };
-    leader.fetched(MonoTime(now), asker, Offset(end), Offset(end));
+    leader.fetched(MonoTime(now), follower, Offset(end), Offset(end));
 }
 
 /// The leader before committed 100..110, of which the new one was not told. Node 3 lacks it: in the set, it could be elected.
@@ -117,7 +117,7 @@ fn drops_needed_copy() -> Result<(), String> {
     }
 }
 
-/// Node 3 had everything; then its copy was dropped, and it begins anew on the same connection.
+/// Node 3 had everything; then its copy was dropped, and it starts again on the same connection.
 fn dropped_copy_counts() -> Result<(), String> {
     let mut leader = leader(100, 100);
     has(&mut leader, 1, 3, 100);

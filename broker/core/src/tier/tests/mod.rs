@@ -1,1 +1,3 @@
+//! Tests of tiered storage against a model.
+
 mod model;
