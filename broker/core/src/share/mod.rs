@@ -34,6 +34,7 @@ pub(crate) use request::authorize;
 use sessions::Sessions;
 
 #[derive(Debug)]
+#[allow(unreachable_pub, reason = "only the simulator reaches it")]
 pub struct Shares {
     sessions: Sessions,
     queues: Queues,
