@@ -41,6 +41,7 @@ fn of_checkout() -> Option<String> {
         "protocol",
         "client",
         "core",
+        "server",
         "../engine/src",
         "../Cargo.lock",
     ]

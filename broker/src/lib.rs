@@ -7,9 +7,6 @@
 #![forbid(unsafe_code)]
 
 mod cli;
-// The tests and the benchmark open its stores and directories.
-#[doc(hidden)]
-pub mod server;
 mod version;
 
 #[doc(hidden)]
@@ -32,6 +29,6 @@ pub mod config {
 pub mod shell {
     /// The broker's threads.
     pub mod runtime {
-        pub use crate::server::runtime::{ServeError, serve};
+        pub use ringfence_server::runtime::{ServeError, serve};
     }
 }

@@ -11,9 +11,9 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use ringfence_broker::server::store::etcd;
 use ringfence_core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Versioned};
 use ringfence_core::settings::etcd::EtcdConfig;
+use ringfence_server::store::etcd;
 use tempfile::TempDir;
 
 use crate::faulty_dir::FaultyDir;

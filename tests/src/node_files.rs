@@ -8,10 +8,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Mutex;
 
-use ringfence_broker::server::datadir::DataDir;
-use ringfence_broker::server::store::embedded::Embedded;
 use ringfence_core::metadata::{Commit, MetadataStore, Transaction, Version, Versioned};
 use ringfence_engine::formats::meta::NodeMeta;
+use ringfence_server::datadir::DataDir;
+use ringfence_server::store::embedded::Embedded;
 use tempfile::TempDir;
 
 use crate::sim::flips::{ImageFile, Outcome};

@@ -5,10 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
-use ringfence_broker::server::store::embedded::Embedded;
-use ringfence_broker::server::store::etcd::{
-    Campaign, Controller, Etcd, Leadership, MAX_BYTES, MAX_OPERATIONS, Renewal,
-};
 use ringfence_client::executor;
 use ringfence_core::metadata::memory::Memory;
 use ringfence_core::metadata::records::{CONTROLLER, CONTROLLER_EPOCH};
@@ -16,6 +12,10 @@ use ringfence_core::metadata::{Commit, MetadataError, Transaction, Version};
 use ringfence_core::settings::etcd::{EtcdConfig, EtcdUser};
 use ringfence_protocol::connection::security::EtcdTls;
 use ringfence_protocol::native::ControllerEpoch;
+use ringfence_server::store::embedded::Embedded;
+use ringfence_server::store::etcd::{
+    Campaign, Controller, Etcd, Leadership, MAX_BYTES, MAX_OPERATIONS, Renewal,
+};
 use ringfence_tests::conformance;
 use ringfence_tests::etcd::{Blocking, Etcd as Process};
 use ringfence_tests::process::{PATIENCE, own_address, scratch};

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::cluster::REQUEST_TIMEOUT;
 use super::output::Table;
-use crate::server::partition_state::ids;
+use ringfence_server::partition_state::ids;
 
 /// All pending deletions. Only the controller knows them; if it does not respond, this warns on stderr and returns
 /// none.

@@ -7,7 +7,7 @@ use ringfence_protocol::slow_broker::SlowBroker;
 use serde_json::{Map, Value, json};
 
 use super::output::Table;
-use crate::server::partition_state::out_of_sync;
+use ringfence_server::partition_state::out_of_sync;
 
 /// Under load a healthy follower always lacks the newest records, but only for a round trip or so.
 const BEHIND_AFTER_MS: u64 = 2000;

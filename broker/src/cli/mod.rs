@@ -172,7 +172,7 @@ pub fn main() -> ExitCode {
     };
     // Manual pages are for every user.
     if !matches!(cli.command, Command::Man(_)) {
-        crate::server::secrets::keep_new_files_private();
+        ringfence_server::secrets::keep_new_files_private();
     }
     let (status, message) = match run(cli.command) {
         Ok(()) | Err(CliError::Gone) => return ExitCode::SUCCESS,

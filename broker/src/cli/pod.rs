@@ -13,8 +13,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::output::CliError;
 use super::serve::{Serve, read_settings};
-use crate::server::http::Standby;
-use crate::server::tls::Gateway;
+use ringfence_server::http::Standby;
+use ringfence_server::tls::Gateway;
 
 const RACK: &str = "RINGFENCE_BROKER_RACK";
 const DECOMMISSIONED: &str =

@@ -14,9 +14,9 @@ use tracing_subscriber::EnvFilter;
 use super::log_writer::LogWriter;
 use super::output::CliError;
 use super::read_plan;
-use crate::server::control::settings::Host;
-use crate::server::datadir::DataDirError;
-use crate::server::runtime::{self, ServeError};
+use ringfence_server::control::settings::Host;
+use ringfence_server::datadir::DataDirError;
+use ringfence_server::runtime::{self, ServeError};
 
 /// Run a broker until SIGTERM or SIGINT; SIGHUP rereads its configuration file
 #[derive(Debug, Args)]
@@ -287,7 +287,7 @@ pub(super) fn read_file(path: &Path) -> Result<Layer, ConfigError> {
         path: path.display().to_string(),
         reason: error.to_string(),
     })?;
-    Layer::from_file(path, bytes).inspect(|layer| crate::server::secrets::check_configuration(path, layer))
+    Layer::from_file(path, bytes).inspect(|layer| ringfence_server::secrets::check_configuration(path, layer))
 }
 
 struct Program {

@@ -24,7 +24,7 @@ use super::names::{TopicNames, for_each};
 use super::output::{CliError, Done, Table, line, or_dash};
 use super::preview::{Endpoint, Preview, Resource, confirm_deletion, source};
 use super::{Remote, deletions, key_value, output};
-use crate::server::partition_state::ids;
+use ringfence_server::partition_state::ids;
 
 /// Create, list, describe, change, trim, delete and restore topics
 #[derive(Debug, Args)]

@@ -2,11 +2,11 @@
 
 use std::fs::File;
 
-use ringfence_broker::server::store::embedded::Embedded;
 use ringfence_core::metadata::records::{PRODUCER_IDS, partitions_key};
 use ringfence_core::metadata::{MetadataStore, Transaction};
 use ringfence_engine::types::TopicId;
 use ringfence_protocol::error::WireError;
+use ringfence_server::store::embedded::Embedded;
 use ringfence_tests::faulty_dir::fault::{Effect, Fault, Operation};
 use ringfence_tests::process::{http_get, scratch, wait_until};
 use ringfence_tests::stream::Stop;

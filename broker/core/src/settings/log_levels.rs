@@ -8,7 +8,7 @@ pub(crate) const LOG_LEVEL: &str = "log.level";
 pub(crate) const ROOT: &str = "root";
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 /// Kafka's tools change only loggers that are described.
-const DESCRIBED: [&str; 9] = [
+const DESCRIBED: [&str; 10] = [
     ROOT,
     "ringfence_broker",
     "ringfence_core",
@@ -18,6 +18,7 @@ const DESCRIBED: [&str; 9] = [
     "ringfence_core::shard",
     "ringfence_core::transaction",
     "ringfence_engine",
+    "ringfence_server",
 ];
 
 fn check_name(logger: &str) -> Result<(), String> {

@@ -212,7 +212,7 @@ fn metric_total(info: &ClusterInfo, name: &str) -> Option<u64> {
 }
 
 /// Re-exported for the other commands.
-pub(super) use crate::server::partition_state::{is_moving, state};
+pub(super) use ringfence_server::partition_state::{is_moving, state};
 
 /// A single snapshot of the cluster, for other commands.
 pub(super) async fn look(client: &Client) -> Result<ClusterView, CliError> {

@@ -9,7 +9,7 @@ use ringfence_protocol::topic_name::is_internal_topic;
 use super::text::{self, Row};
 use crate::cli::followers;
 use crate::cli::output::Table;
-use crate::server::partition_state::State;
+use ringfence_server::partition_state::State;
 
 /// Of unhealthy partitions and healthy topics together.
 const MAX_ROWS: usize = 12;

@@ -11,7 +11,7 @@ use ringfence_protocol::native::{ClusterInfo, NodeId, PartitionStatus, ShardStat
 use super::super::followers;
 use super::super::output::{Table, or_dash};
 use super::{metric_total, names};
-use crate::server::partition_state::{State, is_moving, is_under_replicated, observed_state};
+use ringfence_server::partition_state::{State, is_moving, is_under_replicated, observed_state};
 
 pub(super) fn cluster(look: &ClusterView, figures: bool) -> String {
     let info = &look.info;

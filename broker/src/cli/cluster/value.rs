@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use super::super::damage::{self, Named};
 use super::super::followers;
 use super::{metric_total, names};
-use crate::server::partition_state::{ids, is_moving, is_under_replicated};
+use ringfence_server::partition_state::{ids, is_moving, is_under_replicated};
 
 pub(super) fn cluster(look: &ClusterView, found: &[(Named, Inspected)]) -> Value {
     let info = &look.info;

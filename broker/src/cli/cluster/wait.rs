@@ -13,7 +13,7 @@ use serde_json::json;
 use super::{REQUEST_TIMEOUT, names};
 use crate::cli::Remote;
 use crate::cli::output::{self, CliError, line};
-use crate::server::partition_state::{State, is_moving, out_of_sync, state};
+use ringfence_server::partition_state::{State, is_moving, out_of_sync, state};
 
 const POLL: Duration = Duration::from_millis(250);
 /// Each poll makes every shard list its partitions, so a large cluster is asked less often.

@@ -16,7 +16,7 @@ use super::{Isolation, Printer, Scope};
 use crate::cli::groups;
 use crate::cli::output::CliError;
 use crate::cli::position::Position;
-use crate::server::control::random_id;
+use ringfence_server::control::random_id;
 
 const REBALANCE_TIMEOUT_MS: i32 = 300_000;
 /// Without `--follow`, the member waits this many heartbeats for others to release its partitions.

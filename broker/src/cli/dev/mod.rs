@@ -91,7 +91,7 @@ impl Dev {
         let store = match self.brokers {
             1 => None,
             _ => Some(
-                crate::server::store::ephemeral::start()
+                ringfence_server::store::ephemeral::start()
                     .await
                     .map_err(failed("listen on loopback"))?,
             ),

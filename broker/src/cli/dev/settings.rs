@@ -9,7 +9,7 @@ use ringfence_engine::io::uring::{Reactor, RingConfig};
 
 use super::Dev;
 use crate::cli::output::CliError;
-use crate::server::runtime::max_batch_bytes;
+use ringfence_server::runtime::max_batch_bytes;
 
 pub(super) const IO_DRIVER: &str = "io.driver";
 

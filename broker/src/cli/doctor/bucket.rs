@@ -19,10 +19,10 @@ use ringfence_protocol::native::ClusterId;
 
 use crate::cli::output::CliError;
 use crate::cli::restore::{Requests, first_gap};
-use crate::server::bucket::{Bucket, probe};
-use crate::server::datadir::drives::{absolute, find_home};
-use crate::server::datadir::{METADATA, NODE_META};
-use crate::server::store::embedded::Embedded;
+use ringfence_server::bucket::{Bucket, probe};
+use ringfence_server::datadir::drives::{absolute, find_home};
+use ringfence_server::datadir::{METADATA, NODE_META};
+use ringfence_server::store::embedded::Embedded;
 
 const PARALLEL_LISTINGS: usize = 16;
 const CHECK_ACCESS: &str = "check that the bucket exists, the endpoint and credentials in remote.storage.options, and the rights to put, get, list and delete";

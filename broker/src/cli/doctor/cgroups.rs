@@ -8,7 +8,7 @@ use super::advice::{Check, quote, set};
 use super::cpus::NODES;
 use super::devices::Device;
 use super::host::{Host, format_ids};
-use crate::server::sizing::{cgroup_directories, memory_for_shards};
+use ringfence_server::sizing::{cgroup_directories, memory_for_shards};
 
 const CPU: Check = Check("cgroup CPU");
 const CPUSET: Check = Check("cgroup cpuset");

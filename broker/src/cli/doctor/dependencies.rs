@@ -13,12 +13,12 @@ use ringfence_engine::io::uring::now;
 use ringfence_protocol::health::{Impact, Problem, Subject};
 
 use super::bucket;
-use crate::server::datadir::drives::{find_home, has_run};
-use crate::server::datadir::given_limits::GivenLimitsFile;
-use crate::server::datadir::last_time::LastTimeFile;
-use crate::server::oauth;
-use crate::server::store::etcd::Etcd;
-use crate::server::tls::Certificates;
+use ringfence_server::datadir::drives::{find_home, has_run};
+use ringfence_server::datadir::given_limits::GivenLimitsFile;
+use ringfence_server::datadir::last_time::LastTimeFile;
+use ringfence_server::oauth;
+use ringfence_server::store::etcd::Etcd;
+use ringfence_server::tls::Certificates;
 
 /// `certificates` is `None` if they cannot be loaded, which has its own finding.
 pub(super) fn examine(

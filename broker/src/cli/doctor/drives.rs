@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use ringfence_core::settings::Config;
 use ringfence_engine::io::probe::{Finding, Verdict};
 
-use crate::server::datadir::drives::{DrivesError, Survey};
-use crate::server::datadir::mount_guard::MountGuard;
-use crate::server::datadir::mount_memory::MountMemory;
-use crate::server::datadir::{layout, volatile};
+use ringfence_server::datadir::drives::{DrivesError, Survey};
+use ringfence_server::datadir::mount_guard::MountGuard;
+use ringfence_server::datadir::mount_memory::MountMemory;
+use ringfence_server::datadir::{layout, volatile};
 
 pub(super) fn examine_single(config: &Config, dir: &Path) -> Option<Finding> {
     let error = MountGuard::check(config.node_id, dir, config.metadata_dir.as_deref(), &[]).err()?;

@@ -27,15 +27,15 @@ use ringfence_engine::io::probe::{self, Finding, Needs, Verdict};
 use serde_json::{Value, json};
 
 use super::output::{self, CliError, line};
-use crate::server::datadir::drives::find_home;
-use crate::server::datadir::{self, layout};
-use crate::server::protection::ProtectionGate;
-use crate::server::runtime::{check_sizes, examine_host, needed_descriptors};
-use crate::server::sizing::{Machine, default_shards};
-use crate::server::tls::Certificates;
 use configuration::{checked, existing};
 use host::Host;
 use process::Process;
+use ringfence_server::datadir::drives::find_home;
+use ringfence_server::datadir::{self, layout};
+use ringfence_server::protection::ProtectionGate;
+use ringfence_server::runtime::{check_sizes, examine_host, needed_descriptors};
+use ringfence_server::sizing::{Machine, default_shards};
+use ringfence_server::tls::Certificates;
 use tuning::Directory;
 
 /// Files and connections that a broker of ordinary size has open.

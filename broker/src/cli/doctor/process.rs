@@ -11,7 +11,7 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 use super::advice::{Check, quote};
 use super::host::Host;
 use super::user::User;
-use crate::server::sizing::Machine;
+use ringfence_server::sizing::Machine;
 
 const PROCESS: Check = Check("process");
 const MOUNTS: Check = Check("broker's mounts");

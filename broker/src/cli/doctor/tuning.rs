@@ -9,7 +9,7 @@ use super::advice::Check;
 use super::host::Host;
 use super::mounts::{self, Mount};
 use super::{cgroups, cpus, devices, interrupts, queues, tcp};
-use crate::server::datadir::layout;
+use ringfence_server::datadir::layout;
 
 const DEVICES: Check = Check("block devices");
 

@@ -27,8 +27,8 @@ use ringfence_engine::types::{Offset, PartitionId};
 use serde_json::{Map, Value, json};
 
 use super::output::CliError;
-use crate::server::datadir::is_inaccessible;
 use discarded::{Discarded, Ranges};
+use ringfence_server::datadir::is_inaccessible;
 use unwritten::SegmentEnds;
 use walk::{collect, mark_deleted};
 

@@ -14,7 +14,7 @@ use ringfence_engine::types::{Offset, ShardId};
 use serde_json::json;
 
 use super::{DumpError, Report, missing, partition_of};
-use crate::server::datadir::is_inaccessible;
+use ringfence_server::datadir::is_inaccessible;
 
 /// For files that store two copies of their content.
 const DAMAGED_COPY: &str = "one of its two copies is damaged; the next start writes it again";

@@ -8,8 +8,8 @@ use ringfence_engine::maintenance::removal::DELETE_SUFFIX;
 use ringfence_engine::names::{self, SegmentName};
 
 use super::Kind;
-use crate::server::datadir;
-use crate::server::datadir::layout::{self, MARKER};
+use ringfence_server::datadir;
+use ringfence_server::datadir::layout::{self, MARKER};
 
 /// The files that a path stands for, sorted. One that is named by itself is read even if it is superseded.
 pub(super) fn collect(path: &Path) -> io::Result<Vec<(PathBuf, Kind)>> {

@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::output::{self, CliError, Table, line};
 use super::{Remote, read_plan};
-use crate::server::scenarios::listing::{self, why_unmatched};
+use ringfence_server::scenarios::listing::{self, why_unmatched};
 
 /// Inject faults into `ringfence dev`, or a broker that runs with --enable-fault-injection
 #[derive(Debug, Args)]

@@ -9,7 +9,7 @@ use ringfence_protocol::native::scenario::{LocalRequest, Scenario, ScenarioRepor
 
 use crate::cli::Remote;
 use crate::cli::output::{self, CliError, Table, line};
-use crate::server::scenarios::wait::{Unmet, Wait};
+use ringfence_server::scenarios::wait::{Unmet, Wait};
 
 /// A broker that a scenario has just taken down refuses connections for a moment.
 const PATIENCE: Duration = Duration::from_secs(5);

@@ -15,7 +15,7 @@ use super::report::Report;
 use super::requests::Requests;
 use crate::cli::output::CliError;
 use crate::cli::wall_clock_ms;
-use crate::server::bucket::Bucket;
+use ringfence_server::bucket::Bucket;
 
 pub(super) const TOPICS_AT_ONCE: usize = 64;
 

@@ -32,7 +32,7 @@ use self::target::Target;
 use super::confirmation::{Confirmation, ask};
 use super::output::CliError;
 use super::{Remote, key_value};
-use crate::server::control::random_id;
+use ringfence_server::control::random_id;
 
 /// Clients may have seen leader epochs that never reached the bucket, and ignore lower ones.
 const EPOCH_MARGIN: u32 = 1_000;

@@ -10,7 +10,7 @@ use ringfence_engine::io::buf::BufSlice;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::server::bucket::Bucket;
+use ringfence_server::bucket::Bucket;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_secs(2);

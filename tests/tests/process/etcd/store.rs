@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use ringfence_broker::server::store::etcd::{Campaign, Etcd as Store};
 use ringfence_core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Version};
 use ringfence_core::settings::etcd::EtcdConfig;
+use ringfence_server::store::etcd::{Campaign, Etcd as Store};
 use ringfence_tests::etcd::{Blocking, Etcd, UNSYNCED};
 use tokio::task::JoinSet;
 use tokio::time::timeout;

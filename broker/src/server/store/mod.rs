@@ -1,5 +1,0 @@
-//! The metadata stores: a file for a single node, etcd for a cluster.
-
-pub mod embedded;
-pub(crate) mod ephemeral;
-pub mod etcd;
