@@ -22,7 +22,7 @@ import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
 
-/** The probe of Java's client; see check.py. */
+/** The probe of Java's client; see probes.py. */
 public final class Probe {
     private final Map<String, Object> common;
     private final Admin admin;
@@ -77,6 +77,7 @@ public final class Probe {
             case "abort" -> producers.peek().abortTransaction();
             case "consumer" -> newConsumer(words);
             case "read" -> read();
+            case "checkpoint" -> consumer.commitSync();
             case "create" -> create(words);
             case "delete" -> admin.deleteTopics(List.of(words[1])).all().get();
             case "delete-records" ->

@@ -1,69 +1,22 @@
 """check.py RINGFENCE BOOTSTRAP CLUSTER LOGS [TRIAL]...: no response that differs from Kafka's stalls Java, franz-go or librdkafka.
 
-Each client has a probe with default settings, which takes a command per line and responds `ok` or `error TEXT`. In a command,
-`@` stands for the client's name. BOOTSTRAP and CLUSTER are those of `scripts/cluster up 3 --racks`; the other trials start
-`ringfence dev`. Prints a line `ok` or `not ok` for each trial.
+BOOTSTRAP and CLUSTER are those of `scripts/cluster up 3 --racks`; the other trials start `ringfence dev`.
+Prints a line `ok` or `not ok` for each trial.
 """
 
 import json
-import select
 import subprocess
 import sys
 import time
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
+
+from probes import PROBES, Clients, native, run
 
 ringfence, racked_bootstrap, racked_cluster, logs, *chosen = sys.argv[1:]
-HERE = Path(__file__).resolve().parent
-HOME = HERE.parents[2] / "target/clients"
-PROBES = {
-    "java": ["java", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-cp", f"{HOME}/java/lib/*", "Probe"],
-    "franz-go": [HOME / "go/probe"],
-    "librdkafka": ["/usr/bin/python3", "-B", HERE / "probe.py"],
-}
 # Debian's binding has neither DeleteRecords nor reassignments.
 ADMINS = ["java", "franz-go"]
-# Far below the clients' own delivery timeouts and metadata ages.
-STALL_SECONDS = 25
 # A few of these fill the smallest budget.
 LONG_NAME = "x" * 16_000
-
-
-class Clients:
-    def __init__(self, stack, bootstrap):
-        self.probes, self.pending, self.longest = {}, {}, (0, "")
-        for name, command in PROBES.items():
-            with Path(logs, f"{name}.log").open("a") as log:
-                probe = subprocess.Popen([*command, bootstrap], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, bufsize=0)
-            self.probes[name] = stack.enter_context(probe)
-            stack.callback(probe.kill)
-
-    def start(self, command, names=PROBES):
-        self.pending = dict.fromkeys(names, command)
-        for name in names:
-            self.probes[name].stdin.write(f"{command}\n".replace("@", name).encode())
-
-    def finish(self, *expected):
-        """Each response must come in time, and begin with one of `expected`."""
-        began = time.monotonic()
-        for name, command in self.pending.items():
-            output, left = self.probes[name].stdout, max(0, began + STALL_SECONDS - time.monotonic())
-            assert select.select([output], [], [], left)[0], f"{name} stalls in `{command}`"
-            response = output.readline().decode().strip()
-            assert response.startswith(expected or "ok"), f"{name} responds to `{command}` with `{response}`"
-            self.longest = max(self.longest, (time.monotonic() - began, f"{name} in `{command}`"))
-
-    def do(self, *commands, expect=("ok",), names=PROBES):
-        for command in commands:
-            self.start(command, names)
-            self.finish(*expect)
-
-    def fail(self, command, names=PROBES):
-        self.do(command, expect=("error",), names=names)
-
-
-def run(*command):
-    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
 @contextmanager
@@ -75,7 +28,7 @@ def dev(*settings, brokers=1):
         process = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
         stack.callback(process.stdin.close)
         ready = json.loads(process.stdout.readline())
-        clients = Clients(stack, ",".join(broker["kafka"] for broker in ready["brokers"]))
+        clients = Clients(stack, ",".join(broker["kafka"] for broker in ready["brokers"]), logs)
         yield clients, lambda line: run(ringfence, *line.split(), "--bootstrap", ready["native"])
 
 
@@ -171,17 +124,17 @@ def fenced_transactions():
 
 def follower_refuses():
     """Leadership leaves each broker in turn, so that clients with stale metadata meet followers inside and outside their rack."""
-    native = ",".join(f"127.0.0.1:{int(address.split(':')[1]) - 3}" for address in racked_bootstrap.split(","))
+    brokers = native(racked_bootstrap)
     with ExitStack() as stack:
-        clients = Clients(stack, racked_bootstrap)
+        clients = Clients(stack, racked_bootstrap, logs)
         clients.do("create @ 1", "producer", "send @ 10")
         for rack in "", " rack1":
             clients.do(f"create @{rack.strip()}-t 1", f"consumer @{rack.strip()}-t @{rack.strip()}{rack}")
             for broker in "123":
-                run(ringfence, "cluster", "drain", broker, "--bootstrap", native)
+                run(ringfence, "cluster", "drain", broker, "--bootstrap", brokers)
                 clients.do(*[f"send @{rack.strip()}-t 10", "read"] * 2)
-                run(ringfence, "cluster", "drain", broker, "--cancel", "--bootstrap", native)
-        run(ringfence, "cluster", "drain", "1", "--bootstrap", native)
+                run(ringfence, "cluster", "drain", broker, "--cancel", "--bootstrap", brokers)
+        run(ringfence, "cluster", "drain", "1", "--bootstrap", brokers)
         clients.do(*["send @rack1-t 10", "read"] * 2)
         run("scripts/cluster", "--dir", racked_cluster, "kill", "1")
         clients.do("send @rack1-t 10", "read")

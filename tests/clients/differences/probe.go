@@ -1,4 +1,4 @@
-// The probe of franz-go; see check.py.
+// The probe of franz-go; see probes.py.
 package main
 
 import (
@@ -128,6 +128,7 @@ var commands = map[string]func([]string) error{
 	"abort":          func([]string) error { return producer().EndTransaction(ctx, kgo.TryAbort) },
 	"consumer":       newConsumer,
 	"read":           read,
+	"checkpoint":     func([]string) error { return consumer.CommitUncommittedOffsets(ctx) },
 	"create":         create,
 	"delete":         remove,
 	"delete-records": deleteRecords,

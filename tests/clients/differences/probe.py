@@ -1,4 +1,4 @@
-"""The probe of Debian's librdkafka; see check.py."""
+"""The probe of Debian's librdkafka; see probes.py."""
 
 import sys
 
@@ -58,6 +58,7 @@ COMMANDS = {
     "abort": lambda: producers[-1].abort_transaction(60),
     "consumer": consumer,
     "read": read,
+    "checkpoint": lambda: consumers[-1].commit(offsets=consumers[-1].position(consumers[-1].assignment()), asynchronous=False),
     "create": create,
     "delete": lambda topic: administer(topic, lambda admin: admin.delete_topics([topic])),
 }
