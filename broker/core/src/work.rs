@@ -191,6 +191,8 @@ pub(crate) struct Stability {
     pub(crate) is_for_repair: bool,
     /// The follower that the consumer shall fetch from instead.
     pub(crate) preferred_replica: Option<NodeId>,
+    /// The read failed on a replica that is deleted or out of sync. Its owner knows that before the other shards do.
+    pub(crate) is_out_of_service: bool,
 }
 
 impl Stability {

@@ -108,7 +108,15 @@ fn a_follower_serves_a_record_once_it_is_committed_and_not_before() {
     cluster
         .node(leader)
         .run("config unset replica.selector.class", "");
+    wait_until("the follower serves again", || {
+        send(&mut to_follower, near, 0, 0);
+        bytes(&receive(&mut to_follower)) > 0
+    });
+    // The replica is deleted under this fetch, before the connection's shard has the new ISR.
+    send(&mut to_follower, near, 2, i32::MAX);
     reassign(&cluster, "t", &[leader, slow]);
+    let part = receive(&mut to_follower);
+    assert_eq!((part.error_code, part.preferred_read_replica.0), (0, of_leader));
     wait_until("a follower that was moved names the leader", || {
         send(&mut to_follower, near, 0, 0);
         let part = receive(&mut to_follower);

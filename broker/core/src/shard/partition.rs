@@ -304,6 +304,10 @@ impl Partition {
         self.follower.as_ref()
     }
 
+    pub(super) fn is_in_service(&self) -> bool {
+        self.role() != Role::Deleting && self.follower().is_none_or(Follower::is_in_sync)
+    }
+
     pub(super) fn follower_with_attachment(&mut self) -> Option<(&Follower, &mut Attachment)> {
         Some((self.follower.as_ref()?, &mut self.attachment))
     }

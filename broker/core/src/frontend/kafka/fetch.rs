@@ -196,8 +196,10 @@ fn return_to_leader(handler: &Handler<'_>, result: &mut FetchResult, known_epoch
     };
     let me = metadata.node().node;
     // The leader would send the consumer straight back to one that is merely behind.
-    let is_in_service =
-        record.isr.contains(&me) && !metadata.is_drained(me) && metadata.settings().selects_by_rack;
+    let is_in_service = record.isr.contains(&me)
+        && !result.stability.is_out_of_service
+        && !metadata.is_drained(me)
+        && metadata.settings().selects_by_rack;
     let leader = record
         .leader
         .filter(|it| *it != me)
