@@ -107,7 +107,7 @@ fn an_acknowledgement_takes_one_round_trip() {
 /// Each operation, with one owner and with four.
 #[test]
 fn producers_hardly_notice_routine_operations() {
-    told(Scenario::Operations, 26);
+    told(Scenario::Operations, 32);
 }
 
 #[test]

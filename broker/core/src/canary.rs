@@ -402,6 +402,10 @@ pub enum Canary {
     HandoverSkipsCommit,
     /// The controller stores a planned election while the followers are still receiving a backlog.
     HandoverDropsBacklog,
+    /// The controller replaces a slow leader that still works as in a failover.
+    EvictionSkipsDrain,
+    /// A leader whose hold has ended by itself acknowledges records that its successor may lack.
+    LapsedHoldAcknowledges,
     /// A leader that hands over goes on appending.
     HandoverKeepsAppending,
     /// A leader holds its writes for as long as the controller stays silent.

@@ -67,6 +67,16 @@ fn a_rough_operation_is_noticed() {
             "records for",
         ),
         (
+            Canary::EvictionSkipsDrain,
+            &["eviction of a slow disk"],
+            "ends in doubt",
+        ),
+        (
+            Canary::LapsedHoldAcknowledges,
+            &["late election"],
+            "has lost the record",
+        ),
+        (
             Canary::NextLeaderRefuses,
             &["preferred election"],
             "refuses a write",

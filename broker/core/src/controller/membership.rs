@@ -75,8 +75,7 @@ impl Controller {
         self.apply_profile(node, request.disk, take(&mut request.profile));
         self.elections
             .on_heartbeat(now, node, take(&mut request.isr_changes));
-        self.elections
-            .on_ready_handovers(now, node, &request.ready_handovers);
+        self.elections.on_handover_report(now, node, &request);
         for dropped in &request.dropped {
             self.on_dropped(node, dropped);
         }

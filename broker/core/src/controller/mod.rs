@@ -482,6 +482,12 @@ impl Controller {
         self.brokers.slow().map(|it| it.node)
     }
 
+    /// Stores the elections that wait for their leaders, as a controller of the previous release does after a timeout.
+    #[cfg(feature = "sim")]
+    pub fn stop_waiting_for_handovers(&mut self) {
+        self.elections.stop_waiting_for_handovers();
+    }
+
     /// Whether eviction has backed off, because load made brokers look slow.
     pub fn is_overloaded(&self) -> bool {
         self.slow_brokers.is_overloaded()

@@ -1,8 +1,8 @@
 //! Planned handovers: leader changes for which the old leader has time to prepare.
 //!
 //! The controller announces one to the partition's replicas, and then tells the leader to hold new writes. That reports when the whole
-//! ISR has what it has appended. Only then does the controller store the election, unless the leader
-//! has a fault. Nothing of this is stored, and the election is an ordinary one, so no acknowledged `acks=all` record depends on it.
+//! ISR has what it has appended. Only then does the controller store the election, unless the leader stops working.
+//! Nothing of this is stored, and the election is an ordinary one, so no acknowledged `acks=all` record depends on it.
 
 use crate::{LeaderEpoch, NodeId, PartitionId};
 
@@ -13,8 +13,8 @@ pub(crate) const NOTICE_NS: u64 = PREPARATION_NS / 3;
 /// A broker that takes part in a handover can get this many further updates within one round trip.
 pub(crate) const SPARE_HEARTBEATS: usize = 7;
 
-/// Followers either get the leader's records within the lag limit, or leave the ISR. A leader that is not ready soon
-/// after that has a fault of its own, and is replaced anyway.
+/// Followers either get the leader's records within the lag limit, or leave the ISR. If the leader is not ready soon
+/// after that, its writes are released for as long, before the controller tries again.
 pub fn patience_ms(replica_lag_ms: u64) -> u64 {
     replica_lag_ms + PREPARATION_NS / 1_000_000
 }

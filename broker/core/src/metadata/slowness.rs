@@ -59,6 +59,8 @@ pub struct Latencies {
     pub(crate) lossy_peers: BTreeSet<NodeId>,
     /// It copies a backlog, which may fill its link.
     pub(crate) is_catching_up: bool,
+    /// It hands over partitions, and their followers are getting its records.
+    pub(crate) is_draining: bool,
     /// The verdict that it knows, so that this outlasts the controller.
     pub verdict: Option<SlowBroker>,
     /// A fault scenario has just been cleared, so its past does not count.
@@ -95,6 +97,7 @@ impl Latencies {
                 all.congested_peers.extend(shard.congested_peers);
                 all.lossy_peers.extend(shard.lossy_peers);
                 all.is_catching_up |= shard.is_catching_up;
+                all.is_draining |= shard.is_draining;
                 all.is_cleared |= shard.is_cleared;
                 (all.disk, all.verdict) = (all.disk.max(shard.disk), all.verdict.or(shard.verdict));
                 all

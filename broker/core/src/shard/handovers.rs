@@ -2,6 +2,7 @@
 //!
 //! The leader *holds* new writes of clients, and waits until the whole ISR has the earlier ones. The other replicas connect to the
 //! successor in advance. A hold ends with the election, with a withdrawal, or by itself if the controller stays silent.
+//! The election of a leader that was ready may then still come, so it acknowledges only committed records until it knows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,6 +10,7 @@ use super::partition::Partition;
 use super::partitions::{Partitions, Slot};
 use crate::metadata::handovers::{HandoverId, NOTICE_NS, PREPARATION_NS, Phase, PlannedHandover};
 use crate::metadata::records::PartitionRecord;
+use crate::metadata::slowness::STALL_NS;
 use crate::metadata_cache::MetadataCache;
 use crate::{Canary, LeaderEpoch, MonoTime, NodeId, Offset, PartitionId};
 
@@ -31,6 +33,9 @@ struct Tracked {
     handover: PlannedHandover,
     stage: Stage,
     announced_at: MonoTime,
+    ends_at: MonoTime,
+    /// Of the leader's ISR at the last review.
+    isr_end: Option<Offset>,
     is_listed: bool,
     /// It has replaced one with a hold, which lasts until the update is applied.
     inherits_hold: bool,
@@ -51,17 +56,35 @@ pub(super) struct Handovers {
     tracked: BTreeMap<PartitionId, Tracked>,
     /// Of the last update. One that has ended here does not begin again.
     known: BTreeSet<HandoverId>,
+    /// Those that were ready here, and whose hold has ended by itself.
+    undecided: BTreeMap<PartitionId, PlannedHandover>,
+    /// A follower has last received records of a partition that this node hands over.
+    progress_at: Option<MonoTime>,
     wake_at: Option<MonoTime>,
 }
 
 impl Handovers {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
-        self.tracked.is_empty()
+        self.tracked.is_empty() && self.undecided.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn needs_review(&self) -> bool {
+        !self.tracked.is_empty()
+    }
+
+    pub(super) fn is_draining(&self, now: MonoTime) -> bool {
+        self.progress_at.is_some_and(|at| now < at + STALL_NS)
+    }
+
+    /// Whether a successor may be elected that has only the committed records.
+    pub(super) fn is_undecided(&self, id: PartitionId) -> bool {
+        self.undecided.contains_key(&id) && !Canary::LapsedHoldAcknowledges.is_on()
     }
 
     pub(super) fn next_wake(&self) -> Option<MonoTime> {
-        self.wake_at.filter(|_| !self.is_empty())
+        self.wake_at.filter(|_| self.needs_review())
     }
 
     /// Precedes the topics of an update. Returns the new handovers.
@@ -71,7 +94,13 @@ impl Handovers {
         let mut new = Vec::new();
         for handover in listed {
             match self.tracked.get_mut(&handover.partition) {
-                Some(it) if it.handover.id == handover.id => (it.handover, it.is_listed) = (handover, true),
+                Some(it) if it.handover.id == handover.id => {
+                    (it.handover, it.is_listed) = (handover, true);
+                    // The controller is working through the elections of other partitions.
+                    if it.stage == Stage::Ready || handover.phase == Phase::Ready {
+                        it.ends_at = now + lifetime_ns();
+                    }
+                }
                 _ if known.contains(&handover.id) => {}
                 _ => new.push(handover),
             }
@@ -81,6 +110,8 @@ impl Handovers {
                 handover: *handover,
                 stage: Stage::Announced,
                 announced_at: now,
+                ends_at: now + lifetime_ns(),
+                isr_end: None,
                 is_listed: true,
                 inherits_hold: self.holds_writes(handover.partition),
             };
@@ -92,6 +123,10 @@ impl Handovers {
     /// Follows the topics of an update on all shards, so that the refusal of a held write names the new leader.
     pub(super) fn on_updated(&mut self, metadata: &MetadataCache) {
         let me = metadata.node().node;
+        self.undecided.retain(|id, it| {
+            let epoch = metadata.partition(*id).map(|record| record.leader_epoch);
+            self.known.contains(&it.id) && epoch == Some(it.epoch.0)
+        });
         self.tracked.retain(|id, it| {
             it.inherits_hold = false;
             let epoch = metadata.partition(*id).map(|record| record.leader_epoch);
@@ -104,29 +139,30 @@ impl Handovers {
         &mut self,
         mut cx: Context<'_, impl FnMut(PartitionId, NodeId) -> bool>,
     ) -> Vec<HandoverId> {
-        let lifetime = match Canary::HoldNeverEnds.is_on() {
-            true => u64::MAX / 2,
-            false => LIFETIME_NS,
-        };
         self.tracked.retain(|id, it| {
+            if it.stage == Stage::Ready && cx.now >= it.ends_at {
+                self.undecided.insert(*id, it.handover);
+            }
             let state = cx.partitions.get(id);
-            cx.now < it.announced_at + lifetime
-                && !state.is_some_and(|state| has_succeeded(state, &it.handover))
+            cx.now < it.ends_at && !state.is_some_and(|state| has_succeeded(state, &it.handover))
         });
         let (mut ready, mut wake_at) = (Vec::new(), MonoTime::MAX);
         for (id, it) in &mut self.tracked {
-            wake_at = wake_at.min(it.announced_at + lifetime);
-            let Some(state) = cx.partitions.get(id).filter(|_| it.stage != Stage::Ready) else {
-                continue;
-            };
-            // A voter may lack committed records, so the controller waits for the quorum to end.
-            let Some(leader) = state
-                .leading(Some(it.handover.epoch))
-                .ok()
-                .filter(|it| !it.has_voters())
+            wake_at = wake_at.min(it.ends_at);
+            let state = cx.partitions.get(id).filter(|_| it.stage != Stage::Ready);
+            let Some((state, Ok(leader))) =
+                state.map(|state| (state, state.leading(Some(it.handover.epoch))))
             else {
                 continue;
             };
+            let end = leader.isr_end();
+            if it.isr_end.replace(end).is_some_and(|before| end > before) {
+                self.progress_at = Some(cx.now);
+            }
+            // A voter may lack committed records, so the controller waits for the quorum to end.
+            if leader.has_voters() {
+                continue;
+            }
             // The other followers have had as long to connect.
             if it.stage == Stage::Announced && it.handover.phase != Phase::Announced {
                 match it.announced_at + NOTICE_NS {
@@ -142,7 +178,7 @@ impl Handovers {
             if let Stage::Committing(end) = it.stage
                 && (leader.is_on_whole_isr(end) || Canary::HandoverSkipsCommit.is_on())
             {
-                it.stage = Stage::Ready;
+                (it.stage, it.ends_at) = (Stage::Ready, cx.now + lifetime_ns());
                 ready.push(it.handover.id);
             }
         }
@@ -173,6 +209,13 @@ impl Handovers {
                     && (record.leader, record.leader_epoch)
                         == (Some(handover.successor), handover.epoch.0 + 1)
             })
+    }
+}
+
+fn lifetime_ns() -> u64 {
+    match Canary::HoldNeverEnds.is_on() {
+        true => u64::MAX / 2,
+        false => LIFETIME_NS,
     }
 }
 

@@ -142,6 +142,7 @@ impl Shard {
             congested_peers: probe.pings.congested_peers(now.instant()),
             lossy_peers: probe.pings.lossy_peers(),
             is_catching_up: probe.backlog.is_catching_up(),
+            is_draining: self.handovers.is_draining(now.instant()),
             verdict: self.metadata.slow_broker(),
             is_cleared: probe.is_cleared(now.instant()),
             is_spared,

@@ -1,9 +1,13 @@
 //! Shutdown: finish the requests in progress, then stop the store and close the connections.
 
+use ringfence_protocol::native::Acks;
+
 use super::Shard;
+use super::partitions::Partitions;
 use crate::Now;
 use crate::event::Outbox;
 use crate::metadata::shutdown::StoppedLogs;
+use crate::metadata_cache::MetadataCache;
 
 /// Milliseconds that clients get to read their last responses during shutdown.
 const SHUTDOWN_TIMEOUT_MS: u64 = 5_000;
@@ -19,6 +23,28 @@ pub(super) enum RunState {
     Stopping,
 }
 
+/// Names the records that a successor may lack, because the stop did not wait for their handover.
+fn report_unreplicated(partitions: &Partitions, metadata: &MetadataCache) {
+    for (id, state) in partitions.iter() {
+        let (Some(leader), Some(topic)) = (state.leader(), metadata.topic(id.topic)) else {
+            continue;
+        };
+        let (from, to) = (
+            leader.isr_end().max(leader.high_watermark()),
+            leader.acknowledged(Acks::Leader),
+        );
+        if from < to {
+            tracing::warn!(
+                topic = %topic.name,
+                partition = id.index,
+                from_offset = from.0,
+                records = to.0 - from.0,
+                "stopping before the followers have these records; those written with acks=1 are lost if a follower is elected"
+            );
+        }
+    }
+}
+
 impl Shard {
     pub(super) fn begin_stop(&mut self, now: Now, out: &mut Outbox) {
         if self.run_state != RunState::Running {
@@ -26,6 +52,7 @@ impl Shard {
         }
         self.run_state = RunState::Draining;
         self.frontend.begin_stop(out);
+        report_unreplicated(&self.partitions, &self.metadata);
         for call in self.fetches.calls() {
             self.complete_fetch_now(now, call, out);
         }

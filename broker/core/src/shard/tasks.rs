@@ -132,7 +132,7 @@ impl Shard {
     /// Advances the planned handovers, and runs the parked requests that wait no longer. Returns whether there were any.
     #[inline]
     pub(super) fn review_leader_changes(&mut self, now: Now, out: &mut Outbox) -> bool {
-        if !self.handovers.is_empty() {
+        if self.handovers.needs_review() {
             self.review_handovers(now, out);
         }
         !self.parking.is_empty() && self.resume_parked(now, out)

@@ -25,6 +25,8 @@ pub(super) struct HeartbeatExtension {
     lacks_cpu: bool,
     ready_handovers: BTreeSet<HandoverId>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_draining: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     keeps_spares: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     clock: Option<ClockVote>,
@@ -50,6 +52,7 @@ impl HeartbeatExtension {
             congested_peers: latencies.congested_peers.clone(),
             is_catching_up: latencies.is_catching_up,
             lacks_cpu: latencies.lacks_cpu,
+            is_draining: latencies.is_draining,
         }
     }
 
@@ -60,6 +63,7 @@ impl HeartbeatExtension {
         heartbeat.latencies.congested_peers = self.congested_peers;
         heartbeat.latencies.is_catching_up = self.is_catching_up;
         heartbeat.latencies.lacks_cpu = self.lacks_cpu;
+        heartbeat.latencies.is_draining = self.is_draining;
     }
 }
 
@@ -171,7 +175,7 @@ mod tests {
 
     #[test]
     fn the_fields_keep_their_names_and_unknown_ones_are_skipped() {
-        let known = r#""reach":{"is_reached":true,"connected":[{"node":2,"id":9}]},"lossy_peers":[3],"is_catching_up":true,"congested_peers":[4],"lacks_cpu":true,"ready_handovers":[5],"keeps_spares":true"#;
+        let known = r#""reach":{"is_reached":true,"connected":[{"node":2,"id":9}]},"lossy_peers":[3],"is_catching_up":true,"congested_peers":[4],"lacks_cpu":true,"ready_handovers":[5],"is_draining":true,"keeps_spares":true"#;
         let heartbeat: HeartbeatExtension =
             serde_json::from_str(&format!(r#"{{{known},"later":1}}"#)).unwrap();
         assert_eq!(serde_json::to_string(&heartbeat).unwrap(), format!("{{{known}}}"));

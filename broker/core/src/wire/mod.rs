@@ -6,7 +6,7 @@
 //!
 //! | Value | Meaning |
 //! |---|---|
-//! | `dropped` with the topic id `rf-extension....` | The heartbeat's extension, in the partition numbers: `reach`, `lossy_peers`, `is_catching_up`, `ready_handovers`, `keeps_spares` |
+//! | `dropped` with the topic id `rf-extension....` | The heartbeat's extension, in the partition numbers: `reach`, `lossy_peers`, `is_catching_up`, `ready_handovers`, `is_draining`, `keeps_spares` |
 //! | An entry of `topics` with that id | The response's extension, split over the values of its settings: `unreached`, `handovers` |
 //! | `ends` with a topic id of `drive-id` and a u64 | The id of the drive whose number is the partition number |
 //! | `ends` with a topic id of `slowdisk` and a bit mask | The broker's slowest drives. The partition number is the number of its drives |

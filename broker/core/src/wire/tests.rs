@@ -117,6 +117,7 @@ fn a_heartbeat_keeps_its_reserved_values() {
         congested_peers: [].into(),
         is_catching_up: false,
         lacks_cpu: false,
+        is_draining: false,
         verdict: verdict(),
         is_cleared: true,
         is_spared: false,

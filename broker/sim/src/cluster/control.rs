@@ -55,8 +55,8 @@ pub(super) enum Outcome {
 }
 
 pub(super) struct Control {
-    /// For the controllers of later terms.
-    pub(super) handover_ms: u64,
+    /// How long a write to the store takes, in scenarios with exact delays.
+    pub(super) write_ns: u64,
     tuning: Tuning,
     store: Memory,
     /// The store's topics, decoded on demand while there is no controller.
@@ -96,7 +96,7 @@ fn settings() -> Settings {
 impl Control {
     pub(super) fn new(tuning: Tuning, given: BTreeMap<String, String>) -> Control {
         Control {
-            handover_ms: settings().handover_ms,
+            write_ns: super::operations::ETCD_WRITE_NS,
             tuning,
             given,
             store: Memory::default(),
@@ -176,7 +176,6 @@ impl Control {
         let records = self.store.snapshot();
         let settings = Settings {
             defaults: self.defaults.clone(),
-            handover_ms: self.handover_ms,
             ..settings()
         };
         let controller =
@@ -261,6 +260,13 @@ impl Control {
     pub(super) fn administer(&mut self, now: Now, request: Request<BufSlice>, fresh: TopicId) {
         self.next_call += 1;
         self.send_request(now, request, fresh);
+    }
+
+    pub(super) fn stop_waiting_for_handovers(&mut self, now: Now) {
+        if let Some(controller) = &mut self.controller {
+            controller.stop_waiting_for_handovers();
+        }
+        self.step(now, Event::Tick);
     }
 
     pub(super) fn slow_broker(&self) -> Option<NodeId> {

@@ -384,10 +384,6 @@ impl Cluster {
             rng: FaultRng::new(rng.bits()),
             jitter: rng,
         };
-        if plan.scenario == Some(Scenario::ElectedInBackoff) {
-            // Its elections are those of leaders that never get ready.
-            cluster.control.handover_ms = 0;
-        }
         cluster.judge.rewinds = plan.is_tiered() && plan.scenario != Some(Scenario::Tiered);
         cluster.add_wide_clients();
         nodes.iter().for_each(|node| cluster.start(*node));
@@ -690,7 +686,7 @@ impl Cluster {
                     transaction,
                 } => self.schedule(
                     if self.plan.has_exact_control() {
-                        operations::ETCD_WRITE_NS
+                        self.control.write_ns
                     } else {
                         delay
                     },

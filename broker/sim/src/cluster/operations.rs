@@ -14,7 +14,7 @@ use ringfence_protocol::native::{
 
 use self::producer::Producer;
 use super::sickness::scenarios::ensure;
-use super::sickness::slow_disk;
+use super::sickness::{slow_disk, slow_network};
 use super::topology::Topology;
 use super::variant::names;
 use super::{Cluster, MS, Plan, SECOND, Scenario, load};
@@ -39,6 +39,10 @@ const BURST_PORT_BYTES_PER_SECOND: u64 = 25_000_000;
 /// Longer than one announcement of a handover lasts.
 const LAG_NS: u64 = 3 * SECOND;
 const LAG_PORT_BYTES_PER_SECOND: u64 = 8_000_000;
+/// What a sick disk or link adds.
+const SICK_NS: u64 = 80 * MS;
+/// Longer than a leader holds its writes.
+const LATE_WRITE_NS: u64 = 3 * SECOND;
 
 type Timeline = fn(&mut Run<'_>) -> Result<(), Violation>;
 
@@ -49,7 +53,7 @@ pub(super) struct Operation {
     round_trip_tenths: u64,
     hands_over: bool,
     has_backlog: bool,
-    /// Off where followers have slow links on purpose, because an eviction is no planned handover.
+    /// Off where followers have slow links on purpose, and must stay in the ISR.
     evicts: bool,
     timeline: Timeline,
 }
@@ -83,7 +87,7 @@ const fn in_place(name: &'static str, timeline: Timeline) -> Operation {
     }
 }
 
-const OPERATIONS: [Operation; 13] = [
+const OPERATIONS: [Operation; 16] = [
     handover("rolling restart", restart_in_turn),
     handover("preferred election", elect_in_turn),
     handover("move of a leader", |run| {
@@ -121,6 +125,24 @@ const OPERATIONS: [Operation; 13] = [
         elect(run)?;
         run.run_for(LAG_NS)
     }),
+    Operation {
+        round_trip_tenths: 35 + 4 * 10 * SICK_NS / ROUND_TRIP_NS,
+        ..handover("eviction of a slow disk", |run| {
+            slow_disk(run.cluster, NodeId(1), SICK_NS, u64::MAX);
+            await_eviction(run)
+        })
+    },
+    Operation {
+        round_trip_tenths: 35 + 6 * 10 * SICK_NS / ROUND_TRIP_NS,
+        ..handover("eviction of a slow link", |run| {
+            slow_network(run.cluster, NodeId(1), SICK_NS);
+            await_eviction(run)
+        })
+    },
+    Operation {
+        round_trip_tenths: 10 * LATE_WRITE_NS / ROUND_TRIP_NS,
+        ..handover("late election", elect_late)
+    },
 ];
 
 impl Operation {
@@ -465,6 +487,35 @@ fn elect(run: &mut Run<'_>) -> Result<(), Violation> {
         })
     });
     run.settle()
+}
+
+/// The store takes so long that the leaders end their holds. Writes are then in doubt, but none that was acknowledged is lost.
+fn elect_late(run: &mut Run<'_>) -> Result<(), Violation> {
+    run.reassign(|[first, second, third]| vec![second, third, first])?;
+    run.producers.iter_mut().for_each(|it| it.retries_failover = true);
+    run.cluster.control.write_ns = LATE_WRITE_NS;
+    elect(run)?;
+    run.run_until("the preferred replicas lead", |run| {
+        let mut records = run
+            .cluster
+            .topics()
+            .into_iter()
+            .flat_map(|topic| topic.partitions);
+        records.all(|it| it.leader == it.replicas.first().copied())
+    })?;
+    run.cluster.control.write_ns = ETCD_WRITE_NS;
+    Ok(())
+}
+
+fn await_eviction(run: &mut Run<'_>) -> Result<(), Violation> {
+    run.run_until("the slow broker leads nothing", |run| {
+        let mut records = run
+            .cluster
+            .topics()
+            .into_iter()
+            .flat_map(|topic| topic.partitions);
+        records.all(|it| it.leader.is_some_and(|leader| leader != NodeId(1)))
+    })
 }
 
 fn balance(run: &mut Run<'_>, request: BalanceRequest) {

@@ -65,6 +65,7 @@ impl Cluster {
         for request in [reorder, elect] {
             self.control
                 .administer(self.now_at(NodeId(0)), request, TopicId::default());
+            self.control.stop_waiting_for_handovers(self.now_at(NodeId(0)));
             self.flush_controller();
             self.run_for(40 * MS)?;
         }

@@ -150,25 +150,31 @@ impl Elections {
         inputs: &PartitionInputs<'_>,
         next: &PartitionRecord,
     ) -> Option<PartitionRecord> {
-        let planned = record.leader.zip(next.leader).and_then(|(leader, successor)| {
-            if leader == successor {
-                return None;
-            }
-            let inputs = PartitionInputs {
-                keeps_leader: true,
-                ..inputs.clone()
-            };
-            let kept = next_record(record, at, &stored.topic.settings, cx.brokers, &inputs);
-            let can_wait = kept.leader_epoch == record.leader_epoch
-                && kept.isr.contains(&successor)
-                && !kept.has_voters();
-            can_wait.then_some((kept, [leader, successor]))
-        });
+        let planned = record
+            .leader
+            .filter(|it| next.leader != Some(*it))
+            .and_then(|leader| {
+                let inputs = PartitionInputs {
+                    keeps_leader: true,
+                    ..inputs.clone()
+                };
+                let kept = next_record(record, at, &stored.topic.settings, cx.brokers, &inputs);
+                let (kept, successor) = match next.leader {
+                    _ if kept.leader != Some(leader) => return None,
+                    Some(successor) if !kept.has_voters() => (kept, successor),
+                    Some(_) => return None,
+                    None => quorum::end_for_eviction(record, kept, at, cx.brokers)?,
+                };
+                kept.isr
+                    .contains(&successor)
+                    .then_some((kept, [leader, successor]))
+            });
         let Some((kept, nodes)) = planned else {
             self.handovers.withdraw(at, record);
             return None;
         };
-        (!self.handovers.permits(cx, (at, record), nodes, inputs.requested)).then_some(kept)
+        // The leader may need a new epoch for another reason. It then hands that one over.
+        (!self.handovers.permits(cx, (at, &kept), nodes, inputs.requested)).then_some(kept)
     }
 }
 

@@ -15,7 +15,7 @@
 //! | Safety stop | A candidate has committed records that the leader lacks | That candidate |
 //! | Unclean | `ringfence elect --type unclean`, or one session timeout after the loss if the topic allows it | The live replica that wins a comparison |
 //!
-//! Preferred elections, reassignments, controlled shutdowns and drains wait for a [planned handover](handovers).
+//! Preferred elections, reassignments, controlled shutdowns, drains and evictions wait for a [planned handover](handovers).
 
 mod causes;
 pub(super) mod comparison;
@@ -45,11 +45,11 @@ use super::brokers::Brokers;
 use super::heartbeats::Sessions;
 use super::restored::RestoreState;
 use super::{ChunkId, ControllerMetrics, MS, Settings, StoredTopic, chunk_of};
-use crate::metadata::handovers::{HandoverId, PlannedHandover};
+use crate::metadata::handovers::PlannedHandover;
 use crate::metadata::records::PartitionRecord;
 use crate::settings::TopicSettings;
 use crate::tuning::Tuning;
-use crate::wire::{IsrChange, IsrRequest};
+use crate::wire::{Heartbeat, IsrChange, IsrRequest};
 use crate::{MonoTime, NodeId, PartitionId, TopicId};
 
 /// The rest of the controller, as far as elections need it.
@@ -175,8 +175,14 @@ impl Elections {
         self.handovers.publish_news(publish);
     }
 
-    pub(super) fn on_ready_handovers(&mut self, now: MonoTime, from: NodeId, ready: &BTreeSet<HandoverId>) {
-        self.handovers.on_heartbeat(now, from, ready);
+    pub(super) fn on_handover_report(&mut self, now: MonoTime, from: NodeId, heartbeat: &Heartbeat) {
+        let (ready, latencies) = (&heartbeat.ready_handovers, &heartbeat.latencies);
+        self.handovers.on_heartbeat(now, from, ready, latencies);
+    }
+
+    #[cfg(feature = "sim")]
+    pub(super) fn stop_waiting_for_handovers(&mut self) {
+        self.dirty.extend(self.handovers.stop_waiting());
     }
 
     /// Whether a reassignment has been requested, and not decided yet.

@@ -12,7 +12,7 @@ use ringfence_protocol::slow_broker::SlowPart;
 use super::comparison::candidates;
 use super::rules::{PartitionInputs, RequestedElection, start_epoch};
 use crate::controller::brokers::Brokers;
-use crate::controller::{ChunkId, MS, chunk_of};
+use crate::controller::{ChunkId, MS, chunk_of, slow_brokers};
 use crate::metadata::quorum::Quorum;
 use crate::metadata::records::{CHUNK, PartitionRecord};
 use crate::metadata::slowness::least_copies;
@@ -64,6 +64,23 @@ fn can_end(record: &PartitionRecord, leader: NodeId, at: PartitionId, brokers: &
         && brokers.is_replica_online(leader, at)
         && brokers.may_keep_epoch(leader, at)
         && !is_cut_off
+}
+
+/// Has a slow leader try to end the quorum, before the voters' logs are compared without it. Returns the record for that, and the successor.
+pub(super) fn end_for_eviction(
+    record: &PartitionRecord,
+    mut kept: PartitionRecord,
+    at: PartitionId,
+    brokers: &Brokers,
+) -> Option<(PartitionRecord, NodeId)> {
+    let mut ended = kept.clone();
+    ended.keep_only_isr();
+    slow_brokers::demote(&mut ended, at, brokers, 1);
+    let successor = (ended.leader).filter(|it| kept.has_voters() && kept.leader != Some(*it))?;
+    if kept.quorum != Quorum::Ending {
+        (kept.quorum, kept.partition_epoch) = (Quorum::Ending, record.partition_epoch + 1);
+    }
+    Some((kept, successor))
 }
 
 fn verified<'a>(

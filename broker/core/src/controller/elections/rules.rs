@@ -296,14 +296,17 @@ fn relieve_leader(
     record: &mut PartitionRecord,
     at: PartitionId,
     brokers: &Brokers,
-    (keeps_drained, withdrawing): (bool, Option<NodeId>),
+    (keeps_leader, withdrawing): (bool, Option<NodeId>),
     min_isr: u32,
 ) {
-    if !keeps_drained && record.leader.is_some_and(|leader| brokers.is_drained(leader)) {
+    if !keeps_leader && record.leader.is_some_and(|leader| brokers.is_drained(leader)) {
         elect_any(record, at, |node| brokers.may_relieve(node, at), min_isr);
     }
     super::exhaustion::demote_exhausted(record, at, brokers, withdrawing, min_isr);
-    slow_brokers::demote(record, at, brokers, min_isr);
+    // A leader that nobody reaches cannot hand over.
+    if !keeps_leader || record.leader.is_some_and(|it| brokers.newcomers().is_overdue(it)) {
+        slow_brokers::demote(record, at, brokers, min_isr);
+    }
 }
 
 /// Without a successor, a new epoch still makes some clients ask the leader again.

@@ -56,9 +56,9 @@ fn an_election_waits_until_the_leader_is_ready() {
 }
 
 #[test]
-fn a_leader_that_is_never_ready_is_replaced_after_the_lag_limit() {
+fn a_leader_that_is_never_ready_stays_and_the_election_is_refused() {
     let (mut rig, topic) = cluster();
-    rig.call(elect());
+    let call = rig.call(elect());
     rig.run(3);
     let first = rig.brokers[&1].handovers[0].id;
     rig.run(rig.settings.handover_ms as usize / 50 - 10);
@@ -69,13 +69,33 @@ fn a_leader_that_is_never_ready_is_replaced_after_the_lag_limit() {
     );
     assert!(renewed.id > first, "the leader would end its hold");
     rig.run(12);
-    assert_eq!(rig.record(topic, 0).leader, Some(NodeId(2)));
-    assert!(
-        rig.brokers[&2]
-            .handovers
-            .iter()
-            .all(|it| it.phase != Phase::Ready)
+    assert_eq!(
+        (rig.record(topic, 0).leader, told(&rig)),
+        (Some(NodeId(1)), [0; 4])
     );
+    assert!(matches!(rig.await_response(call), Response::Elect(results) if results[0].error.is_some()));
+}
+
+#[test]
+fn a_move_releases_the_writes_of_a_leader_that_is_not_ready_and_tries_again() {
+    let (mut rig, topic) = cluster();
+    let patience = rig.settings.handover_ms as usize / 50;
+    let moves = vec![Move {
+        partition: 0,
+        replicas: vec![NodeId(2), NodeId(3)],
+    }];
+    rig.call(Request::Reassign(ReassignRequest {
+        topic: "orders".to_owned(),
+        moves,
+    }));
+    rig.run(patience + 10);
+    assert_eq!(
+        (rig.record(topic, 0).leader, told(&rig)),
+        (Some(NodeId(1)), [0; 4])
+    );
+    rig.brokers.get_mut(&1).unwrap().holds_handovers = false;
+    rig.run(patience);
+    assert_eq!(rig.record(topic, 0).leader, Some(NodeId(2)));
 }
 
 #[test]

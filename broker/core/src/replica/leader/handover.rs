@@ -30,6 +30,12 @@ impl Leader {
         is_committed && self.isr.iter().all(|node| self.has_synced(*node, end))
     }
 
+    /// The end of the records that every member of the ISR has.
+    pub(crate) fn isr_end(&self) -> Offset {
+        let ends = self.isr.iter().map(|node| self.counted(*node));
+        ends.min().unwrap_or_default()
+    }
+
     pub(crate) fn expect_writes(&mut self) {
         self.handover.expects_writes = true;
     }

@@ -496,6 +496,10 @@ impl Produces {
             .purgatory
             .on_appended(cx.now, append.part, appended)
             .map(|task| task.acks);
+        let acks = match (acks, &cx.parking) {
+            (Some(Acks::Leader), Some((_, it))) if it.handovers.is_undecided(state.id()) => Some(Acks::All),
+            _ => acks,
+        };
         match acks {
             Some(Acks::None) => self.purgatory.acknowledge(append.part, log_start(cx, state)),
             Some(acks) => {

@@ -38,6 +38,8 @@ pub(super) struct Producer {
     connections: BTreeMap<NodeId, (Connection, VecDeque<Write>)>,
     /// By partition.
     offsets: BTreeMap<u32, BTreeSet<i64>>,
+    /// Whether a write may end as in a failover: in doubt, or refused without a new leader. It is then sent again.
+    pub(super) retries_failover: bool,
     pub(super) longest_ns: u64,
     /// Refusals that named the new leader.
     pub(super) redirections: u64,
@@ -54,6 +56,7 @@ impl Producer {
             leaders: BTreeMap::new(),
             connections: BTreeMap::new(),
             offsets: BTreeMap::new(),
+            retries_failover: false,
             longest_ns: 0,
             redirections: 0,
             disconnections: 0,
@@ -174,8 +177,14 @@ impl Producer {
                 format_args!("{at} has lost the record at {}", response.base_offset),
             );
         }
+        let is_in_doubt = error == WireError::RequestTimedOut.code();
+        if self.retries_failover && (is_in_doubt || error == WireError::NotLeaderOrFollower.code()) {
+            self.redirections += 1;
+            self.leaders.remove(&at.index);
+            return self.send(cluster, write);
+        }
         ensure(
-            error != WireError::RequestTimedOut.code(),
+            !is_in_doubt,
             format_args!("a write to {at} ends in doubt on node {node}"),
         )?;
         let hint = &response.current_leader;
@@ -208,7 +217,7 @@ impl Producer {
                 .and_then(|it| it.view(at))
                 .map_or(0, |view| view.log_end.0);
             ensure(
-                stored == offsets.len() as u64,
+                stored == offsets.len() as u64 || (self.retries_failover && stored > offsets.len() as u64),
                 format_args!("{at} has {stored} records for {} writes", offsets.len()),
             )
         })
