@@ -55,6 +55,8 @@ pub enum Canary {
     CloneDisplacesOwner,
     /// DeleteRecords is acknowledged before the followers have moved their log starts.
     TrimAckedByLeaderAlone,
+    /// DeleteRecords waits without end for a live replica outside the ISR.
+    TrimAwaitsOutsider,
     /// An empty follower refuses the batch in which its leader's log starts.
     StartInsideBatchIgnored,
     /// A replica that cannot truncate below damage stays eligible, and so is never allowed to truncate further.

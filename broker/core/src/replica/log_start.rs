@@ -10,10 +10,12 @@ use ringfence_engine::formats::remote_span::RemoteSpan;
 use ringfence_engine::io::ConnId;
 
 use super::leader::FollowerIdentity;
-use crate::{NodeId, Offset};
+use crate::{Canary, MonoTime, NodeId, Offset};
 
 /// A healthy follower has compared and truncated its log after fewer refused fetches.
 const STUCK_REFUSALS: u8 = 16;
+/// A follower that can delete needs a round trip and a sync for it.
+const OUTSIDER_PATIENCE_MS: u64 = 2_000;
 
 /// Whether a follower whose log start falls inside this batch restarts its log at the base offset. A filler batch is
 /// clipped instead, because below the leader's log start it also covers records that were deleted rather than
@@ -63,6 +65,8 @@ pub(crate) struct LogStarts {
     /// The minimum log start for joining the ISR.
     required: Offset,
     followers: BTreeMap<NodeId, FollowerStart>,
+    /// For replicas that no clean election can choose: the first start that each still owes, and until when deletions wait for it.
+    owed: BTreeMap<NodeId, (Offset, MonoTime)>,
 }
 
 impl LogStarts {
@@ -152,6 +156,24 @@ impl LogStarts {
         known.map_or(Offset(0), |known| known.start.max(known.highest))
     }
 
+    /// Whether a deletion up to `target` counts a replica that no clean election can choose, and that has `reached` this start.
+    /// The wait outlasts the request, so that neither a retry nor the next deletion begins it again.
+    pub(crate) fn awaits_outsider(
+        &mut self,
+        now: MonoTime,
+        node: NodeId,
+        reached: Offset,
+        target: Offset,
+    ) -> bool {
+        if self.owed.get(&node).is_some_and(|(owed, _)| reached >= *owed) {
+            self.owed.remove(&node);
+        }
+        let fresh = (target, now.after_ms(OUTSIDER_PATIENCE_MS));
+        reached >= target
+            || now < self.owed.entry(node).or_insert(fresh).1
+            || Canary::TrimAwaitsOutsider.is_on()
+    }
+
     pub(crate) fn require(&mut self, start: Offset) {
         self.required = start;
     }
@@ -205,5 +227,15 @@ mod tests {
         );
         starts.reported(session(1), Offset(50));
         assert!(starts.may_join(NodeId(2)));
+    }
+
+    #[test]
+    fn a_replica_that_has_paid_its_debt_is_awaited_again() {
+        let mut starts = LogStarts::default();
+        let steps = [(0, 0, 5), (3, 0, 9), (4, 5, 9), (7, 5, 9)].map(|(seconds, reached, target)| {
+            let now = MonoTime::ZERO.after_ms(seconds * 1_000);
+            starts.awaits_outsider(now, NodeId(2), Offset(reached), Offset(target))
+        });
+        assert_eq!(steps, [true, false, true, false]);
     }
 }

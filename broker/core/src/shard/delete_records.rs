@@ -1,8 +1,8 @@
 //! DeleteRecords and DescribeProducers on the owning shard.
 //!
 //! As in Kafka (KIP-107), a deletion is acknowledged when the low watermark, the lowest log start of the live replicas,
-//! has reached its offset. Replicas that a clean election may choose count even while they are down. A retriable
-//! error leaves the outcome open. A tiered log first uploads the records, so that the bucket's grace period covers them.
+//! has reached its offset. Replicas that a clean election may choose count even while they are down, and the others
+//! only for a short time. A retriable error leaves the outcome open. A tiered log first uploads the records, so that the bucket's grace period covers them.
 
 use ringfence_engine::error::CommandError;
 use ringfence_engine::store::Store;
@@ -15,7 +15,7 @@ use crate::event::Outbox;
 use crate::table::Table;
 use crate::tier::Tail;
 use crate::work::{ProducersResult, WorkResult};
-use crate::{Canary, LeaderEpoch, MonoTime, NodeId, Now, Offset, PartitionId, WireError};
+use crate::{Canary, LeaderEpoch, MonoTime, Now, Offset, PartitionId, WireError};
 
 /// The deletions of one request.
 #[derive(Debug)]
@@ -225,7 +225,7 @@ impl Shard {
         if let Some(upload) = upload {
             return self.check_upload(now, (id, task, part), (target, upload), out);
         }
-        let result = match self.low_watermark(now, id) {
+        let result = match self.low_watermark(now, id, target) {
             // During shutdown the followers' reports are rejected, so the wait could not end.
             Ok(low) if low < target && self.is_stopping() => Err(WireError::NotLeaderOrFollower),
             Ok(low) if low < target => return,
@@ -240,8 +240,9 @@ impl Shard {
         }
     }
 
-    fn low_watermark(&self, now: Now, id: PartitionId) -> Result<Offset, WireError> {
-        let leader = self.leading(id, None)?.leader();
+    fn low_watermark(&mut self, now: Now, id: PartitionId, target: Offset) -> Result<Offset, WireError> {
+        self.leading(id, None)?;
+        let leader = self.partitions.get_mut(&id).and_then(|it| it.leader_mut());
         let topic = self.metadata.topic(id.topic);
         let record = topic.and_then(|topic| topic.partitions.get(id.index as usize));
         let (Some(leader), Some(record), Some(own)) = (leader, record, self.store.durable_log_start(id))
@@ -251,33 +252,33 @@ impl Shard {
         if Canary::TrimAckedByLeaderAlone.is_on() {
             return Ok(own);
         }
-        let lag = self.limits.replica_lag_ms.saturating_mul(1_000_000);
-        let start_of = |node: &NodeId| match leader.waits_for(*node) || record.eligible.contains(node) {
-            true => Some(leader.log_starts.of(*node)),
-            false => self
-                .metadata
-                .brokers()
-                .get(node)
-                .filter(|_| !leader.is_start_stuck(now.instant(), *node, lag))
-                .map(|_| leader.log_starts.deleted_by(*node)),
-        };
-        let followers = record
-            .replicas
-            .iter()
-            .filter(|node| **node != self.metadata.node().node);
-        let local = followers.clone().filter_map(start_of).fold(own, Offset::min);
+        let (now, lag) = (
+            now.instant(),
+            self.limits.replica_lag_ms.saturating_mul(1_000_000),
+        );
         // The manifest must have it too: a restore knows nothing else.
-        let Some(stored) = self
+        let stored = self
             .tier
             .stored_start(id)
-            .filter(|_| !Canary::DeletionSkipsBucket.is_on())
-        else {
-            return Ok(local);
-        };
-        let reports = followers
-            .filter(|node| start_of(node).is_some())
-            .filter_map(|node| leader.log_starts.remote_of(*node));
-        Ok(reports.fold(local.min(stored), Offset::min))
+            .filter(|_| !Canary::DeletionSkipsBucket.is_on());
+        let mut low = own.min(stored.unwrap_or(own));
+        for &node in record
+            .replicas
+            .iter()
+            .filter(|it| **it != self.metadata.node().node)
+        {
+            let remote = stored.and(leader.log_starts.remote_of(node));
+            let with_remote = |local: Offset| local.min(remote.unwrap_or(local));
+            if leader.waits_for(node) || record.eligible.contains(&node) {
+                low = low.min(with_remote(leader.log_starts.of(node)));
+            } else if self.metadata.brokers().contains_key(&node) && !leader.is_start_stuck(now, node, lag) {
+                let reached = with_remote(leader.log_starts.deleted_by(node));
+                if leader.log_starts.awaits_outsider(now, node, reached, target) {
+                    low = low.min(reached);
+                }
+            }
+        }
+        Ok(low)
     }
 
     pub(super) fn settle_deletion(

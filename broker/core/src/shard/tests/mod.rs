@@ -24,6 +24,7 @@ pub(crate) mod rig;
 mod slices;
 mod stages;
 mod stalls;
+mod trims;
 mod validation;
 
 use std::sync::Arc;
