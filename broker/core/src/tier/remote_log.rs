@@ -484,7 +484,8 @@ impl RemoteLog {
             Ok(Verdict::Read(request)) => Ok(Some((Step::Comparing(request.offset), Io::Read(request)))),
             Ok(Verdict::Same) if !is_short && !is_fenced => {
                 self.is_accepted = true;
-                if !self.is_known_whole(cx, manifest) {
+                // One without a location shows no move, and is left to the daily sweep.
+                if manifest.location.is_some() && !self.is_known_whole(cx, manifest) {
                     self.orphans.sweep_by(MonoTime::ZERO);
                 }
                 cx.outputs
@@ -498,6 +499,15 @@ impl RemoteLog {
     /// Whether this bucket is known to have had all of the manifest's objects. One that was copied here may be incomplete.
     fn is_known_whole(&self, cx: &Context<'_>, manifest: &Manifest) -> bool {
         manifest.entries.is_empty() || manifest.location == Some(cx.location) || self.orphans.has_found_all()
+    }
+
+    /// Whether a sweep has found what the manifest should record, or each leader of a quiet partition would go through its history again.
+    /// A write would end the protection of a rebuilt one.
+    fn lacks_location(&self, cx: &Context<'_>, manifest: &Manifest) -> bool {
+        self.orphans.has_found_all()
+            && manifest.location != Some(cx.location)
+            && !manifest.entries.is_empty()
+            && !manifest.is_rebuilt
     }
 
     /// The bucket has gone on without this log. Records that only the log has are given up after an unclean election alone.
@@ -616,11 +626,12 @@ impl RemoteLog {
         // Deleted entries leave first, which may need their page.
         let is_tidy = next.entries.first().is_none_or(|it| next.start < it.next);
         self.is_hurried &= shorter.is_some();
-        let shortens = shorter.is_some()
-            && (self.is_hurried || !is_tidy || self.streaming_until <= cx.env.now.instant());
+        let is_quiet = self.streaming_until <= cx.env.now.instant();
+        let rewrites = (shorter.is_some() && (self.is_hurried || !is_tidy || is_quiet))
+            || (is_quiet && self.lacks_location(cx, manifest));
         let surplus = next.surplus(cx.tuning.page_entries);
         let uploads = (self.is_upload_due(cx, policy, Offset(next.end())) || surplus.is_some()) && is_tidy;
-        if !shortens && !uploads && self.before_write == BeforeWrite::Nothing {
+        if !rewrites && !uploads && self.before_write == BeforeWrite::Nothing {
             (self.backoff, self.has_turn) = (Backoff::default(), false);
             return Ok(None);
         }
@@ -637,7 +648,7 @@ impl RemoteLog {
         }
         Ok(match surplus {
             _ if self.before_write != BeforeWrite::Nothing => self.prepare_write(cx, manifest),
-            _ if shortens => Some(self.write(next)),
+            _ if rewrites => Some(self.write(next)),
             _ if !policy.is_durable => return Err(TierError::NotDurable),
             _ if !cx.may_upload => {
                 (self.awaits_room, self.has_turn) = (true, false);

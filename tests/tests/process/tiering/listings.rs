@@ -4,6 +4,7 @@ use std::fs;
 
 use ringfence_harness::members::Members;
 use ringfence_harness::process::{scratch, wait_until};
+use serde_json::Value;
 
 use super::cluster::create;
 use super::mock::{Kind, Mock, URL};
@@ -74,6 +75,55 @@ fn an_unfinished_copy_of_the_bucket_is_a_problem() {
     restart_with(&mut f.broker, moved.path());
     assert_reads(&mut kafka(&f.broker), 0..602);
     await_healthy(&f.broker);
+}
+
+/// The key and the contents of the newest manifest.
+fn manifest(s3: &Mock) -> (String, Value) {
+    let state = s3.state();
+    let newest = state.objects.iter().rfind(|(key, _)| key.contains("/manifests/"));
+    let (key, bytes) = newest.expect("a manifest");
+    let line = str::from_utf8(bytes).expect("it is text").lines().next();
+    let json = line.and_then(|it| it.splitn(3, ' ').last()).expect("a line");
+    (key.clone(), serde_json::from_str(json).expect("it is JSON"))
+}
+
+fn set_location(s3: &Mock, location: Option<u32>) {
+    let (key, mut value) = manifest(s3);
+    value["location"] = location.into();
+    let (body, name) = (format!("1 {value}\n"), key.split_once('/').expect("a prefix").1);
+    let crc = crc32fast::hash(format!("{name}{body}").as_bytes());
+    let bytes = format!("{crc:08x} {body}").repeat(2).into_bytes();
+    s3.state().objects.insert(key, bytes);
+}
+
+#[test]
+fn only_the_first_start_with_a_moved_bucket_goes_through_the_history() {
+    let s3 = Mock::start();
+    let mut f = with_history(&s3, 20);
+    let own = manifest(&s3).1["location"].clone();
+    let has_searched = || {
+        let requests = std::mem::take(&mut s3.state().requests);
+        requests
+            .iter()
+            .any(|(kind, key)| *kind == Kind::List && key.contains("/objects/"))
+    };
+    f.broker.kill();
+    set_location(&s3, Some(1));
+    has_searched();
+    f.broker = f.broker.setup.start();
+    wait_until("the new location", || manifest(&s3).1["location"] == own);
+    assert!(own.is_number() && has_searched());
+    // Releases before 0.6.0 have recorded none.
+    for (end, has_location) in [(21, true), (22, false)] {
+        f.broker.kill();
+        if !has_location {
+            set_location(&s3, None);
+        }
+        f.broker = f.broker.setup.start();
+        // A search would precede it.
+        upload(&f, end - 1..end);
+        assert!(!has_searched(), "{has_location}");
+    }
 }
 
 #[test]
