@@ -110,6 +110,12 @@ fn producers_hardly_notice_routine_operations() {
     told(Scenario::Operations, 32);
 }
 
+/// Each budget, with one owner and with four, under both commit rules.
+#[test]
+fn no_budget_locks_under_a_crowd() {
+    told(Scenario::Crowd, 28);
+}
+
 #[test]
 fn a_sick_broker_is_evicted_across_zones() {
     told(Scenario::SickInZones, 5);

@@ -414,6 +414,12 @@ pub enum Canary {
     HoldNeverEnds,
     /// A broker that is about to lead refuses requests.
     NextLeaderRefuses,
+    /// Backlogs that exceed a shard's budget wait for the few bytes of its followers' fetches.
+    BacklogsLockBudget,
+    /// Parked fetches keep the budget from the produces that they wait for.
+    LongPollsKeepBudget,
+    /// A shard whose backlogs are large goes on emptying the socket of each new sender.
+    CrowdIsReadAtOnce,
     /// One partition's burst takes the whole window of a link, whatever that carries.
     BurstFillsWindow,
     /// A follower outside the ISR paces the records that commits wait for like its backlog.

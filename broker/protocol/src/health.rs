@@ -23,10 +23,12 @@ pub enum Subject {
     /// A change that is held back.
     Recovery,
     Clock,
+    /// A shard that has work and makes no progress.
+    Shard,
 }
 
 impl Subject {
-    pub const ALL: [Subject; 8] = [
+    pub const ALL: [Subject; 9] = [
         Subject::Etcd,
         Subject::Drive,
         Subject::Bucket,
@@ -35,6 +37,7 @@ impl Subject {
         Subject::Durability,
         Subject::Recovery,
         Subject::Clock,
+        Subject::Shard,
     ];
 
     pub fn label(self) -> &'static str {
@@ -47,6 +50,7 @@ impl Subject {
             Subject::Durability => "durability",
             Subject::Recovery => "recovery",
             Subject::Clock => "clock",
+            Subject::Shard => "shard",
         }
     }
 
@@ -61,6 +65,7 @@ impl Subject {
             Subject::Durability => "is less durable than configured",
             Subject::Recovery => "holds back a deletion",
             Subject::Clock => "doubts its clock",
+            Subject::Shard => "has a shard that makes no progress",
         }
     }
 }

@@ -258,6 +258,10 @@ pub enum NetOp {
     Pause { conn: ConnId },
     /// Resumes receiving.
     Resume { conn: ConnId },
+    /// Receives at most `bytes` at a time, so that little arrives after a pause. `None` lifts the limit.
+    Ration { conn: ConnId, bytes: Option<u32> },
+    /// Checks on a paused connection. Completes with [`NetEvent::HungUp`] if its peer has stopped sending, and otherwise not at all.
+    Probe { conn: ConnId },
     /// Appends the next `len` received bytes to `buf`, which must have room for them, instead of delivering them. This
     /// receives large requests without a copy. Completes with [`NetEvent::Filled`]; at most one per connection at a
     /// time.
@@ -291,6 +295,8 @@ pub enum NetEvent<'a> {
     Filled { conn: ConnId, buf: AppendBuf },
     /// Another `bytes` queued bytes have been sent.
     Sent { conn: ConnId, bytes: usize },
+    /// The peer of a paused connection has stopped sending. At most `unread` more bytes will be received.
+    HungUp { conn: ConnId, unread: usize },
     /// The connection was closed by either side, or failed. Its id is now invalid.
     Closed { conn: ConnId },
     /// The connection left this shard. Its id is now invalid.

@@ -38,6 +38,22 @@ fn bugs_of_moves_and_follower_reads_are_caught() {
 }
 
 #[test]
+fn a_budget_that_locks_or_overflows_is_caught() {
+    let bytes: &[&str] = &["bytes of a shard", "one owner"];
+    for (canary, variants, symptom) in [
+        (
+            Canary::BacklogsLockBudget,
+            bytes,
+            "is locked, and has given up its leadership",
+        ),
+        (Canary::CrowdIsReadAtOnce, bytes, "far beyond its budget"),
+        (Canary::LongPollsKeepBudget, &["long polls"], "get no response"),
+    ] {
+        assert_mode_catches(Bug::Broker(canary), scripted(Scenario::Crowd, variants), symptom);
+    }
+}
+
+#[test]
 fn blaming_one_of_equally_slow_brokers_is_caught() {
     let mode = RECORDS.with_scenario(Some(Scenario::SlowBroker));
     assert_mode_catches(Bug::Broker(Canary::SlowestBrokerIsSlow), mode, "all are alike");

@@ -204,7 +204,7 @@ impl Connections {
                 generation: hello.generation,
                 session,
             });
-            listener.is_from_broker(call.conn);
+            listener.is_from_broker(call.conn, &mut cx.out.net);
         }
         let node = cx.metadata.node();
         let response = Response::Hello(HelloResponse {

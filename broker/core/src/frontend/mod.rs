@@ -232,6 +232,12 @@ impl Frontend {
     pub(crate) fn tick(&mut self, cx: &mut Context<'_>) {
         self.router.send_deferred(cx.out);
         self.listener.tick(cx.now, &mut cx.out.net);
+        if self.listener.is_review_due(cx.now) {
+            self.note_parked();
+            if self.listener.review(cx.now, &mut cx.out.net) {
+                self.hurry_fetches(None, cx.out);
+            }
+        }
         self.kafka.tick(cx, &mut self.listener);
         self.withheld.tick(cx, &mut self.listener);
         for (call, response) in self.dense.turn(cx.metadata.tuning()) {
@@ -267,14 +273,24 @@ impl Frontend {
     }
 
     fn end_waits(&mut self, conn: Option<ConnId>, out: &mut Outbox) {
-        self.router.hurry_fetches(conn, out);
+        self.hurry_fetches(conn, out);
         self.router.abandon_rebalances(conn);
+    }
+
+    fn hurry_fetches(&mut self, conn: Option<ConnId>, out: &mut Outbox) {
+        self.router.hurry_fetches(conn, out);
         self.kafka.sessions().hurry(&mut self.listener, conn);
     }
 
+    /// These wait for other requests, and so do not count towards `queued.max.requests`.
+    #[inline]
+    fn note_parked(&mut self) {
+        let parked = self.router.parked() + self.kafka.sessions().parked() + self.follower_fetches.len();
+        self.listener.note_fetches(parked);
+    }
+
     pub(crate) fn on_net(&mut self, cx: &mut Context<'_>, event: NetEvent<'_>) {
-        self.listener
-            .note_fetches(self.router.parked() + self.kafka.sessions().parked());
+        self.note_parked();
         let (now, net) = (cx.now, &mut cx.out.net);
         match event {
             NetEvent::Accepted { conn, listener, peer } => {
@@ -298,6 +314,10 @@ impl Frontend {
             NetEvent::Received { conn, data } => self.listener.received(now, conn, data, net),
             NetEvent::Filled { conn, buf } => self.listener.filled(now, conn, buf, net),
             NetEvent::Sent { conn, bytes } => self.listener.sent(now, conn, bytes, net),
+            NetEvent::HungUp { conn, unread } => {
+                self.listener.hung_up(now, conn, unread, net);
+                self.end_waits(Some(conn), cx.out);
+            }
             NetEvent::Closed { conn } => {
                 if self
                     .remove_connection(cx, conn)
@@ -402,8 +422,7 @@ impl Frontend {
         }
         // A parked fetch would return later records under the earlier ACLs.
         if self.authorizer.is_some() {
-            self.router.hurry_fetches(None, out);
-            self.kafka.sessions().hurry(&mut self.listener, None);
+            self.hurry_fetches(None, out);
         }
     }
 

@@ -109,6 +109,15 @@ impl Assembler {
         self.backlog.len()
     }
 
+    /// The bytes that the frame at the head of the backlog still lacks, if its length is known.
+    pub(crate) fn missing(&self) -> Option<usize> {
+        let bytes = self.start.iter().chain(&self.backlog).copied();
+        let head = Vec::from_iter(bytes.take(self.protocol.head()));
+        let len = self.protocol.frame_len(&head, usize::MAX).ok()??;
+        self.is_between_frames()
+            .then(|| len.saturating_sub(self.start.len() + self.backlog.len()))
+    }
+
     pub(crate) fn take_backlog(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.backlog)
     }

@@ -4,11 +4,14 @@ use ringfence_engine::io::{ConnId, NetOp};
 
 use super::Listener;
 use super::connection::{Connection, Stage};
-use crate::Now;
+use crate::{Canary, Now};
 
 /// Frames above this size may not use the last quarter of the shard's budget, so that a few of them cannot block all
 /// small ones.
-pub(super) const LARGE_FRAME: usize = 1 << 20;
+const LARGE_FRAME: usize = 1 << 20;
+
+/// This fraction of the budget may be in progress whatever the backlogs hold.
+pub(super) const LEAST_IN_PROGRESS_DIVISOR: usize = 8;
 
 /// A pass over the starved connections ends after this many have found no room.
 const MAX_MISSES: usize = 16;
@@ -55,11 +58,31 @@ impl<S> Listener<S> {
         }
         conn.stop_reading(id, net);
         let is_crowded_out = is_starved && conn.held.total() < self.limits.max_shard_bytes / 4;
-        self.backlog_bytes += data.len();
-        self.hold(data.len());
+        self.hold_backlog(data.len(), net);
         if is_crowded_out {
             self.evict_hoarders(net);
         }
+    }
+
+    pub(super) fn hold_backlog(&mut self, bytes: usize, net: &mut Vec<NetOp>) {
+        self.backlog_bytes += bytes;
+        self.hold(bytes);
+        if self
+            .ration
+            .on_backlogs(self.backlog_bytes, self.limits.max_shard_bytes)
+        {
+            self.apply_ration(net);
+        }
+    }
+
+    pub(super) fn ration_bytes(&self) -> Option<u32> {
+        self.ration.bytes(self.limits.max_shard_bytes, self.conns.len())
+    }
+
+    #[cold]
+    pub(super) fn apply_ration(&self, net: &mut Vec<NetOp>) {
+        let (clients, bytes) = (self.ids_where(|it| !it.is_broker), self.ration_bytes());
+        net.extend(clients.into_iter().map(|conn| NetOp::Ration { conn, bytes }));
     }
 
     /// Closes the stalled connections of an address that is over its share and blocks another address. Bytes that
@@ -70,7 +93,9 @@ impl<S> Listener<S> {
             return;
         }
         let hoards = |conn: &Connection<S>| {
-            conn.stage == Stage::Open
+            // One that its own response has resumed stays in the queue.
+            conn.paused
+                && conn.stage == Stage::Open
                 && conn.in_flight == 0
                 && conn.address_room(&self.limits) == 0
                 && conn.held.total() > 5 * eighth
@@ -103,13 +128,19 @@ impl<S> Listener<S> {
             let Some(next) = self.starved.pop_front() else {
                 break;
             };
-            if let Some(conn) = self.conns.get_mut(&next) {
-                conn.starved = false;
-                self.unpause(now, next, net);
-                self.close_if_drained(next, net);
+            let Some(conn) = self.conns.get_mut(&next) else {
+                continue;
+            };
+            conn.starved = false;
+            let in_flight = conn.in_flight;
+            self.unpause(now, next, net);
+            self.close_if_drained(next, net);
+            let is_miss = |conn: &Connection<S>| conn.starved && conn.in_flight == in_flight;
+            match self.conns.get(&next).is_some_and(is_miss) {
+                // A large frame may find no room where a small one does.
+                true => misses += 1,
+                false => self.progress.on_advance(),
             }
-            // A large frame may find no room where a small one does.
-            misses += usize::from(self.conns.get(&next).is_some_and(|conn| conn.starved));
             if misses == MAX_MISSES {
                 break;
             }
@@ -166,7 +197,10 @@ impl<S> Listener<S> {
 /// fetches, which may wait for those very frames. So an eighth of the budget may be in progress whatever the backlogs hold.
 #[inline]
 pub(super) fn is_worth_waiting(in_progress: usize, budget: usize) -> bool {
-    in_progress > budget / 8
+    match Canary::BacklogsLockBudget.is_on() {
+        true => in_progress > 0,
+        false => in_progress > budget / LEAST_IN_PROGRESS_DIVISOR,
+    }
 }
 
 /// Whether a frame of `len` bytes may be reserved with `free` of `budget` bytes left. A large frame must leave a

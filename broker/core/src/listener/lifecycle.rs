@@ -96,6 +96,9 @@ impl<S> Listener<S> {
         conn.armed = conn.deadline(&self.limits);
         self.timers.insert((conn.armed, id));
         self.conns.insert(id, conn);
+        if let bytes @ Some(_) = self.ration_bytes() {
+            net.push(NetOp::Ration { conn: id, bytes });
+        }
         self.stats.connections.set(self.conns.len() as u64);
     }
 
@@ -126,10 +129,14 @@ impl<S> Listener<S> {
     }
 
     /// Marks a connection as coming from another broker.
-    pub(crate) fn is_from_broker(&mut self, id: ConnId) {
+    pub(crate) fn is_from_broker(&mut self, id: ConnId, net: &mut Vec<NetOp>) {
         if let Some(conn) = self.conns.get_mut(&id) {
             conn.is_broker = true;
         }
+        net.extend(self.ration_bytes().map(|_| NetOp::Ration {
+            conn: id,
+            bytes: None,
+        }));
     }
 
     /// Handles the end of the peer's input.
@@ -205,6 +212,7 @@ impl<S> Listener<S> {
             }
         });
         self.listings.on_closed(id, &mut self.runnable);
+        self.rebalances.on_closed(id);
         // Other connections may be waiting for just the memory that this one held.
         self.feed_starved(now, net);
         removed
@@ -217,9 +225,7 @@ impl<S> Listener<S> {
 
     /// Closes every connection: at once with `abort`, otherwise after its responses are sent.
     pub(crate) fn close_all(&mut self, abort: bool, net: &mut Vec<NetOp>) {
-        let mut ids: Vec<ConnId> = self.conns.keys().copied().collect();
-        ids.sort_unstable();
-        for id in ids {
+        for id in self.ids_where(|_| true) {
             self.close(id, abort, net);
         }
     }

@@ -20,8 +20,11 @@ mod lifecycle;
 mod listings;
 mod muting;
 mod quota;
+mod ration;
+mod rebalances;
 mod requests;
 mod responses;
+mod review;
 #[cfg(test)]
 mod tests;
 
@@ -43,6 +46,9 @@ use connection::Connection;
 pub(crate) use lifecycle::Removed;
 use listings::Listings;
 pub(crate) use quota::ConnectionQuota;
+use ration::Ration;
+use rebalances::Rebalances;
+use review::Progress;
 
 /// Minimum milliseconds between two warnings about malformed requests, or about refused connections.
 const WARNING_INTERVAL_MS: u64 = 10_000;
@@ -78,6 +84,9 @@ pub(crate) struct Listener<S = ()> {
     large: Vec<ConnId>,
     /// Connections waiting for the shard's budget.
     starved: VecDeque<ConnId>,
+    progress: Progress,
+    ration: Ration,
+    rebalances: Rebalances,
     /// Warnings about malformed requests are suppressed until this time.
     malformed_muted_until: MonoTime,
     /// Warnings about `max.connections` are suppressed until this time.
@@ -111,6 +120,9 @@ impl<S> Listener<S> {
             listings: Listings::default(),
             large: Vec::new(),
             starved: VecDeque::new(),
+            progress: Progress::default(),
+            ration: Ration::default(),
+            rebalances: Rebalances::default(),
             malformed_muted_until: MonoTime::ZERO,
             refusals_muted_until: MonoTime::ZERO,
             timers: BTreeSet::new(),
@@ -128,6 +140,7 @@ impl<S> Listener<S> {
     /// Makes listings wait for memory, by the size of the state in `budgets`.
     pub(crate) fn with_budgets(mut self, budgets: &Budgets) -> Listener<S> {
         self.listings = Listings::new(budgets.clone(), self.limits.max_shard_bytes);
+        self.rebalances = Rebalances::new(budgets.groups.limit());
         self
     }
 
@@ -189,7 +202,8 @@ impl<S> Listener<S> {
     /// The next deadline, in monotonic nanoseconds.
     #[must_use]
     pub(crate) fn next_deadline(&self) -> Option<MonoTime> {
-        let retry = self.listings.next_deadline();
+        let review = self.has_waiters().then(|| self.progress.review_at());
+        let retry = self.listings.next_deadline().into_iter().chain(review).min();
         let Some((timer, _)) = self.timers.first() else {
             return retry;
         };

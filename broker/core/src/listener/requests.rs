@@ -5,7 +5,7 @@ use ringfence_engine::io::{ConnId, NetOp};
 use ringfence_protocol::native::FrameError;
 
 use super::assembler::{Assembler, Step};
-use super::backpressure::{LARGE_FRAME, fits, is_worth_waiting};
+use super::backpressure::{fits, is_worth_waiting};
 use super::connection::{Slot, Stage};
 use super::{Incoming, Listener, WARNING_INTERVAL_MS};
 use crate::call::Seq;
@@ -37,9 +37,7 @@ impl<S> Listener<S> {
             conn.assembler.keep(data);
             conn.held += data.len();
             conn.stop_reading(id, net);
-            self.backlog_bytes += data.len();
-            self.hold(data.len());
-            return;
+            return self.hold_backlog(data.len(), net);
         }
         self.feed(now, id, data, net);
     }
@@ -138,13 +136,11 @@ impl<S> Listener<S> {
                     <= limits
                         .max_connection_bytes
                         .saturating_sub(conn.held.own() - deposit);
-                // Admit small frames from brokers regardless of the budget: the produces that hold it wait for
-                // followers' acknowledgements.
-                let is_awaited = conn.is_broker && len <= LARGE_FRAME;
                 // One request may be larger than the share.
                 let is_over_share =
                     len.min(limits.max_shard_bytes / 4) > address_room.saturating_add(deposit);
-                let has_room = is_awaited
+                // Brokers need no room: the produces that hold it wait for their fetches and acknowledgements.
+                let has_room = conn.is_broker
                     || (!at_request_limit
                         && !is_over_share
                         && fits(len, free.saturating_add(deposit), limits.max_shard_bytes));
@@ -215,7 +211,10 @@ impl<S> Listener<S> {
     fn next_runnable(&mut self) -> Option<ConnId> {
         match self.deferred.is_empty() || self.is_full_of_responses() {
             true => self.runnable.pop_front(),
-            false => self.deferred.pop_front(),
+            false => {
+                self.progress.on_advance();
+                self.deferred.pop_front()
+            }
         }
     }
 

@@ -103,6 +103,7 @@ impl<S> Listener<S> {
         self.hold(bytes);
         self.release(reserved);
         self.listings.on_response((id, seq), &mut self.runnable);
+        self.rebalances.on_response((id, seq));
         self.resume_dispatch(id);
         self.count(self.in_flight - 1);
         self.proceed(now, id, net);

@@ -1,5 +1,7 @@
 //! Tests of framing, limits and response order, event by event.
 
+mod waits;
+
 use proptest::prelude::*;
 use ringfence_engine::io::NetOp;
 use ringfence_engine::io::buf::AppendBuf;
@@ -266,11 +268,15 @@ fn a_broker_is_heard_however_much_clients_hold() {
     });
     bench.open(CONN);
     bench.open(OTHER);
-    bench.listener.is_from_broker(OTHER);
+    bench.listener.is_from_broker(OTHER, &mut bench.net);
     bench.receive(CONN, &frame_of(1 << 20));
     assert_eq!(bench.frames().len(), 1, "it has it all, and waits for a follower");
     bench.receive(OTHER, &request(1));
     assert_eq!(bench.frames().len(), 1);
+    bench.listener.limits.max_request_bytes = 4 << 20;
+    bench.listener.limits.max_connection_bytes = 4 << 20;
+    bench.receive(OTHER, &frame_of(2 << 20));
+    assert_eq!(bench.frames().len(), 1, "a fetch of very many partitions");
 }
 
 #[test]
@@ -359,7 +365,7 @@ fn a_shard_takes_so_many_requests_at_a_time() {
     bench.listener.note_fetches(1);
     bench.answer(first[0].seq, 0);
     assert_eq!(bench.frames().len(), 2);
-    bench.listener.is_from_broker(OTHER);
+    bench.listener.is_from_broker(OTHER, &mut bench.net);
     bench.closed(CONN);
     bench.receive(OTHER, &frame_of(1000)[100..]);
     assert_eq!(bench.frames().len(), 1);

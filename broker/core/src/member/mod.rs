@@ -205,8 +205,13 @@ impl Member {
         let exhausted = (0..)
             .zip(&self.stats)
             .filter(|(_, stats)| stats.shortage().is_some());
+        // A shard's connections carry requests for all owners, so its lock fails them all.
+        let is_locked = self.stats.iter().any(|it| it.shard_locked.get() > 0);
+        let locked = (0..self.identity.broker.shards)
+            .filter(|_| is_locked)
+            .map(ShardId);
         let shards = ShardHealth {
-            failed: admin.fenced().chain(disks.stalled).collect(),
+            failed: admin.fenced().chain(disks.stalled).chain(locked).collect(),
             exhausted: exhausted.map(|(shard, _)| ShardId(shard)).collect(),
         };
         self.reports.set_health(shards, admin.suspects());

@@ -133,6 +133,7 @@ define_metrics! {
     Gauge disk_full by shard "1 while the disk is full and new records are refused.";
     Gauge shard_blocked by shard "1 while the shard's thread has been blocked in the kernel beyond log.stall.limit.ms.";
     Gauge io_window_bytes by shard "Background I/O that the shard's drive may have in flight beside producers.";
+    Gauge shard_locked by shard "1 while the shard reads no requests although it waits for no disk, follower or client.";
     Gauge disk_stalled by shard "1 while the disk is stalled beyond log.stall.limit.ms and new records are refused.";
     Counter disk_stalls by shard "Disk stalls beyond log.stall.limit.ms.";
     Counter disk_stalled_ms by shard "Total duration of disk stalls.";

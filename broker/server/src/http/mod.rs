@@ -69,6 +69,12 @@ pub(crate) struct Health {
     pub(crate) problems: Arc<Problems>,
 }
 
+/// Whether the shard's event loop has stopped turning.
+fn is_stuck(stats: &ShardStats) -> bool {
+    let (now, turned_at) = (ringfence_engine::io::uring::now().mono, stats.turned_at.get());
+    turned_at > 0 && now.saturating_sub(turned_at) > STUCK_AFTER.as_nanos() as u64
+}
+
 impl Health {
     /// The node starts as not ready.
     pub(crate) fn new(stats: Vec<Arc<ShardStats>>, space: Arc<DiskSpace>, gateway: Arc<Gateway>) -> Health {
@@ -119,13 +125,9 @@ impl Health {
 
     /// The shards whose event loop is stuck.
     fn stuck(&self) -> impl Iterator<Item = ShardId> {
-        let now = ringfence_engine::io::uring::now().mono;
-        let limit = STUCK_AFTER.as_nanos() as u64;
         let shards = (0..).map(ShardId).zip(&self.stats);
         shards
-            .filter(move |(_, stats)| {
-                now.saturating_sub(stats.turned_at.get()) > limit && stats.turned_at.get() > 0
-            })
+            .filter(|(_, stats)| is_stuck(stats))
             .map(|(shard, _)| shard)
     }
 
@@ -146,7 +148,7 @@ impl Health {
         &self.stats
     }
 
-    /// The shards whose disk is stalled or unreadable.
+    /// The owners whose disk is stalled or unreadable, or whose event loop is stuck.
     pub(crate) fn stalled_shards(&self) -> impl Iterator<Item = ShardId> {
         let shards = (0u16..)
             .zip(&self.stats)
@@ -154,6 +156,7 @@ impl Health {
         let stalled = shards.filter(|(shard, stats)| {
             stats.stalled_since.get() > 0
                 || stats.shard_blocked.get() > 0
+                || is_stuck(stats)
                 || self.space.is_unreadable(ShardId(*shard))
         });
         stalled.map(|(shard, _)| ShardId(shard))

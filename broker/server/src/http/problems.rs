@@ -19,6 +19,7 @@ use ringfence_protocol::error::WireError;
 use ringfence_protocol::health::{Impact, Problem, Subject};
 
 use super::encoding::encode_value;
+use super::is_stuck;
 use super::metadata::MetadataHealth;
 use crate::tls::Gateway;
 
@@ -147,7 +148,23 @@ impl Problems {
                 .collect(),
             Subject::Recovery => Held::problems(&self.held()),
             Subject::Clock => each(Impact::Warning, self.clock_step().as_slice()),
+            Subject::Shard => each(Impact::Unready, &self.without_progress()),
         }
+    }
+
+    fn without_progress(&self) -> Vec<String> {
+        let cause = |(shard, stats): (u16, &Arc<ShardStats>)| {
+            let what = match stats.shard_locked.get() {
+                1.. => "reads no requests although it has room",
+                // One that its drive blocks is listed there.
+                _ if is_stuck(stats) && stats.shard_blocked.get() == 0 => "is unresponsive",
+                _ => return None,
+            };
+            Some(format!(
+                "shard {shard} {what}; restart the broker, and report this as a bug"
+            ))
+        };
+        (0..).zip(&self.stats).filter_map(cause).collect()
     }
 
     fn clock_step(&self) -> Option<String> {

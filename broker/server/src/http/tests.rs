@@ -188,6 +188,23 @@ fn a_disk_that_hangs_is_reported_by_shard_until_it_recovers() {
 }
 
 #[test]
+fn a_shard_without_progress_is_a_problem() {
+    let stats: Vec<Arc<ShardStats>> = (0..2).map(|_| Arc::default()).collect();
+    let health = Health::new(stats.clone(), Arc::default(), Arc::default());
+    health.ready();
+    let cause = || Vec::from_iter(health.problems.list().iter().map(ToString::to_string)).concat();
+    stats[1].shard_locked.set(1);
+    assert_eq!(health.page("/readyz").0, 503);
+    assert!(cause().contains("shard 1 reads no requests"), "{}", cause());
+    stats[1].shard_locked.set(0);
+    assert_eq!(health.page("/readyz").2, "ok\n");
+    let stuck_since = ringfence_engine::io::uring::now().mono - STUCK_AFTER.as_nanos() as u64 - 1;
+    stats[0].turned_at.set(stuck_since);
+    assert!(cause().contains("shard 0 is unresponsive"), "{}", cause());
+    assert_eq!(Vec::from_iter(health.stalled_shards()), [ShardId(0)]);
+}
+
+#[test]
 fn a_stuck_shard_fails_the_liveness_probe_unless_another_drive_works() {
     let stuck_since = ringfence_engine::io::uring::now().mono - STUCK_AFTER.as_nanos() as u64 - 1;
     for (drives, stuck, status) in [

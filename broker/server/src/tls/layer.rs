@@ -240,6 +240,7 @@ impl TlsLayer {
             NetEvent::Received { conn, data } => return self.received(conn, data, deliver),
             NetEvent::Sent { conn, bytes } => return self.sent(conn, bytes, deliver),
             NetEvent::Adopted { conn, tag } => return self.adopted(conn, tag, deliver),
+            NetEvent::HungUp { conn, unread } => return self.hung_up(conn, unread, deliver),
             NetEvent::Closed { conn } => drop(self.links.remove(&conn)),
             NetEvent::Released { conn, ref socket } => {
                 if let Some(mut link) = self.links.remove(&conn) {
@@ -250,6 +251,17 @@ impl TlsLayer {
             NetEvent::Accepted { .. } | NetEvent::Filled { .. } => {}
         }
         deliver(Input::Net(event));
+    }
+
+    fn hung_up(&self, conn: ConnId, unread: usize, deliver: &mut Deliver<'_>) {
+        /// A session keeps the beginning of a record until its end arrives.
+        const MAX_RECORD_BYTES: usize = 18 << 10;
+        let unread = match self.links.get(&conn).map(|link| &link.state) {
+            Some(State::Plaintext) => unread,
+            Some(State::Encrypted(_)) => unread + MAX_RECORD_BYTES,
+            _ => return,
+        };
+        deliver(Input::Net(NetEvent::HungUp { conn, unread }));
     }
 
     fn accept(&mut self, conn: ConnId, listener: u16, peer: SocketAddr) -> bool {

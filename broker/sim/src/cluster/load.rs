@@ -66,6 +66,11 @@ impl Connection {
         let conn = cluster.incoming_conn(node, true);
         let wire = cluster.network.dial((node, conn));
         cluster.accept(node, conn, KAFKA_LISTENER);
+        Connection::on(cluster, wire)
+    }
+
+    /// For a client that has dialed by itself.
+    pub(super) fn on(cluster: &mut Cluster, wire: u64) -> Connection {
         cluster.load_inboxes.0.insert(wire, Inbox::default());
         Connection {
             wire,
@@ -91,6 +96,10 @@ impl Connection {
             response,
             at - self.sent_at.pop_front().expect("a response has a request"),
         ))
+    }
+
+    pub(super) fn in_flight(&self) -> usize {
+        self.sent_at.len()
     }
 
     pub(super) fn is_closed(&self, cluster: &Cluster) -> bool {

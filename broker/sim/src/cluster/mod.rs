@@ -16,6 +16,7 @@ mod conditions;
 mod control;
 mod control_thread;
 mod controller_host;
+mod crowd;
 mod damaged_winner;
 mod drives;
 mod early_failure;
@@ -277,7 +278,7 @@ impl Cluster {
     fn run_replication(&mut self) -> Result<(), Violation> {
         match self.plan.scenario {
             // It has no faults to heal, and its records are not judged.
-            Some(scenario @ (Scenario::RoundTrips | Scenario::Operations)) => {
+            Some(scenario @ (Scenario::RoundTrips | Scenario::Operations | Scenario::Crowd)) => {
                 return self.run_scenario(scenario);
             }
             Some(scenario) => self.run_scenario(scenario)?,
@@ -465,7 +466,7 @@ impl Cluster {
             },
             ..StoreConfig::new(node.0, ShardId(0))
         };
-        let config = if self.plan.has_load() {
+        let config = if self.plan.has_load() && !crowd::has_small_store(&self.plan) {
             settings::store_for_load(config)
         } else {
             config

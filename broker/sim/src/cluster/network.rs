@@ -41,6 +41,40 @@ struct End {
     /// Inbound packets with their arrival times; `u64::MAX` for those held back by a failed link.
     packets: VecDeque<(u64, Packet)>,
     fill: Option<(AppendBuf, usize)>,
+    /// Without it, packets arrive whole and in spite of a pause, as if all had been on their way.
+    flow: Option<Flow>,
+}
+
+#[derive(Debug, Default)]
+struct Flow {
+    is_paused: bool,
+    ration: Option<u32>,
+}
+
+impl End {
+    fn receives(&self) -> bool {
+        self.owner != Owner::Waiting
+            && (self.fill.is_some() || self.flow.as_ref().is_none_or(|it| !it.is_paused))
+    }
+
+    fn next_packet(&mut self) -> Option<Packet> {
+        let ration = self.flow.as_ref().and_then(|it| it.ration);
+        match (self.packets.front_mut()?, ration.map(|it| it as usize)) {
+            ((_, Packet::Bytes(data)), Some(ration)) if data.len() > ration => {
+                Some(Packet::Bytes(data.drain(..ration).collect()))
+            }
+            _ => self.packets.pop_front().map(|(_, packet)| packet),
+        }
+    }
+
+    /// The bytes before a close that has arrived.
+    fn unread_after_hang_up(&self, now: u64) -> Option<usize> {
+        let bytes = self.packets.iter().map(|(_, packet)| match packet {
+            Packet::Bytes(data) => data.len(),
+            Packet::Close => 0,
+        });
+        matches!(self.packets.back(), Some((at, Packet::Close)) if *at <= now).then(|| bytes.sum())
+    }
 }
 
 /// A connection.
@@ -147,7 +181,7 @@ impl Network {
 
     fn find_first_arrival(&self) -> Option<u64> {
         let ends = self.wires.values().flat_map(|wire| &wire.ends);
-        let ready = ends.filter(|end| end.owner != Owner::Waiting);
+        let ready = ends.filter(|end| end.receives());
         let first = ready.filter_map(|end| end.packets.front().map(|(at, _)| *at));
         first.filter(|at| *at < u64::MAX).min()
     }
@@ -164,6 +198,7 @@ impl Network {
             owner,
             packets: VecDeque::new(),
             fill: None,
+            flow: None,
         });
         self.wires.insert(self.next, Wire { ends });
         self.next
@@ -194,6 +229,26 @@ impl Network {
         self.add((CLIENTS, Owner::Client), (to.0, Owner::Shard(to.1)))
     }
 
+    /// Makes pauses and rations hold back the bytes of a client's connection.
+    pub(super) fn control_flow(&mut self, wire: u64) {
+        if let Some(wire) = self.wires.get_mut(&wire) {
+            wire.ends[1].flow = Some(Flow::default());
+        }
+    }
+
+    /// For a change to what a shard receives.
+    fn end_mut(&mut self, node: NodeId, conn: ConnId) -> Option<&mut End> {
+        let (wire, side) = self.by_conn.get(&(node, conn))?;
+        self.first_arrival.take();
+        Some(&mut self.wires.get_mut(wire)?.ends[*side])
+    }
+
+    fn change_flow(&mut self, node: NodeId, conn: ConnId, change: impl FnOnce(&mut Flow)) {
+        if let Some(flow) = self.end_mut(node, conn).and_then(|end| end.flow.as_mut()) {
+            change(flow);
+        }
+    }
+
     fn send(&mut self, now: u64, wire: u64, from: usize, packet: Packet) {
         let delay = match self.rng.below(100) {
             0..90 => self.rng.between(30_000, 500_000),
@@ -215,7 +270,8 @@ impl Network {
             .as_mut()
             .map_or(delay, |it| it.delay(now, direction, bytes, &mut self.rng));
         let delay = delay + self.slow.get(&direction).copied().unwrap_or(0);
-        let End { packets, owner, .. } = &mut wire.ends[1 - from];
+        let receives = wire.ends[1 - from].receives();
+        let packets = &mut wire.ends[1 - from].packets;
         let last = packets.back().map_or(0, |(at, _)| *at);
         let at = if is_down {
             u64::MAX
@@ -226,7 +282,7 @@ impl Network {
         };
         if packets.is_empty()
             && !is_down
-            && *owner != Owner::Waiting
+            && receives
             && let Some(first) = self.first_arrival.get_mut()
         {
             *first = Some(first.map_or(at, |first| first.min(at)));
@@ -294,13 +350,12 @@ impl Network {
     /// Takes the next packet that is due.
     fn arrived(&mut self, now: u64) -> Option<(u64, usize, Packet)> {
         self.next_at().filter(|at| *at <= now)?;
-        let due =
-            |end: &End| end.owner != Owner::Waiting && end.packets.front().is_some_and(|(at, _)| *at <= now);
+        let due = |end: &End| end.receives() && end.packets.front().is_some_and(|(at, _)| *at <= now);
         let (id, side) = self
             .wires
             .iter()
             .find_map(|(id, wire)| Some((*id, wire.ends.iter().position(due)?)))?;
-        let (_, packet) = self.wires.get_mut(&id)?.ends[side].packets.pop_front()?;
+        let packet = self.wires.get_mut(&id)?.ends[side].next_packet()?;
         self.first_arrival.take();
         Some((id, side, packet))
     }
@@ -372,10 +427,8 @@ impl Cluster {
                 self.step_net(node, conn, NetEvent::Closed { conn });
             }
             NetOp::Fill { conn, buf, len } => {
-                if let Some((id, side)) = find(&self.network, conn)
-                    && let Some(wire) = self.network.wires.get_mut(&id)
-                {
-                    wire.ends[side].fill = Some((buf, len));
+                if let Some(end) = self.network.end_mut(node, conn) {
+                    end.fill = Some((buf, len));
                 }
             }
             NetOp::Adopt { socket, tag } => {
@@ -401,7 +454,15 @@ impl Cluster {
                     self.step_net(node, conn, NetEvent::Released { conn, socket });
                 }
             }
-            NetOp::Pause { .. } | NetOp::Resume { .. } => {}
+            NetOp::Pause { conn } => self.network.change_flow(node, conn, |it| it.is_paused = true),
+            NetOp::Resume { conn } => self.network.change_flow(node, conn, |it| it.is_paused = false),
+            NetOp::Ration { conn, bytes } => self.network.change_flow(node, conn, |it| it.ration = bytes),
+            NetOp::Probe { conn } => {
+                let end = self.network.end_mut(node, conn);
+                if let Some(unread) = end.and_then(|it| it.unread_after_hang_up(now)) {
+                    self.step_net(node, conn, NetEvent::HungUp { conn, unread });
+                }
+            }
         }
     }
 }

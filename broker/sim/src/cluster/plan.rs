@@ -280,7 +280,7 @@ impl Plan {
     pub(super) fn has_load(&self) -> bool {
         matches!(
             self.scenario,
-            Some(Scenario::RoundTrips | Scenario::UnevenBatches | Scenario::Operations)
+            Some(Scenario::RoundTrips | Scenario::UnevenBatches | Scenario::Operations | Scenario::Crowd)
         ) || Condition::of(self).is_some_and(|it| it.is_bulk)
     }
 
@@ -291,7 +291,9 @@ impl Plan {
 
     pub(super) fn disk(&self) -> SimConfig {
         let latency = match self.scenario {
-            Some(Scenario::RoundTrips | Scenario::Operations) => round_trips::disk_latency(),
+            Some(Scenario::RoundTrips | Scenario::Operations | Scenario::Crowd) => {
+                round_trips::disk_latency()
+            }
             _ if self.has_load() => bulk::disk_latency(),
             _ => Latency::default(),
         };
@@ -304,6 +306,7 @@ impl Plan {
     pub(super) fn topology(&self) -> Option<Topology> {
         match self.scenario {
             Some(Scenario::RoundTrips) => Some(round_trips::topology()),
+            Some(Scenario::Crowd) => Some(super::crowd::topology()),
             Some(Scenario::Operations) => Some(super::operations::topology()),
             _ => Condition::of(self).map(|it| it.topology()),
         }

@@ -172,6 +172,8 @@ pub enum Scenario {
     ThinTopic,
     /// Brokers start with wrong clocks or without a setting, or records have old timestamps. None may go. Random faults follow.
     Unchosen,
+    /// One budget is small, a crowd arrives, and the followers stall. Every request must get its response, and the leader must stay.
+    Crowd,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -211,6 +213,7 @@ impl Cluster {
             Scenario::OrdinaryDay | Scenario::SickInZones => super::conditions::run(self),
             Scenario::RoundTrips => super::round_trips::run(self),
             Scenario::Operations => super::operations::run(self),
+            Scenario::Crowd => super::crowd::run(self),
             Scenario::EarlyWriteFailure => super::early_failure::run(self),
             Scenario::Tiered => tiering::scenario::run(self),
             Scenario::WrongBucket => tiering::scenario::wrong_bucket(self),

@@ -104,12 +104,14 @@ impl Variety {
         flags.extend(super::tiering::broker_settings(self.plan));
         flags.extend((!self.plan.evicts_slow_brokers()).then_some(("slow.broker.eviction.enable", "false")));
         flags.extend(self.plan.has_quorum().then_some(("log.commit.rule", "quorum")));
+        flags.extend(super::crowd::settings(&self.plan).iter().copied());
         let (mut shards, mut journal_blocks) = (1, 129);
         if self.plan.has_load() {
             (shards, journal_blocks) = (
                 Case::of(&self.plan)
                     .map(|it| it.owners)
                     .or(super::operations::owners(&self.plan))
+                    .or(super::crowd::owners(&self.plan))
                     .unwrap_or(1),
                 LOAD_JOURNAL_BLOCKS,
             );

@@ -5,7 +5,7 @@
 use super::conditions::Condition;
 use super::operations::{self, Operation};
 use super::round_trips::Case;
-use super::{Plan, Scenario};
+use super::{Plan, Scenario, crowd};
 
 /// What a plan of any kind can insist on. Otherwise these are drawn where they take effect.
 const FEATURES: [&str; 7] = [
@@ -65,6 +65,12 @@ const OPERATIONS: &[Choice] = &[
     choice(2, &operations::RULES),
     choice(4, &operations::CONTROLLERS),
     choice(208, &operations::LINKS),
+];
+/// The strides reach every combination in 28 seeds.
+const CROWD: &[Choice] = &[
+    choice(1, &crowd::BUDGET_NAMES),
+    choice(1, &crowd::OWNERS),
+    choice(2, &crowd::RULES),
 ];
 const RESUMED_ALONE: &[Choice] = &[
     choice(1, &["controller stays", "controller is lost"]),
@@ -226,6 +232,7 @@ fn choices(plan: &Plan) -> &'static [Choice] {
         Scenario::SickInZones => const { &[choice(1, &Condition::SICK_NAMES)] },
         Scenario::RoundTrips => const { &[choice(1, &Case::NAMES)] },
         Scenario::Operations => OPERATIONS,
+        Scenario::Crowd => CROWD,
         _ => &[],
     }
 }

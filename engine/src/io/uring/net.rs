@@ -11,7 +11,8 @@
 //! There are three kinds of receive. The default is a multishot receive into provided buffers. A *fill* receives
 //! directly into the caller's buffer, which saves a copy of a large request (a fifth of a broker's CPU time with
 //! batches of 1 MiB). A fill is followed by one short receive, so that another fill has no multishot receive to cancel.
-//! If the caller requests no fill after that, multishot resumes.
+//! If the caller requests no fill after that, multishot resumes. A connection with a *ration* has short receives instead,
+//! because a multishot receive empties the socket before a pause can stop it.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -186,6 +187,8 @@ struct Conn {
     fill: Option<Fill>,
     receive_mode: ReceiveMode,
     paused: bool,
+    /// See [`NetOp::Ration`].
+    ration: Option<u32>,
     /// Whether the peer has closed its side. Set only with `reports_eof`.
     eof: bool,
     send: Box<SendQueue>,
@@ -242,6 +245,7 @@ struct Listener {
 /// An event that arises without a kernel completion.
 enum Ready {
     Adopted { conn: ConnId, tag: u64 },
+    HungUp { conn: ConnId, unread: usize },
     Closed { conn: ConnId },
     Released { conn: ConnId, socket: Socket },
 }
@@ -346,6 +350,7 @@ impl NetDriver {
         while let Some(ready) = self.ready.pop_front() {
             handler(match ready {
                 Ready::Adopted { conn, tag } => NetEvent::Adopted { conn, tag },
+                Ready::HungUp { conn, unread } => NetEvent::HungUp { conn, unread },
                 Ready::Closed { conn } => NetEvent::Closed { conn },
                 Ready::Released { conn, socket } => NetEvent::Released { conn, socket },
             });
@@ -456,6 +461,8 @@ impl NetDriver {
             }),
             NetOp::Pause { conn } => self.change(ring, conn, |conn| conn.paused = true),
             NetOp::Resume { conn } => self.change(ring, conn, |conn| conn.paused = false),
+            NetOp::Ration { conn, bytes } => self.ration(ring, key_of(conn), bytes),
+            NetOp::Probe { conn } => self.probe(conn),
             NetOp::Fill { conn, buf, len } => {
                 assert!(
                     len > 0 && len <= buf.remaining(),
@@ -481,6 +488,27 @@ impl NetDriver {
         }
     }
 
+    fn ration(&mut self, ring: &mut Ring, key: Key, bytes: Option<u32>) {
+        let Some(conn) = self.conns.get_mut(key) else {
+            return;
+        };
+        conn.ration = bytes;
+        if bytes.is_some() && conn.receive == Receive::Armed {
+            conn.receive = Receive::Stopping;
+            ring.cancel(Tag::new(Kind::Receive, key));
+        }
+    }
+
+    fn probe(&mut self, id: ConnId) {
+        // A receive in flight may have taken bytes that are neither delivered nor in the socket.
+        if let Some(conn) = self.conns.get_mut(key_of(id))
+            && (conn.phase, conn.receive) == (Phase::Open, Receive::Off)
+            && let Some(unread) = socket::unread_after_hang_up(&conn.fd)
+        {
+            self.ready.push_back(Ready::HungUp { conn: id, unread });
+        }
+    }
+
     fn change(&mut self, ring: &mut Ring, conn: ConnId, change: impl FnOnce(&mut Conn)) {
         let key = key_of(conn);
         if let Some(conn) = self.conns.get_mut(key) {
@@ -501,6 +529,7 @@ impl NetDriver {
             fill: None,
             receive_mode: ReceiveMode::Multishot,
             paused: false,
+            ration: None,
             eof: false,
             send: SendQueue::new(),
         })
@@ -699,7 +728,7 @@ fn accept_tag(index: u16) -> Tag {
     )
 }
 
-/// Arms the multishot receive, or after a fill the short one.
+/// Arms the multishot receive, or a short one after a fill or under a ration.
 fn arm_receive(ring: &mut Ring, key: Key, conn: &mut Conn) {
     conn.receive = Receive::Armed;
     let is_short = conn.receive_mode == ReceiveMode::Short;
@@ -708,7 +737,7 @@ fn arm_receive(ring: &mut Ring, key: Key, conn: &mut Conn) {
     }
     let entry = Request::Ready(
         conn.fd.as_raw_fd(),
-        ReadyCall::Receive(is_short.then_some(PEEK_BYTES)),
+        ReadyCall::Receive(is_short.then_some(PEEK_BYTES).or(conn.ration)),
     );
     // SAFETY: the request points to nothing; the buffers it picks live until the ring is drained.
     unsafe { ring.push(Tag::new(Kind::Receive, key), entry) };

@@ -67,6 +67,21 @@ pub(super) fn shut_down(fd: &OwnedFd) {
     unsafe { libc::shutdown(fd.as_raw_fd(), libc::SHUT_RDWR) };
 }
 
+/// The bytes that are left to read, if the peer has closed its side or reset the connection.
+pub(super) fn unread_after_hang_up(fd: &OwnedFd) -> Option<usize> {
+    let mut polled = libc::pollfd {
+        fd: fd.as_raw_fd(),
+        events: libc::POLLRDHUP,
+        revents: 0,
+    };
+    let mut unread: libc::c_int = 0;
+    // SAFETY: calls on our own descriptor; the entry and the counter live across them.
+    let has_hung_up = unsafe {
+        libc::poll(&raw mut polled, 1, 0) == 1 && libc::ioctl(polled.fd, libc::FIONREAD, &raw mut unread) == 0
+    };
+    has_hung_up.then_some(unread as usize)
+}
+
 fn bind(fd: &OwnedFd, addr: SocketAddr) -> io::Result<()> {
     let fd = fd.as_raw_fd();
     let result = match addr {

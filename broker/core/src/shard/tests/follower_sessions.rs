@@ -464,3 +464,25 @@ fn an_idle_follower_is_polled_within_the_leaders_lag() {
     follower.run(&mut rig, 90);
     assert_eq!(follower.responses, 3);
 }
+
+/// Followers always have fetches parked, so those would use up the limit for good.
+#[test]
+fn followers_fetches_leave_the_request_limit_to_clients() {
+    let mut rig = Rig::with(
+        1,
+        Limits {
+            max_requests: 2,
+            ..limits()
+        },
+    );
+    let topic = serve(&mut rig, &copied(&[&[1, 2, 3]], 0));
+    for node in [2, 3] {
+        Follower::connect(&mut rig, node).call(&mut rig, &[]);
+    }
+    let client = rig.connect(0);
+    assert_eq!(rig.stats(0).requests_in_flight.get(), 2);
+    rig.send(client, &produce(Acks::Leader, vec![(at(topic, 0), record(10))]));
+    assert_eq!(rig.stats(0).paused_connections.get(), 0);
+    rig.run(20 * MS);
+    assert_eq!(produced(rig.response(client)), [(None, Some(0))]);
+}

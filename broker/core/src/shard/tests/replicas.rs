@@ -341,7 +341,11 @@ impl Nodes {
                 self.wires[wire][0].conn = Some(conn);
                 self.step(node, Event::Net(NetEvent::Adopted { conn, tag }));
             }
-            NetOp::Release { .. } | NetOp::Pause { .. } | NetOp::Resume { .. } => {}
+            NetOp::Release { .. }
+            | NetOp::Pause { .. }
+            | NetOp::Resume { .. }
+            | NetOp::Ration { .. }
+            | NetOp::Probe { .. } => {}
         }
     }
 

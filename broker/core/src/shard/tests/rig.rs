@@ -234,7 +234,7 @@ impl Rig {
                     assert!(before.is_none(), "one fill at a time");
                 }
             }
-            NetOp::Pause { .. } | NetOp::Resume { .. } => {}
+            NetOp::Pause { .. } | NetOp::Resume { .. } | NetOp::Ration { .. } | NetOp::Probe { .. } => {}
         }
     }
 

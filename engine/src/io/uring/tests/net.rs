@@ -29,6 +29,7 @@ enum Seen {
     Received(ConnId, Vec<u8>),
     Filled(ConnId, AppendBuf),
     Sent(ConnId, usize),
+    HungUp(ConnId, usize),
     Closed(ConnId),
     Released(ConnId, Socket),
     Adopted(ConnId, u64),
@@ -53,6 +54,7 @@ fn turn_until(reactor: &mut Reactor, until: u64) -> VecDeque<Seen> {
                 IoEvent::Net(NetEvent::Received { conn, data }) => Seen::Received(conn, data.to_vec()),
                 IoEvent::Net(NetEvent::Filled { conn, buf }) => Seen::Filled(conn, buf),
                 IoEvent::Net(NetEvent::Sent { conn, bytes }) => Seen::Sent(conn, bytes),
+                IoEvent::Net(NetEvent::HungUp { conn, unread }) => Seen::HungUp(conn, unread),
                 IoEvent::Net(NetEvent::Closed { conn }) => Seen::Closed(conn),
                 IoEvent::Net(NetEvent::Released { conn, socket }) => Seen::Released(conn, socket),
                 IoEvent::Net(NetEvent::Adopted { conn, tag }) => Seen::Adopted(conn, tag),
@@ -311,6 +313,50 @@ fn a_connection_that_ends_under_a_fill_is_closed_and_its_buffer_dropped() {
         }
     }
     assert_eq!((reactor.connections(), reactor.stats().stale), (0, 0));
+}
+
+#[test]
+fn a_ration_bounds_what_follows_a_pause_and_a_probe_finds_the_rest() {
+    const RATION: usize = 1_000;
+    let dir = TempDir::new().unwrap();
+    let mut reactor = Reactor::new(&config(&dir)).unwrap();
+    let (conn, mut client) = accept_one(&mut reactor);
+    let (payload, mut got) = (pattern(5, 30_000), Vec::new());
+    // Returns what a probe has found.
+    let step = |reactor: &mut Reactor, got: &mut Vec<u8>| {
+        let mut found = None;
+        for event in turn_until(reactor, 0) {
+            match event {
+                Seen::Received(_, data) => got.extend(data),
+                Seen::HungUp(id, unread) if id == conn => found = Some(unread),
+                Seen::Closed(_) => {}
+                other => panic!("{other:?}"),
+            }
+        }
+        found
+    };
+    let bytes = Some(RATION as u32);
+    reactor.submit_net(NetOp::Ration { conn, bytes });
+    (0..3).for_each(|_| assert_eq!(step(&mut reactor, &mut got), None));
+    client.write_all(&payload).unwrap();
+    while got.is_empty() {
+        step(&mut reactor, &mut got);
+    }
+    reactor.submit_net(NetOp::Pause { conn });
+    let mut probe = |got: &mut Vec<u8>| {
+        reactor.submit_net(NetOp::Probe { conn });
+        step(&mut reactor, got)
+    };
+    (0..5).for_each(|_| assert_eq!(probe(&mut got), None));
+    assert!(got.len() <= 2 * RATION, "{}", got.len());
+    drop(client);
+    let unread = (0..1_000_000).find_map(|_| probe(&mut got));
+    assert_eq!(unread, Some(payload.len() - got.len()));
+    reactor.submit_net(NetOp::Resume { conn });
+    while got.len() < payload.len() {
+        step(&mut reactor, &mut got);
+    }
+    assert!(got == payload);
 }
 
 #[test]
