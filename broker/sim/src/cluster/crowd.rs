@@ -116,6 +116,11 @@ pub(super) fn has_small_store(plan: &Plan) -> bool {
     budget_of(plan).is_some_and(|it| it.kind == Kind::ForwardedBytes)
 }
 
+/// Without one, a single owner would forward nothing.
+pub(super) fn connection_shards(plan: &Plan) -> u16 {
+    has_small_store(plan).into()
+}
+
 pub(super) fn topology() -> Topology {
     Topology::new("abc", MS)
 }

@@ -168,7 +168,7 @@ impl Variety {
             } else if self.plan.has_large_hosts() {
                 *self.rng.pick(&[0, 1, 3])
             } else {
-                0
+                super::crowd::connection_shards(&self.plan)
             },
             journal_file_bytes: journal_blocks * 4096,
             config,
