@@ -156,6 +156,23 @@ fn a_deposed_controller_changes_nothing() {
 }
 
 #[test]
+fn a_lease_that_witnesses_end_cannot_be_renewed() {
+    let Some(etcd) = Process::start("a_lease_that_witnesses_end") else {
+        return;
+    };
+    run(async {
+        let store = connect(&etcd).await;
+        let old = won(store.campaign(LONG, b"old").await);
+        assert_eq!(store.end_lease(old.epoch).await, Ok(true));
+        assert_eq!(store.renew(&old).await, Ok(Renewal::Gone));
+        assert_eq!(store.end_lease(old.epoch).await, Ok(false));
+        let new = won(store.campaign(LONG, b"new").await);
+        assert_eq!(store.end_lease(old.epoch).await, Ok(false), "a late witness");
+        assert_eq!(store.renew(&new).await, Ok(Renewal::Renewed));
+    });
+}
+
+#[test]
 fn a_watch_outlives_a_restart_of_etcd() {
     let Some(mut etcd) = Process::start("a_watch_outlives_a_restart_of_etcd") else {
         return;

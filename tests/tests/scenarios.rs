@@ -116,6 +116,26 @@ fn no_budget_locks_under_a_crowd() {
     told(Scenario::Crowd, 28);
 }
 
+/// With one owner and with four, under both commit rules and at both distances.
+#[test]
+fn a_silent_host_costs_a_second_and_a_half_at_most() {
+    told_with(Scenario::SilentHost, &["silent broker"], 8);
+    told_with(Scenario::SilentHost, &["silent controller"], 8);
+}
+
+#[test]
+fn what_only_looks_like_a_silent_or_slow_host_changes_nothing() {
+    for variants in [
+        &["brief pauses"],
+        &["growing pauses"],
+        &["broken link"],
+        &["lost witness"],
+        &["busy return"],
+    ] {
+        told_with(Scenario::SilentHost, variants, 2);
+    }
+}
+
 #[test]
 fn a_sick_broker_is_evicted_across_zones() {
     told(Scenario::SickInZones, 5);

@@ -290,6 +290,14 @@ pub enum Canary {
     TopicsPrecedeProfile,
     /// A link is compared with the fastest other link, not with its own usual round trip.
     DistanceIsSlowness,
+    /// A peer counts as silent after a fixed time, however late it has been responding.
+    SilenceIgnoresJitter,
+    /// A single broker that does not hear the controller deposes it.
+    OneWitnessDeposes,
+    /// A controller declares its deposed predecessor's broker dead while that may still have a lease, and so a session.
+    SuccessorIgnoresLease,
+    /// A broker counts as slow for the load that its return causes.
+    RejoiningIsSlowness,
     /// Eviction leaves an ISR in a single rack.
     EvictionIgnoresRacks,
     /// Eviction goes on although the slowness follows the leadership.

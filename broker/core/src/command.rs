@@ -9,6 +9,7 @@ use ringfence_protocol::native::{PartitionStatus, Request, Response, ShardStatus
 
 use crate::metadata::fenced::RegisteredBrokers;
 use crate::metadata::handovers::{HandoverId, PlannedHandover};
+use crate::metadata::silence::SilentPeer;
 use crate::metadata::topic::Topic;
 use crate::wire::{IsrRequest, LogReport, LogRequest};
 use crate::{BufSlice, LeaderEpoch, MonoTime, NodeId, PartitionId, ShardId, TopicId};
@@ -117,6 +118,8 @@ pub enum ShardEvent {
     LogEnds(Vec<LogReport>),
     /// The whole ISR has the clients' records of these partitions, and their leader takes no more.
     ReadyToHandOver(Vec<HandoverId>),
+    /// The peer that does not respond to the shard's pings. This repeats until there is none.
+    Silence(Option<SilentPeer>),
     /// The shard needs producer ids.
     ProducerIdsWanted,
     /// The response to [`ControlCommand::Report`].

@@ -15,6 +15,8 @@ impl FeatureLevel {
     pub(crate) const OLDEST: FeatureLevel = FeatureLevel(8);
     /// The broker knows `remote.storage.delete.delay.ms`. An older one would discard all settings of a topic that has it.
     pub(crate) const GRACE_SETTING: FeatureLevel = FeatureLevel(9);
+    /// As controller, the broker knows that its predecessor may have been [deposed](crate::metadata::silence) within its lease.
+    pub(crate) const EARLY_DEPOSAL: FeatureLevel = FeatureLevel(9);
     const CURRENT: FeatureLevel = FeatureLevel::GRACE_SETTING;
 
     pub(crate) fn of(incarnation: u64) -> FeatureLevel {

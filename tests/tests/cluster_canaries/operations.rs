@@ -60,6 +60,34 @@ fn blaming_one_of_equally_slow_brokers_is_caught() {
 }
 
 #[test]
+fn haste_with_a_silent_or_returning_host_is_caught() {
+    for (canary, variants, symptom) in [
+        (
+            Canary::SilenceIgnoresJitter,
+            &["growing pauses"],
+            "slow or silent",
+        ),
+        (
+            Canary::OneWitnessDeposes,
+            &["broken link"],
+            "controller is deposed",
+        ),
+        (
+            Canary::SuccessorIgnoresLease,
+            &["silent controller"],
+            "may have a session",
+        ),
+        (Canary::RejoiningIsSlowness, &["busy return"], "slow or silent"),
+    ] {
+        assert_mode_catches(
+            Bug::Broker(canary),
+            scripted(Scenario::SilentHost, variants),
+            symptom,
+        );
+    }
+}
+
+#[test]
 fn a_rough_operation_is_noticed() {
     for (canary, variants, symptom) in [
         (

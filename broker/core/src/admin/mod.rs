@@ -690,6 +690,7 @@ impl<S: MetadataStore> AdminService<S> {
             ShardEvent::Dial { .. }
             | ShardEvent::AlterIsr { .. }
             | ShardEvent::LogEnds(_)
+            | ShardEvent::Silence(_)
             | ShardEvent::ReadyToHandOver(_) => {
                 tracing::error!(news = ?event, "unexpected cluster event on a single node");
             }

@@ -195,6 +195,8 @@ pub(super) struct Brokers {
     drained: BTreeSet<NodeId>,
     decommissioning: BTreeSet<NodeId>,
     slow: Option<SlowBroker>,
+    /// The slow broker, while it is [silent](Brokers::is_silent).
+    silent: Option<NodeId>,
     newcomers: Newcomers,
 }
 
@@ -676,6 +678,23 @@ impl Brokers {
 
     pub(super) fn set_slow(&mut self, slow: Option<SlowBroker>) {
         self.slow = slow;
+    }
+
+    /// Whether a broker is slow because it does not respond at all, so that nothing may wait for it. Its partitions are
+    /// computed again when this changes.
+    pub(super) fn is_silent(&self, node: NodeId) -> bool {
+        self.silent == Some(node)
+    }
+
+    /// Returns whether that is news.
+    pub(super) fn set_silent(&mut self, silent: Option<NodeId>) -> bool {
+        std::mem::replace(&mut self.silent, silent) != silent
+    }
+
+    /// Whether a broker has sent no heartbeat for this long, or none in this term.
+    pub(super) fn is_quiet_for(&self, node: NodeId, now: MonoTime, nanos: u64) -> bool {
+        self.get(node)
+            .is_some_and(|it| it.first_heartbeat_at.is_none() || now >= it.last_heartbeat_at + nanos)
     }
 
     pub(super) fn newcomers(&self) -> &Newcomers {

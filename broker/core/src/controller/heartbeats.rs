@@ -12,9 +12,11 @@ use super::brokers::BrokerState;
 use super::changes::Item;
 use super::{Controller, MS, Outbox, respond};
 use crate::clock::ClockVotes;
+use crate::features::FeatureLevel;
 use crate::metadata::fenced::RegisteredBrokers;
 use crate::metadata::handovers::SPARE_HEARTBEATS;
 use crate::metadata::page::{MetadataPage, TopicUpdate};
+use crate::metadata::silence::Suspect;
 use crate::tuning::Threshold;
 use crate::wire::{Heartbeat, LogRequest, Update};
 use crate::{Canary, MonoTime, NodeId, Offset, PartitionId, TopicId};
@@ -207,12 +209,20 @@ impl Controller {
             .expect("a parked heartbeat has a call");
         if self.has_taken_over() {
             response.counts = self.brokers.heartbeat_counts();
+            response.deposable = self.deposable();
         }
         if heartbeat.wants_time && self.has_taken_over() {
             let now_ms = (self.stepped_at.0 / MS).cast_signed();
             response.time = self.sessions.clocks.agreed(now_ms, self.brokers.nodes());
         }
         respond(call, Response::Session(response.into()), out);
+    }
+
+    /// This controller, if silence would be its fault and every possible successor would respect its lease.
+    pub(super) fn deposable(&self) -> Option<Suspect> {
+        let node = self.holder.filter(|it| self.slow_brokers.must_respond(*it))?;
+        let epoch = self.epoch;
+        (self.brokers.first_below(FeatureLevel::EARLY_DEPOSAL).is_none()).then_some(Suspect { node, epoch })
     }
 
     /// Responds to a superseded heartbeat. Only its sender can tell whether it was rolled back.

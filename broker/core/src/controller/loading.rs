@@ -16,6 +16,7 @@ use crate::metadata::records::{
     BROKERS, BrokerRecord, CHUNK, PARTITIONS, THROTTLE, TOMBSTONES, TOPICS, ThrottleRecord, Tombstone,
     TopicRecord, decode, topic_id,
 };
+use crate::metadata::silence::{SILENT_CONTROLLER, deposed_before};
 use crate::metadata::topic::Topic;
 use crate::metadata::{MetadataError, Version, Versioned};
 use crate::{NodeId, Now, TopicId};
@@ -48,6 +49,8 @@ impl Controller {
                 chunks.insert(at, (found.version, record));
             } else if key == GOALS {
                 goals = decode(key, value)?;
+            } else if key == SILENT_CONTROLLER {
+                self.takeover.set_deposed(deposed_before(self.epoch, found));
             } else if key == THROTTLE {
                 self.throttle = decode::<ThrottleRecord>(key, value)?.bytes_per_second;
             }
@@ -138,6 +141,12 @@ impl Controller {
         self.takeover.set_previous_controller(node);
     }
 
+    /// Names the broker that holds this term's lease, and the lease's length. Without that, silence does not depose this controller.
+    pub fn set_lease(&mut self, holder: NodeId, nanos: u64) {
+        self.holder = Some(holder);
+        self.takeover.set_lease(nanos);
+    }
+
     /// Sets the store's revision at the start of this term. A broker that saw a later one before this term reveals a
     /// restore.
     pub fn set_start_revision(&mut self, revision: Version) {
@@ -145,7 +154,7 @@ impl Controller {
         self.latest_revision = revision;
     }
 
-    /// Whether the takeover is complete: every registered broker has sent a heartbeat or timed out.
+    /// Whether the takeover is complete: every registered broker has sent a heartbeat, timed out, or is known to be silent.
     #[must_use]
     pub fn has_taken_over(&self) -> bool {
         self.takeover.is_complete()

@@ -9,6 +9,7 @@ use ringfence_protocol::native::{DiskId, Refusal, Response};
 use super::brokers::{HeartbeatOutcome, disk_name};
 use super::changes::Item;
 use super::elections::comparison::is_candidate;
+use super::slow_brokers::REPORT_LIFETIME_NS;
 use super::takeover::Readiness;
 use super::writes::Waiter;
 use super::{ChunkId, Controller, Effect, Outbox, respond};
@@ -131,7 +132,26 @@ impl Controller {
             .as_ref()
             .is_none_or(|live| live.config().evicts_slow_brokers);
         let may_be_slow = |node| is_on && self.brokers.is_alive(node) && !self.brokers.is_arriving(node);
-        let (before, slow) = (self.brokers.slow(), self.slow_brokers.review(now, may_be_slow));
+        let is_quiet = |(node, nanos): &(NodeId, u64)| self.brokers.is_quiet_for(*node, now, *nanos);
+        // One that was shutting down has just stopped.
+        let witnessed = self
+            .slow_brokers
+            .unresponsive()
+            .filter(|it| is_quiet(it) && !self.brokers.is_shutting_down(it.0))
+            .map(|(node, _)| node);
+        // After the takeover, only a deposed predecessor's broker can be unheard.
+        let silent = Vec::from_iter(witnessed.chain(self.brokers.unheard().map(|it| it.info.node)));
+        let (before, slow) = (
+            self.brokers.slow(),
+            self.slow_brokers.review(now, &silent, may_be_slow),
+        );
+        let is_silent = |node: &NodeId| silent.contains(node) || is_quiet(&(*node, REPORT_LIFETIME_NS));
+        let silent = slow.map(|it| it.node).filter(is_silent);
+        if self.brokers.set_silent(silent)
+            && let Some(slow) = slow
+        {
+            self.mark_broker_dirty(slow.node);
+        }
         if slow == before {
             return;
         }
@@ -263,21 +283,29 @@ impl Controller {
             Readiness::Isolated => return self.resign_as_isolated(out),
             Readiness::Ready => self.takeover.complete(),
         }
-        for (node, generation) in Vec::from_iter(
-            self.brokers
-                .unheard()
-                .map(|it| (it.info.node, it.info.generation)),
-        ) {
-            self.mark_dead(node, generation);
-        }
+        self.give_up_on_unheard(now);
         for (id, stored) in &self.topics {
             self.elections
                 .mark_dirty((0..stored.chunks.len() as u32).map(|chunk| (*id, chunk)));
         }
     }
 
+    fn give_up_on_unheard(&mut self, now: MonoTime) {
+        let unheard = self
+            .brokers
+            .unheard()
+            .map(|it| (it.info.node, it.info.generation));
+        let lost = unheard.filter(|(node, _)| !self.takeover.may_have_session(now, *node));
+        for (node, generation) in Vec::from_iter(lost) {
+            self.mark_dead(node, generation);
+        }
+    }
+
     /// Declares brokers dead whose session has timed out, or resigns if this controller may be the one that is cut off.
     pub(super) fn expire_sessions(&mut self, now: MonoTime, out: &mut Outbox) {
+        if self.has_taken_over() {
+            self.give_up_on_unheard(now);
+        }
         let expired = self.brokers.expired(now.saturating_sub(self.session_ns()));
         if expired.is_empty() {
             return;

@@ -239,6 +239,8 @@ pub struct Controller {
     /// pass over all topics until they near the budget.
     topic_weight_bound: usize,
     epoch: ControllerEpoch,
+    /// The broker in whose process it runs.
+    holder: Option<NodeId>,
     brokers: Brokers,
     defaults: ClusterDefaults,
     min_isr_review: min_isr::MinIsrReview,
@@ -317,6 +319,7 @@ impl Controller {
             topic_budget: TopicBudget::default(),
             topic_weight_bound: 0,
             epoch,
+            holder: None,
             brokers: Brokers::default(),
             topics: BTreeMap::new(),
             names: BTreeMap::new(),

@@ -13,11 +13,11 @@ use super::brokers::Brokers;
 use super::elections::rules::{elect_any, set_isr, without};
 use super::overload::Overload;
 use crate::metadata::records::PartitionRecord;
-use crate::metadata::slowness::{Latencies, is_kept_out, is_outlier};
+use crate::metadata::slowness::{Latencies, STALL_NS, WITNESSES, is_kept_out, is_outlier};
 use crate::{Canary, MonoTime, NodeId, PartitionId};
 
 /// Live brokers report several times within this.
-const REPORT_LIFETIME_NS: u64 = 1_000 * MS;
+pub(super) const REPORT_LIFETIME_NS: u64 = 1_000 * MS;
 /// How long a broker must stay an outlier. By then the others have reported a stall that they share with it.
 const CONFIRMATION_NS: u64 = 700 * MS;
 /// Load has followed the leaderships to other brokers within this time.
@@ -29,8 +29,6 @@ const FLICKER_NS: u64 = 1_000 * MS;
 const MAX_DOUBLINGS: u32 = 5;
 /// A broker that is slow again after this long starts over.
 const RELAPSE_WINDOW_NS: u64 = 600_000 * MS;
-/// The other brokers that it takes to blame one.
-const WITNESSES: usize = 2;
 /// How long the peers remember the late pings of a fault scenario.
 const LOSS_MEMORY_NS: u64 = 30_000 * MS;
 
@@ -55,6 +53,8 @@ pub(super) struct SlowBrokers {
     ignores_losses_until: MonoTime,
     /// It outlasts their reports, because a starved broker sends none.
     spared: BTreeSet<NodeId>,
+    /// Likewise.
+    catching_up: BTreeSet<NodeId>,
 }
 
 impl SlowBrokers {
@@ -82,16 +82,41 @@ impl SlowBrokers {
             true => self.spared.insert(node),
             false => self.spared.remove(&node),
         };
+        match latencies.is_catching_up {
+            true => self.catching_up.insert(node),
+            false => self.catching_up.remove(&node),
+        };
         if now < self.ignores_losses_until {
             latencies.lossy_peers.clear();
         }
         self.reports.insert(node, (now, latencies));
     }
 
-    /// Returns the verdict. `may_be_slow` selects the brokers that it can apply to.
+    /// Whether silence would be a fault of this broker. Load can fill a link so that nothing passes for a while.
+    pub(super) fn must_respond(&self, node: NodeId) -> bool {
+        !(self.spared.contains(&node)
+            || self.catching_up.contains(&node)
+            || self.overloads[SlowPart::Link as usize].is_active())
+    }
+
+    /// The brokers that enough witnesses find [silent](crate::metadata::silence), each with the longest of their patiences.
+    pub(super) fn unresponsive(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        let mut accused: BTreeMap<NodeId, (usize, u64)> = BTreeMap::new();
+        for peer in self.reports.values().filter_map(|(_, it)| it.silent_peer) {
+            let (witnesses, patience_ns) = accused.entry(peer.node).or_default();
+            (*witnesses, *patience_ns) = (*witnesses + 1, peer.patience_ns.max(*patience_ns));
+        }
+        accused.retain(|node, (witnesses, _)| *witnesses >= WITNESSES && self.must_respond(*node));
+        accused
+            .into_iter()
+            .map(|(node, (_, patience_ns))| (node, patience_ns))
+    }
+
+    /// Returns the verdict. `may_be_slow` selects the brokers that it can apply to. The `silent` ones need no further evidence.
     pub(super) fn review(
         &mut self,
         now: MonoTime,
+        silent: &[NodeId],
         may_be_slow: impl Fn(NodeId) -> bool,
     ) -> Option<SlowBroker> {
         self.reports.retain(|_, (at, _)| now < *at + REPORT_LIFETIME_NS);
@@ -99,15 +124,19 @@ impl SlowBrokers {
         let may_be_slow = |node| may_be_slow(node) && !spared.contains(&node);
         if let Some(ended) = self.verdict.take_if(|it| !may_be_slow(it.node)) {
             self.overloads[ended.part as usize].forget_last();
+            // A host that fails or stops looks like that first.
+            if ended.part == SlowPart::Link {
+                self.offenses.remove(&ended.node);
+            }
         }
-        let outliers = Vec::from_iter(self.outliers().filter(|it| may_be_slow(it.node)));
+        let outliers = Vec::from_iter(self.outliers(now, silent).filter(|it| may_be_slow(it.node)));
         self.suspects = Vec::from_iter(
             outliers
                 .iter()
                 .map(|it| (*it, self.suspected_since(*it).unwrap_or(now))),
         );
         let is_suspect = self.review_probation(now);
-        let confirmed = self.confirm(now);
+        let confirmed = self.confirm(now, silent);
         if let Some(verdict) = &mut self.verdict {
             let own = confirmed.iter().filter(|it| it.node == verdict.node);
             verdict.drives = own.map(|it| it.drives).fold(verdict.drives, Drives::union);
@@ -131,12 +160,12 @@ impl SlowBrokers {
         if let Some(slow) = worst.filter(|_| self.verdict.is_none()) {
             self.convict(now, *slow);
         }
-        self.review_rack(now, &confirmed);
+        self.review_rack(now, &confirmed, silent);
         self.verdict
     }
 
     /// Gives up the slow broker's rack once load is ruled out.
-    fn review_rack(&mut self, now: MonoTime, confirmed: &[SlowBroker]) {
+    fn review_rack(&mut self, now: MonoTime, confirmed: &[SlowBroker], silent: &[NodeId]) {
         let Some(verdict) = &mut self.verdict else { return };
         let node = verdict.node;
         let is_slow = |part| confirmed.iter().any(|it| (it.node, it.part) == (node, part));
@@ -146,8 +175,9 @@ impl SlowBrokers {
                 .values()
                 .all(|(_, it)| !it.congested_peers.contains(&node));
         self.sick_since = is_sick.then(|| self.sick_since.unwrap_or(now));
-        verdict.keeps_rack &=
-            !is_slow(SlowPart::Disk) && self.sick_since.is_none_or(|since| now < since + RELIEF_NS);
+        verdict.keeps_rack &= !silent.contains(&node)
+            && !is_slow(SlowPart::Disk)
+            && self.sick_since.is_none_or(|since| now < since + RELIEF_NS);
     }
 
     pub(super) fn is_overloaded(&self) -> bool {
@@ -155,11 +185,11 @@ impl SlowBrokers {
     }
 
     /// The lasting outliers that load does not explain.
-    fn confirm(&mut self, now: MonoTime) -> Vec<SlowBroker> {
+    fn confirm(&mut self, now: MonoTime, silent: &[NodeId]) -> Vec<SlowBroker> {
         let lasting = self
             .suspects
             .iter()
-            .filter(|(_, since)| now >= since + CONFIRMATION_NS);
+            .filter(|(it, since)| now >= since + CONFIRMATION_NS || silent.contains(&it.node));
         let (mut lasting, evicted) = (
             Vec::from_iter(lasting.map(|(it, _)| *it)),
             self.verdict.map(|it| it.node),
@@ -223,7 +253,7 @@ impl SlowBrokers {
         self.sick_since = None;
     }
 
-    fn outliers(&self) -> impl Iterator<Item = SlowBroker> {
+    fn outliers(&self, now: MonoTime, silent: &[NodeId]) -> impl Iterator<Item = SlowBroker> {
         // Brokers that blame each other share a cause, such as the link between their zones.
         let blamed = self.blamed_without(&[]);
         let links = self.blamed_without(&blamed).into_iter().chain(
@@ -231,8 +261,9 @@ impl SlowBrokers {
                 .filter(|_| blamed.iter().all(|it| !self.is_excused(*it))),
         );
         let links = links.filter(|node| !self.is_excused(*node));
-        let links = links.map(|node| (node, SlowPart::Link, Drives::ALL));
-        let disk = self.slow_disk().and_then(|node| match &self.reports[&node].1 {
+        let links = (silent.iter().copied().chain(links)).map(|node| (node, SlowPart::Link, Drives::ALL));
+        let disk = self.slow_disk().filter(|node| !self.has_busy_disk(now, *node));
+        let disk = disk.and_then(|node| match &self.reports[&node].1 {
             report if report.lacks_cpu => {
                 (!self.is_excused(node)).then_some((node, SlowPart::Link, Drives::ALL))
             }
@@ -262,6 +293,15 @@ impl SlowBrokers {
         self.verdict.is_none_or(|it| it.node != node)
             && self.reports.get(&node).is_some_and(|(_, it)| it.is_catching_up)
             && !Canary::CatchingUpIsSlowness.is_on()
+    }
+
+    /// Whether a broker's start explains its slow writes. It explains neither a stall nor a relapse.
+    fn has_busy_disk(&self, now: MonoTime, node: NodeId) -> bool {
+        let (report, offense) = (&self.reports[&node].1, self.offenses.get(&node));
+        report.is_rejoining
+            && report.disk < Some(STALL_NS)
+            && offense.is_none_or(|it| now >= it.last_slow_at + RELAPSE_WINDOW_NS)
+            && !Canary::RejoiningIsSlowness.is_on()
     }
 
     /// One of the only two brokers that blame each other. Without either, no commit crosses their link.
@@ -319,6 +359,7 @@ pub(super) fn evict(record: &mut PartitionRecord, at: PartitionId, brokers: &Bro
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::metadata::silence::SilentPeer;
 
     /// Brokers 1 to 3, in steps of 100 ms.
     #[derive(Default)]
@@ -336,7 +377,7 @@ mod tests {
                     self.slow
                         .on_report(MonoTime(self.now), NodeId(node), report(node), false);
                 });
-                verdict = self.slow.review(MonoTime(self.now), |_| true);
+                verdict = self.slow.review(MonoTime(self.now), &[], |_| true);
             }
             verdict.map(|it| (it.node.0, it.part))
         }
@@ -361,6 +402,39 @@ mod tests {
             })
         };
         assert_eq!([true, false].map(verdict), [None, Some((2, SlowPart::Link))]);
+    }
+
+    #[test]
+    fn a_start_excuses_a_slow_disk_but_neither_a_stall_nor_a_relapse() {
+        for (ms, was_slow, expected) in [(50, false, None), (400, false, Some(2)), (50, true, Some(2))] {
+            let mut rig = Rig::default();
+            rig.disks(1_000, [1, if was_slow { 50 } else { 1 }, 1]);
+            assert_eq!(rig.slow.review(MonoTime(rig.now), &[], |_| false), None);
+            let verdict = rig.run(2_000, |node| Latencies {
+                disk: Some(if node == 2 { ms * MS } else { MS }),
+                is_rejoining: node == 2,
+                ..Latencies::default()
+            });
+            assert_eq!(verdict.map(|(node, _)| node), expected);
+        }
+    }
+
+    #[test]
+    fn silence_needs_two_witnesses_and_no_backlog() {
+        let unresponsive = |witnesses: u32, is_catching_up| {
+            let mut rig = Rig::default();
+            rig.run(100, |node| Latencies {
+                silent_peer: (node <= witnesses).then_some(SilentPeer {
+                    node: NodeId(3),
+                    patience_ns: node.into(),
+                }),
+                is_catching_up: is_catching_up && node == 3,
+                ..Latencies::default()
+            });
+            Vec::from_iter(rig.slow.unresponsive())
+        };
+        assert_eq!(unresponsive(2, false), [(NodeId(3), 2)]);
+        assert_eq!((unresponsive(1, false), unresponsive(2, true)), (vec![], vec![]));
     }
 
     #[test]
@@ -515,7 +589,7 @@ mod tests {
                 ..Latencies::default()
             };
             slow.on_report(MonoTime(1), NodeId(1), latencies, is_takeover);
-            assert_eq!(slow.review(MonoTime(2), |_| true), expected);
+            assert_eq!(slow.review(MonoTime(2), &[], |_| true), expected);
         }
     }
 }

@@ -7,6 +7,9 @@
 //! A broker that is no leader, ISR member or eligible replica has none to lose, and gets only [`SHORT_SESSION_NS`].
 //! Otherwise one long-dead host would delay every controller failover. If it is merely late, it rejoins like any returning
 //! broker. It cannot lead anything that the records omit, because they are read after the previous term's last write.
+//!
+//! A predecessor that was deposed for [silence](crate::metadata::silence) may renew sessions until its lease would have ended, so
+//! the timeouts begin only then. The takeover does not wait for its broker, which is evicted like any silent one meanwhile.
 
 use std::collections::BTreeSet;
 
@@ -30,6 +33,10 @@ pub(super) struct Takeover {
     is_complete: bool,
     /// Its session is only [`SHORT_SESSION_NS`] long.
     previous_controller: Option<NodeId>,
+    /// The same broker, if its lease was cut short.
+    deposed: Option<NodeId>,
+    /// Of each controller.
+    lease_ns: u64,
     /// Brokers that were a leader, an ISR member or an eligible replica when the term began.
     candidates: BTreeSet<NodeId>,
     /// Some broker still runs its registered incarnation, so the whole cluster was not down.
@@ -49,6 +56,25 @@ impl Takeover {
 
     pub(super) fn set_previous_controller(&mut self, node: NodeId) {
         self.previous_controller = Some(node);
+    }
+
+    pub(super) fn set_deposed(&mut self, node: Option<NodeId>) {
+        self.deposed = node;
+    }
+
+    pub(super) fn set_lease(&mut self, nanos: u64) {
+        self.lease_ns = nanos;
+    }
+
+    /// For how long the previous controller has certainly not responded to anybody.
+    fn sole_rule_ns(&self, now: MonoTime) -> u64 {
+        let overlaps = self.deposed.is_some() && !Canary::SuccessorIgnoresLease.is_on();
+        now.since(self.began_at + if overlaps { self.lease_ns } else { 0 })
+    }
+
+    /// Whether an unheard broker must not be declared dead yet, although the takeover is complete.
+    pub(super) fn may_have_session(&self, now: MonoTime, node: NodeId) -> bool {
+        self.deposed == Some(node) && self.sole_rule_ns(now) < SHORT_SESSION_NS
     }
 
     pub(super) fn set_candidates(&mut self, nodes: impl Iterator<Item = NodeId>) {
@@ -84,10 +110,11 @@ impl Takeover {
         let age = self.age_ns(now);
         let knows_enough = brokers
             .unheard()
+            .filter(|it| self.deposed != Some(it.info.node))
             .all(|it| age >= SHORT_SESSION_NS && has_short_wait(it.info.node))
             && (has_survivor || !brokers.has_dead_broker());
         match brokers.has_any_heartbeat() {
-            true if age >= session_ns || knows_enough => Readiness::Ready,
+            true if self.sole_rule_ns(now) >= session_ns || knows_enough => Readiness::Ready,
             false if age >= session_ns => Readiness::Isolated,
             _ => Readiness::Waiting,
         }

@@ -6,17 +6,21 @@
 
 mod contacts;
 mod publisher;
+mod rejoin;
 mod reports;
 mod session;
+mod witness;
 
 use crate::settings::TopicSettings;
 use std::sync::Arc;
 
 use self::contacts::Contacts;
 pub use self::publisher::{Published, Publisher, SharedMirror};
+use self::rejoin::Rejoin;
 use self::reports::Reports;
 use self::session::Session;
 pub use self::session::{HeartbeatId, Timing};
+use self::witness::Witness;
 use ringfence_protocol::native::{BrokerInfo, ControllerEpoch, DiskId};
 
 use crate::admin::{AdminService, Commands, to_all};
@@ -24,6 +28,7 @@ use crate::clock::{AGREEMENT_MS, NodeClock};
 use crate::command::{ControlCommand, ShardEvent};
 use crate::metadata::drives::DriveIds;
 use crate::metadata::rollback::{RollbackDetector, RolledBack};
+use crate::metadata::silence::Suspect;
 use crate::metadata::slowness::Latencies;
 use crate::metadata::unreached::Incarnation;
 use crate::metadata::{MetadataError, MetadataStore};
@@ -32,9 +37,6 @@ use crate::stats::ShardStats;
 use crate::tuning::Tuning;
 use crate::wire::{Heartbeat, IsrChange, Profile, ShardHealth, Update};
 use crate::{Canary, MonoTime, NodeId, Now, ShardId};
-
-/// After this long, only the shards can tell that a broker is still catching up. One with a failed drive never rejoins all its ISRs.
-const MAX_REJOIN_NS: u64 = 60_000_000_000;
 
 /// One incarnation of a broker. [`Heartbeat`] explains the fields.
 #[derive(Debug)]
@@ -82,8 +84,8 @@ pub struct Member {
     /// No update has said yet where the defaults in `profile` are overruled.
     awaits_topics: bool,
     is_copy_wanted: bool,
-    /// Until this monotonic time it reports that it is catching up after its start; `None` before the first heartbeat.
-    rejoins_until: Option<MonoTime>,
+    rejoin: Rejoin,
+    witness: Witness,
     /// The monotonic deadline of a controlled shutdown.
     leaves_at: Option<MonoTime>,
 }
@@ -101,6 +103,7 @@ impl Member {
         let mut member = Member {
             rollback: Some(RollbackDetector::new(&identity.incarnations)),
             contacts: Contacts::default(),
+            witness: Witness::new(identity.broker.shards),
             identity,
             stats,
             session: Session::new(timing, admin.followed()),
@@ -110,7 +113,7 @@ impl Member {
             defaults: TopicSettings::default(),
             awaits_topics: true,
             is_copy_wanted: false,
-            rejoins_until: None,
+            rejoin: Rejoin::default(),
             leaves_at: None,
         };
         member.configure(settings, admin);
@@ -167,7 +170,7 @@ impl Member {
     }
 
     /// Takes an event that is meant for the controller, and gives back any other.
-    pub fn on_shard_event(&mut self, event: ShardEvent) -> Option<ShardEvent> {
+    pub fn on_shard_event(&mut self, from: ShardId, event: ShardEvent) -> Option<ShardEvent> {
         match event {
             ShardEvent::AlterIsr {
                 partition,
@@ -184,9 +187,19 @@ impl Member {
             }
             ShardEvent::LogEnds(logs) => self.reports.add_logs(logs),
             ShardEvent::ReadyToHandOver(ids) => self.reports.add_ready_handovers(ids),
+            ShardEvent::Silence(peer) => {
+                if self.witness.on_report(from, peer) {
+                    self.reports.hurry();
+                }
+            }
             other => return Some(other),
         }
         None
+    }
+
+    /// The controller, while this broker must [testify](crate::metadata::silence::Testimony) that it is silent.
+    pub fn silent_controller(&self, now: MonoTime) -> Option<Suspect> {
+        self.witness.silent_controller(now)
     }
 
     /// Collects what there is to report. Returns whether a heartbeat is due.
@@ -271,7 +284,9 @@ impl Member {
             ready_handovers: reports.ready_handovers,
             reach: self.contacts.report(),
         };
-        heartbeat.latencies.is_catching_up |= now < *self.rejoins_until.get_or_insert(now + MAX_REJOIN_NS);
+        heartbeat.latencies.silent_peer = self.witness.silent_peer();
+        heartbeat.latencies.is_rejoining = self.rejoin.on_heartbeat(now);
+        heartbeat.latencies.is_catching_up |= heartbeat.latencies.is_rejoining;
         (id, heartbeat)
     }
 
@@ -288,6 +303,7 @@ impl Member {
             rollback.on_response(std::mem::take(&mut update.counts))?;
         }
         self.reports.confirm(id);
+        self.witness.on_response(now.instant(), update.deposable);
         let progress = self.session.on_response(now.instant(), id, &update);
         // The time in a response that was held up is outdated.
         let is_prompt = |sent_at| (now.instant() - sent_at) / 1_000_000 < AGREEMENT_MS.unsigned_abs() / 3;
@@ -352,8 +368,8 @@ impl Member {
             let deadline = self.session.resume();
             commands.extend(self.renewal(deadline));
         }
-        if self.rejoins_until != Some(MonoTime::ZERO) && !self.awaits_topics && admin.is_in_sync() {
-            self.rejoins_until = Some(MonoTime::ZERO);
+        if !self.awaits_topics {
+            self.rejoin.on_metadata(|| admin.is_in_sync());
         }
         if let Some(settings) = changed {
             self.configure(settings, admin);

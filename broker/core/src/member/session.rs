@@ -23,6 +23,11 @@ pub struct Timing {
     pub renewals: u64,
 }
 
+impl Timing {
+    /// The server's. It is shorter than any gap that counts as [silence](crate::metadata::silence).
+    pub const MAX_WAIT_MS: u32 = 300;
+}
+
 /// A controller epoch, and a revision of that controller's metadata.
 type Revision = (ControllerEpoch, u64);
 

@@ -23,6 +23,7 @@ pub mod records;
 pub mod rollback;
 pub(crate) mod shard_load;
 pub mod shutdown;
+pub mod silence;
 pub(crate) mod slowness;
 pub mod stamp;
 mod stored_topic;

@@ -8,6 +8,7 @@ use ringfence_protocol::drives::Drives;
 use ringfence_protocol::slow_broker::SlowBroker;
 
 use super::records::PartitionRecord;
+use super::silence::SilentPeer;
 use crate::{Canary, NodeId, ShardId};
 
 /// A latency is an outlier if it exceeds its reference by this much, and by this factor.
@@ -15,6 +16,8 @@ const MARGIN_NS: u64 = 5_000_000;
 const FACTOR: u64 = 4;
 /// One operation that takes this long is evidence by itself.
 pub(crate) const STALL_NS: u64 = 300_000_000;
+/// The other brokers that it takes to blame one.
+pub(crate) const WITNESSES: usize = 2;
 
 pub(crate) fn is_outlier(nanos: u64, reference: u64) -> bool {
     nanos > reference.saturating_add(MARGIN_NS) && nanos > reference.saturating_mul(FACTOR)
@@ -57,6 +60,10 @@ pub struct Latencies {
     pub(crate) congested_peers: BTreeSet<NodeId>,
     /// The brokers whose links lose packets.
     pub(crate) lossy_peers: BTreeSet<NodeId>,
+    /// The peer that responds to none of its shards.
+    pub(crate) silent_peer: Option<SilentPeer>,
+    /// It has started with a backlog, which keeps its disk busy too.
+    pub(crate) is_rejoining: bool,
     /// It copies a backlog, which may fill its link.
     pub(crate) is_catching_up: bool,
     /// It hands over partitions, and their followers are getting its records.

@@ -119,7 +119,7 @@ impl Shard {
     }
 
     /// Publishes the shard's latencies for the next heartbeats, and pings its peers.
-    pub(super) fn measure_latencies(&mut self, now: Now) {
+    pub(super) fn measure_latencies(&mut self, now: Now, out: &mut Outbox) {
         if !self.latency_probe.begin_interval(now.instant()) {
             return;
         }
@@ -151,6 +151,9 @@ impl Shard {
         let brokers = self.metadata.brokers();
         let live = Vec::from_iter(brokers.values().filter(|_| is_on));
         let peers = probe.pings.begin_round(now.instant(), me, &live);
+        if let Some(event) = probe.pings.report_silence(now.instant()) {
+            out.send_event(event);
+        }
         let link = |node: NodeId| LinkId::for_ping(self.id, node, brokers[&node].shards);
         self.fetcher.ping(&Vec::from_iter(peers.into_iter().map(link)));
     }

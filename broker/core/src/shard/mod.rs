@@ -618,7 +618,7 @@ impl Shard {
             let many = 1 + extra_intervals(&self.metadata, self.unstable_isrs.len());
             self.isr_check_at = now.instant().saturating_add(many * ISR_CHECK_INTERVAL_NS);
             self.check_isrs(now, out);
-            self.measure_latencies(now);
+            self.measure_latencies(now, out);
         }
         if self.publish_at <= now.instant() {
             self.publish_at = now.instant().saturating_add(PUBLISH_INTERVAL_NS);

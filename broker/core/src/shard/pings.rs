@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_protocol::native::BrokerInfo;
 
+use crate::command::ShardEvent;
+use crate::metadata::silence::SilentPeer;
 use crate::metadata::slowness::{STALL_NS, is_outlier};
 use crate::{Canary, MonoTime, NodeId};
 
@@ -19,13 +21,49 @@ const MAX_QUEUE_NS: u64 = 45_000_000;
 const RETRANSMISSION_NS: u64 = 200_000_000;
 /// A link is lossy with this many losses among its last 128 pings.
 const LOSSES: u32 = 7;
+/// No shorter gap is silence, so that a lost packet never is.
+const MIN_SILENCE_NS: u64 = 2 * RETRANSMISSION_NS;
+/// Neither is one of up to this many times the peer's longest recent delay.
+const JITTER_FACTOR: u64 = 3;
+/// The pings that it takes to know a peer's delays, and those for which a delay is remembered at least.
+const JITTER_SAMPLES: u64 = 10;
+const JITTER_MEMORY: u64 = 150;
+
+/// The longest recent delay beyond the usual round trip.
+#[derive(Debug, Default)]
+struct Jitter {
+    pings: u64,
+    /// Of the present [`JITTER_MEMORY`] pings, and of those before.
+    longest: [u64; 2],
+}
+
+impl Jitter {
+    fn record(&mut self, nanos: u64) {
+        self.pings += 1;
+        if self.pings.is_multiple_of(JITTER_MEMORY) {
+            self.longest = [0, self.longest[0]];
+        }
+        self.longest[0] = self.longest[0].max(nanos);
+    }
+
+    fn get(&self) -> Option<u64> {
+        let longest = match Canary::SilenceIgnoresJitter.is_on() {
+            true => 0,
+            false => self.longest[0].max(self.longest[1]),
+        };
+        (self.pings >= JITTER_SAMPLES).then_some(longest)
+    }
+}
 
 #[derive(Debug, Default)]
 struct Peer {
     generation: u64,
     /// When the ping without a response was first due.
     pinged_at: Option<MonoTime>,
+    /// The same for the last ping that got one.
+    answered: Option<MonoTime>,
     round_trips: VecDeque<u64>,
+    jitter: Jitter,
     rack: String,
     /// The fastest round trip since it is in this rack. It outlasts a restart, which does not repair a link.
     usual: Option<u64>,
@@ -57,7 +95,11 @@ impl Peer {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Pings(BTreeMap<NodeId, Peer>);
+pub(super) struct Pings {
+    peers: BTreeMap<NodeId, Peer>,
+    /// The last [report](Pings::report_silence) named a peer.
+    has_reported_silence: bool,
+}
 
 impl Pings {
     /// Returns whom to ping among the `live` brokers. Fewer than three cannot tell which is slow.
@@ -72,17 +114,18 @@ impl Pings {
             })
         };
         let near = Vec::from_iter((0..live.len()).filter(|at| is_near(*at)).map(|at| live[at]));
-        for (node, peer) in &mut self.0 {
+        for (node, peer) in &mut self.peers {
             if !near
                 .iter()
                 .any(|it| (it.node, it.generation) == (*node, peer.generation))
             {
-                (peer.pinged_at, peer.late) = (None, 0);
+                (peer.pinged_at, peer.answered, peer.late) = (None, None, 0);
+                peer.jitter = Jitter::default();
                 peer.round_trips.clear();
             }
         }
         for broker in &near {
-            let peer = self.0.entry(broker.node).or_default();
+            let peer = self.peers.entry(broker.node).or_default();
             if peer.rack != broker.rack {
                 *peer = Peer {
                     rack: broker.rack.clone(),
@@ -96,7 +139,7 @@ impl Pings {
     }
 
     pub(super) fn on_pong(&mut self, now: MonoTime, node: NodeId, sent_at: MonoTime) {
-        if let Some(peer) = self.0.get_mut(&node)
+        if let Some(peer) = self.peers.get_mut(&node)
             && let Some(at) = peer.pinged_at.take()
         {
             // A peer's restart renews `pinged_at`, also while a ping is on its way. Too short a time would become the usual one.
@@ -110,38 +153,73 @@ impl Pings {
                 Some(usual),
                 peer.late << 1 | u128::from(nanos - usual >= RETRANSMISSION_NS),
             );
+            // The first ping also waits for DNS and the handshakes.
+            if peer.answered.replace(at).is_some() {
+                peer.jitter.record(nanos - usual);
+            }
             peer.round_trips.push_front(nanos);
             peer.round_trips.truncate(ROUND_TRIPS);
         }
     }
 
+    /// The one peer that has not responded to a ping, while all others have to much later ones. Those prove that this shard was
+    /// neither paused nor cut off meanwhile.
+    fn silent_peer(&self, now: MonoTime) -> Option<SilentPeer> {
+        let waits = self
+            .peers
+            .iter()
+            .filter_map(|(node, it)| Some((it.pinged_at?, *node)));
+        let (since, node) = waits.min()?;
+        let (usual, jitter) = self.peers[&node].usual.zip(self.peers[&node].jitter.get())?;
+        let gap = MIN_SILENCE_NS.max(usual + JITTER_FACTOR * jitter);
+        let pinged = self
+            .peers
+            .iter()
+            .filter(|(_, it)| it.pinged_at.or(it.answered).is_some());
+        let responds = |it: &Peer| {
+            it.answered >= Some(since + gap) && it.pinged_at.is_none_or(|at| now < at + MIN_SILENCE_NS)
+        };
+        let mut others = pinged.filter(|(other, _)| **other != node);
+        others.all(|(_, it)| responds(it)).then_some(SilentPeer {
+            node,
+            patience_ns: gap + usual,
+        })
+    }
+
+    /// What to tell the control thread after a response or the beginning of a round.
+    pub(super) fn report_silence(&mut self, now: MonoTime) -> Option<ShardEvent> {
+        let peer = self.silent_peer(now);
+        let had_peer = std::mem::replace(&mut self.has_reported_silence, peer.is_some());
+        (had_peer || peer.is_some()).then_some(ShardEvent::Silence(peer))
+    }
+
     /// When the oldest ping without a response was due.
     pub(super) fn oldest(&self) -> Option<MonoTime> {
-        self.0.values().filter_map(|peer| peer.pinged_at).min()
+        self.peers.values().filter_map(|peer| peer.pinged_at).min()
     }
 
     /// The peers that take more than twice as long as usual, while another is not delayed like that.
     pub(super) fn slow_peers(&self, now: MonoTime) -> BTreeSet<NodeId> {
         let delays = || {
-            self.0
+            self.peers
                 .iter()
                 .filter_map(|(node, peer)| Some((*node, peer.delay(now)?)))
         };
         let least = delays().map(|(_, nanos)| nanos).min().unwrap_or(0);
-        let slow =
-            delays().filter(|(node, nanos)| is_outlier(*nanos, least) && Some(*nanos) > self.0[node].usual);
+        let slow = delays()
+            .filter(|(node, nanos)| is_outlier(*nanos, least) && Some(*nanos) > self.peers[node].usual);
         slow.map(|(node, _)| node).collect()
     }
 
     pub(super) fn congested_peers(&self, now: MonoTime) -> BTreeSet<NodeId> {
         let mut peers = self.slow_peers(now);
-        peers.retain(|node| self.0[node].delay(now) <= Some(MAX_QUEUE_NS));
+        peers.retain(|node| self.peers[node].delay(now) <= Some(MAX_QUEUE_NS));
         peers
     }
 
     /// The peers whose links lose far more packets than the best one.
     pub(super) fn lossy_peers(&self) -> BTreeSet<NodeId> {
-        let pinged = || self.0.iter().filter(|(_, peer)| !peer.round_trips.is_empty());
+        let pinged = || self.peers.iter().filter(|(_, peer)| !peer.round_trips.is_empty());
         let least = pinged().map(|(_, peer)| peer.losses()).min().unwrap_or(0);
         pinged()
             .filter(|(_, peer)| peer.losses() >= LOSSES.max(4 * least))
@@ -215,7 +293,7 @@ mod tests {
         let mut pings = Pings::default();
         begin(&mut pings, 29 * MS, 3);
         pings.on_pong(MonoTime(30 * MS), NodeId(2), MonoTime::ZERO);
-        assert_eq!(pings.0[&NodeId(2)].usual, Some(30 * MS));
+        assert_eq!(pings.peers[&NodeId(2)].usual, Some(30 * MS));
     }
 
     #[test]
@@ -224,6 +302,36 @@ mod tests {
         assert_eq!(after(&[fine, one].repeat(9)).lossy_peers(), [NodeId(3)].into());
         assert!(after(&[fine, both].repeat(9)).lossy_peers().is_empty());
         assert!(after(&[[fine; 9], [one; 9]].concat()).lossy_peers().is_empty());
+    }
+
+    /// For how many rounds broker 3 must not respond after these until it is silent, while broker 2 responds like this.
+    fn rounds_until_silent(before: &[[Option<u64>; 2]], other: Option<u64>) -> Option<usize> {
+        (1..20).find(|count| {
+            let rounds = [before, &[[other, None]].repeat(*count)].concat();
+            let silent = after(&rounds).silent_peer(MonoTime(rounds.len() as u64 * INTERVAL_NS));
+            silent.is_some_and(|it| it.node == NodeId(3))
+        })
+    }
+
+    #[test]
+    fn silence_is_judged_by_recent_delays_and_beside_peers_that_respond() {
+        let (calm, late) = ([[Some(1); 2]; 20], [[Some(1), Some(240)]]);
+        assert_eq!(rounds_until_silent(&calm, Some(1)), Some(3));
+        assert_eq!(rounds_until_silent(&calm, None), None);
+        assert_eq!(rounds_until_silent(&calm[..5], Some(1)), None);
+        for (since, expected) in [(1, 4), (7, 4), (15, 3)] {
+            let rounds = [&calm[..], &late, &calm.repeat(since)].concat();
+            assert_eq!(rounds_until_silent(&rounds, Some(1)), Some(expected));
+        }
+    }
+
+    #[test]
+    fn a_shard_that_was_paused_or_is_cut_off_finds_nobody_silent() {
+        let (calm, one) = ([[Some(1); 2]; 20], [[Some(1), None]; 3]);
+        for rounds in [&one[..2], &[&one[..], &[[None; 2]]].concat()] {
+            let pings = after(&[&calm[..], rounds].concat());
+            assert_eq!(pings.silent_peer(MonoTime(30 * INTERVAL_NS)), None);
+        }
     }
 
     #[test]

@@ -4,11 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringfence_protocol::native::ControllerEpoch;
 use serde::{Deserialize, Serialize};
 
 use super::{Heartbeat, Reach, Update};
 use crate::clock::{AgreedTime, ClockVote};
 use crate::metadata::handovers::{HandoverId, Phase, PlannedHandover};
+use crate::metadata::silence::{SilentPeer, Suspect};
 use crate::metadata::unreached::UnreachedBrokers;
 use crate::settings::held::HeldChange;
 use crate::settings::tier::ClosingId;
@@ -30,6 +32,10 @@ pub(super) struct HeartbeatExtension {
     keeps_spares: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     clock: Option<ClockVote>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    silent_peer: Option<SilentPeer>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_rejoining: bool,
 }
 
 impl HeartbeatExtension {
@@ -53,6 +59,8 @@ impl HeartbeatExtension {
             is_catching_up: latencies.is_catching_up,
             lacks_cpu: latencies.lacks_cpu,
             is_draining: latencies.is_draining,
+            silent_peer: latencies.silent_peer,
+            is_rejoining: latencies.is_rejoining,
         }
     }
 
@@ -64,6 +72,8 @@ impl HeartbeatExtension {
         heartbeat.latencies.is_catching_up = self.is_catching_up;
         heartbeat.latencies.lacks_cpu = self.lacks_cpu;
         heartbeat.latencies.is_draining = self.is_draining;
+        heartbeat.latencies.silent_peer = self.silent_peer;
+        heartbeat.latencies.is_rejoining = self.is_rejoining;
     }
 }
 
@@ -82,6 +92,14 @@ pub(super) struct UpdateExtension {
     handovers: Vec<TopicHandovers>,
     #[serde(skip_serializing_if = "Option::is_none")]
     time: Option<AgreedTime>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deposable: Option<Deposable>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Deposable {
+    node: NodeId,
+    epoch: u32,
 }
 
 /// A stopping broker may hand over thousands of partitions, so each is a short list.
@@ -118,7 +136,10 @@ impl TopicHandovers {
 impl UpdateExtension {
     pub(super) fn of(
         Update {
-            metadata: page, time, ..
+            metadata: page,
+            time,
+            deposable,
+            ..
         }: &Update,
     ) -> Option<UpdateExtension> {
         let slow_broker_keeps_rack = page.slow.is_some_and(|it| it.keeps_rack);
@@ -136,23 +157,36 @@ impl UpdateExtension {
             .chunk_by(|a, b| a.partition.topic == b.partition.topic);
         let is_empty =
             page.unreached.is_empty() && held.is_empty() && closing.is_empty() && page.handovers.is_empty();
-        (!is_empty || slow_broker_keeps_rack || time.is_some()).then(|| UpdateExtension {
-            time: *time,
-            handovers: by_topic.map(TopicHandovers::of).collect(),
-            held,
-            closing,
-            slow_broker_keeps_rack,
-            unreached: page.unreached.clone(),
+        (!is_empty || slow_broker_keeps_rack || time.is_some() || deposable.is_some()).then(|| {
+            UpdateExtension {
+                deposable: deposable.map(|it| Deposable {
+                    node: it.node,
+                    epoch: it.epoch.0,
+                }),
+                time: *time,
+                handovers: by_topic.map(TopicHandovers::of).collect(),
+                held,
+                closing,
+                slow_broker_keeps_rack,
+                unreached: page.unreached.clone(),
+            }
         })
     }
 
     pub(super) fn add_to(
         mut self,
         Update {
-            metadata: page, time, ..
+            metadata: page,
+            time,
+            deposable,
+            ..
         }: &mut Update,
     ) {
         *time = self.time;
+        *deposable = self.deposable.map(|it| Suspect {
+            node: it.node,
+            epoch: ControllerEpoch(it.epoch),
+        });
         for topic in &mut page.topics {
             topic.held = self.held.remove(&topic.name);
             topic.closing = self.closing.remove(&topic.name);
@@ -175,7 +209,7 @@ mod tests {
 
     #[test]
     fn the_fields_keep_their_names_and_unknown_ones_are_skipped() {
-        let known = r#""reach":{"is_reached":true,"connected":[{"node":2,"id":9}]},"lossy_peers":[3],"is_catching_up":true,"congested_peers":[4],"lacks_cpu":true,"ready_handovers":[5],"is_draining":true,"keeps_spares":true"#;
+        let known = r#""reach":{"is_reached":true,"connected":[{"node":2,"id":9}]},"lossy_peers":[3],"is_catching_up":true,"congested_peers":[4],"lacks_cpu":true,"ready_handovers":[5],"is_draining":true,"keeps_spares":true,"silent_peer":{"node":6,"patience_ns":7},"is_rejoining":true"#;
         let heartbeat: HeartbeatExtension =
             serde_json::from_str(&format!(r#"{{{known},"later":1}}"#)).unwrap();
         assert_eq!(serde_json::to_string(&heartbeat).unwrap(), format!("{{{known}}}"));

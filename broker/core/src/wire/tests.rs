@@ -115,6 +115,8 @@ fn a_heartbeat_keeps_its_reserved_values() {
         slow_peers: [NodeId(7)].into(),
         lossy_peers: [].into(),
         congested_peers: [].into(),
+        silent_peer: None,
+        is_rejoining: false,
         is_catching_up: false,
         lacks_cpu: false,
         is_draining: false,

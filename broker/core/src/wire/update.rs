@@ -3,6 +3,7 @@
 use crate::clock::AgreedTime;
 use crate::metadata::page::MetadataPage;
 use crate::metadata::rollback::HeartbeatCounts;
+use crate::metadata::silence::Suspect;
 use crate::security::registry::wire::Page;
 use crate::{Offset, PartitionId};
 
@@ -15,6 +16,8 @@ pub struct Update {
     pub(crate) log_requests: Vec<LogRequest>,
     pub(crate) counts: HeartbeatCounts,
     pub(crate) time: Option<AgreedTime>,
+    /// The controller, if it may be deposed for [silence](crate::metadata::silence).
+    pub(crate) deposable: Option<Suspect>,
 }
 
 impl Update {

@@ -133,6 +133,7 @@ impl BrokerSession {
             ShardEvent::Dial { .. }
             | ShardEvent::AlterIsr { .. }
             | ShardEvent::LogEnds(_)
+            | ShardEvent::Silence(_)
             | ShardEvent::ReadyToHandOver(_) => true,
             ShardEvent::AdminRequest { request, .. } => is_for_controller(request),
             _ => false,

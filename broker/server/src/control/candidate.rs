@@ -243,6 +243,7 @@ impl ControllerCandidate {
         controller.configure(&live_settings.borrow_and_update());
         controller.set_topic_budget(self.topic_budget.clone());
         controller.set_start_revision(leadership.create_revision);
+        controller.set_lease(NodeId(self.identity.node), leadership.ttl.as_nanos() as u64);
         let restore_detector = RestoreDetector::default();
         if let Some(node) = former.filter(|node| *node != self.identity.node) {
             controller.set_previous_controller(NodeId(node));

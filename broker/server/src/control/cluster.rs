@@ -24,13 +24,13 @@ use super::candidate::ControllerCandidate;
 use super::controller_watch::{ControllerIdentity, own_loopback};
 use super::monitor::Monitor;
 use super::port::Port;
+use super::testimony::Testifier;
 use super::{Control, Joined, Phase, controller_watch, listen, port};
 use crate::runtime::ServeError;
 use crate::runtime::mailbox::Post;
 use crate::store::etcd::Etcd;
 
 /// See [`Timing`].
-const HEARTBEAT_WAIT_MS: u32 = 300;
 const SESSION_RENEWALS: u64 = 8;
 
 pub(super) const NO_ETCD: &str = "etcd does not respond yet; retry";
@@ -107,7 +107,7 @@ impl Control {
     pub(super) fn join(&mut self, identity: Identity, setup: SessionSetup) {
         let timing = Timing {
             session_ns: setup.session.as_nanos() as u64,
-            max_wait_ms: HEARTBEAT_WAIT_MS,
+            max_wait_ms: Timing::MAX_WAIT_MS,
             renewals: SESSION_RENEWALS,
         };
         let stats = self.health.shard_stats().to_vec();
@@ -119,11 +119,13 @@ impl Control {
             &mut self.admin_service,
             self.publisher.settings(),
         );
+        let testifier = Testifier::start(setup.store.clone(), self.node.node);
         let session = BrokerSession::join(setup, self.session_events.0.clone());
         self.controller_link.get_or_init(|| session.link());
         self.joined = Some(Joined {
             member,
             session,
+            testifier,
             heartbeats: None,
         });
     }
@@ -178,6 +180,7 @@ impl Control {
             member,
             session,
             heartbeats: Some(heartbeats),
+            ..
         }) = &mut self.joined
         else {
             unreachable!("a response precedes the end of its connection");
@@ -214,7 +217,7 @@ impl Control {
             }
             return;
         };
-        match member.on_shard_event(event) {
+        match member.on_shard_event(from, event) {
             Some(ShardEvent::Dial { node, shard }) => session.dial(from, node.0, shard),
             Some(ShardEvent::AdminRequest {
                 call,

@@ -19,6 +19,7 @@ mod registry_watch;
 mod scenarios;
 mod security;
 pub mod settings;
+mod testimony;
 
 use std::cell::{Cell, OnceCell};
 use std::fs::File;
@@ -170,6 +171,7 @@ enum Phase {
 struct Joined {
     member: Member,
     session: BrokerSession,
+    testifier: testimony::Testifier,
     /// `None` without a connection to the controller.
     heartbeats: Option<HeartbeatSender>,
 }
@@ -547,6 +549,10 @@ impl Control {
         }
         self.local_writes.begin(self.admin_service.store_mut());
         self.send_heartbeat_if_due();
+        if let Some(it) = &self.joined {
+            it.testifier
+                .set_suspect(it.member.silent_controller(now().instant()));
+        }
         let has_left = |it: &Joined| {
             it.member
                 .has_left(now().instant(), || self.is_handover_complete())

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use ringfence_core::clock::NodeClock;
+use ringfence_core::controller::Settings;
 use ringfence_core::member::{DiskStatus, HeartbeatId, Identity, Member, Publisher, Timing};
+use ringfence_core::metadata::silence::Suspect;
 use ringfence_core::security::registry::Mirror;
 use ringfence_core::security::state::ListenersRecord;
 use ringfence_core::stats::ShardStats;
@@ -14,15 +16,22 @@ use ringfence_protocol::native::NodeId;
 
 use super::persisted::Admin;
 use super::settings::NodeSettings;
-use super::{MS, SESSION_MS};
+use super::{MS, Plan, SESSION_MS};
 
-/// A node sends another heartbeat after this long without a response.
-const HEARTBEAT_RETRY_NS: u64 = 150 * MS;
-const TIMING: Timing = Timing {
-    session_ns: SESSION_MS * MS,
-    max_wait_ms: 80,
-    renewals: u64::MAX,
-};
+/// A node sends another heartbeat when the response is this late.
+const HEARTBEAT_RETRY_NS: u64 = 70 * MS;
+
+pub(super) fn timing(plan: &Plan) -> Timing {
+    let (session_ms, max_wait_ms) = match plan.has_default_timeouts() {
+        true => (Settings::default().session_ms, Timing::MAX_WAIT_MS),
+        false => (SESSION_MS, 80),
+    };
+    Timing {
+        session_ns: session_ms * MS,
+        max_wait_ms,
+        renewals: u64::MAX,
+    }
+}
 
 /// Where the response to a heartbeat goes.
 #[derive(Debug, Clone, Copy)]
@@ -42,6 +51,9 @@ pub(super) struct BrokerSession {
     pub(super) applied: (u64, u32),
     /// When to send a heartbeat although one may be in flight, because it may be lost.
     pub(super) retry_at: u64,
+    retry_ns: u64,
+    /// The controller that it has last told the store to be silent.
+    pub(super) suspect: Option<Suspect>,
     /// The controller's term, if that runs on a broker. Messages do not outlast it.
     pub(super) connection: Option<u64>,
     /// The process comes from a snapshot.
@@ -55,6 +67,7 @@ impl BrokerSession {
         stats: Vec<Arc<ShardStats>>,
         admin: &mut Admin,
         settings: &NodeSettings,
+        timing: Timing,
         tuning: Tuning,
     ) -> BrokerSession {
         admin.join().expect("it wrote the records itself");
@@ -62,10 +75,12 @@ impl BrokerSession {
             .expect("it wrote the records itself");
         let settings = Arc::new(settings.live(identity.broker.node));
         BrokerSession {
-            member: Member::new(identity, TIMING, tuning, stats, admin, &settings),
+            member: Member::new(identity, timing, tuning, stats, admin, &settings),
             publisher: Publisher::new(mirror, settings),
             applied: (0, 0),
             retry_at: 0,
+            retry_ns: u64::from(timing.max_wait_ms) * MS + HEARTBEAT_RETRY_NS,
+            suspect: None,
             connection: None,
             is_resumed: false,
         }
@@ -83,7 +98,7 @@ impl BrokerSession {
         if !self.member.poll(admin, &self.publisher, DiskStatus::default()) && now < self.retry_at {
             return None;
         }
-        self.retry_at = now + HEARTBEAT_RETRY_NS;
+        self.retry_at = now + self.retry_ns;
         let (id, heartbeat) = self.member.heartbeat(own, clock, admin, &self.publisher);
         let sender = Sender {
             node: heartbeat.broker.node,

@@ -13,6 +13,7 @@ use ringfence_core::metadata::records::{
     CONTROLLER_EPOCH, ControllerEpochRecord, LAST_WRITE, PartitionRecord, Tombstone, encode, fetch,
     tombstone_key,
 };
+use ringfence_core::metadata::silence::{SILENT_CONTROLLER, Step, Testimony};
 use ringfence_core::metadata::topic::Topic;
 use ringfence_core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Version};
 use ringfence_core::planner;
@@ -57,6 +58,11 @@ pub(super) enum Outcome {
 pub(super) struct Control {
     /// How long a write to the store takes, in scenarios with exact delays.
     pub(super) write_ns: u64,
+    /// For the controllers of later terms.
+    pub(super) session_ms: u64,
+    pub(super) lease_ns: u64,
+    /// When the controller's host last reached the store.
+    pub(super) renewed_at: u64,
     tuning: Tuning,
     store: Memory,
     /// The store's topics, decoded on demand while there is no controller.
@@ -97,6 +103,9 @@ impl Control {
     pub(super) fn new(tuning: Tuning, given: BTreeMap<String, String>) -> Control {
         Control {
             write_ns: super::operations::ETCD_WRITE_NS,
+            session_ms: SESSION_MS,
+            lease_ns: 0,
+            renewed_at: 0,
             tuning,
             given,
             store: Memory::default(),
@@ -176,12 +185,16 @@ impl Control {
         let records = self.store.snapshot();
         let settings = Settings {
             defaults: self.defaults.clone(),
+            session_ms: self.session_ms,
             ..settings()
         };
         let controller =
             Controller::with_tuning(settings, self.tuning.clone(), self.epoch, records, now, &mut out);
         let mut controller = controller.expect("the store loses nothing");
         controller.set_start_revision(since);
+        if let Some(host) = host {
+            controller.set_lease(host, self.lease_ns);
+        }
         if let Some(previous) = std::mem::replace(&mut self.host, host).filter(|it| Some(*it) != host) {
             controller.set_previous_controller(previous);
         }
@@ -228,6 +241,18 @@ impl Control {
 
     pub(super) fn kill(&mut self) {
         self.controller = None;
+    }
+
+    /// The store takes a testimony at once. The time for that is part of the next election.
+    pub(super) fn testify(&mut self, testimony: Testimony) {
+        loop {
+            let found = self.store.read(SILENT_CONTROLLER).expect("memory does not fail");
+            match testimony.next_step(found.as_ref()) {
+                Step::Commit(transaction) => _ = self.store.commit(transaction),
+                Step::Depose if testimony.suspect.epoch == self.epoch => return self.kill(),
+                Step::Depose | Step::Done => return,
+            }
+        }
     }
 
     pub(super) fn step(&mut self, now: Now, event: Event) {

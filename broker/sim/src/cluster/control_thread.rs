@@ -14,10 +14,10 @@ use ringfence_engine::types::{MonoTime, ShardId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{DiskId, NodeId, Refusal, Response};
 
-use super::broker_session::{BrokerSession, Sender};
+use super::broker_session::{BrokerSession, Sender, timing};
 use super::mailbox::Delivery;
 use super::persisted::Admin;
-use super::{Cluster, MS, Process, SECOND, SimEvent};
+use super::{Cluster, MS, Process, SECOND, SimEvent, controller_host};
 use crate::Violation;
 
 /// The delay of a command to a shard. It is constant, so commands stay in order.
@@ -60,6 +60,7 @@ impl Cluster {
             process.shared_stats(),
             &mut process.admin,
             &host.settings.within(&host.persisted.limits),
+            timing(&self.plan),
             self.tuning.clone(),
         ));
         if !self.plan.reaches_peers() {
@@ -103,9 +104,12 @@ impl Cluster {
                 let delay = self.jitter.between(100_000, 3 * MS) + lookup.unwrap_or(0);
                 self.post(delay, node, Delivery::command(from, command));
             }
-            ShardEvent::AlterIsr { .. } | ShardEvent::LogEnds(_) | ShardEvent::ReadyToHandOver(_) => {
+            ShardEvent::AlterIsr { .. }
+            | ShardEvent::LogEnds(_)
+            | ShardEvent::ReadyToHandOver(_)
+            | ShardEvent::Silence(_) => {
                 if let Some((session, _)) = self.joined(node) {
-                    session.member.on_shard_event(event);
+                    session.member.on_shard_event(from, event);
                     self.send_heartbeat(node);
                 }
             }
@@ -141,10 +145,11 @@ impl Cluster {
     /// Sends the heartbeats that are due.
     pub(super) fn send_heartbeat(&mut self, node: NodeId) {
         self.reach_peers(node);
+        controller_host::testify(self, node);
         while let Some((from, heartbeat)) = self.next_heartbeat(node) {
-            if !self.isolated.contains(&node) && !self.is_lost(20) {
+            if !self.isolated.contains(&node) && controller_host::is_linked(self, node) && !self.is_lost(20) {
                 let (delay, heartbeat) = (self.jitter.between(50_000, 12 * MS), Box::new(heartbeat));
-                let delay = super::operations::control_delay(&self.plan, node).unwrap_or(delay);
+                let delay = self.control_delay(node).unwrap_or(delay);
                 self.schedule(delay, SimEvent::Session { from, heartbeat });
             }
         }

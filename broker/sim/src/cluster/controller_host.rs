@@ -1,9 +1,31 @@
 //! A controller that runs in a broker's process, as in production. It ends with that process, and when its host is cut off.
 
+use ringfence_core::metadata::silence::{Suspect, Testimony};
 use ringfence_protocol::native::NodeId;
 
-use super::{Cluster, SECOND};
+use super::{Cluster, Plan, SECOND};
 use crate::Violation;
+
+/// The server's, by default.
+pub(super) const LEASE_NS: u64 = 2 * SECOND;
+
+/// In most runs the lease ends at once, which gives the successor the least time.
+pub(super) fn lease_ns(plan: &Plan) -> u64 {
+    if plan.has_default_timeouts() { LEASE_NS } else { 0 }
+}
+
+/// For how much longer a controller that outlasts a pause is paused.
+pub(super) fn paused_for(cluster: &Cluster) -> u64 {
+    match cluster.control.lease_ns > 0 && cluster.control.is_there() {
+        true => (cluster.sickness.resumes_at(cluster.control.host())).saturating_sub(cluster.now),
+        false => 0,
+    }
+}
+
+/// Whether messages pass between a node and the controller. In most runs they have a network of their own.
+pub(super) fn is_linked(cluster: &Cluster, node: NodeId) -> bool {
+    !cluster.plan.has_default_timeouts() || cluster.network.reaches(node, cluster.control.host())
+}
 
 fn reaches_store(cluster: &Cluster, node: NodeId) -> bool {
     cluster.hosts[&node].session.is_some()
@@ -25,10 +47,45 @@ pub(super) fn elect(cluster: &mut Cluster) {
     }
 }
 
-/// The lease ends at once, which gives the successor the least time.
 pub(super) fn check_lease(cluster: &mut Cluster) {
-    if cluster.control.connection().is_some() && !reaches_store(cluster, cluster.control.host()) {
-        cluster.control.kill();
+    let node = cluster.control.host();
+    if cluster.control.connection().is_none() || reaches_store(cluster, node) {
+        cluster.control.renewed_at = cluster.now;
+        return;
+    }
+    if cluster.now < cluster.control.renewed_at + cluster.control.lease_ns {
+        return;
+    }
+    // Witnesses seldom agree among the delays of random runs, so every other successor is told that they have.
+    let epoch = cluster.control.controller().map(|it| it.epoch());
+    let is_random = cluster.plan.scenario.is_none() && cluster.plan.evicts_slow_brokers();
+    if let Some(epoch) = epoch.filter(|it| is_random && it.0 % 2 == 1) {
+        cluster.count("deposed controller");
+        for witness in cluster.nodes().into_iter().filter(|it| *it != node) {
+            cluster.control.testify(Testimony {
+                witness,
+                suspect: Suspect { node, epoch },
+                is_silent: true,
+            });
+        }
+    }
+    cluster.control.kill();
+}
+
+/// Tells the store if the node has changed its mind on whether the controller is silent.
+pub(super) fn testify(cluster: &mut Cluster, witness: NodeId) {
+    let (now, reaches_store) = (cluster.now_at(witness), reaches_store(cluster, witness));
+    let Some((session, _)) = cluster.joined(witness).filter(|_| reaches_store) else {
+        return;
+    };
+    let present = session.member.silent_controller(now.instant());
+    let before = std::mem::replace(&mut session.suspect, present);
+    if let Some(suspect) = present.or(before).filter(|_| present != before) {
+        cluster.control.testify(Testimony {
+            witness,
+            suspect,
+            is_silent: present.is_some(),
+        });
     }
 }
 

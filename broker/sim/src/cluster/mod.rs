@@ -49,6 +49,7 @@ mod settings;
 mod shared_damage;
 mod sickness;
 mod side_topics;
+mod silent_host;
 mod stale;
 mod store;
 mod succession;
@@ -278,7 +279,12 @@ impl Cluster {
     fn run_replication(&mut self) -> Result<(), Violation> {
         match self.plan.scenario {
             // It has no faults to heal, and its records are not judged.
-            Some(scenario @ (Scenario::RoundTrips | Scenario::Operations | Scenario::Crowd)) => {
+            Some(
+                scenario @ (Scenario::RoundTrips
+                | Scenario::Operations
+                | Scenario::Crowd
+                | Scenario::SilentHost),
+            ) => {
                 return self.run_scenario(scenario);
             }
             Some(scenario) => self.run_scenario(scenario)?,
@@ -385,6 +391,8 @@ impl Cluster {
             rng: FaultRng::new(rng.bits()),
             jitter: rng,
         };
+        cluster.control.session_ms = broker_session::timing(&plan).session_ns / MS;
+        cluster.control.lease_ns = controller_host::lease_ns(&plan);
         cluster.judge.rewinds = plan.is_tiered() && plan.scenario != Some(Scenario::Tiered);
         cluster.add_wide_clients();
         nodes.iter().for_each(|node| cluster.start(*node));
@@ -634,7 +642,9 @@ impl Cluster {
         self.vary_environment();
         controller_host::check_lease(self);
         let now = self.now_at(NodeId(0));
-        self.control.step(now, ControlEvent::Tick);
+        if controller_host::paused_for(self) == 0 {
+            self.control.step(now, ControlEvent::Tick);
+        }
         self.control.run_planner(now);
         if self.now % (500 * MS) < TICK_NS {
             self.control.check_store(now);
@@ -671,8 +681,8 @@ impl Cluster {
             let delay = self.jitter.between(50_000, 20 * MS);
             match output {
                 ControllerOutput::Response { to, response } => {
-                    let delay = operations::control_delay(&self.plan, to.node).unwrap_or(delay);
-                    if !self.is_lost(20) {
+                    let delay = self.control_delay(to.node).unwrap_or(delay);
+                    if controller_host::is_linked(self, to.node) && !self.is_lost(20) {
                         self.schedule(delay, SimEvent::Response { to, response });
                     }
                 }
@@ -713,8 +723,16 @@ impl Cluster {
                 .any(|event| matches!(event, SimEvent::TakeOver))
         {
             let delay = self.jitter.between(20, 800) * MS;
-            self.schedule(delay, SimEvent::TakeOver);
+            self.schedule(
+                silent_host::election_ns(&self.plan).unwrap_or(delay),
+                SimEvent::TakeOver,
+            );
         }
+    }
+
+    /// How long a message between a node and the controller takes, where that is not drawn.
+    fn control_delay(&self, node: NodeId) -> Option<u64> {
+        operations::control_delay(&self.plan, node).or(silent_host::control_delay(self, node))
     }
 
     fn is_running(&self, node: NodeId, generation: u64) -> bool {
@@ -727,14 +745,21 @@ impl Cluster {
         self.flush_controller();
     }
 
+    /// For how much longer the process that gets an event is paused.
+    fn pause_before(&self, event: &SimEvent) -> u64 {
+        match event {
+            SimEvent::Message { node, .. }
+            | SimEvent::Response {
+                to: Sender { node, .. },
+                ..
+            } => self.sickness.resumes_at(*node).saturating_sub(self.now),
+            SimEvent::Session { .. } | SimEvent::Commit { .. } => controller_host::paused_for(self),
+            _ => 0,
+        }
+    }
+
     fn on_event(&mut self, event: SimEvent) -> Result<(), Violation> {
-        if let SimEvent::Message { node, .. }
-        | SimEvent::Response {
-            to: Sender { node, .. },
-            ..
-        } = event
-            && let Some(wait @ 1..) = self.sickness.resumes_at(node).checked_sub(self.now)
-        {
+        if let wait @ 1.. = self.pause_before(&event) {
             self.schedule(wait, event);
             return Ok(());
         }

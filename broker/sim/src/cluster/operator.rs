@@ -245,6 +245,7 @@ fn start_clone(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
         Vec::new(),
         &mut admin,
         &host.settings,
+        super::broker_session::timing(&cluster.plan),
         cluster.tuning.clone(),
     );
     let own = cluster.now_at(node);

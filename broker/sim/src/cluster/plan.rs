@@ -263,7 +263,16 @@ impl Plan {
     }
 
     pub(super) fn hosts_controller(&self) -> bool {
-        self.has_hosted_controller || self.scenario == Some(Scenario::DeposedController)
+        self.has_hosted_controller
+            || matches!(
+                self.scenario,
+                Some(Scenario::DeposedController | Scenario::SilentHost)
+            )
+    }
+
+    /// Whether sessions, heartbeats and the controller's lease take as long as on a server. Shorter ones save time.
+    pub(super) fn has_default_timeouts(&self) -> bool {
+        self.scenario == Some(Scenario::SilentHost)
     }
 
     /// Otherwise the brokers count as reached from their start.
@@ -280,18 +289,24 @@ impl Plan {
     pub(super) fn has_load(&self) -> bool {
         matches!(
             self.scenario,
-            Some(Scenario::RoundTrips | Scenario::UnevenBatches | Scenario::Operations | Scenario::Crowd)
+            Some(
+                Scenario::RoundTrips
+                    | Scenario::UnevenBatches
+                    | Scenario::Operations
+                    | Scenario::Crowd
+                    | Scenario::SilentHost
+            )
         ) || Condition::of(self).is_some_and(|it| it.is_bulk)
     }
 
     /// Whether the controller's messages and writes take fixed times.
     pub(super) fn has_exact_control(&self) -> bool {
-        self.scenario == Some(Scenario::Operations)
+        matches!(self.scenario, Some(Scenario::Operations | Scenario::SilentHost))
     }
 
     pub(super) fn disk(&self) -> SimConfig {
         let latency = match self.scenario {
-            Some(Scenario::RoundTrips | Scenario::Operations | Scenario::Crowd) => {
+            Some(Scenario::RoundTrips | Scenario::Operations | Scenario::Crowd | Scenario::SilentHost) => {
                 round_trips::disk_latency()
             }
             _ if self.has_load() => bulk::disk_latency(),
@@ -308,6 +323,7 @@ impl Plan {
             Some(Scenario::RoundTrips) => Some(round_trips::topology()),
             Some(Scenario::Crowd) => Some(super::crowd::topology()),
             Some(Scenario::Operations) => Some(super::operations::topology()),
+            Some(Scenario::SilentHost) => Some(super::silent_host::topology(self)),
             _ => Condition::of(self).map(|it| it.topology()),
         }
     }
@@ -326,7 +342,11 @@ impl Plan {
             || matches!(
                 self.scenario,
                 Some(
-                    Scenario::SlowBroker | Scenario::IsolatedLeader | Scenario::Drives | Scenario::RoundTrips
+                    Scenario::SlowBroker
+                        | Scenario::IsolatedLeader
+                        | Scenario::Drives
+                        | Scenario::RoundTrips
+                        | Scenario::SilentHost
                 )
             )
             || super::operations::evicts_slow_brokers(self)
@@ -368,6 +388,7 @@ impl Plan {
             return format!("zone-{}", condition.zone(node));
         }
         match self.balances() {
+            _ if self.scenario == Some(Scenario::SilentHost) => format!("zone-{node}"),
             true => format!("rack-{}", u64::from(node.0) % (1 + self.seed / 12 % 3)),
             false => String::new(),
         }
@@ -441,7 +462,7 @@ pub struct Summary {
     /// How often each threshold of the core was crossed. A 0 is listed if seeds of this mode have to cross that one.
     #[doc(hidden)]
     pub crossings: BTreeMap<&'static str, u64>,
-    /// The case and the result of [`Scenario::RoundTrips`] or [`Scenario::Operations`], as a line of text.
+    /// The case and the result of a scenario that times writes, as a line of text.
     #[doc(hidden)]
     pub round_trips: Option<String>,
     /// Simulated nanoseconds.

@@ -168,6 +168,8 @@ pub enum Scenario {
     OutdatedRetention,
     /// A healthy cluster is restarted, rebalanced or extended under a steady load. Producers must hardly notice.
     Operations,
+    /// A host goes silent, and writes must go on within a second or so. Or it only seems to, and nothing may happen.
+    SilentHost,
     /// A partition has fewer replicas than its `min.insync.replicas`, loses one for a while, and gains more. Random faults follow.
     ThinTopic,
     /// Brokers start with wrong clocks or without a setting, or records have old timestamps. None may go. Random faults follow.
@@ -214,6 +216,7 @@ impl Cluster {
             Scenario::RoundTrips => super::round_trips::run(self),
             Scenario::Operations => super::operations::run(self),
             Scenario::Crowd => super::crowd::run(self),
+            Scenario::SilentHost => super::silent_host::run(self),
             Scenario::EarlyWriteFailure => super::early_failure::run(self),
             Scenario::Tiered => tiering::scenario::run(self),
             Scenario::WrongBucket => tiering::scenario::wrong_bucket(self),

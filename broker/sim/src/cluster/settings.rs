@@ -112,6 +112,7 @@ impl Variety {
                     .map(|it| it.owners)
                     .or(super::operations::owners(&self.plan))
                     .or(super::crowd::owners(&self.plan))
+                    .or(super::silent_host::owners(&self.plan))
                     .unwrap_or(1),
                 LOAD_JOURNAL_BLOCKS,
             );

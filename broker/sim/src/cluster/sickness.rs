@@ -122,7 +122,7 @@ pub(super) fn slow_network(cluster: &mut Cluster, node: NodeId, delay: u64) {
 }
 
 /// It still reaches the controller and the clients.
-fn cut_off(cluster: &mut Cluster, node: NodeId) {
+pub(super) fn cut_off(cluster: &mut Cluster, node: NodeId) {
     cluster.count("network partition");
     for other in peers(cluster, node) {
         cluster.network.fail_link(node, other);
@@ -130,7 +130,7 @@ fn cut_off(cluster: &mut Cluster, node: NodeId) {
     }
 }
 
-fn pause(cluster: &mut Cluster, node: NodeId, duration: u64) {
+pub(super) fn pause(cluster: &mut Cluster, node: NodeId, duration: u64) {
     cluster.count("paused broker");
     let until = cluster.sickness.resumes_at(node).max(cluster.now + duration);
     cluster.sickness.paused.insert(node, until);

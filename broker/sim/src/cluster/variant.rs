@@ -5,6 +5,7 @@
 use super::conditions::Condition;
 use super::operations::{self, Operation};
 use super::round_trips::Case;
+use super::silent_host::{self, Incident};
 use super::{Plan, Scenario, crowd};
 
 /// What a plan of any kind can insist on. Otherwise these are drawn where they take effect.
@@ -71,6 +72,13 @@ const CROWD: &[Choice] = &[
     choice(1, &crowd::BUDGET_NAMES),
     choice(1, &crowd::OWNERS),
     choice(2, &crowd::RULES),
+];
+/// The strides reach every combination in 56 seeds.
+const SILENT_HOST: &[Choice] = &[
+    choice(1, &Incident::NAMES),
+    choice(1, &operations::OWNERS),
+    choice(2, &operations::RULES),
+    choice(4, &silent_host::DISTANCES),
 ];
 const RESUMED_ALONE: &[Choice] = &[
     choice(1, &["controller stays", "controller is lost"]),
@@ -233,6 +241,7 @@ fn choices(plan: &Plan) -> &'static [Choice] {
         Scenario::RoundTrips => const { &[choice(1, &Case::NAMES)] },
         Scenario::Operations => OPERATIONS,
         Scenario::Crowd => CROWD,
+        Scenario::SilentHost => SILENT_HOST,
         _ => &[],
     }
 }

@@ -85,6 +85,8 @@ fn trouble(
         "had a failed replica or a stalled disk"
     } else if brokers.is_exhausted(node, at) {
         "could not write for lack of space or another resource"
+    } else if brokers.is_silent(node) {
+        "did not respond"
     } else if brokers.newcomers().is_overdue(node) {
         "was not reached by the other brokers"
     } else {

@@ -53,7 +53,8 @@ impl Pending {
     fn is_hopeless(&self, cx: &Context<'_>, signs: &BTreeMap<NodeId, Signs>) -> bool {
         let signs = signs.get(&self.leader).copied().unwrap_or_default();
         cx.brokers.is_slow(self.leader, self.handover.partition)
-            && (cx.now >= signs.responsive_at + HANG_NS
+            && (cx.brokers.is_silent(self.leader)
+                || cx.now >= signs.responsive_at + HANG_NS
                 || cx.now >= self.began_at.max(signs.draining_at) + DRAIN_NS
                 || Canary::EvictionSkipsDrain.is_on())
     }

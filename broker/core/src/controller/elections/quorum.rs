@@ -91,9 +91,11 @@ fn verified<'a>(
     candidates(record).filter(move |node| brokers.may_lead(*node, at) && !brokers.is_unverified(*node, at))
 }
 
-/// Whether a voter outside the ISR may so far have objected only to the predecessor of a controller of this age.
+/// Whether a voter outside the ISR may so far have objected only to the predecessor of a controller of this age. A silent one
+/// is waited for no more than a dead one.
 pub(super) fn may_miss_objection(record: &PartitionRecord, brokers: &Brokers, age_ns: u64) -> bool {
-    age_ns < OBJECTION_NS && record.eligible.iter().copied().any(|node| brokers.is_alive(node))
+    let may_object = |node: &NodeId| brokers.is_alive(*node) && !brokers.is_silent(*node);
+    age_ns < OBJECTION_NS && record.eligible.iter().any(may_object)
 }
 
 /// What the controller remembers about partitions with voters. Losing it costs only time.

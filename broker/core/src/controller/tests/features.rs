@@ -45,6 +45,16 @@ fn a_broker_before_the_previous_release_is_refused() {
 }
 
 #[test]
+fn silence_deposes_no_controller_that_the_previous_release_could_succeed() {
+    let mut rig = Rig::new(3);
+    rig.controller.set_lease(NodeId(1), 2_000 * MS);
+    restart(&mut rig, 3, previous_release);
+    assert_eq!(rig.controller.deposable(), None);
+    restart(&mut rig, 3, incarnation_id);
+    assert_eq!(rig.controller.deposable().map(|it| it.node), Some(NodeId(1)));
+}
+
+#[test]
 fn a_grace_period_waits_for_every_broker_and_then_keeps_old_ones_out() {
     let mut rig = Rig::new(3);
     restart(&mut rig, 3, previous_release);

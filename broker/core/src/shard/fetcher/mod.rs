@@ -627,7 +627,12 @@ impl Fetcher {
         match link.on_frame(&frame) {
             None => return false,
             Some((Call::Hello, _)) => {}
-            Some((Call::Ping(sent_at), _)) => cx.latency_probe.pings.on_pong(cx.now.instant(), node, sent_at),
+            Some((Call::Ping(sent_at), _)) => {
+                cx.latency_probe.pings.on_pong(cx.now.instant(), node, sent_at);
+                if let Some(event) = cx.latency_probe.pings.report_silence(cx.now.instant()) {
+                    cx.out.send_event(event);
+                }
+            }
             Some((Call::Reads(reads), parts)) => reads
                 .into_iter()
                 .zip(parts)

@@ -174,6 +174,23 @@ impl Etcd {
         self.revoke(leadership.lease).await
     }
 
+    /// Ends the term of `epoch`, and no later one. Unlike after [`Etcd::depose`], a controller that still runs cannot renew its lease.
+    /// Returns whether that term was still current.
+    ///
+    /// # Errors
+    /// When etcd does not respond. The term may or may not have ended.
+    pub async fn end_lease(&self, epoch: ControllerEpoch) -> Result<bool, MetadataError> {
+        let Some(lease) = self.get(CONTROLLER).await?.kvs().first().map(KeyValue::lease) else {
+            return Ok(false);
+        };
+        // In this order, the key cannot be newer than the epoch.
+        let is_current = self.next_epoch().await?.0.0 == epoch.0 + 1;
+        if is_current {
+            self.revoke(lease).await?;
+        }
+        Ok(is_current)
+    }
+
     async fn revoke(&self, lease: i64) -> Result<(), MetadataError> {
         let call = |mut client: Client| async move {
             match client.lease_revoke(lease).await {
