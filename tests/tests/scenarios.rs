@@ -106,8 +106,8 @@ fn an_acknowledgement_takes_one_round_trip() {
 
 /// Each operation, with one owner and with four.
 #[test]
-fn producers_hardly_notice_routine_operations() {
-    told(Scenario::Operations, 32);
+fn clients_hardly_notice_routine_operations() {
+    told(Scenario::Operations, 34);
 }
 
 /// Each budget, with one owner and with four, under both commit rules.

@@ -420,6 +420,12 @@ pub enum Canary {
     HandoverKeepsAppending,
     /// A leader holds its writes for as long as the controller stays silent.
     HoldNeverEnds,
+    /// A coordinator that hands over goes on taking requests.
+    CoordinatorKeepsWriting,
+    /// A coordinator's successor loads nothing before its election.
+    SuccessorLoadsLate,
+    /// A coordinator's successor serves from what it has loaded beforehand, without the last records.
+    SuccessorSkipsLastRecords,
     /// A broker that is about to lead refuses requests.
     NextLeaderRefuses,
     /// Backlogs that exceed a shard's budget wait for the few bytes of its followers' fetches.

@@ -17,6 +17,8 @@ impl FeatureLevel {
     pub(crate) const GRACE_SETTING: FeatureLevel = FeatureLevel(9);
     /// As controller, the broker knows that its predecessor may have been [deposed](crate::metadata::silence) within its lease.
     pub(crate) const EARLY_DEPOSAL: FeatureLevel = FeatureLevel(9);
+    /// The successor of a coordinator loads during the handover, and reports that.
+    pub(crate) const PRELOADING: FeatureLevel = FeatureLevel(9);
     const CURRENT: FeatureLevel = FeatureLevel::GRACE_SETTING;
 
     pub(crate) fn of(incarnation: u64) -> FeatureLevel {

@@ -6,10 +6,13 @@ use std::sync::Arc;
 use ringfence_protocol::connection::HostPort;
 use ringfence_protocol::native::{BrokerInfo, ClusterId};
 use ringfence_protocol::slow_broker::SlowBroker;
+use ringfence_protocol::topic_name::is_internal_topic;
 
 use crate::metadata::drives::FailedDrives;
 use crate::metadata::fenced::FencedBrokers;
+use crate::metadata::handovers::PlannedHandover;
 use crate::metadata::records::PartitionRecord;
+use crate::metadata::successors::Successors;
 use crate::metadata::topic::Topic;
 use crate::metadata::topic_memory::TopicShape;
 use crate::metadata::unreached::UnreachedBrokers;
@@ -109,6 +112,7 @@ pub(crate) struct MetadataCache {
     brokers_changed_at: MonoTime,
     slow_broker: Option<SlowBroker>,
     unreached: UnreachedBrokers,
+    successors: Successors,
     failed_drives: FailedDrives,
     fenced_brokers: FencedBrokers,
     controller: NodeId,
@@ -150,6 +154,7 @@ impl MetadataCache {
             brokers_changed_at: MonoTime::ZERO,
             slow_broker: None,
             unreached: UnreachedBrokers::default(),
+            successors: Successors::default(),
             failed_drives: FailedDrives::default(),
             fenced_brokers: FencedBrokers::default(),
             is_clustered: false,
@@ -269,6 +274,21 @@ impl MetadataCache {
 
     pub(crate) fn partition(&self, at: PartitionId) -> Option<&PartitionRecord> {
         self.topic(at.topic)?.partitions.get(at.index as usize)
+    }
+
+    /// Whether it is a partition of an internal topic.
+    pub(crate) fn has_coordinator(&self, at: PartitionId) -> bool {
+        self.topic(at.topic).is_some_and(|it| is_internal_topic(&it.name))
+    }
+
+    /// Where a coordinator's requests go: to the partition's leader, or to its successor during a handover.
+    pub(crate) fn coordinator(&self, now: MonoTime, at: PartitionId) -> Option<NodeId> {
+        let record = self.partition(at)?;
+        self.successors.of(now, at, record).or(record.leader)
+    }
+
+    pub(crate) fn set_successors(&mut self, now: MonoTime, listed: &[PlannedHandover]) {
+        self.successors = Successors::new(now, listed.iter().filter(|it| self.has_coordinator(it.partition)));
     }
 
     /// Changes when a topic is created, grown or deleted.

@@ -130,6 +130,21 @@ fn a_rough_operation_is_noticed() {
             &["added replica"],
             "above the limit",
         ),
+        (
+            Canary::CoordinatorKeepsWriting,
+            &["preferred election"],
+            "and fetches",
+        ),
+        (
+            Canary::SuccessorLoadsLate,
+            &["rolling restart"],
+            "above the limit",
+        ),
+        (
+            Canary::SuccessorSkipsLastRecords,
+            &["preferred election"],
+            "and fetches",
+        ),
         (Canary::BurstFillsWindow, &["burst"], "above the limit"),
         (
             Canary::CatchUpIgnoresDistance,

@@ -20,6 +20,7 @@ mod drives;
 mod etcd;
 mod exhaustion;
 mod faults;
+mod first_coordinators;
 mod first_writes;
 mod follower_reads;
 mod gone;

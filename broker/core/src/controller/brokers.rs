@@ -157,6 +157,10 @@ impl Broker {
         !self.is_fenced(at) && !self.suspect.contains_key(&at)
     }
 
+    pub(super) fn level(&self) -> FeatureLevel {
+        FeatureLevel::of(self.incarnation)
+    }
+
     pub(super) fn record(&self) -> BrokerRecord {
         BrokerRecord {
             generation: self.info.generation,
@@ -204,7 +208,7 @@ impl Brokers {
     /// A registered broker, live or not, that lacks a feature level.
     pub(super) fn first_below(&self, level: FeatureLevel) -> Option<NodeId> {
         let mut all = self.all.iter();
-        all.find(|(_, broker)| FeatureLevel::of(broker.incarnation) < level)
+        all.find(|(_, broker)| broker.level() < level)
             .map(|(node, _)| *node)
     }
 

@@ -7,6 +7,7 @@ use ringfence_engine::formats::batch::{self, BatchHeader};
 
 use super::log::RETRY_MS;
 use super::{LogOperation, LogResult, RecordError};
+use crate::pieces::length;
 use crate::{BufSlice, Canary, MonoTime, Now, Offset, PartitionId};
 
 /// The state that a log is read into.
@@ -51,6 +52,11 @@ impl Loader {
         self.read_at
     }
 
+    /// Whether it is worth waiting for.
+    pub(crate) fn is_healthy(&self) -> bool {
+        !self.has_failed
+    }
+
     pub(crate) fn next_read(&mut self) -> LogOperation {
         self.read_at = None;
         LogOperation::Read {
@@ -63,8 +69,12 @@ impl Loader {
     pub(crate) fn complete<R: Replay>(&mut self, now: Now, result: LogResult, state: &mut R) -> bool {
         self.read_at = Some(MonoTime::ZERO);
         let cause = match result {
-            LogResult::Read { records, start, end } => match self.replay(&records, start, end, state) {
+            LogResult::Read { records, start, end } => match self.replay_to(&records, start, end, state) {
                 Ok(is_done) => return is_done,
+                Err(error) => error.to_string(),
+            },
+            LogResult::Preloaded { records, start } => match self.replay(&records, start, state) {
+                Ok(()) => return false,
                 Err(error) => error.to_string(),
             },
             LogResult::Failed(error) => error.to_string(),
@@ -84,7 +94,7 @@ impl Loader {
         false
     }
 
-    fn replay(
+    fn replay_to(
         &mut self,
         pieces: &[BufSlice],
         start: Offset,
@@ -92,6 +102,21 @@ impl Loader {
         state: &mut impl Replay,
     ) -> Result<bool, RecordError> {
         self.end = end;
+        self.replay(pieces, start, state)?;
+        let stops_early = Canary::GroupLoadStopsAtWatermark.is_on() && length(pieces) > 0;
+        if self.next < end && !stops_early {
+            return Ok(false);
+        }
+        state.finish()?;
+        Ok(true)
+    }
+
+    fn replay(
+        &mut self,
+        pieces: &[BufSlice],
+        start: Offset,
+        state: &mut impl Replay,
+    ) -> Result<(), RecordError> {
         if self.next < start {
             // The log was trimmed, and with it the tombstones of what was read so far.
             state.clear();
@@ -106,11 +131,6 @@ impl Loader {
             state.replay(&header, batch)?;
             self.next = header.next_offset();
         }
-        let stops_early = Canary::GroupLoadStopsAtWatermark.is_on() && !bytes.is_empty();
-        if self.next < end && !stops_early {
-            return Ok(false);
-        }
-        state.finish()?;
-        Ok(true)
+        Ok(())
     }
 }

@@ -30,6 +30,11 @@ pub(crate) enum LogResult {
         start: Offset,
         end: Offset,
     },
+    /// Committed records of a replica that does not lead yet, so more may follow.
+    Preloaded {
+        records: Vec<BufSlice>,
+        start: Offset,
+    },
     Appended,
     Failed(WireError),
 }
@@ -85,6 +90,11 @@ impl LogWriter {
     /// Whether a change has yet to be submitted.
     pub(crate) fn has_unsent(&self) -> bool {
         self.queue.len() > self.in_flight
+    }
+
+    /// Whether every change is committed.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.queue.is_empty()
     }
 
     /// Whether a batch or marker of this producer is not committed yet.

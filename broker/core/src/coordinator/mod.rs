@@ -1,5 +1,5 @@
 //! What the group and the transaction coordinator share. Each keeps its state in a compacted internal topic, loads a
-//! partition when it becomes its leader, and responds only when what a response reveals is committed there.
+//! partition when it becomes its leader or is about to, and responds only when what a response reveals is committed there.
 
 mod loader;
 mod log;
@@ -11,6 +11,9 @@ use crate::{LeaderEpoch, PartitionId};
 pub(crate) use loader::{Loader, Replay};
 pub(crate) use log::{LogOperation, LogResult, LogWriter, Position};
 pub(crate) use record::{BATCH_OVERHEAD, RECORD_OVERHEAD, Record, RecordError, Value};
+
+/// The size of each read while a coordinator loads a partition.
+pub(crate) const READ_BYTES: u32 = 256 << 10;
 
 /// Where a response goes.
 pub(crate) type Ticket = CallRef;

@@ -6,14 +6,11 @@ use ringfence_protocol::native::{
 use ringfence_protocol::topic_name::{KRAFT_TOPIC, is_internal_topic};
 
 use super::operation::{Fetch, Operation, OperationResult, Produce, ReplyTo};
-use crate::coordinator::{LogOperation, LogResult, Term};
+use crate::coordinator::{LogOperation, LogResult, READ_BYTES, Term};
 use crate::metadata_cache::MetadataCache;
 use crate::settings::held::HoldRequest;
 use crate::work::{WorkResult, Writer};
 use crate::{BufSlice, TopicId, WireError};
-
-/// The size of each read while the coordinator loads a partition.
-const READ_BYTES: u32 = 256 << 10;
 
 /// The settings that an operator may change.
 const ADJUSTABLE: [&str; 4] = [

@@ -99,6 +99,35 @@ impl GroupCoordinator {
         }
     }
 
+    /// Stops the timers of the partitions that are being handed over, and restarts the others'.
+    pub(crate) fn freeze(
+        &mut self,
+        now: Now,
+        metadata: &MetadataCache,
+        is_held: impl Fn(PartitionId) -> bool,
+    ) {
+        for partition in self.partitions.values_mut() {
+            let is_held = is_held(partition.term().partition);
+            if is_held != partition.is_frozen() {
+                let clock = self.clock.get_or_insert_with(|| Clock::new(now));
+                let env = partition.env(now, clock, metadata, &self.config);
+                partition.set_frozen(env, is_held);
+                self.wake_at = Some(MonoTime::ZERO);
+            }
+        }
+    }
+
+    pub(crate) fn is_loading(&self, at: PartitionId) -> bool {
+        let partition = self.partitions.get(&at.index);
+        partition.is_some_and(|it| it.term().partition == at && it.is_loading())
+    }
+
+    /// The partitions with changes that are on their way to a commit.
+    pub(crate) fn writing(&self) -> impl Iterator<Item = PartitionId> {
+        let writing = self.partitions.values().filter(|it| it.is_writing());
+        writing.map(|it| it.term().partition)
+    }
+
     /// Takes a request; its ticket gets exactly one response.
     pub(crate) fn handle(&mut self, now: Now, metadata: &MetadataCache, ticket: Ticket, call: GroupCall) {
         let Some(partition) = self.partitions.get_mut(&call.partition.index) else {

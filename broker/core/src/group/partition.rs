@@ -43,6 +43,8 @@ pub(super) struct OffsetsPartition {
     held: VecDeque<Held>,
     /// The log refuses or delays writes: requests are refused, and no session expires.
     is_stalled: bool,
+    /// The partition is being handed over: what is decided gets written, and nothing more is decided.
+    is_frozen: bool,
     timers: BTreeSet<(MonoTime, String)>,
     /// Groups with an assignment in progress. They take turns, one slice in each poll.
     assigning: VecDeque<String>,
@@ -73,6 +75,7 @@ impl OffsetsPartition {
             log: LogWriter::default(),
             held: VecDeque::new(),
             is_stalled: false,
+            is_frozen: false,
             timers: BTreeSet::new(),
             assigning: VecDeque::new(),
             expire_offsets_at: MonoTime::ZERO,
@@ -121,8 +124,30 @@ impl OffsetsPartition {
         self.log.is_writing_for(producer_id)
     }
 
+    pub(super) fn is_loading(&self) -> bool {
+        self.loader.as_ref().is_some_and(Loader::is_healthy)
+    }
+
+    pub(super) fn is_writing(&self) -> bool {
+        !self.log.is_idle() && !self.is_stalled
+    }
+
+    pub(super) fn is_frozen(&self) -> bool {
+        self.is_frozen
+    }
+
+    pub(super) fn set_frozen(&mut self, env: Env<'_>, is_frozen: bool) {
+        self.is_frozen = is_frozen;
+        if !is_frozen && self.loader.is_none() {
+            self.update_all(env, |group, env, _| group.renew_sessions(env));
+        }
+    }
+
     pub(super) fn group_count(&self) -> usize {
-        self.groups.by_id.len()
+        match self.loader {
+            Some(_) => 0,
+            None => self.groups.by_id.len(),
+        }
     }
 
     pub(super) fn set_max_batch_bytes(&mut self, bytes: usize) {
@@ -271,6 +296,10 @@ impl OffsetsPartition {
         match &self.loader {
             Some(loader) => loader.next_wake(),
             None if self.is_stalled => self.log.next_wake(),
+            None if self.is_frozen => {
+                let timeout = self.held.front().map(|held| held.deadline);
+                self.log.next_wake().into_iter().chain(timeout).min()
+            }
             None if !self.deleted_topics.is_empty() || !self.assigning.is_empty() => Some(MonoTime::ZERO),
             None => {
                 let timer = self.timers.first().map(|(at, _)| *at);
@@ -301,7 +330,7 @@ impl OffsetsPartition {
             self.stall(WireError::RequestTimedOut, out);
         }
         let max_bytes = self.effects.max_batch_bytes;
-        if !self.is_stalled {
+        if !self.is_stalled && !self.is_frozen {
             self.fire_timers(env);
             let is_due = !self.deleted_topics.is_empty() || self.expire_offsets_at <= env.now.instant();
             env.metadata
@@ -412,7 +441,7 @@ impl OffsetsPartition {
                 self.log.refused(env.now);
                 self.stall(error, out);
             }
-            (None, LogResult::Read { .. }) => {}
+            (None, LogResult::Read { .. } | LogResult::Preloaded { .. }) => {}
         }
     }
 }

@@ -68,6 +68,39 @@ pub(crate) enum GroupRequest {
     Share(ShareGroupRequest),
 }
 
+impl GroupRequest {
+    /// Roughly the memory of the parts that can be large.
+    pub(crate) fn weight(&self) -> usize {
+        const ITEM_BYTES: usize = 128;
+        match self {
+            GroupRequest::Join(join) => join
+                .protocols
+                .iter()
+                .map(|it| ITEM_BYTES + it.metadata.0.len())
+                .sum(),
+            GroupRequest::Sync(sync) => sync
+                .assignments
+                .iter()
+                .map(|it| ITEM_BYTES + it.assignment.0.len())
+                .sum(),
+            GroupRequest::Commit(commit)
+            | GroupRequest::CommitInTransaction(TransactionalCommit { commit, .. }) => {
+                let partitions = commit.topics.iter().flat_map(|topic| &topic.partitions);
+                partitions
+                    .map(|it| ITEM_BYTES + it.metadata.as_ref().map_or(0, String::len))
+                    .sum()
+            }
+            GroupRequest::FetchOffsets(fetch) | GroupRequest::FetchStableOffsets(fetch) => fetch
+                .topics
+                .iter()
+                .flatten()
+                .map(|it| ITEM_BYTES * it.partitions.len())
+                .sum(),
+            _ => 0,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) enum ShareGroupRequest {
     Heartbeat(ShareHeartbeatRequest),

@@ -27,6 +27,7 @@ pub mod silence;
 pub(crate) mod slowness;
 pub mod stamp;
 mod stored_topic;
+pub(crate) mod successors;
 pub mod topic;
 pub mod topic_memory;
 pub(crate) mod topic_state;

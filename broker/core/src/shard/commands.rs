@@ -102,7 +102,10 @@ impl Shard {
                 self.on_brokers(now, brokers.live, out);
             }
             ControlCommand::Throttle(granted) => self.throttle(granted),
-            ControlCommand::Handovers(listed) => self.on_handovers(now, &listed),
+            ControlCommand::Handovers(listed) => {
+                self.metadata.set_successors(now.instant(), &listed);
+                self.on_handovers(now, &listed);
+            }
             ControlCommand::EndHandovers => self.handovers.on_updated(&self.metadata),
             ControlCommand::FailedDrives(drives) => self.metadata.set_failed_drives(drives),
             ControlCommand::SlowBroker(slow) => self.metadata.set_slow_broker(slow),

@@ -7,23 +7,125 @@ use ringfence_protocol::native::{Acks, ProduceBatch};
 use ringfence_protocol::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 
 use super::Shard;
+use super::handovers::Handovers;
+use super::partition::{Partition, Role};
+use super::preloads::{self, Preloads};
 use super::produce::ProduceTask;
 use super::session::Authority;
 use super::transactions::{Action, Context, GatedWrite, HeldWrite, ShardTransactions, for_group};
+use super::waiting_calls::{Call, WaitingCalls};
+use crate::command::ShardEvent;
 use crate::coordinator::{LogResult, Term, Ticket};
 use crate::event::Outbox;
 use crate::group::{GroupCall, GroupRequest, GroupResult};
 use crate::message::Message;
-use crate::transaction::{Applicant, Participation, TransactionResult, Verdict};
+use crate::transaction::{Applicant, Participation, TransactionRequest, TransactionResult, Verdict};
 use crate::work::Writer;
-use crate::{BufSlice, Canary, GroupError, Now};
+use crate::{BufSlice, Canary, GroupError, MonoTime, Now, PartitionId, WireError};
 
 /// How long a marker waits for its replicas. The coordinator then sends it again.
 const MARKER_TIMEOUT_MS: u64 = 5_000;
 
+/// What the coordinators need while partitions change their leaders.
+#[derive(Debug, Default)]
+pub(super) struct Succession {
+    pub(super) preloads: Preloads,
+    waiting: WaitingCalls,
+    /// The last turn had handovers, so coordinators may be frozen.
+    had_handovers: bool,
+}
+
+impl Succession {
+    #[inline]
+    pub(super) fn next_wake(&self) -> Option<MonoTime> {
+        self.preloads.next_wake().or_else(|| self.waiting.next_wake())
+    }
+}
+
+/// Whether a partition takes no calls until its handover ends.
+fn is_held(handovers: &Handovers, at: PartitionId) -> bool {
+    handovers.holds_writes(at) && !Canary::CoordinatorKeepsWriting.is_on()
+}
+
+/// Whether a partition's calls would soon get a better response.
+fn is_blocked(shard: &Shard, at: PartitionId) -> bool {
+    let is_arriving = shard.partitions.get(&at).is_some_and(|state| match state.role() {
+        Role::BecomingLeader => true,
+        Role::Leading => shard.groups.is_loading(at) || shard.transactions.coordinator().is_loading(at),
+        _ => shard.handovers.inherited_by(shard.metadata.node().node, at) == Some(state.assigned_epoch()),
+    });
+    !shard.is_stopping() && (is_held(&shard.handovers, at) || is_arriving)
+}
+
+/// Freezes the coordinators that hand over, and gives the next term to those that take over.
+#[cold]
+fn follow_handovers(shard: &mut Shard, now: Now) {
+    let (handovers, metadata) = (&shard.handovers, &shard.metadata);
+    shard.succession.had_handovers = !handovers.is_empty();
+    shard.groups.freeze(now, metadata, |at| is_held(handovers, at));
+    (shard.transactions.coordinator_mut()).freeze(|at| is_held(handovers, at));
+    let inherited = handovers.to(metadata.node().node);
+    let inherited = inherited.filter(|it| metadata.has_coordinator(it.partition));
+    shard.roles_changed |= shard.succession.preloads.update(&shard.partitions, inherited);
+}
+
+#[cold]
+fn preload(shard: &mut Shard, now: Now, out: &mut Outbox) {
+    let begun = shard.succession.preloads.poll(preloads::Context {
+        now,
+        partitions: &shard.partitions,
+        store: &mut shard.store,
+        store_calls: &mut shard.store_calls,
+        disk: &mut out.disk,
+    });
+    for (term, read) in begun {
+        shard.with_frontend(now, out, |frontend, cx| frontend.submit_log(cx, term, read));
+    }
+    let loaded = shard.succession.preloads.take_loaded();
+    if !loaded.is_empty() {
+        out.send_event(ShardEvent::ReadyToHandOver(loaded));
+    }
+    shard.pump(now, out);
+}
+
+#[cold]
+fn resume_calls(shard: &mut Shard, now: Now, out: &mut Outbox) {
+    let mut waiting = std::mem::take(&mut shard.succession.waiting);
+    let due = waiting.take_due(now.instant(), |at| is_blocked(shard, at));
+    shard.succession.waiting = waiting;
+    for (ticket, call) in due {
+        shard.on_coordinator_call(now, ticket, call, out);
+    }
+}
+
 impl Shard {
-    pub(super) fn on_group_call(&mut self, now: Now, ticket: Ticket, call: GroupCall, out: &mut Outbox) {
+    pub(super) fn on_coordinator_call(&mut self, now: Now, ticket: Ticket, call: Call, out: &mut Outbox) {
         self.publish_roles();
+        let (at, memory) = (call.partition(), self.limits.max_shard_bytes);
+        // A listing writes nothing, and its client would not look for the successor.
+        let is_held = is_held(&self.handovers, at);
+        let call = match is_held && call.is_listing() {
+            true => Some(call),
+            false => {
+                let is_blocked = is_blocked(self, at);
+                (self.succession.waiting).offer(now.instant(), is_blocked, memory, ticket, call)
+            }
+        };
+        let call = match call.map(|call| (is_held && !call.is_listing(), call)) {
+            None => return,
+            Some((true, Call::Group(_))) => return self.groups.refuse(ticket),
+            Some((true, Call::Transaction(call))) => {
+                let error = match call.request {
+                    TransactionRequest::Marker(_) => WireError::NotLeaderOrFollower.into(),
+                    _ => GroupError::NOT_COORDINATOR,
+                };
+                return self.respond_transaction(now, ticket, Err(error), out);
+            }
+            Some((false, Call::Transaction(call))) => {
+                return self.with_transactions(now, out, |it, cx| it.on_call(cx, ticket, *call));
+            }
+            Some((false, Call::Group(call))) => *call,
+        };
         let Some(leader) = self.undisputed_leader(now, call.partition, None) else {
             return self.groups.refuse(ticket);
         };
@@ -44,6 +146,7 @@ impl Shard {
     }
 
     pub(super) fn on_log_done(&mut self, now: Now, term: Term, result: LogResult) {
+        self.succession.waiting.touch();
         match self.metadata.topic(term.partition.topic) {
             Some(topic) if topic.name == TRANSACTIONS_TOPIC => {
                 self.transactions
@@ -77,12 +180,22 @@ impl Shard {
 
     /// Polls the coordinators. Their appends join this turn's journal frame.
     pub(super) fn drive_coordinator(&mut self, now: Now, out: &mut Outbox) {
+        if !self.handovers.is_empty() || self.succession.had_handovers || !self.succession.preloads.is_empty()
+        {
+            follow_handovers(self, now);
+        }
         self.publish_roles();
+        if !self.succession.waiting.is_empty() {
+            resume_calls(self, now, out);
+        }
         self.transactions.coordinator_mut().poll(now, &self.metadata);
         for (term, operation) in self.groups.poll(now, &self.metadata) {
-            self.with_frontend(now, out, |frontend, cx| frontend.submit_log(cx, term, operation));
+            self.on_transaction_action(now, Action::Log(term, operation), out);
         }
         self.pump(now, out);
+        if !self.succession.preloads.is_empty() {
+            preload(self, now, out);
+        }
     }
 
     /// Tells the coordinators and the watches of changes in leadership.
@@ -99,15 +212,17 @@ impl Shard {
         self.transactions.coordinator_mut().lead(&terms);
     }
 
-    /// The partitions of an internal topic that this shard coordinates.
+    /// The partitions of an internal topic that this shard coordinates, or is about to.
     fn terms(&self, name: &str) -> Vec<Term> {
         let topic = self.metadata.named(name).filter(|_| !self.is_stopping());
         let owned = (topic.iter()).flat_map(|topic| self.owned(topic.id, 0..topic.partitions.len() as u32));
         let terms = owned.filter_map(|partition| {
-            Some(Term {
+            let led = self.leading(partition, None).ok().and_then(Partition::leader);
+            let led = led.map(|it| Term {
                 partition,
-                epoch: self.leading(partition, None).ok()?.leader()?.epoch(),
-            })
+                epoch: it.epoch(),
+            });
+            led.or_else(|| self.succession.preloads.term(partition))
         });
         terms.collect()
     }
@@ -176,7 +291,9 @@ impl Shard {
                 self.with_frontend(now, out, |it, cx| it.request_producer_id(cx, token, at));
             }
             Action::Log(term, operation) => {
-                self.with_frontend(now, out, |it, cx| it.submit_log(cx, term, operation));
+                if let Some(operation) = self.succession.preloads.intercept(term, operation) {
+                    self.with_frontend(now, out, |it, cx| it.submit_log(cx, term, operation));
+                }
             }
             Action::Verdicts(key, verdicts) => {
                 for verdict in verdicts {
@@ -209,6 +326,12 @@ impl Shard {
         out: &mut Outbox,
     ) {
         match verdict {
+            // The hold has begun during its admission, which it must seek again.
+            Verdict::Proceed(GatedWrite::Offsets(ticket, call), _)
+                if is_held(&self.handovers, key.partition) =>
+            {
+                (self.succession.waiting).put_back(now.instant(), ticket, Call::Group(call));
+            }
             Verdict::Proceed(write, None) => self.finish_write(now, key, write, Ok(()), out),
             Verdict::Proceed(write, Some(request)) => {
                 let held = match write {

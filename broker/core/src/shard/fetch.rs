@@ -350,6 +350,12 @@ impl Shard {
             Some(StoreCall::ForkCheck) => {
                 return self.with_fetcher(now, out, |it, cx| it.on_own_read(cx, token, partition, result));
             }
+            Some(StoreCall::Preload) => {
+                let read = self.succession.preloads.on_read(token, partition, result);
+                return read
+                    .into_iter()
+                    .for_each(|(term, it)| self.on_log_done(now, term, it));
+            }
             Some(StoreCall::OwnCopy) => {
                 return self.with_repairs(now, out, |it, cx| it.on_own_copy(cx, partition, result));
             }

@@ -199,6 +199,11 @@ impl Handovers {
         (handover.successor == node).then_some(handover.epoch)
     }
 
+    pub(super) fn to(&self, node: NodeId) -> impl Iterator<Item = PlannedHandover> {
+        let all = self.tracked.values().map(|it| it.handover);
+        all.filter(move |it| it.successor == node)
+    }
+
     /// Whether `record` is the election of a leader that was ready. The logs of that ISR then have no fork.
     pub(super) fn is_completed_by(&self, state: &Partition, record: &PartitionRecord) -> bool {
         self.tracked

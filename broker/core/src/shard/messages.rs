@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::Shard;
+use super::waiting_calls::Call;
 use crate::event::Outbox;
 use crate::message::{Message, Peer, SecurityEvent};
 use crate::tier::Outcome;
@@ -29,10 +30,10 @@ impl Shard {
                 self.topic_updates.hold(message);
             }
             Message::Command(command) => self.on_command(now, command, out),
-            Message::Group(ticket, call) => self.on_group_call(now, ticket, *call, out),
+            Message::Group(ticket, call) => self.on_coordinator_call(now, ticket, Call::Group(call), out),
             Message::GroupDone(call, result) => self.frontend.group_done(call, result),
             Message::Transaction(ticket, call) => {
-                self.with_transactions(now, out, |it, cx| it.on_call(cx, ticket, *call));
+                self.on_coordinator_call(now, ticket, Call::Transaction(call), out);
             }
             Message::TransactionDone(call, result) => self.frontend.transaction_done(call, result),
             Message::Share(message) => self.with_shares(now, |it, env| it.on_message(env, *message)),

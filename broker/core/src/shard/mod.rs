@@ -33,6 +33,7 @@ mod partition;
 mod partitions;
 mod peer_reads;
 mod pings;
+mod preloads;
 mod produce;
 mod repair;
 mod reporter;
@@ -52,6 +53,7 @@ mod timeline;
 mod topic_sizes;
 mod topic_updates;
 mod transactions;
+mod waiting_calls;
 mod watches;
 
 use crate::shard::timeline::record_resync;
@@ -122,6 +124,7 @@ pub struct Shard {
     frontend: Frontend,
     groups: GroupCoordinator,
     transactions: ShardTransactions,
+    succession: coordinator::Succession,
     shares: Shares,
     tier: Tier,
     peers: Peers,
@@ -224,6 +227,7 @@ impl Shard {
                 TransactionCoordinator::new(settings.transactions, budgets.transactions.clone())
                     .with_clock(clock),
             ),
+            succession: coordinator::Succession::default(),
             shares: Shares::new(&budgets),
             tier: Tier::new(&settings.tier, metadata.tuning().tier, (id, is_owner), claimant),
             peers: Peers::default(),
@@ -292,6 +296,7 @@ impl Shard {
             self.fetches.next_wake(),
             self.frontend.next_wake(),
             self.groups.next_wake(),
+            self.succession.next_wake(),
             self.shares.next_wake(),
             self.transactions.coordinator().next_wake(),
             self.peers.next_wake(),

@@ -353,10 +353,15 @@ impl Shard {
             StoreCall::Append(append) => Some(append.slot()),
             _ => None,
         });
+        let writing = self
+            .groups
+            .writing()
+            .chain(self.transactions.coordinator().writing());
+        let coordinating = writing.filter_map(|at| Some(self.partitions.get(&at)?.slot()));
         let ready = self.handovers.review(handovers::Context {
             now: now.instant(),
             partitions: &self.partitions,
-            appending: appending.collect(),
+            appending: appending.chain(coordinating).collect(),
             connect: |id, node| self.fetcher.prepare_link(&self.metadata, id, node),
         });
         if !ready.is_empty() {

@@ -124,7 +124,7 @@ impl Shard {
     fn submit_share_io(&mut self, now: Now, token: u64, mut io: ShareIo, out: &mut Outbox) {
         if let ShareIo::State(request) = &mut io
             && let target = target_of(request, &self.metadata)
-            && let Some(leader) = self.metadata.partition(target).and_then(|record| record.leader)
+            && let Some(leader) = self.metadata.coordinator(now.instant(), target)
             && leader != self.metadata.node().node
             && let Some(broker) = self.metadata.brokers().get(&leader)
         {

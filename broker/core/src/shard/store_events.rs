@@ -56,6 +56,8 @@ pub(super) enum StoreCall {
     SaveDiverged,
     /// A read of batches to compare with the leader's.
     ForkCheck,
+    /// A read for a coordinator that is about to take over.
+    Preload,
     /// A log start that the controller demands before an election.
     AdoptStart,
     /// A restart at a tiered leader's local start, with the producers of the records before it.

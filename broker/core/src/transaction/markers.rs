@@ -21,6 +21,20 @@ type Key = (i64, Stamp);
 pub(crate) struct Delivery {
     key: Key,
     partition: NamedPartition,
+    /// The leader epoch that its last attempt has named.
+    leader_epoch: Option<u32>,
+}
+
+impl Delivery {
+    /// Its partition, with the current leader epoch.
+    fn target(&self, metadata: &MetadataCache) -> Option<(PartitionId, u32)> {
+        let (name, index) = &self.partition;
+        let partition = PartitionId {
+            topic: metadata.named(name)?.id,
+            index: index.cast_unsigned(),
+        };
+        Some((partition, metadata.partition(partition)?.leader_epoch))
+    }
 }
 
 #[derive(Debug)]
@@ -38,6 +52,8 @@ pub(super) struct Markers {
     retries: VecDeque<(MonoTime, Delivery)>,
     /// The transactional ids whose markers are all committed.
     completed: Vec<String>,
+    /// A retry may have a new leader, which it goes to without a pause.
+    has_news: bool,
 }
 
 impl Markers {
@@ -54,7 +70,11 @@ impl Markers {
             .filter(|at| earlier.is_none_or(|earlier| !earlier.contains(at)));
         let free: Vec<Delivery> = free
             .cloned()
-            .map(|partition| Delivery { key, partition })
+            .map(|partition| Delivery {
+                key,
+                partition,
+                leader_epoch: None,
+            })
             .collect();
         self.ready.extend(free);
         let request = MarkerRequest { stamp, ..marker };
@@ -79,10 +99,14 @@ impl Markers {
     }
 
     pub(super) fn next_wake(&self) -> Option<MonoTime> {
-        match self.ready.is_empty() && self.completed.is_empty() {
+        match self.ready.is_empty() && !self.has_news {
             true => self.retries.front().map(|(at, _)| *at),
             false => Some(MonoTime::ZERO),
         }
+    }
+
+    pub(super) fn has_completed(&self) -> bool {
+        !self.completed.is_empty()
     }
 
     /// The markers to send now. With `trusts_metadata`, a partition that this broker does not know is taken as deleted.
@@ -95,8 +119,16 @@ impl Markers {
         let due = self.retries.partition_point(|(at, _)| *at <= now.instant());
         self.ready
             .extend(self.retries.drain(..due).map(|(_, delivery)| delivery));
+        if std::mem::take(&mut self.has_news) {
+            let has_moved =
+                |(_, it): &(_, Delivery)| it.target(metadata).map(|(_, epoch)| epoch) > it.leader_epoch;
+            let (moved, waiting): (VecDeque<_>, _) = self.retries.drain(..).partition(has_moved);
+            self.ready.extend(moved.into_iter().map(|(_, delivery)| delivery));
+            self.retries = waiting;
+        }
         let mut calls = Vec::new();
-        for delivery in std::mem::take(&mut self.ready) {
+        for mut delivery in std::mem::take(&mut self.ready) {
+            delivery.leader_epoch = delivery.target(metadata).map(|(_, epoch)| epoch);
             match self.call(metadata, &delivery) {
                 Some(call) => calls.push((delivery, call)),
                 None => self.settle(now, delivery, trusts_metadata),
@@ -106,13 +138,9 @@ impl Markers {
     }
 
     fn call(&self, metadata: &MetadataCache, delivery: &Delivery) -> Option<TransactionCall> {
-        let (name, index) = &delivery.partition;
-        let partition = PartitionId {
-            topic: metadata.named(name)?.id,
-            index: index.cast_unsigned(),
-        };
+        let (partition, leader_epoch) = delivery.target(metadata)?;
         let request = MarkerRequest {
-            leader_epoch: metadata.partition(partition)?.leader_epoch.cast_signed(),
+            leader_epoch: leader_epoch.cast_signed(),
             ..self.decisions.get(&delivery.key)?.request.clone()
         };
         Some(TransactionCall {
@@ -121,11 +149,17 @@ impl Markers {
         })
     }
 
+    /// Leaders may have changed.
+    pub(super) fn on_metadata(&mut self) {
+        self.has_news = !self.retries.is_empty();
+    }
+
     pub(super) fn settle(&mut self, now: Now, delivery: Delivery, is_written: bool) {
         let Some(decision) = self.decisions.get_mut(&delivery.key) else {
             return;
         };
         if !is_written {
+            self.has_news = true;
             return self
                 .retries
                 .push_back((now.instant().after_ms(RETRY_MS), delivery));

@@ -125,9 +125,30 @@ impl TransactionCoordinator {
         });
         for term in terms {
             (self.partitions.entry(term.partition.index))
-                .or_insert_with(|| StatePartition::new(*term, &self.budget));
+                .or_insert_with(|| StatePartition::new(*term, &self.budget))
+                .on_metadata();
             self.wake_at = Some(MonoTime::ZERO);
         }
+    }
+
+    /// Stops the timers of the partitions that are being handed over, and restarts the others'.
+    pub(crate) fn freeze(&mut self, is_held: impl Fn(PartitionId) -> bool) {
+        for partition in self.partitions.values_mut() {
+            if partition.set_frozen(is_held(partition.term().partition)) {
+                self.wake_at = Some(MonoTime::ZERO);
+            }
+        }
+    }
+
+    pub(crate) fn is_loading(&self, at: PartitionId) -> bool {
+        let partition = self.partitions.get(&at.index);
+        partition.is_some_and(|it| it.term().partition == at && it.is_loading())
+    }
+
+    /// The partitions with changes that are on their way to a commit.
+    pub(crate) fn writing(&self) -> impl Iterator<Item = PartitionId> {
+        let writing = self.partitions.values().filter(|it| it.is_writing());
+        writing.map(|it| it.term().partition)
     }
 
     /// Lets a partition handle an event; `None` if it is not coordinated here.

@@ -20,6 +20,8 @@ use crate::{Canary, GroupError, MonoTime, Now, WireError};
 const BATCH_BYTES: usize = 32 << 10;
 /// How long a request waits for the markers of the previous transaction, before its client has to repeat it.
 const PARK_MS: u64 = 200;
+/// How long it waits for a producer id, which may take a request to the controller.
+const ID_WAIT_MS: u64 = 2_000;
 /// The record of a completion waits so long for the producer's next change, which it would otherwise delay.
 const COMPLETION_DELAY_MS: u64 = 100;
 /// How long a response waits for the log.
@@ -62,6 +64,8 @@ pub(super) struct StatePartition {
     parked: VecDeque<Parked>,
     /// The log refuses or delays writes, so requests are refused.
     is_stalled: bool,
+    /// The partition is being handed over: what is decided gets written, and nothing more is decided.
+    is_frozen: bool,
     timers: Timers,
     markers: Markers,
     trusts_metadata_at: MonoTime,
@@ -81,6 +85,7 @@ impl StatePartition {
             held: VecDeque::new(),
             parked: VecDeque::new(),
             is_stalled: false,
+            is_frozen: false,
             timers: Timers::default(),
             markers: Markers::default(),
             trusts_metadata_at: MonoTime::MAX,
@@ -93,6 +98,19 @@ impl StatePartition {
 
     pub(super) fn open_transactions(&self) -> usize {
         self.entries.usage().open_transactions()
+    }
+
+    pub(super) fn is_loading(&self) -> bool {
+        self.loader.as_ref().is_some_and(Loader::is_healthy)
+    }
+
+    pub(super) fn is_writing(&self) -> bool {
+        !self.log.is_idle() && !self.is_stalled
+    }
+
+    /// Returns whether that is a change.
+    pub(super) fn set_frozen(&mut self, is_frozen: bool) -> bool {
+        std::mem::replace(&mut self.is_frozen, is_frozen) != is_frozen
     }
 
     /// Fails every request that waits. Decisions stay, and take effect once the log has them.
@@ -118,7 +136,7 @@ impl StatePartition {
         cx: &mut Context<'_>,
         ticket: Ticket,
         request: TransactionRequest,
-        deadline: MonoTime,
+        mut deadline: MonoTime,
     ) {
         if self.loader.is_some() || self.is_stalled {
             let error = if self.is_stalled {
@@ -134,8 +152,10 @@ impl StatePartition {
         self.store(cx, id, before);
         match result {
             Err(cause @ (GroupError::CONCURRENT_TRANSACTIONS | NEEDS_ID)) => {
-                cx.out
-                    .extend((cause == NEEDS_ID).then_some(Output::WantProducerId(self.term.partition)));
+                if cause == NEEDS_ID {
+                    cx.out.push(Output::WantProducerId(self.term.partition));
+                    deadline = cx.now.instant().after_ms(ID_WAIT_MS);
+                }
                 let at = self.parked.partition_point(|other| other.deadline <= deadline);
                 let parked = Parked {
                     deadline,
@@ -249,7 +269,7 @@ impl StatePartition {
     pub(super) fn on_producer_id(&mut self, cx: &mut Context<'_>, id: i64) {
         self.entries.offer_id(id);
         let first = self.parked.iter().find(|parked| parked.cause == NEEDS_ID);
-        if let Some(ticket) = first.map(|parked| parked.ticket) {
+        if let Some(ticket) = first.map(|parked| parked.ticket).filter(|_| !self.is_frozen) {
             self.resume(cx, |parked| parked.ticket == ticket);
         }
     }
@@ -258,15 +278,23 @@ impl StatePartition {
         self.markers.settle(now, delivery, is_written);
     }
 
+    pub(super) fn on_metadata(&mut self) {
+        self.markers.on_metadata();
+    }
+
     pub(super) fn next_wake(&self) -> Option<MonoTime> {
         if let Some(loader) = &self.loader {
             return loader.next_wake();
         }
+        let decisions = [
+            self.markers.has_completed().then_some(MonoTime::ZERO),
+            self.timers.next_wake(),
+            self.parked.front().map(|parked| parked.deadline),
+        ];
         let wakes = [
             self.log.next_wake(),
             self.markers.next_wake(),
-            self.timers.next_wake(),
-            self.parked.front().map(|parked| parked.deadline),
+            decisions.into_iter().flatten().min().filter(|_| !self.is_frozen),
             self.held
                 .front()
                 .filter(|_| !self.is_stalled)
@@ -293,8 +321,10 @@ impl StatePartition {
                 .into_iter()
                 .map(|(delivery, call)| Output::Marker(term, delivery, call)),
         );
-        self.complete_transactions(cx);
-        self.fire_timers(cx);
+        if !self.is_frozen {
+            self.complete_transactions(cx);
+            self.fire_timers(cx);
+        }
         let batch = self.log.next_batch(now, now.wall_ms, BATCH_BYTES);
         cx.out
             .extend(batch.map(|batch| Output::Log(term, LogOperation::Append(batch))));
@@ -370,7 +400,7 @@ impl StatePartition {
                 self.log.refused(cx.now);
                 self.stall(error, cx.out);
             }
-            (None, LogResult::Read { .. }) => {}
+            (None, LogResult::Read { .. } | LogResult::Preloaded { .. }) => {}
         }
     }
 

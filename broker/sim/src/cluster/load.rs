@@ -106,7 +106,7 @@ impl Connection {
         cluster.load_inboxes.0[&self.wire].is_closed
     }
 
-    fn close(self, cluster: &mut Cluster) {
+    pub(super) fn close(self, cluster: &mut Cluster) {
         cluster.load_inboxes.0.remove(&self.wire);
         cluster.network.close_from_client(cluster.now, self.wire);
     }

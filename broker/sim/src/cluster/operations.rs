@@ -2,16 +2,22 @@
 //!
 //! Four brokers are a round trip apart, and the controller is beside one of them.
 
+mod consumer;
+mod coordinated;
+mod others;
 mod producer;
+mod steps;
 
 use ringfence_core::settings::Config;
 use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::io::sim::Latency;
 use ringfence_engine::types::TopicId;
 use ringfence_protocol::native::balance::BalanceRequest;
 use ringfence_protocol::native::{
     AddPartitions, CreateTopic, ElectRequest, ElectionKind, Move, NodeId, ReassignRequest, Request,
 };
 
+use self::others::{Company, Others};
 use self::producer::Producer;
 use super::sickness::scenarios::ensure;
 use super::sickness::{slow_disk, slow_network};
@@ -28,6 +34,8 @@ pub(super) const ETCD_WRITE_NS: u64 = MS;
 const SYNC_NS: u64 = 2 * MS;
 /// Of the disks in the operations with a backlog.
 const SLOW_SYNC_NS: u64 = 10 * MS;
+/// The limit of a write at a handover, in tenths of a round trip.
+const HANDOVER_TENTHS: u64 = 35;
 const POLL_NS: u64 = 100_000;
 const PAUSE_NS: u64 = 4 * MS;
 const RECORD_BYTES: usize = 100;
@@ -55,13 +63,15 @@ pub(super) struct Operation {
     has_backlog: bool,
     /// Off where followers have slow links on purpose, and must stay in the ISR.
     evicts: bool,
+    company: Company,
     timeline: Timeline,
 }
 
 const fn handover(name: &'static str, timeline: Timeline) -> Operation {
     Operation {
         hands_over: true,
-        round_trip_tenths: 35,
+        round_trip_tenths: HANDOVER_TENTHS,
+        company: Company::Coordinators,
         ..in_place(name, timeline)
     }
 }
@@ -71,6 +81,7 @@ const fn behind_burst(name: &'static str, timeline: Timeline) -> Operation {
     Operation {
         round_trip_tenths: 10 * (LAG_NS + SECOND) / ROUND_TRIP_NS,
         evicts: false,
+        company: Company::Nobody,
         ..handover(name, timeline)
     }
 }
@@ -83,21 +94,36 @@ const fn in_place(name: &'static str, timeline: Timeline) -> Operation {
         hands_over: false,
         has_backlog: false,
         evicts: true,
+        company: Company::Nobody,
         timeline,
     }
 }
 
-const OPERATIONS: [Operation; 16] = [
-    handover("rolling restart", restart_in_turn),
+/// Their number is odd, so that consecutive seeds pair each with both numbers of owners.
+const OPERATIONS: [Operation; 17] = [
+    Operation {
+        // A successor that has restarted must read it from its disk.
+        company: Company::History,
+        ..handover("rolling restart", restart_in_turn)
+    },
     handover("preferred election", elect_in_turn),
     handover("move of a leader", |run| {
         run.reassign(|[_, second, third]| vec![NodeId(4), second, third])
     }),
     handover("drain", drain),
     handover("rebalance", rebalance),
-    in_place("move", |run| {
-        run.reassign(|[leader, second, _]| vec![leader, second, NodeId(4)])
-    }),
+    Operation {
+        company: Company::Consumers,
+        ..in_place("move", |run| {
+            run.reassign(|[leader, second, _]| vec![leader, second, NodeId(4)])
+        })
+    },
+    Operation {
+        company: Company::Consumers,
+        // A write may meet another that is in flight.
+        round_trip_tenths: 10 + 10 * 2 * SICK_NS / ROUND_TRIP_NS,
+        ..in_place("eviction of a follower", evict_follower)
+    },
     in_place("added partitions", add_partitions),
     Operation {
         has_backlog: true,
@@ -126,14 +152,14 @@ const OPERATIONS: [Operation; 16] = [
         run.run_for(LAG_NS)
     }),
     Operation {
-        round_trip_tenths: 35 + 4 * 10 * SICK_NS / ROUND_TRIP_NS,
+        round_trip_tenths: HANDOVER_TENTHS + 4 * 10 * SICK_NS / ROUND_TRIP_NS,
         ..handover("eviction of a slow disk", |run| {
             slow_disk(run.cluster, NodeId(1), SICK_NS, u64::MAX);
             await_eviction(run)
         })
     },
     Operation {
-        round_trip_tenths: 35 + 6 * 10 * SICK_NS / ROUND_TRIP_NS,
+        round_trip_tenths: HANDOVER_TENTHS + 6 * 10 * SICK_NS / ROUND_TRIP_NS,
         ..handover("eviction of a slow link", |run| {
             slow_network(run.cluster, NodeId(1), SICK_NS);
             await_eviction(run)
@@ -141,6 +167,7 @@ const OPERATIONS: [Operation; 16] = [
     },
     Operation {
         round_trip_tenths: 10 * LATE_WRITE_NS / ROUND_TRIP_NS,
+        company: Company::Nobody,
         ..handover("late election", elect_late)
     },
 ];
@@ -176,6 +203,18 @@ pub(super) fn topology() -> Topology {
     Topology::new("abcd", ROUND_TRIP_NS).exact()
 }
 
+/// Reads take as long as syncs where a history is loaded, because the simulator counts no CPU time.
+pub(super) fn disk_latency(plan: &Plan) -> Latency {
+    let usual = super::round_trips::disk_latency();
+    match Operation::of(plan).company {
+        Company::History => Latency {
+            read: SYNC_NS,
+            ..usual
+        },
+        _ => usual,
+    }
+}
+
 pub(super) fn owners(plan: &Plan) -> Option<u16> {
     (plan.scenario == Some(Scenario::Operations)).then(|| plan.choose(OWNERS.into_iter().zip([1, 4])))
 }
@@ -196,6 +235,7 @@ pub(super) fn control_delay(plan: &Plan, node: NodeId) -> Option<u64> {
 struct Run<'a> {
     cluster: &'a mut Cluster,
     producers: [Producer; 2],
+    others: Others,
     writes_at: u64,
     /// A third producer of large batches, with the pause between two of them and the time of the next.
     bulk: Option<(Producer, u64, u64)>,
@@ -217,7 +257,9 @@ fn measure(cluster: &mut Cluster, operation: Operation) -> Result<String, Violat
     cluster.run_for(3 * SECOND)?;
     let mut run = Run::new(cluster, operation)?;
     run.run_for(300 * MS)?;
+    run.run_until("all clients are served", |run| run.others.are_steady())?;
     run.forget_waits();
+    run.others.begin_timing(run.cluster)?;
     (operation.timeline)(&mut run)?;
     run.run_for(SECOND)?;
     run.finish()?;
@@ -258,7 +300,7 @@ fn measure(cluster: &mut Cluster, operation: Operation) -> Result<String, Violat
         dropped < LARGE_BYTES as u64,
         format_args!("followers discard {dropped} bytes"),
     )?;
-    Ok(report)
+    Ok(report + &run.others.report(run.cluster.now, operation)?)
 }
 
 fn topic(plan: &Plan, name: &str, places: impl Iterator<Item = Vec<NodeId>>) -> CreateTopic {
@@ -279,7 +321,10 @@ impl<'a> Run<'a> {
         let plan = cluster.plan;
         let places = |backlog: u32| {
             // Node 3 leads nothing where it is to be stopped or starved without a handover.
-            let stays = matches!(operation.name, "rejoin" | "busy rejoin" | "burst");
+            let stays = matches!(
+                operation.name,
+                "rejoin" | "busy rejoin" | "burst" | "eviction of a follower"
+            );
             let places = PLACES.map(|it| if stays && it[0] == 3 { PLACES[0] } else { it });
             places
                 .into_iter()
@@ -296,6 +341,7 @@ impl<'a> Run<'a> {
             Producer::new(cluster, topic(&plan, "unreplicated", places(0)), 1)?,
         ];
         Ok(Run {
+            others: Others::new(cluster, operation.company, &producers[0])?,
             writes_at: cluster.now,
             cluster,
             producers,
@@ -309,12 +355,14 @@ impl<'a> Run<'a> {
 
     fn poll(&mut self) -> Result<usize, Violation> {
         self.cluster.run_for(POLL_NS)?;
+        let steps = self.others.poll(self.cluster);
         let producers = self
             .producers
             .iter_mut()
             .chain(self.bulk.iter_mut().map(|(it, ..)| it));
         producers
             .map(|it| it.poll(self.cluster).map(|()| it.in_flight()))
+            .chain([steps])
             .sum()
     }
 
@@ -330,6 +378,7 @@ impl<'a> Run<'a> {
             *at += *pause;
             producer.write(self.cluster, 0, LARGE_BYTES)?;
         }
+        self.others.proceed(self.cluster)?;
         self.poll().map(drop)
     }
 
@@ -376,17 +425,19 @@ impl<'a> Run<'a> {
         self.run_for(700 * MS)
     }
 
-    fn administer(&mut self, request: impl Fn(&Producer) -> Request<BufSlice>) {
-        for producer in self.producers.iter().chain(self.bulk.iter().map(|(it, ..)| it)) {
-            load::administer(self.cluster, request(producer), TopicId::default());
+    fn administer(&mut self, request: impl Fn(String, TopicId) -> Request<BufSlice>) {
+        let producers = self.producers.iter().chain(self.bulk.iter().map(|(it, ..)| it));
+        let topics = producers.map(|it| (it.name.clone(), it.first.topic));
+        for (name, id) in topics.chain(self.others.topics.iter().cloned()) {
+            load::administer(self.cluster, request(name, id), TopicId::default());
         }
     }
 
-    /// Changes the three replicas of each partition of both topics.
+    /// Changes the three replicas of each partition.
     fn reassign(&mut self, change: impl Fn([NodeId; 3]) -> Vec<NodeId>) -> Result<(), Violation> {
         let topics = self.cluster.topics();
-        self.administer(|producer| {
-            let topic = topics.iter().filter(|it| it.id == producer.first.topic);
+        self.administer(|name, id| {
+            let topic = topics.iter().filter(|it| it.id == id);
             let moves = (0..)
                 .zip(topic.flat_map(|it| &it.partitions))
                 .map(|(partition, record)| Move {
@@ -394,7 +445,7 @@ impl<'a> Run<'a> {
                     replicas: nodes(change(record.replicas[..].try_into().expect("three replicas"))),
                 });
             Request::Reassign(ReassignRequest {
-                topic: producer.name.clone(),
+                topic: name,
                 moves: moves.collect(),
             })
         });
@@ -479,10 +530,10 @@ fn elect_in_turn(run: &mut Run<'_>) -> Result<(), Violation> {
 }
 
 fn elect(run: &mut Run<'_>) -> Result<(), Violation> {
-    run.administer(|producer| {
+    run.administer(|name, _| {
         Request::Elect(ElectRequest {
             kind: ElectionKind::Preferred,
-            topic: producer.name.clone(),
+            topic: name,
             partitions: Vec::new(),
         })
     });
@@ -539,6 +590,14 @@ fn drain(run: &mut Run<'_>) -> Result<(), Violation> {
     })
 }
 
+fn evict_follower(run: &mut Run<'_>) -> Result<(), Violation> {
+    slow_disk(run.cluster, NodeId(3), SICK_NS, u64::MAX);
+    run.run_until("the follower is evicted", |run| {
+        let record = run.cluster.record(run.producers[0].first);
+        record.is_some_and(|it| !it.isr.contains(&NodeId(3)))
+    })
+}
+
 fn rebalance(run: &mut Run<'_>) -> Result<(), Violation> {
     let stock = Config::default();
     run.cluster.control.configure_balancer(stock.balance);
@@ -553,9 +612,9 @@ fn rebalance(run: &mut Run<'_>) -> Result<(), Violation> {
 }
 
 fn add_partitions(run: &mut Run<'_>) -> Result<(), Violation> {
-    run.administer(|producer| {
+    run.administer(|name, _| {
         Request::AddPartitions(AddPartitions {
-            name: producer.name.clone(),
+            name,
             total: 64,
             assignment: Vec::new(),
             validate_only: false,

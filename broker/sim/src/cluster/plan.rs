@@ -306,9 +306,10 @@ impl Plan {
 
     pub(super) fn disk(&self) -> SimConfig {
         let latency = match self.scenario {
-            Some(Scenario::RoundTrips | Scenario::Operations | Scenario::Crowd | Scenario::SilentHost) => {
+            Some(Scenario::RoundTrips | Scenario::Crowd | Scenario::SilentHost) => {
                 round_trips::disk_latency()
             }
+            Some(Scenario::Operations) => super::operations::disk_latency(self),
             _ if self.has_load() => bulk::disk_latency(),
             _ => Latency::default(),
         };
@@ -386,6 +387,9 @@ impl Plan {
     pub(super) fn rack(&self, node: NodeId) -> String {
         if let Some(condition) = Condition::of(self) {
             return format!("zone-{}", condition.zone(node));
+        }
+        if self.scenario == Some(Scenario::Operations) {
+            return format!("rack-{node}");
         }
         match self.balances() {
             _ if self.scenario == Some(Scenario::SilentHost) => format!("zone-{node}"),

@@ -117,6 +117,7 @@ impl Variety {
                 LOAD_JOURNAL_BLOCKS,
             );
             flags.remove("num.replica.fetchers");
+            flags.remove("group.memory.bytes");
         } else if !self.plan.plain {
             shards = *self.rng.pick(match self.plan.scenario {
                 Some(Scenario::ManyShards) => &[64, 64, 64, 24],

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Context;
+use super::coordinators::CoordinatorHandover;
 use super::rules::RequestedElection;
 use crate::controller::{ChunkId, MS, chunk_of};
 use crate::metadata::handovers::{HandoverId, NOTICE_NS, PREPARATION_NS, Phase, PlannedHandover};
@@ -39,6 +40,7 @@ struct Pending {
     began_at: MonoTime,
     /// When it is announced again, became due, or ends its pause.
     turns_at: MonoTime,
+    coordinator: Option<CoordinatorHandover>,
 }
 
 /// What a broker's heartbeats have shown last.
@@ -104,6 +106,9 @@ impl Handovers {
             if it.leader == from && it.wait == Wait::Preparing && ready.contains(&it.handover.id) {
                 it.handover.phase = Phase::Ready;
             }
+            if it.handover.successor == from && ready.contains(&it.handover.id) {
+                it.coordinator.iter_mut().for_each(|it| it.on_loaded(from));
+            }
         }
     }
 
@@ -141,6 +146,7 @@ impl Handovers {
                 wait: Wait::Preparing,
                 began_at: cx.now,
                 turns_at: cx.now + PREPARATION_NS,
+                coordinator: CoordinatorHandover::of(cx, at, leader),
             };
             if pending.is_hopeless(cx, &self.signs) {
                 (pending.wait, pending.turns_at) = (Wait::Due, cx.now);
@@ -185,7 +191,11 @@ impl Handovers {
             .filter(|(_, it)| it.wait == Wait::Preparing)
         {
             let is_impatient = Canary::HandoverDropsBacklog.is_on() && now >= it.turns_at;
-            if it.handover.phase == Phase::Ready || it.is_hopeless(cx, &self.signs) || is_impatient {
+            let is_ready = it.handover.phase == Phase::Ready;
+            if is_ready && it.coordinator.as_ref().is_some_and(|it| !it.may_elect(cx)) {
+                continue;
+            }
+            if is_ready || it.is_hopeless(cx, &self.signs) || is_impatient {
                 (it.wait, it.turns_at) = (Wait::Due, now);
                 chunks.push(chunk_of(*at));
             } else if now >= it.began_at.after_ms(patience_ms) {
@@ -202,6 +212,7 @@ impl Handovers {
                 (it.turns_at, self.has_news) = (now + PREPARATION_NS, true);
             } else if it.handover.phase == Phase::Announced
                 && (now >= it.began_at + NOTICE_NS || it.has_isr_heard(cx))
+                && (it.coordinator.as_mut()).is_none_or(|own| own.begin_hold(cx, it.handover.successor))
             {
                 (it.handover.phase, self.has_news) = (Phase::Holding, true);
             }
@@ -215,13 +226,19 @@ impl Handovers {
             let revision = publish();
             for it in self.pending.values_mut() {
                 it.revision.get_or_insert(revision);
+                it.coordinator.iter_mut().for_each(|it| it.on_published(revision));
             }
         }
     }
 
-    pub(super) fn listed(&self) -> impl Iterator<Item = PlannedHandover> {
+    /// Every broker needs those of coordinators, because any may be asked for one.
+    pub(super) fn listed(
+        &self,
+        has_replica: impl Fn(&PlannedHandover) -> bool,
+    ) -> impl Iterator<Item = PlannedHandover> {
         let active = self.pending.values().filter(|it| it.wait != Wait::Paused);
-        active.map(|it| it.handover)
+        let needed = active.filter(move |it| it.coordinator.is_some() || has_replica(&it.handover));
+        needed.map(|it| it.handover)
     }
 
     pub(super) fn is_preparing(&self, at: PartitionId) -> bool {

@@ -19,6 +19,7 @@
 
 mod causes;
 pub(super) mod comparison;
+mod coordinators;
 mod decision;
 mod exhaustion;
 mod expansions;
@@ -167,7 +168,7 @@ impl Elections {
             record_of(it.partition)
                 .is_some_and(|it| it.replicas.contains(&node) || it.dropping.contains(&node))
         };
-        self.handovers.listed().filter(has_replica).collect()
+        self.handovers.listed(has_replica).collect()
     }
 
     /// Calls `publish` if brokers must hear of a change of the handovers. That returns its revision.

@@ -1,6 +1,7 @@
 //! Elections that wait for a planned handover, and moves that need no election.
 
 use ringfence_protocol::native::{ElectRequest, ElectionKind, Move, ReassignRequest, Request, Response};
+use ringfence_protocol::topic_name::OFFSETS_TOPIC;
 
 use super::rig::Rig;
 use crate::metadata::handovers::Phase;
@@ -139,4 +140,38 @@ fn a_move_that_keeps_its_leader_begins_an_epoch_only_to_readmit_a_replica() {
 fn a_readmission_in_the_same_epoch_is_caught() {
     crate::canary::Canary::set(Some(crate::canary::Canary::ReadmissionKeepsEpoch));
     a_move_that_keeps_its_leader_begins_an_epoch_only_to_readmit_a_replica();
+}
+
+/// Node 2 is to take a coordinator over from node 1, and is still loading.
+fn coordinator_in_handover() -> (Rig, TopicId) {
+    let mut rig = Rig::new(4);
+    rig.brokers.get_mut(&2).unwrap().is_loading = true;
+    let (id, topic) = (
+        rig.create_on(OFFSETS_TOPIC, &[&[1, 2, 3]]),
+        OFFSETS_TOPIC.to_owned(),
+    );
+    let moves = vec![Move {
+        partition: 0,
+        replicas: [2, 3].map(NodeId).into(),
+    }];
+    rig.call(Request::Reassign(ReassignRequest { topic, moves }));
+    rig.run(40);
+    assert_eq!((rig.record(id, 0).leader, told(&rig)), (Some(NodeId(1)), [1; 4]));
+    assert_eq!(rig.brokers[&1].handovers[0].phase, Phase::Announced);
+    (rig, id)
+}
+
+#[test]
+fn a_coordinator_serves_until_its_successor_has_loaded() {
+    let (mut rig, topic) = coordinator_in_handover();
+    rig.brokers.get_mut(&2).unwrap().is_loading = false;
+    rig.run(6);
+    assert_eq!(rig.record(topic, 0).leader, Some(NodeId(2)));
+}
+
+#[test]
+fn a_successor_that_never_loads_delays_a_handover_by_five_seconds() {
+    let (mut rig, topic) = coordinator_in_handover();
+    rig.run(70);
+    assert_eq!(rig.record(topic, 0).leader, Some(NodeId(2)));
 }

@@ -43,6 +43,8 @@ pub(super) struct FakeBroker {
     pub(super) wanted: Vec<IsrChange>,
     /// It never becomes ready for a planned handover.
     pub(super) holds_handovers: bool,
+    /// It never reports that it has loaded a coordinator.
+    pub(super) is_loading: bool,
     pub(super) handovers: Vec<PlannedHandover>,
     pub(super) dropped: Vec<PartitionsDropped>,
     logs: Vec<LogReport>,
@@ -378,7 +380,10 @@ impl Rig {
             ready_handovers: fake
                 .handovers
                 .iter()
-                .filter(|it| it.phase == Phase::Holding && !fake.holds_handovers)
+                .filter(|it| match it.successor == NodeId(node) {
+                    true => it.phase == Phase::Announced && !fake.is_loading,
+                    false => it.phase == Phase::Holding && !fake.holds_handovers,
+                })
                 .map(|it| it.id)
                 .collect(),
             broker: BrokerInfo {

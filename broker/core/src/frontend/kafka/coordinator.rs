@@ -7,10 +7,10 @@ use ringfence_protocol::kafka::metadata::{
 use ringfence_protocol::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 
 use super::handler::{Handler, outcome};
-use super::plan::{Plan, finish};
+use super::plan::{Body, Finish, Plan, finish};
 use crate::coordinator::topic;
 use crate::frontend::operation::Operation;
-use crate::{GroupError, transaction};
+use crate::{GroupError, MonoTime, WireError, transaction};
 
 /// From this version on a request has a list of keys.
 const BATCHED: i16 = 4;
@@ -64,8 +64,13 @@ impl Handler<'_> {
                 .iter()
                 .any(|key| self.access.allows(right, kind.resource, key))
         {
-            let respond = finish(move |handler, created| {
-                Box::new(handler.coordinators(right, request, outcome(created.first()).message))
+            let deadline = self.now.after_ms(CREATION_TIMEOUT_MS);
+            let respond: Finish = Box::new(move |handler, created| {
+                let created = outcome(created.first());
+                match created.error == WireError::TopicAlreadyExists.code() {
+                    true => handler.await_topic(kind, deadline, right, request),
+                    false => Body::Whole(Box::new(handler.coordinators(right, request, created.message))),
+                }
             });
             return Plan::Admin(
                 vec![Operation::CreateInternalTopic(
@@ -81,6 +86,21 @@ impl Handler<'_> {
             0 => Plan::respond(response),
             _ => Plan::Delay(ERROR_DELAY_MS, finish(|_, _| Box::new(response))),
         }
+    }
+
+    /// Another request has created the topic, which may not have reached this broker yet.
+    fn await_topic(
+        &self,
+        kind: Kind,
+        deadline: MonoTime,
+        right: AclOperation,
+        request: FindCoordinatorRequest,
+    ) -> Body {
+        if self.metadata.named(kind.topic).is_some() || deadline <= self.now {
+            return Body::Whole(Box::new(self.coordinators(right, request, None)));
+        }
+        let again: Finish = Box::new(move |handler, _| handler.await_topic(kind, deadline, right, request));
+        Body::Next(Box::new(Plan::Delay(ERROR_DELAY_MS, again)))
     }
 
     /// `cause` is why the internal topic could not be created.
@@ -102,7 +122,7 @@ impl Handler<'_> {
         );
         let leader = |key: &str| -> Option<&MetadataBroker> {
             let at = topic::partition_of(internal?, key);
-            let leader = self.view().leader(self.metadata.partition(at)?.leader, at)?;
+            let leader = self.view().leader(self.metadata.coordinator(self.now, at), at)?;
             brokers.iter().find(|broker| broker.node == leader)
         };
         let error = kind.map_or(OTHER_KIND, |kind| kind.unavailable);

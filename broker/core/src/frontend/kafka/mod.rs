@@ -541,6 +541,7 @@ impl KafkaApis {
     fn send(&mut self, cx: &Context<'_>, origin: Origin, body: Body) {
         let body = match body {
             Body::Whole(body) => body,
+            Body::Next(plan) => return self.run(cx, origin, *plan, &mut KafkaConnection::default()),
             // A scenario replaces the errors while it encodes them.
             Body::Sliced(mut response)
                 if origin.scenario.is_some()

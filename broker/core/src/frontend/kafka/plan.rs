@@ -20,6 +20,8 @@ pub(super) type Finish = Box<dyn FnOnce(&Handler<'_>, Results) -> Body>;
 pub(super) enum Body {
     Whole(Box<dyn Field>),
     Sliced(Box<dyn SlicedResponse>),
+    /// The request goes on, with a plan that needs no session of its connection.
+    Next(Box<Plan>),
 }
 
 pub(super) enum Plan {

@@ -14,13 +14,14 @@ use ringfence_protocol::topic_name::OFFSETS_TOPIC;
 use super::groups::{Call, GroupHandler, call_all, call_each, call_one, code, message};
 use super::handler::{outcome, partition};
 use super::offsets::dedup_partitions;
-use super::plan::{Plan, finish};
+use super::plan::{Body, Finish, Plan};
 use super::share_fetch::check_member;
 use super::topics::dedup_by_name;
 use crate::frontend::NATIVE_LISTENER;
 use crate::frontend::operation::Operation;
 use crate::group::{GroupRequest, GroupResponse, GroupResult, ShareGroupRequest};
 use crate::metadata::topic::Topic;
+use crate::metadata_cache::MetadataCache;
 use crate::security::Access;
 use crate::{GroupError, TopicId, WireError};
 
@@ -46,24 +47,29 @@ impl GroupHandler<'_> {
         self.call_named(group, GroupRequest::Share(request))
     }
 
-    /// For a call that may create a share group. The cluster's first one only marks the offsets topic, and is retried.
+    /// For a call that may create a share group. The cluster's first one marks the offsets topic beforehand.
     fn call_once_enabled<T: Field + 'static>(
         &self,
         call: Call,
         failed: fn(i16, Option<String>) -> T,
         build: impl FnOnce(GroupResponse) -> T + 'static,
     ) -> Plan {
-        if call.is_err()
-            || self
-                .metadata
+        let is_enabled = |metadata: &MetadataCache| {
+            metadata
                 .named(OFFSETS_TOPIC)
                 .is_some_and(|it| it.config.has_share_groups())
-        {
-            return call_one(call, move |result| {
-                result.map_or_else(|it| failed(it.code, Some(it.message.to_owned())), build)
-            });
+        };
+        let is_ready = call.is_err() || is_enabled(self.metadata);
+        let plan = call_one(call, move |result| {
+            result.map_or_else(|it| failed(it.code, Some(it.message.to_owned())), build)
+        });
+        if is_ready {
+            return plan;
         }
-        let respond = finish(move |_, results| {
+        let respond: Finish = Box::new(move |handler, results| {
+            if is_enabled(handler.metadata) {
+                return Body::Next(Box::new(plan));
+            }
             let marked = outcome(results.first());
             let (error, cause) = match WireError::from_code(marked.error) {
                 Some(WireError::UnsupportedVersion) => (GroupError::UNSUPPORTED_VERSION, marked.message),
@@ -81,7 +87,7 @@ impl GroupHandler<'_> {
                 // Java's consumer replaces the message.
                 tracing::warn!(cause, "a share group is refused");
             }
-            Box::new(failed(error.code, cause))
+            Body::Whole(Box::new(failed(error.code, cause)))
         });
         Plan::Admin(vec![Operation::EnableShareGroups], ENABLING_TIMEOUT_MS, respond)
     }

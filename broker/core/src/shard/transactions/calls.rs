@@ -1,5 +1,6 @@
 //! Routes the calls between coordinators and partitions' leaders, on any broker, and takes their results.
 
+use ringfence_protocol::native::transaction::AdmissionRequest;
 use ringfence_protocol::topic_name::TRANSACTIONS_TOPIC;
 
 use super::{Action, Context, HeldWrite, ShardTransactions};
@@ -9,6 +10,7 @@ use crate::transaction::{
     Delivery, Output, Participation, TransactionCall, TransactionRequest, TransactionResponse,
     TransactionResult, UNAVAILABLE,
 };
+use crate::{NodeId, PartitionId};
 
 /// The purpose of a call that this shard has made.
 #[derive(Debug)]
@@ -20,6 +22,14 @@ pub(super) enum Purpose {
     Inquiry(Participation, Option<Ticket>),
     Marker(Term, Delivery),
     ProducerId,
+}
+
+/// A call in flight.
+#[derive(Debug)]
+pub(super) struct Outgoing {
+    purpose: Purpose,
+    /// An admission is kept with its coordinator, so that it can follow that to another broker.
+    admission: Option<(PartitionId, NodeId, AdmissionRequest)>,
 }
 
 impl ShardTransactions {
@@ -48,10 +58,21 @@ impl ShardTransactions {
         call: TransactionCall,
     ) -> Option<Action> {
         let metadata = cx.metadata;
-        let record = metadata.partition(call.partition).filter(|_| !cx.is_stopping);
-        let leader = record.and_then(|record| record.leader);
+        let leader = match call.request {
+            // It names the epoch of the present leader.
+            TransactionRequest::Marker(_) => metadata.partition(call.partition).and_then(|it| it.leader),
+            _ => metadata.coordinator(cx.now.instant(), call.partition),
+        };
+        let leader = leader.filter(|_| !cx.is_stopping);
+        let admission = match (&call.request, leader) {
+            (TransactionRequest::Admit(request), Some(node)) => Some((call.partition, node, request.clone())),
+            _ => None,
+        };
         if leader == Some(metadata.node().node) {
-            return Some(Action::Call(self.calls.insert(purpose), call));
+            return Some(Action::Call(
+                self.calls.insert(Outgoing { purpose, admission }),
+                call,
+            ));
         }
         let Some(broker) = leader.and_then(|leader| metadata.brokers().get(&leader)) else {
             return self.complete(cx, purpose, Err(UNAVAILABLE));
@@ -59,7 +80,7 @@ impl ShardTransactions {
         cx.peers.call(
             cx.now,
             broker,
-            self.calls.insert(purpose),
+            self.calls.insert(Outgoing { purpose, admission }),
             PeerCall::Transaction(call),
             cx.out,
         );
@@ -68,11 +89,17 @@ impl ShardTransactions {
 
     pub(in crate::shard) fn on_result(
         &mut self,
-        cx: &Context<'_>,
+        cx: &mut Context<'_>,
         token: u64,
         result: TransactionResult,
     ) -> Option<Action> {
-        let purpose = self.calls.remove(token)?;
+        let Outgoing { purpose, admission } = self.calls.remove(token)?;
+        if let Some((at, asked, request)) = admission
+            && result.as_ref().is_err_and(|error| error.is_transient())
+            && cx.metadata.coordinator(cx.now.instant(), at) != Some(asked)
+        {
+            return self.call_coordinator(cx, purpose, TransactionRequest::Admit(request));
+        }
         self.complete(cx, purpose, result)
     }
 
@@ -116,7 +143,10 @@ impl ShardTransactions {
             }
             Output::WantProducerId(_) if cx.is_stopping => None,
             Output::WantProducerId(at) => Some(Action::RequestProducerId(
-                self.calls.insert(Purpose::ProducerId),
+                self.calls.insert(Outgoing {
+                    purpose: Purpose::ProducerId,
+                    admission: None,
+                }),
                 at,
             )),
         }

@@ -26,7 +26,7 @@ use crate::transaction::{
     TransactionCall, TransactionCoordinator, TransactionRequest, TransactionResult, Verdict,
 };
 use crate::{GroupError, LeaderEpoch, Now, PartitionId, ShardId};
-use calls::Purpose;
+use calls::{Outgoing, Purpose};
 pub(super) use gate::{GatedWrite, HeldWrite, for_group};
 
 /// What the shard has to do.
@@ -105,7 +105,7 @@ pub(super) struct ShardTransactions {
     held_commits: HeldResponses<Ticket, GroupResponse>,
     inquiries: Inquiries,
     stuck_offsets: StuckOffsets,
-    calls: Table<Purpose>,
+    calls: Table<Outgoing>,
 }
 
 impl ShardTransactions {
