@@ -103,15 +103,16 @@ impl Shard {
         self.publish_roles();
         let (at, memory) = (call.partition(), self.limits.max_shard_bytes);
         // A listing writes nothing, and its client would not look for the successor.
+        let is_exempt = call.is_listing() || (call.is_marker() && self.handovers.awaits_appends(at));
         let is_held = is_held(&self.handovers, at);
-        let call = match is_held && call.is_listing() {
+        let call = match is_held && is_exempt {
             true => Some(call),
             false => {
                 let is_blocked = is_blocked(self, at);
                 (self.succession.waiting).offer(now.instant(), is_blocked, memory, ticket, call)
             }
         };
-        let call = match call.map(|call| (is_held && !call.is_listing(), call)) {
+        let call = match call.map(|call| (is_held && !is_exempt, call)) {
             None => return,
             Some((true, Call::Group(_))) => return self.groups.refuse(ticket),
             Some((true, Call::Transaction(call))) => {
@@ -344,7 +345,10 @@ impl Shard {
                 self.with_transactions(now, out, |it, cx| it.register(cx, key, held?, request));
                 self.finish_write(now, key, write, Ok(()), out);
             }
-            Verdict::Refuse(write, error) => self.finish_write(now, key, write, Err(error), out),
+            Verdict::Refuse(write, error) => {
+                tracing::debug!(partition = %key.partition, error.code, "a transactional write is not admitted");
+                self.finish_write(now, key, write, Err(error), out);
+            }
             Verdict::Ask(request) => {
                 self.with_transactions(now, out, |it, cx| it.request_admission(cx, key, request));
             }

@@ -193,6 +193,11 @@ impl Handovers {
             && !Canary::HandoverKeepsAppending.is_on()
     }
 
+    /// Whether a hold still waits for batches that it has let in. Those may wait for their producers' earlier markers.
+    pub(super) fn awaits_appends(&self, id: PartitionId) -> bool {
+        self.tracked.get(&id).is_some_and(|it| it.stage == Stage::Holding)
+    }
+
     /// The epoch that ends, if `node` is to lead the next one.
     pub(super) fn inherited_by(&self, node: NodeId, id: PartitionId) -> Option<LeaderEpoch> {
         let handover = self.tracked.get(&id)?.handover;

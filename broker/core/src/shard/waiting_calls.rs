@@ -39,6 +39,10 @@ impl Call {
         }
     }
 
+    pub(super) fn is_marker(&self) -> bool {
+        matches!(self, Call::Transaction(call) if matches!(call.request, TransactionRequest::Marker(_)))
+    }
+
     fn weight(&self) -> usize {
         CALL_BYTES
             + match self {

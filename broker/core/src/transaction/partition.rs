@@ -19,7 +19,8 @@ use crate::{Canary, GroupError, MonoTime, Now, WireError};
 /// Records share a batch up to this size, which the smallest journal takes.
 const BATCH_BYTES: usize = 32 << 10;
 /// How long a request waits for the markers of the previous transaction, before its client has to repeat it.
-const PARK_MS: u64 = 200;
+/// That covers distant replicas, and a handover of a marker's partition.
+const PARK_MS: u64 = 1_000;
 /// How long it waits for a producer id, which may take a request to the controller.
 const ID_WAIT_MS: u64 = 2_000;
 /// The record of a completion waits so long for the producer's next change, which it would otherwise delay.

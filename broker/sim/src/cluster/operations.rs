@@ -166,7 +166,8 @@ const OPERATIONS: [Operation; 17] = [
         })
     },
     Operation {
-        round_trip_tenths: 10 * LATE_WRITE_NS / ROUND_TRIP_NS,
+        // The election may wait for another write to the store.
+        round_trip_tenths: 2 * 10 * LATE_WRITE_NS / ROUND_TRIP_NS,
         company: Company::Nobody,
         ..handover("late election", elect_late)
     },
