@@ -47,6 +47,13 @@ fn is_held(handovers: &Handovers, at: PartitionId) -> bool {
     handovers.holds_writes(at) && !Canary::CoordinatorKeepsWriting.is_on()
 }
 
+/// A listing writes nothing, and its client would not look for the successor. The hold itself may wait for a marker.
+fn passes_hold(shard: &Shard, call: &Call) -> bool {
+    let at = call.partition();
+    call.is_listing()
+        || (call.is_marker() && shard.handovers.awaits_appends(at) && !shard.metadata.has_coordinator(at))
+}
+
 /// Whether a partition's calls would soon get a better response.
 fn is_blocked(shard: &Shard, at: PartitionId) -> bool {
     let is_arriving = shard.partitions.get(&at).is_some_and(|state| match state.role() {
@@ -102,10 +109,9 @@ impl Shard {
     pub(super) fn on_coordinator_call(&mut self, now: Now, ticket: Ticket, call: Call, out: &mut Outbox) {
         self.publish_roles();
         let (at, memory) = (call.partition(), self.limits.max_shard_bytes);
-        // A listing writes nothing, and its client would not look for the successor.
-        let is_exempt = call.is_listing() || (call.is_marker() && self.handovers.awaits_appends(at));
         let is_held = is_held(&self.handovers, at);
-        let call = match is_held && is_exempt {
+        let is_exempt = is_held && passes_hold(self, &call);
+        let call = match is_exempt {
             true => Some(call),
             false => {
                 let is_blocked = is_blocked(self, at);

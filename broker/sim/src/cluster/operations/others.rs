@@ -15,8 +15,8 @@ use crate::cluster::{Cluster, MS, load};
 
 /// Besides syncs.
 const STEP_ROUND_TRIPS: u64 = 6;
-/// A step that waits for several partitions in turn takes up to five in any case, and may meet the handover of each.
-const CHAIN_ROUND_TRIPS: u64 = 12;
+/// A step that waits for several partitions in turn takes up to five in any case, and may meet the handovers of three.
+const CHAIN_ROUND_TRIPS: u64 = 5 + 3 * 3;
 const PAUSE_NS: u64 = 500 * MS;
 const HISTORY_BYTES: usize = 30_000_000;
 const HISTORY_PARTITIONS: u32 = 32;
@@ -136,7 +136,8 @@ impl Others {
                 count(step),
                 count(chain)
             );
-            let extra_ns = operation.allowance_ns() + sick_ns;
+            // A coordinator has one batch in flight, so a step can wait for two sick commits where a write waits for one.
+            let extra_ns = operation.allowance_ns() + 2 * sick_ns;
             is_within &= step <= STEP_ROUND_TRIPS * ROUND_TRIP_NS + extra_ns
                 && chain <= CHAIN_ROUND_TRIPS * ROUND_TRIP_NS + 2 * extra_ns;
             // The balancer chooses what it moves.
