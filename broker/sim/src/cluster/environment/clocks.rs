@@ -1,7 +1,7 @@
 //! Temporarily wrong wall clocks. The judge detects records, producers and offsets that expire because of them, and
 //! tombstones that expire too early or never.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::native::NodeId;
@@ -14,7 +14,9 @@ const HOUR_MS: i64 = 3_600_000;
 const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
 /// Also the default of `producer.id.expiration.ms`.
 pub(super) const RETENTION_MS: i64 = 24 * HOUR_MS;
-const STEPS_MS: [i64; 4] = [5_000, HOUR_MS, 30 * 24 * HOUR_MS, 20 * YEAR_MS];
+/// Across a restart, no broker can tell such a step from downtime.
+const SMALL_STEP_MS: i64 = 5_000;
+const STEPS_MS: [i64; 4] = [SMALL_STEP_MS, HOUR_MS, 30 * 24 * HOUR_MS, 20 * YEAR_MS];
 const BOOT_ERRORS_MS: [i64; 3] = [6 * HOUR_MS, 30 * 24 * HOUR_MS, 20 * YEAR_MS];
 
 struct Step {
@@ -25,6 +27,8 @@ struct Step {
 pub(in crate::cluster) struct Clocks {
     /// Node 0 is the controller.
     wrong: BTreeMap<NodeId, Step>,
+    /// Those that have had a small step back since their start.
+    slightly_wrong: BTreeSet<NodeId>,
     boots_wrong: bool,
 }
 
@@ -32,6 +36,7 @@ impl Clocks {
     pub(super) fn new(boots_wrong: bool) -> Clocks {
         Clocks {
             wrong: BTreeMap::new(),
+            slightly_wrong: BTreeSet::new(),
             boots_wrong,
         }
     }
@@ -68,10 +73,11 @@ impl Cluster {
     pub(super) fn step_clock(&mut self, node: NodeId, until: u64) {
         let rng = &mut self.environment.rng;
         let error_ms = *rng.pick(&STEPS_MS) * *rng.pick(&[1, -1]);
-        self.environment
-            .clocks
-            .wrong
-            .insert(node, Step { error_ms, until });
+        let clocks = &mut self.environment.clocks;
+        clocks.wrong.insert(node, Step { error_ms, until });
+        clocks
+            .slightly_wrong
+            .extend((error_ms == -SMALL_STEP_MS).then_some(node));
         self.count(if error_ms > 0 {
             "clock stepped forward"
         } else {
@@ -83,6 +89,13 @@ impl Cluster {
     pub(in crate::cluster) fn set_boot_clock(&mut self, node: NodeId) {
         if self.is_up(node) {
             return;
+        }
+        if self.environment.clocks.slightly_wrong.remove(&node)
+            && let Some(keyed) = &mut self.judge.keyed
+        {
+            keyed.retention_ns = keyed
+                .retention_ns
+                .saturating_sub(SMALL_STEP_MS.unsigned_abs() * MS);
         }
         let (environment, is_new) = (
             &mut self.environment,
