@@ -59,13 +59,13 @@ const RESUMED_SNAPSHOT: &[Choice] = &[
         ],
     ),
 ];
-/// The strides reach each operation with each number of owners in 34 seeds, and every combination on the first link in 272.
+/// The strides reach each operation with each number of owners in 34 seeds, and every combination but the link in 272.
 const OPERATIONS: &[Choice] = &[
     choice(1, &Operation::NAMES),
     choice(1, &operations::OWNERS),
     choice(2, &operations::RULES),
     choice(4, &operations::CONTROLLERS),
-    choice(272, &operations::LINKS),
+    choice(136, &operations::LINKS),
 ];
 /// The strides reach every combination in 28 seeds.
 const CROWD: &[Choice] = &[

@@ -129,7 +129,12 @@ impl Handovers {
         [leader, successor]: [NodeId; 2],
         election: Option<RequestedElection>,
     ) -> bool {
-        let is_new = |it: &Pending| it.wait == Wait::Paused && election.is_some();
+        let is_new = |it: &Pending| match it.wait {
+            Wait::Paused => election.is_some(),
+            // Another successor has yet to load, and brokers have yet to name it.
+            Wait::Preparing => it.coordinator.is_some() && it.handover.successor != successor,
+            Wait::Due => false,
+        };
         if self.of(at, record).is_none_or(is_new) {
             let handover = PlannedHandover {
                 id: next_id(&mut self.last_id, cx.now),

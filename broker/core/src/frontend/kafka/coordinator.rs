@@ -81,11 +81,18 @@ impl Handler<'_> {
                 respond,
             );
         }
-        let response = self.coordinators(right, request, None);
-        match response.error {
-            0 => Plan::respond(response),
-            _ => Plan::Delay(ERROR_DELAY_MS, finish(|_, _| Box::new(response))),
-        }
+        // A shard that has waited for a CPU reads its sockets before its mailbox, which may name a successor.
+        let after_mailbox: Finish = Box::new(move |handler, _| {
+            let response = handler.coordinators(right, request, None);
+            match response.error {
+                0 => Body::Whole(Box::new(response)),
+                _ => Body::Next(Box::new(Plan::Delay(
+                    ERROR_DELAY_MS,
+                    finish(|_, _| Box::new(response)),
+                ))),
+            }
+        });
+        Plan::Delay(0, after_mailbox)
     }
 
     /// Another request has created the topic, which may not have reached this broker yet.

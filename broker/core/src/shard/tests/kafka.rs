@@ -28,8 +28,9 @@ use ringfence_protocol::kafka::wire::Records;
 use ringfence_protocol::native::{Acks, BrokerInfo};
 use ringfence_protocol::topic_name::TRANSACTIONS_TOPIC;
 
-use super::rig::{MS, Rig, at, batch, produce, topic};
+use super::rig::{MS, Rig, SentRequest, at, batch, produce, topic};
 use crate::command::ControlCommand;
+use crate::metadata::handovers::{HandoverId, Phase, PlannedHandover};
 use crate::metadata::topic::Topic;
 use crate::{BufSlice, LeaderEpoch, NodeId, TopicId, WireError};
 
@@ -439,25 +440,54 @@ fn a_consumer_of_an_earlier_topic_of_the_name_starts_over() {
     }
 }
 
-/// The Java tools retry as soon as they get the response.
-#[test]
-fn a_client_that_looks_for_a_coordinator_is_slowed_down() {
-    let mut rig = Rig::new(1);
-    // Its leader has no Kafka listener.
+/// Node 1 leads the offsets topic, and has been asked for a group's coordinator.
+fn asked_for_coordinator(mut rig: Rig) -> (Rig, TopicId, SentRequest) {
     let mut offsets = topic(9, 1, &[]);
     Arc::make_mut(&mut offsets).name = ringfence_protocol::topic_name::OFFSETS_TOPIC.into();
+    let id = offsets.id;
     rig.shard_mut(0).metadata.put_topic(offsets);
     let request = FindCoordinatorRequest {
         keys: vec!["group".into()],
         ..FindCoordinatorRequest::default()
     };
-    let before = rig.now().mono;
-    let response: FindCoordinatorResponse = rig.call_kafka(Api::FindCoordinator, 6, &request);
+    let sent = rig.send_kafka(Api::FindCoordinator, 6, &request);
+    (rig, id, sent)
+}
+
+/// The Java tools retry as soon as they get the response.
+#[test]
+fn a_client_that_looks_for_a_coordinator_is_slowed_down() {
+    // Its leader has no Kafka listener.
+    let (mut rig, _, sent) = asked_for_coordinator(Rig::new(1));
+    rig.run(19 * MS);
+    assert!(!rig.has_response(sent.client));
+    rig.run(3 * MS);
+    let response: FindCoordinatorResponse = rig.receive_kafka(&sent);
     assert_eq!(
         response.coordinators[0].error,
         WireError::CoordinatorNotAvailable.code()
     );
-    assert!(rig.now().mono - before >= 20 * MS && !rig.shard(0).frontend.has_kafka_deadlines());
+    assert!(!rig.shard(0).frontend.has_kafka_deadlines());
+}
+
+#[test]
+fn a_coordinator_is_named_after_the_turns_messages() {
+    let mut rig = Rig::new(1);
+    rig.post(ControlCommand::Brokers {
+        brokers: vec![broker(1, 9092), broker(2, 9093)].into(),
+        controller: NodeId(1),
+    });
+    let (mut rig, id, sent) = asked_for_coordinator(rig);
+    rig.post(ControlCommand::Handovers(Arc::new([PlannedHandover {
+        id: HandoverId(1),
+        partition: at(id, 0),
+        epoch: LeaderEpoch(1),
+        successor: NodeId(2),
+        phase: Phase::Holding,
+    }])));
+    rig.run(MS);
+    let response: FindCoordinatorResponse = rig.receive_kafka(&sent);
+    assert_eq!(response.coordinators[0].node, 2);
 }
 
 /// A dead leader stays the leader until the next election, and kafka-python stops retrying when it gets a leader
