@@ -133,7 +133,7 @@ fn a_rough_operation_is_noticed() {
         (
             Canary::CoordinatorKeepsWriting,
             &["preferred election"],
-            "and fetches",
+            "with error 15",
         ),
         (
             Canary::SuccessorLoadsLate,

@@ -154,7 +154,7 @@ pub fn serve(config: &Config, faults: Option<Plan>) -> Result<(), ServeError> {
 #[derive(Default)]
 pub struct Options {
     pub faults: Option<Plan>,
-    /// Whether to [recover](recovery) the cluster's metadata first.
+    /// Whether to recover the cluster's metadata first.
     pub recovers: bool,
     /// The directories that take the place of lost drives.
     pub replacements: Vec<PathBuf>,
