@@ -312,8 +312,10 @@ impl Driver {
         } else {
             Some(0)
         };
-        self.is_syncing
-            .swap(self.logs.sequencer().store().commit.is_saturated(), AcqRel);
+        // After a failed write the journal stays saturated, and no completion would wake this thread.
+        let is_syncing =
+            self.logs.sequencer().store().commit.is_saturated() && self.reactor.disk_pending() > 0;
+        self.is_syncing.swap(is_syncing, AcqRel);
         let waited = self.wait(until);
         wake_all(&mut self.callers);
         self.is_syncing.swap(false, AcqRel);

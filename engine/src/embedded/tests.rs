@@ -349,3 +349,27 @@ fn threads_that_append_at_once_are_all_woken() {
     });
     assert_eq!(engine.stats().wait().unwrap().appended_batches, 32 * 200);
 }
+
+#[test]
+fn a_small_append_wakes_an_engine_that_has_gone_to_sleep_after_a_failed_write() {
+    use crate::io::fault::{Fault, FaultKind, When};
+    use std::time::Duration;
+
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::open_with(&dir, small().faults(1, Vec::new())).unwrap();
+    let log = engine.log(7).wait().unwrap();
+    let journal = |what, when| Fault::new(what, when).class(crate::io::FileClass::Journal);
+    let torn = journal(FaultKind::TornWrite, When::From(0));
+    // The first write stalls, so that a second is in flight when one fails.
+    let stall = journal(FaultKind::Stall(100_000_000), When::Nth(0));
+    engine.set_faults(vec![stall, torn]).wait().unwrap();
+    let appends = [0, 1].map(|n| {
+        std::thread::sleep(Duration::from_millis(10));
+        log.append([n; 10_000])
+    });
+    assert!(appends.into_iter().any(|it| it.wait().is_err()));
+    std::thread::sleep(Duration::from_millis(300));
+    let (sender, result) = std::sync::mpsc::channel();
+    std::thread::spawn(move || sender.send(log.append("refused").wait()));
+    assert!(result.recv_timeout(Duration::from_secs(60)).unwrap().is_err());
+}
