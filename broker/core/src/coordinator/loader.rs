@@ -101,6 +101,10 @@ impl Loader {
         end: Offset,
         state: &mut impl Replay,
     ) -> Result<bool, RecordError> {
+        let was_preloaded = self.end < self.next;
+        if was_preloaded && Canary::SuccessorSkipsLastRecords.is_on() {
+            return state.finish().map(|()| true);
+        }
         self.end = end;
         self.replay(pieces, start, state)?;
         let stops_early = Canary::GroupLoadStopsAtWatermark.is_on() && length(pieces) > 0;

@@ -129,10 +129,6 @@ impl Preloads {
                 return true;
             };
             if state.leading(Some(it.epoch)).is_ok() {
-                let log_end = cx.store.view(partition).map(|view| view.log_end);
-                let from = log_end
-                    .filter(|_| Canary::SuccessorSkipsLastRecords.is_on())
-                    .unwrap_or(from);
                 begun.push((
                     Term {
                         partition,
