@@ -27,7 +27,7 @@ struct Step {
 pub(in crate::cluster) struct Clocks {
     /// Node 0 is the controller.
     wrong: BTreeMap<NodeId, Step>,
-    /// Those that have had a small step back since their start.
+    /// Those whose broker may go by a time that is seconds behind: after a small step back, or a start with a wrong clock.
     slightly_wrong: BTreeSet<NodeId>,
     boots_wrong: bool,
 }
@@ -118,6 +118,7 @@ impl Cluster {
             until: self.now + environment.rng.between(100, 20_000) * MS,
         };
         environment.clocks.wrong.insert(node, step);
+        environment.clocks.slightly_wrong.insert(node);
         self.count("start with a wrong clock");
     }
 

@@ -108,6 +108,8 @@ impl ShareAdministrator {
                     .remove(0);
                 let partitions = || group.topics.iter().flat_map(|it| &it.partitions);
                 let all = (PARTITIONS + seen.added_partitions) as usize;
+                let lags = || Vec::from_iter(partitions().map(|it| (it.index, it.error, it.start, it.lag)));
+                tracing::debug!(group.error, lags = ?lags(), "the share group's errors, starts and lags");
                 self.has_seen_starts = partitions().filter(|it| it.start >= 0).count() == all;
                 self.is_at_end = self.is_last && partitions().filter(|it| it.lag == 0).count() == all;
                 group.error
