@@ -291,8 +291,10 @@ impl GroupRun<'_> {
         let is_reader = |client: &&Client| matches!(client.member, Member::Reader(_));
         if self.clients.iter().filter(is_reader).count() == MAX_READERS {
             for _ in 0..ledger::PARTITIONS {
-                self.disconnect(self.clients.len() - 1, 0);
-                self.clients.pop();
+                let last = self.clients.iter().rposition(|it| is_reader(&it));
+                let last = last.expect("there are more readers than partitions");
+                self.disconnect(last, 0);
+                self.clients.remove(last);
             }
         }
         self.clients
