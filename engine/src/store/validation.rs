@@ -100,7 +100,7 @@ pub enum Rejection {
     #[error("invalid record batch: {0}")]
     Invalid(#[from] BatchError),
     #[error(
-        "record timestamp {found} is outside {allowed:?}; check the producer's clock, or raise \
+        "record timestamp {found} is outside {allowed:?}; check the clocks of the producer and the broker, or raise \
          message.timestamp.before.max.ms or message.timestamp.after.max.ms"
     )]
     Timestamp {

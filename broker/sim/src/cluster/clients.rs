@@ -338,6 +338,7 @@ impl Cluster {
             now: self.now,
             plain: self.plan.plain,
             rots: self.rotting.is_some(),
+            is_node_in_the_past: self.environment.clocks.is_in_the_past(connection.node),
             speaks_kafka: client.speaks_kafka,
             node: connection.node,
             leads: connection.leads.as_deref()?,

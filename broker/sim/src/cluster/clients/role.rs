@@ -41,6 +41,8 @@ pub(super) struct Context<'a> {
     pub(super) plain: bool,
     /// The run injects bit rot.
     pub(super) rots: bool,
+    /// The connected node has never known the right time.
+    pub(super) is_node_in_the_past: bool,
     pub(super) speaks_kafka: bool,
     /// The connected node, and the partitions that it leads as far as the client knows.
     pub(super) node: NodeId,
@@ -84,6 +86,7 @@ pub(super) fn retry(
     match reply {
         // The replica with an intact copy may be down.
         Reply::Failed(WireError::DamagedRange | WireError::CorruptMessage) if cx.rots => Ok(Next::Reconnect),
+        Reply::Failed(WireError::InvalidTimestamp) if cx.is_node_in_the_past => Ok(Next::Reconnect),
         Reply::Failed(error) if error.retriable() && *error != WireError::CorruptMessage => {
             Ok(Next::Reconnect)
         }

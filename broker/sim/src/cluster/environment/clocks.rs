@@ -29,6 +29,8 @@ pub(in crate::cluster) struct Clocks {
     wrong: BTreeMap<NodeId, Step>,
     /// Those whose broker may go by a time that is seconds behind: after a small step back, or a start with a wrong clock.
     slightly_wrong: BTreeSet<NodeId>,
+    /// Those that started behind, without an earlier time. Only a majority of right clocks can correct them.
+    in_the_past: BTreeSet<NodeId>,
     boots_wrong: bool,
 }
 
@@ -37,12 +39,18 @@ impl Clocks {
         Clocks {
             wrong: BTreeMap::new(),
             slightly_wrong: BTreeSet::new(),
+            in_the_past: BTreeSet::new(),
             boots_wrong,
         }
     }
 
     pub(in crate::cluster) fn error_ms(&self, node: NodeId) -> i64 {
         self.wrong.get(&node).map_or(0, |step| step.error_ms)
+    }
+
+    /// Whether the broker cannot know that a producer's right timestamp is not in the future.
+    pub(in crate::cluster) fn is_in_the_past(&self, node: NodeId) -> bool {
+        self.in_the_past.contains(&node) && self.error_ms(node) < 0
     }
 
     pub(super) fn correct(&mut self, now: u64) {
@@ -101,6 +109,7 @@ impl Cluster {
             &mut self.environment,
             self.hosts[&node].persisted.last_time_ms.is_none(),
         );
+        environment.clocks.in_the_past.remove(&node);
         environment
             .clocks
             .wrong
@@ -117,6 +126,11 @@ impl Cluster {
             error_ms: size * *environment.rng.pick(&[1, -1]),
             until: self.now + environment.rng.between(100, 20_000) * MS,
         };
+        let is_in_the_past = is_new && step.error_ms < 0;
+        environment
+            .clocks
+            .in_the_past
+            .extend(is_in_the_past.then_some(node));
         environment.clocks.wrong.insert(node, step);
         environment.clocks.slightly_wrong.insert(node);
         self.count("start with a wrong clock");
