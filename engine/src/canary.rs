@@ -148,6 +148,8 @@ pub enum Canary {
     PieceTableIsTrusted,
     /// A trimmed segment's file that was kept for reuse, and not taken, is never removed.
     SpareKeepsSpace,
+    /// Bytes from the cache are served without a check, although the kernel may have reclaimed them.
+    CacheIsTrusted,
     /// A start believes the host's clock, however far it is from the last run's time.
     TrustsClockAtStart,
     /// The built-in retention deletes a record that was just written with an old timestamp.

@@ -34,6 +34,8 @@ pub struct StoreStats {
     pub read_bytes: u64,
     /// Reads served from memory.
     pub memory_reads: u64,
+    /// Those of them that the cache in idle memory has served.
+    pub cache_reads: u64,
     /// Reads served from disk.
     pub disk_reads: u64,
     /// Intervals or batches that failed their checks.
@@ -59,6 +61,8 @@ pub struct StoreGauges {
     pub dirty_bytes: u64,
     /// Bytes of tails in memory.
     pub memory_bytes: u64,
+    /// Bytes of the cache in idle memory.
+    pub cache_bytes: u64,
     /// Journal writes in flight.
     pub frames_in_flight: usize,
     /// Write-backs in flight.

@@ -4,7 +4,7 @@
 
 use ringfence_engine::canary::Canary;
 use ringfence_engine::io::sim::Crash;
-use ringfence_tests::sim::{Plan, Script, replay_command, run};
+use ringfence_tests::sim::{Plan, Profile, Script, replay_command, run};
 
 /// Where a canary is looked for.
 struct Hunt {
@@ -202,6 +202,15 @@ fn an_erasure_that_does_too_little_or_too_much_is_caught() {
     let violation = violation_with(Canary::JournalKeepsDeleted, Script::Erase);
     assert!(violation.contains("deleted records are still in"), "{violation}");
     assert_power_cuts_catch(Script::Erase, &[Canary::ErasesUsedJournalFile]);
+}
+
+#[test]
+fn serving_reclaimed_memory_is_caught() {
+    Canary::set(Some(Canary::CacheIsTrusted));
+    let mut plans = (1..=30).map(|seed| Plan::random(seed, Profile::Calm, 150));
+    let found = plans.find(|plan| run(plan).is_err());
+    Canary::set(None);
+    passes(&found.expect("the bug is noticed"));
 }
 
 #[test]

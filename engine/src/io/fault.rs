@@ -425,6 +425,17 @@ impl Fault {
         Ok(())
     }
 
+    /// Whether it can hit the read of some segment.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn may_hit_segment_reads(&self) -> bool {
+        self.matches(
+            OpKind::Read,
+            Some(FileClass::Segment),
+            self.path.as_deref().unwrap_or(""),
+        )
+    }
+
     fn matches(&self, kind: OpKind, class: Option<FileClass>, path: &str) -> bool {
         self.what.applies_to(kind)
             && self.kind.is_none_or(|only| only == kind)

@@ -14,6 +14,8 @@ pub mod fault;
 mod file_ids;
 mod file_systems;
 #[doc(hidden)]
+pub mod idle_memory;
+#[doc(hidden)]
 pub mod mailbox;
 #[doc(hidden)]
 pub mod probe;

@@ -9,6 +9,7 @@
 //! describe the state after a crash. [`Crash::Kill`] keeps the caches of kernel and device; [`Crash::Power`] does not.
 
 mod file;
+mod idle_memory;
 mod mounts;
 mod tree;
 
@@ -20,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use super::fault::{Fault, FaultKind, OpKind, When};
 pub use super::rng::Rng;
+pub use idle_memory::SimIdleMemory;
 
 use file::{SECTOR, mix_sectors};
 use mounts::Mounts;

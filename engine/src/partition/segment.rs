@@ -404,6 +404,10 @@ pub(crate) enum SegmentState {
     Sealed,
 }
 
+/// Names a segment's bytes in the store's cache.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CacheKey(pub(crate) u64);
+
 /// One segment.
 #[derive(Debug)]
 pub(crate) struct Segment {
@@ -456,6 +460,8 @@ pub(crate) struct Segment {
     pub(crate) excerpt: Option<Box<Excerpt>>,
     /// Where the last read from the file began.
     pub(crate) last_read: Option<Pos>,
+    /// Taking it away invalidates all that the cache has of the segment.
+    pub(crate) cache_key: Option<CacheKey>,
     /// Full index blocks in the index file.
     pub(crate) index_blocks: usize,
     /// The index file ends with its seal.
@@ -527,6 +533,7 @@ impl Segment {
             summary: None,
             excerpt: None,
             last_read: None,
+            cache_key: None,
             index_blocks: 0,
             index_sealed: false,
             index_distrusted: false,
@@ -629,6 +636,7 @@ impl Segment {
             // Sealing truncates the file to its exact length, so space must be allocated again.
             self.allocated = Pos(0);
         }
+        self.cache_key = None;
         self.found = Pos(0);
         self.next = next;
         self.began = self.began.min((pos, next));

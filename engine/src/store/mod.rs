@@ -26,6 +26,7 @@
 
 pub(crate) mod allocation;
 pub(crate) mod append;
+mod cache;
 pub(crate) mod checkpoint;
 pub mod compaction;
 mod damage;
@@ -356,6 +357,25 @@ impl Store {
     pub fn share_device(&mut self, device: DeviceQueue) {
         self.commit.share(device.clone());
         self.io.share(device);
+    }
+
+    /// Keeps written and read records in `memory`.
+    #[doc(hidden)]
+    pub fn use_idle_memory(&mut self, memory: Box<dyn crate::io::idle_memory::IdleMemory>) {
+        self.reads.cached().set_cache(cache::Cache::new(memory));
+    }
+
+    /// Whether a producer has lately waited for the drive, on any shard.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_producers(&self) -> bool {
+        self.io.is_contended()
+    }
+
+    /// While this is on, only tails spare a read its file.
+    #[doc(hidden)]
+    pub fn bypass_cache(&mut self, is_bypassed: bool) {
+        self.reads.cached().set_bypassed(is_bypassed);
     }
 
     /// The journal writes that had to wait for the [device's budget](DeviceQueue::set_small_writes_per_second).
@@ -828,6 +848,13 @@ impl Store {
     /// all events.
     pub fn turn_end(&mut self, now: Now, out: &mut Outbox) {
         self.io.advance(now.mono, self.write_back_share());
+        if let Some(cache) = self.reads.cached().cache() {
+            cache.set_load(cache::Load {
+                now: now.mono,
+                has_producers: self.io.is_contended(),
+                is_saturated: self.io.is_saturated(),
+            });
+        }
         self.pump_reads(now, out);
         if self.prerequisites.has_work() {
             self.resume_examinations(now, out);

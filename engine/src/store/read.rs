@@ -5,6 +5,7 @@
 //! damage at exactly their offsets. They are never served, and never cause a truncation (`docs/internals/storage.md`).
 
 mod ahead;
+mod cached;
 mod jobs;
 pub(crate) mod open_files;
 mod plan;
@@ -92,6 +93,8 @@ enum Blocked {
     /// Another job's disk read.
     Shared,
     Search,
+    /// A turn with time for a copy from the cache.
+    Turn,
     /// The cleaner is replacing the segment.
     Swap,
 }
@@ -365,7 +368,12 @@ impl Store {
                     self.files().open_segment(no, base, false, out);
                 }
             }
-            Blocked::Nothing | Blocked::Disk { .. } | Blocked::Shared | Blocked::Search | Blocked::Swap => {}
+            Blocked::Nothing
+            | Blocked::Disk { .. }
+            | Blocked::Shared
+            | Blocked::Search
+            | Blocked::Turn
+            | Blocked::Swap => {}
         }
     }
 
@@ -395,7 +403,7 @@ impl Store {
         }
     }
 
-    /// Does one turn's slice of the searches, and starts read-ahead. That waits for the end of the turn, so that a read's
+    /// Does one turn's slice of the searches and of the cached reads, and starts read-ahead. That waits for the end of the turn, so that a read's
     /// result comes without disk operations: a caller that only reads need not submit any once it has the result.
     pub(crate) fn pump_reads(&mut self, now: Now, out: &mut Outbox) {
         if !self.reads.has_deferred_work() {
@@ -405,6 +413,10 @@ impl Store {
         while let Some((no, id, step)) = self.reads.search(&mut turn, &self.logs) {
             self.drive_read(now, no, id, step, out);
         }
+        while let Some((no, id)) = self.reads.next_cached() {
+            self.drive_read(now, no, id, Step::Advance, out);
+        }
+        self.reads.end_turn();
         while let Some((no, class, request)) = self.reads.next_read_ahead() {
             if !(self.io.is_contended() && self.io.is_queued(class))
                 && self.log(no).is_some_and(|log| log.state == LogState::Open)

@@ -641,7 +641,7 @@ impl Store {
             .filter(|it| it.state() == SegmentState::Sealed);
         for segment in sealed.take_while(|it| it.tail.is_allocated()) {
             if segment.next <= committed && time.age(segment.last_append_ms) >= IDLE_MS {
-                self.write_back.remove(Usage::memory(segment.tail.release()));
+                self.write_back.release(segment, self.reads.cached().cache());
             }
         }
     }
@@ -688,7 +688,7 @@ impl Store {
                 self.write_back_segment(now, no, base, out);
             }
         }
-        self.write_back.evict(&mut self.logs);
+        self.write_back.evict(&mut self.logs, self.reads.cached().cache());
     }
 
     fn write_back_pace(&self) -> Option<Pace> {
@@ -801,7 +801,8 @@ impl Store {
         let Some(log) = self.logs[no.0 as usize].as_deref_mut() else {
             return;
         };
-        self.write_back.mark_clean(no, log, base, before);
+        self.write_back
+            .mark_clean(no, log, base, before, self.reads.cached().cache());
         self.segment_written(no, base, out);
     }
 
@@ -905,6 +906,7 @@ impl Store {
         match segment.state() {
             SegmentState::Active if committed > base => _ = self.begin_segment(partition, out),
             SegmentState::Sealed if committed >= segment.next => {
+                segment.cache_key = None;
                 let freed = segment.tail.release();
                 self.write_back.remove(Usage::memory(freed));
                 return true;

@@ -4,6 +4,7 @@
 mod ageing;
 mod bad_sectors;
 mod belief;
+mod caching;
 mod clocks;
 mod compaction;
 mod damage;

@@ -168,6 +168,7 @@ impl Store {
         let mut gauges = StoreGauges {
             dirty_bytes: self.write_back.dirty(),
             memory_bytes: self.write_back.memory(),
+            cache_bytes: self.reads.cache_bytes(),
             frames_in_flight: self.commit.in_flight(),
             write_backs_in_flight: self.write_back.in_flight(),
             journal_room: self.commit.data_room(),
@@ -218,6 +219,13 @@ impl Store {
     #[must_use]
     pub fn is_damaged_at(&self, log: LogHandle) -> bool {
         self.served(log).is_some_and(|log| !log.damage.is_empty())
+    }
+
+    /// Whether the log has any [`Store::losses`].
+    #[inline]
+    #[must_use]
+    pub fn has_losses_at(&self, log: LogHandle) -> bool {
+        self.served(log).is_some_and(Log::has_losses)
     }
 
     /// Whether `offset` is in one of the log's [`Store::losses`].

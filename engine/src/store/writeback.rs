@@ -7,17 +7,18 @@
 //! - A failed write fences the partition in the same step and is never retried. The exception is a full disk: the same
 //!   bytes are written again from memory once there is space.
 
-mod cache;
+mod tails;
 
 use std::collections::VecDeque;
 
-use cache::TailCache;
+use tails::Tails;
 
 use crate::config::StoreConfig;
 use crate::io::DiskOp;
 use crate::journal::commit::Commit;
 use crate::partition::log::Log;
 use crate::partition::segment::{FileState, Segment, SegmentState};
+use crate::store::cache::Cache;
 use crate::types::{LogNo, Offset, Pos, staggered};
 
 /// Write-back bytes per journal byte, at the lowest and the highest urgency. Write-back keeps up with appends somewhere
@@ -26,8 +27,8 @@ const CALM_SHARE: f64 = 1.0 / 32.0;
 pub(super) const URGENT_SHARE: f64 = 4.0;
 /// Fraction of the dirty limit that a burst may use before write-back takes more of the device.
 const CALM_DIRTY: f64 = 2.0 / 3.0;
-/// The written bytes that a new shard caches. That grows by one in this many written bytes, and by this multiple of what readers miss.
-const FIRST_CACHE_BYTES: u64 = 32 << 20;
+/// The written bytes that a new shard keeps in its tails. That grows by one in this many written bytes, and by this multiple of what readers miss.
+const FIRST_TAIL_BYTES: u64 = 32 << 20;
 const WRITTEN_PER_CACHED: u64 = 64;
 const CACHED_PER_MISSED: u64 = 8;
 /// Write-backs of one segment in flight at once.
@@ -89,9 +90,9 @@ pub(crate) struct WriteBack {
     in_flight: usize,
     dirty: u64,
     is_full: bool,
-    cache: TailCache,
-    /// The first touch of memory stalls the whole process in a virtual machine, so the cache grows slowly until readers need it.
-    cache_allowance: u64,
+    tails: Tails,
+    /// The first touch of memory stalls the whole process in a virtual machine, so the tails grow slowly until readers need them.
+    tail_allowance: u64,
 }
 
 impl WriteBack {
@@ -100,7 +101,7 @@ impl WriteBack {
             due_bytes: cfg.write_back_bytes,
             dirty_limit: cfg.dirty_bytes.max(1),
             memory_budget: cfg.memory_bytes,
-            cache_allowance: FIRST_CACHE_BYTES,
+            tail_allowance: FIRST_TAIL_BYTES,
             ..WriteBack::default()
         }
     }
@@ -110,7 +111,7 @@ impl WriteBack {
     }
 
     pub(crate) fn memory(&self) -> u64 {
-        self.cache.memory()
+        self.tails.memory()
     }
 
     pub(crate) fn in_flight(&self) -> usize {
@@ -133,19 +134,19 @@ impl WriteBack {
     #[inline]
     pub(crate) fn add(&mut self, usage: Usage) {
         self.dirty += usage.dirty;
-        self.cache.add(usage.memory);
+        self.tails.add(usage.memory);
     }
 
     pub(crate) fn remove(&mut self, usage: Usage) {
         self.dirty = self.dirty.saturating_sub(usage.dirty);
-        self.cache.remove(usage.memory);
+        self.tails.remove(usage.memory);
     }
 
     /// Takes over a recovered log. Replayed bytes that were already in their segments may be evicted.
     pub(crate) fn adopt(&mut self, no: LogNo, log: &mut Log) {
         self.add(Usage::of(log));
         for segment in log.segments.iter().filter(|s| s.written > s.tail.start()) {
-            self.cache.keep(no, segment);
+            self.tails.keep(no, segment);
         }
         self.enqueue(no, log);
     }
@@ -232,7 +233,14 @@ impl WriteBack {
     }
 
     /// Counts the bytes from `before` to the segment's written position as cached rather than dirty.
-    pub(super) fn mark_clean(&mut self, no: LogNo, log: &mut Log, base: Offset, before: Pos) {
+    pub(super) fn mark_clean(
+        &mut self,
+        no: LogNo,
+        log: &mut Log,
+        base: Offset,
+        before: Pos,
+        cache: Option<&mut Cache>,
+    ) {
         let (is_counted, is_cold) = (log.fenced.is_none(), log.is_catching_up);
         let Some(segment) = log.segment_mut(base) else {
             return;
@@ -241,10 +249,10 @@ impl WriteBack {
         if is_counted {
             self.remove(Usage::dirty(written.0 - before.0));
         }
-        self.cache_allowance += (written.0 - before.0) / WRITTEN_PER_CACHED;
+        self.tail_allowance += (written.0 - before.0) / WRITTEN_PER_CACHED;
         match is_cold {
-            true => self.cache.evict(segment, written),
-            false => self.cache.keep(no, segment),
+            true => self.tails.evict(segment, written, cache),
+            false => self.tails.keep(no, segment),
         }
     }
 
@@ -281,14 +289,22 @@ impl WriteBack {
     }
 
     pub(super) fn on_cache_miss(&mut self, bytes: usize) {
-        self.cache_allowance += bytes as u64 * CACHED_PER_MISSED;
+        self.tail_allowance += bytes as u64 * CACHED_PER_MISSED;
     }
 
     /// Evicts written bytes while the memory limit is exceeded.
     #[inline]
-    pub(super) fn evict(&mut self, logs: &mut [Option<Box<Log>>]) {
-        self.cache
-            .shrink_to(self.memory_bound().min(self.dirty + self.cache_allowance), logs);
+    pub(super) fn evict(&mut self, logs: &mut [Option<Box<Log>>], cache: Option<&mut Cache>) {
+        self.tails.shrink_to(
+            self.memory_bound().min(self.dirty + self.tail_allowance),
+            logs,
+            cache,
+        );
+    }
+
+    /// Evicts all of a sealed segment's tail.
+    pub(super) fn release(&mut self, segment: &mut Segment, cache: Option<&mut Cache>) {
+        self.tails.release(segment, cache);
     }
 }
 

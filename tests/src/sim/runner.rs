@@ -594,6 +594,11 @@ impl Runner {
                             store.reuse_files();
                         });
                     }
+                    if !self.plan.seed.is_multiple_of(3) && self.plan.script.is_none() {
+                        let memory =
+                            || ringfence_engine::io::sim::SimIdleMemory::new(3 << 20, self.plan.seed, 4);
+                        node.call_all(|store, _, _| store.use_idle_memory(Box::new(memory())));
+                    }
                     if self.plan.is_spread() || self.plan.script == Some(Script::Erase) {
                         node.call_all(|store, _, _| store.check_files());
                     }

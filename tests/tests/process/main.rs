@@ -28,6 +28,7 @@ mod group_settings;
 mod groups;
 mod habits;
 mod health;
+mod idle_memory;
 mod isolation;
 mod kafka;
 mod kills;

@@ -360,7 +360,7 @@ pub const KEYS: &[Key] = &[
         "Journal size per shard that owns partitions. Default: 1 GiB, or half of log.memory.bytes if that is less; less on a small disk, but at least 64 MiB. It grows for a raised message.max.bytes if memory and disk allow.",
         Field(|s, v| put(&mut s.journal_bytes, Some(number(v, 4 << 20, 1 << 40)?)))),
     key("log.memory.bytes", Long, None,
-        "Memory per shard that owns partitions, for unwritten and recently written records. Default: 1 GiB, and a quarter more in bursts; in total at most half of the memory limit.",
+        "Memory per shard that owns partitions, for unwritten and recently written records. Default: 1 GiB, and a quarter more in bursts; in total at most half of the memory limit. Setting it turns off the cache in idle memory.",
         Field(|s, v| put(&mut s.memory_bytes, Some(number(v, 1 << 20, 1 << 40)?)))),
     key("log.burst.bytes", Long, None,
         "Bytes that go through the journal before load counts as sustained. Default: derived from journal and memory size.",

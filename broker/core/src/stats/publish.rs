@@ -159,6 +159,8 @@ impl ShardStats {
             (&self.segments_removed, stats.segments_removed),
             (&self.segment_read_bytes, stats.read_bytes),
             (&self.memory_reads, stats.memory_reads),
+            (&self.cache_reads, stats.cache_reads),
+            (&self.cache_bytes, gauges.cache_bytes),
             (&self.disk_reads, stats.disk_reads),
             (&self.damage_found, stats.damage_found),
             (&self.damaged_ranges, gauges.damaged_ranges),

@@ -152,6 +152,8 @@ define_metrics! {
     Counter segments_removed "Segment files removed.";
     Counter segment_read_bytes "Bytes read from segments.";
     Counter memory_reads "Reads served from memory.";
+    Counter cache_reads "Those of the reads from memory that the cache has served.";
+    Gauge cache_bytes "Bytes of records that were put into the cache in idle memory. The kernel may have reclaimed some.";
     Counter disk_reads "Reads served from disk.";
     Counter damage_found "Reads that found corrupt data.";
     Gauge damaged_ranges "Ranges of offsets that are damaged and refused; `ringfence cluster` shows them.";

@@ -19,6 +19,7 @@ use ringfence_core::stats::ShardStats;
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::error::Fatal;
 use ringfence_engine::io::Socket;
+use ringfence_engine::io::idle_memory::LazyPages;
 use ringfence_engine::io::mailbox::Endpoint;
 use ringfence_engine::io::uring::{Injector, IoEvent, Reactor, RingError, now};
 use ringfence_engine::recovery::RecoveryReport;
@@ -58,6 +59,7 @@ pub(super) struct ShardSetup {
     pub(super) cores: Vec<usize>,
     pub(super) io_driver: ringfence_engine::io::uring::Driver,
     pub(super) store: StoreConfig,
+    pub(super) cache: Option<LazyPages>,
     pub(super) last_shutdown: Arc<LastShutdown>,
     pub(super) endpoint: Endpoint<Post>,
     pub(super) stats: Arc<ShardStats>,
@@ -134,6 +136,9 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
         store.log_as(id);
         upkeep::begin(store);
         store.share_device(setup.drive.queue.clone());
+        if let Some(pages) = setup.cache {
+            store.use_idle_memory(Box::new(pages));
+        }
     }
     let shards = setup.endpoint.endpoints() - 1;
     let mut driver = Driver {
@@ -282,8 +287,13 @@ impl Driver {
         }
         if let Some(injector) = self.reactor.injector() {
             self.scenarios.turn(now, &mut self.shard, injector, &mut self.out);
+            let hits_reads = injector.rules().iter().any(|it| it.fault.may_hit_segment_reads());
+            self.shard.store_mut().bypass_cache(hits_reads);
         }
         self.shard.turn_end(now, &mut self.out);
+        // A shard without a drive does not know of the producers that it serves.
+        let is_undisturbed = self.drive.set.is_some() && !self.shard.store_mut().has_producers();
+        self.reactor.allow_long_sends(is_undisturbed);
         self.net_scenarios.filter(now, &self.shard, &mut self.out.net);
         self.flush();
         self.placement.update(

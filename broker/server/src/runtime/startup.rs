@@ -23,6 +23,7 @@ use ringfence_core::tier::claim::{Claimant, Etcd, Site};
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::formats::meta::NodeMeta;
 use ringfence_engine::io::buf::limit_memory;
+use ringfence_engine::io::idle_memory::LazyPages;
 use ringfence_engine::io::mailbox::mesh;
 use ringfence_engine::io::probe::raise_descriptor_limit;
 use ringfence_engine::io::uring::{RingConfig, now};
@@ -52,7 +53,9 @@ use crate::protection::ProtectionGate;
 use crate::recovery;
 use crate::scenarios::ScenarioSetup;
 use crate::sizing::journal::largest_batch;
-use crate::sizing::{Machine, buffer_bytes, host_defaults, request_limits, state_limits};
+use crate::sizing::{
+    Machine, buffer_bytes, cache_bytes, counts_mapped_memory, host_defaults, request_limits, state_limits,
+};
 use crate::store::embedded::Embedded;
 use crate::tls::Gateway;
 
@@ -73,6 +76,8 @@ pub(super) struct ClaimedHost {
     descriptors: u64,
     store: StoreConfig,
     buffer_bytes: u64,
+    /// Of each owner.
+    cache_bytes: u64,
     budgets: Budgets,
 }
 
@@ -124,6 +129,10 @@ impl ClaimedHost {
         let budgets = Budgets::new(state_limits(&config, machine, shards, buffer_bytes));
         tracing::info!(requests_per_shard = config.limits.max_shard_bytes, state = ?budgets.limits(), "memory budgets");
         Ok(ClaimedHost {
+            cache_bytes: match counts_mapped_memory() {
+                true => 0,
+                false => cache_bytes(&config, machine, owners, buffer_bytes),
+            },
             config,
             storage,
             drives,
@@ -333,6 +342,9 @@ impl Launch<'_> {
                 true => self.journals.drives[usize::from(shard % drives)].clone(),
                 false => DriveSetup::none(&self.journals.ring),
             },
+            cache: (shard < owners)
+                .then(|| map_cache(self.host.cache_bytes))
+                .flatten(),
             running: Arc::clone(&running),
             gateway: Arc::clone(&self.host.gateway),
             placement: Arc::clone(&placement),
@@ -452,6 +464,11 @@ fn open_metadata(
         topic_limits(config),
     );
     Ok((catalog, boot, DiskId(identity.disk_id)))
+}
+
+fn map_cache(bytes: u64) -> Option<LazyPages> {
+    let pages = LazyPages::new(usize::try_from(bytes).ok().filter(|it| *it > 0)?);
+    pages.inspect_err(|error| tracing::warn!(%error, "cannot use idle memory as a cache, so more reads go to the drive")).ok()
 }
 
 /// The id of the machine's current boot (`random(4)`).

@@ -44,6 +44,15 @@ impl Machine {
     }
 }
 
+/// Whether a limit applies to memory that is merely mapped, so that reclaiming it makes no room.
+pub(crate) fn counts_mapped_memory() -> bool {
+    let is_strict = fs::read_to_string("/proc/sys/vm/overcommit_memory").is_ok_and(|it| it.trim() == "2");
+    is_strict
+        || [Resource::Data, Resource::As]
+            .into_iter()
+            .any(|it| getrlimit(it).current.is_some())
+}
+
 /// The part of a limit on address space to plan with. The allocator reserves up to as much again as it uses. It also
 /// begins with up to 1 GiB, which is among the `mapped` bytes, and which buffers cannot use.
 fn usable(limit: u64, mapped: u64) -> u64 {

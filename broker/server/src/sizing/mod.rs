@@ -17,6 +17,7 @@ use thiserror::Error;
 
 use super::datadir::layout::{self, Journals};
 use journal::{JournalLayout, largest_batch};
+pub(crate) use machine::counts_mapped_memory;
 pub use machine::{Machine, cgroup_directories};
 
 /// Peak buffer memory of a shard with the engine's defaults.
@@ -213,6 +214,14 @@ pub(crate) fn request_limits(config: &Config, machine: Machine, shards: u16) -> 
 /// The limit of the buffer pool. A connection shard holds no records, but keeps free buffers like any thread.
 pub(crate) fn buffer_bytes(store: &StoreConfig, owners: u16, shards: u16) -> u64 {
     store.buffer_bytes() * u64::from(owners) + THREAD_CACHE_BYTES * u64::from(shards - owners)
+}
+
+/// Each owner's cache in idle memory. It leaves room beside the `buffers`, so that a broker alone seldom makes the kernel reclaim.
+pub(crate) fn cache_bytes(config: &Config, machine: Machine, owners: u16, buffers: u64) -> u64 {
+    match config.given.contains_key("log.memory.bytes") {
+        true => 0,
+        false => machine.memory.saturating_sub(BASE_MEMORY + buffers) / 3 * 2 / u64::from(owners),
+    }
 }
 
 /// The limits on clients' state. Their defaults share what records (`buffers`, on all shards) and requests leave.

@@ -54,6 +54,9 @@ pub(super) fn recover(
     (drive..shards).step_by(drives.into()).map(store).collect()
 }
 
+/// Small enough that its rings wrap.
+const CACHE_BYTES: usize = 192 << 10;
+
 /// The server's steps between recovery and serving, with the sizes of this run.
 pub(super) fn prepare(store: &mut Store, plan: Plan, keyed: Option<&Keyed>) {
     // Half of the seeds stand for a broker with so many partitions that the check comes too late; not with compaction,
@@ -62,6 +65,14 @@ pub(super) fn prepare(store: &mut Store, plan: Plan, keyed: Option<&Keyed>) {
         store.check_files();
     }
     store.watch_for_returned_files();
+    // The others stand for a broker with an explicit limit.
+    if !plan.seed.is_multiple_of(3) && plan.scenario.is_none() {
+        store.use_idle_memory(Box::new(ringfence_engine::io::sim::SimIdleMemory::new(
+            CACHE_BYTES,
+            plan.seed,
+            4,
+        )));
+    }
     store.reclaim_space(plan.has_scarce_space());
     if plan.has_load() {
         store.set_ample_space(true);

@@ -230,6 +230,11 @@ impl IoScheduler {
         self.now < self.device.0.contended_until.load(Relaxed)
     }
 
+    /// Whether producers send more than write-back can write in their pauses.
+    pub(crate) fn is_saturated(&self) -> bool {
+        self.now < self.keeps_up_until && self.is_contended()
+    }
+
     /// Write-back is the producers' own cost, unless catch-up causes it. A fixed window bounds it too.
     fn is_in_window(&self, class: IoClass) -> bool {
         class != IoClass::WriteBack || self.now < self.catches_up_until || self.window().fixed.is_some()

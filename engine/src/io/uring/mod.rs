@@ -484,6 +484,11 @@ impl Reactor {
         reaped
     }
 
+    /// Long sends are cheaper, but delay all else by several hundred microseconds.
+    pub fn allow_long_sends(&mut self, are_allowed: bool) {
+        self.net.allow_long_sends(are_allowed);
+    }
+
     /// How long this turn may wait.
     fn wait_timeout(&mut self, wait_until: Option<u64>) -> Option<Duration> {
         let retry = self.net.next_retry();

@@ -29,8 +29,10 @@ use crate::io::{ConnId, NetEvent, NetOp, Socket};
 /// The maximum slices per send (UIO_MAXIOV is 1024; a shorter vector costs less to import).
 const MAX_SLICES: usize = 256;
 
-/// The maximum bytes per send, so that `Sent` events keep coming while a large backlog drains.
+/// The maximum bytes per send. Everything else waits while the kernel copies them.
 const SEND_BYTES: usize = 256 << 10;
+/// The same while no producer could wait. A usual fetch response fits, and takes a fifth less CPU time in one piece.
+const LONG_SEND_BYTES: usize = 1280 << 10;
 
 /// Sends of at most this size, such as acknowledgements, never wait for larger ones.
 const SMALL_SEND: usize = 16 << 10;
@@ -132,19 +134,19 @@ impl SendQueue {
     }
 
     /// Points the vector at the next bytes to send; false when there are none.
-    fn fill(&mut self) -> bool {
+    fn fill(&mut self, max_bytes: usize) -> bool {
         self.iovecs.clear();
         let (mut skip, mut bytes) = (self.skip, 0);
         for buf in self.bufs.iter().take(MAX_SLICES) {
             let rest = &buf[skip..];
             skip = 0;
-            let len = rest.len().min(SEND_BYTES - bytes);
+            let len = rest.len().min(max_bytes - bytes);
             self.iovecs.push(libc::iovec {
                 iov_base: rest.as_ptr().cast_mut().cast(),
                 iov_len: len,
             });
             bytes += len;
-            if bytes == SEND_BYTES {
+            if bytes == max_bytes {
                 break;
             }
         }
@@ -153,9 +155,9 @@ impl SendQueue {
         !self.iovecs.is_empty()
     }
 
-    fn next_bytes(&self) -> usize {
+    fn next_bytes(&self, max_bytes: usize) -> usize {
         let queued: usize = self.bufs.iter().take(MAX_SLICES).map(|buf| buf.len()).sum();
-        queued.saturating_sub(self.skip).min(SEND_BYTES)
+        queued.saturating_sub(self.skip).min(max_bytes)
     }
 
     /// Drops everything queued and returns its length.
@@ -261,6 +263,7 @@ pub(super) struct NetDriver {
     /// Connections with new data to send in this turn, and those whose large sends wait for budget.
     to_send: Vec<Key>,
     large_sends: VecDeque<Key>,
+    send_bytes: usize,
     /// See [`super::Reactor::report_eof`].
     reports_eof: bool,
     /// See [`super::Reactor::hand_out_connections`].
@@ -293,9 +296,14 @@ impl NetDriver {
             deferred_receives: Vec::new(),
             to_send: Vec::new(),
             large_sends: VecDeque::new(),
+            send_bytes: SEND_BYTES,
             reports_eof: false,
             handed_out: None,
         }
+    }
+
+    pub(super) fn allow_long_sends(&mut self, are_allowed: bool) {
+        self.send_bytes = if are_allowed { LONG_SEND_BYTES } else { SEND_BYTES };
     }
 
     pub(super) fn report_eof(&mut self) {
@@ -317,7 +325,9 @@ impl NetDriver {
     pub(super) fn start_sends(&mut self, ring: &mut Ring, mut budget: usize) {
         for key in self.to_send.drain(..) {
             match self.conns.get_mut(key) {
-                Some(conn) if conn.send.next_bytes() <= SMALL_SEND => arm_send(ring, key, conn),
+                Some(conn) if conn.send.next_bytes(self.send_bytes) <= SMALL_SEND => {
+                    arm_send(ring, key, conn, self.send_bytes)
+                }
                 _ => self.large_sends.push_back(key),
             }
         }
@@ -325,8 +335,8 @@ impl NetDriver {
             && let Some(key) = self.large_sends.pop_front()
         {
             if let Some(conn) = self.conns.get_mut(key) {
-                budget = budget.saturating_sub(conn.send.next_bytes());
-                arm_send(ring, key, conn);
+                budget = budget.saturating_sub(conn.send.next_bytes(self.send_bytes));
+                arm_send(ring, key, conn, self.send_bytes);
             }
         }
     }
@@ -789,9 +799,9 @@ fn end_fill(key: Key, conn: &mut Conn, handler: &mut Handler<'_>) {
     }
 }
 
-fn arm_send(ring: &mut Ring, key: Key, conn: &mut Conn) {
+fn arm_send(ring: &mut Ring, key: Key, conn: &mut Conn, max_bytes: usize) {
     conn.send.is_listed = false;
-    if !conn.send.fill() {
+    if !conn.send.fill(max_bytes) {
         return;
     }
     conn.send.in_flight = true;

@@ -9,9 +9,10 @@ use foldhash::HashMap;
 use smallvec::SmallVec;
 
 use super::ahead::ReadAhead;
+use super::cached::CachedReads;
 use super::plan::{
     Span, copy_range, disk_bytes, memory_bytes, next_for_bytes, next_for_epochs, next_for_offset, not_found,
-    refuse, truncation_point,
+    range_end, refuse, truncation_point,
 };
 use super::record::{Progress, RecordRead};
 use super::search::{Hit, Search};
@@ -20,15 +21,17 @@ use super::times::{Target, next_for_time};
 use super::{B, Blocked, JobKind, JobResult, Next, ReadSize};
 use crate::error::ReadError;
 use crate::formats::batch::scheduler::{Budget, Scan, Scheduler, Turn};
+use crate::formats::index::INTERVAL_BYTES;
 use crate::io::buf::BufSlice;
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, DiskOp, Done};
 use crate::partition::checks::{Checked, check_bytes};
 use crate::partition::damage::Damage;
 use crate::partition::log::Log;
-use crate::partition::requests::ReadRequest;
-use crate::partition::segment::FileState;
+use crate::partition::requests::{ReadBytes, ReadRequest};
+use crate::partition::segment::{CacheKey, FileState, IndexState};
 use crate::stats::StoreStats;
+use crate::store::cache::Origin;
 use crate::types::{LogNo, Offset, PartitionId, Pos};
 
 /// Limit on concurrent read jobs; further ones fail as busy.
@@ -80,6 +83,8 @@ struct Job {
     /// For a truncation: the bytes of the first block that precede the requested range.
     lead: Vec<u8>,
     shortcut: Shortcut,
+    /// Of the segment when the disk read began, if its bytes are to be cached.
+    cache_key: Option<CacheKey>,
 }
 
 /// Whether a job reads only a piece of a batch.
@@ -211,6 +216,7 @@ pub(crate) struct Reads {
     searches: Scheduler<Search>,
     ahead: ReadAhead,
     shared: SharedReads,
+    cached: CachedReads,
     /// The memory that read-ahead may hold.
     ahead_bytes: usize,
     /// The last requests of sequential readers, for which read-ahead starts at the end of the turn.
@@ -227,14 +233,39 @@ impl Reads {
             searches: Scheduler::default(),
             ahead: ReadAhead::default(),
             shared: SharedReads::default(),
+            cached: CachedReads::default(),
             ahead_bytes: (memory_bytes / 24) as usize,
             due_ahead: BTreeMap::new(),
         }
     }
 
-    /// Due immediately while compressed batches are being searched.
+    /// Due immediately while compressed batches are being searched, or reads wait for a turn.
     pub(crate) fn next_wake(&self) -> Option<u64> {
-        (!self.searches.is_idle()).then_some(0)
+        (!self.searches.is_idle() || self.cached.has_waiting()).then_some(0)
+    }
+
+    #[inline]
+    pub(in crate::store) fn cached(&mut self) -> &mut CachedReads {
+        &mut self.cached
+    }
+
+    pub(in crate::store) fn cache_bytes(&self) -> u64 {
+        self.cached.bytes()
+    }
+
+    pub(super) fn end_turn(&mut self) {
+        self.cached.end_turn();
+    }
+
+    /// The next job that has waited for a turn, while this one has time.
+    pub(super) fn next_cached(&mut self) -> Option<(LogNo, u64)> {
+        let mut waiting = std::iter::from_fn(|| self.cached.next_waiting());
+        waiting.find_map(|id| {
+            Some((
+                self.jobs.get(&id).filter(|it| it.blocked == Blocked::Turn)?.log,
+                id,
+            ))
+        })
     }
 
     /// Whether this log has a read job, including one that locates a truncation.
@@ -261,9 +292,9 @@ impl Reads {
         self.jobs.len() >= MAX_JOBS
     }
 
-    /// Whether a search or a read-ahead waits for the end of the turn.
+    /// Whether a search, a cached read or a read-ahead waits for the end of the turn.
     pub(super) fn has_deferred_work(&self) -> bool {
-        !(self.searches.is_idle() && self.due_ahead.is_empty())
+        !(self.searches.is_idle() && self.due_ahead.is_empty()) || self.cached.needs_new_turn()
     }
 
     pub(super) fn of_log(&self, no: LogNo, wanted: impl Fn(Blocked) -> bool) -> Vec<u64> {
@@ -308,6 +339,7 @@ impl Reads {
             narrow: false,
             lead: Vec::new(),
             shortcut: Shortcut::Possible,
+            cache_key: None,
         };
         self.next += 1;
         self.by_log.entry(log).or_default().push(self.next);
@@ -346,7 +378,7 @@ impl Reads {
             .filter(|tail| from >= tail.start())
         else {
             let range = job.plan_shortcut(log, segment).unwrap_or(from..to);
-            return self.read_from_disk(id, log, segment, range.start, range.end);
+            return self.read_outside_tail(id, log, segment, range, stats);
         };
         stats.memory_reads += 1;
         let Some(span) = job.kind.request().map(Span::from) else {
@@ -360,8 +392,16 @@ impl Reads {
         }
     }
 
-    /// Serves a range from what was read ahead, or starts a disk read for it.
-    fn read_from_disk(&mut self, id: u64, log: &mut Log, segment: Offset, from: Pos, to: Pos) -> Step {
+    /// Serves a range from what was read ahead or cached, or starts a disk read for it.
+    fn read_outside_tail(
+        &mut self,
+        id: u64,
+        log: &mut Log,
+        segment: Offset,
+        range: Range<Pos>,
+        stats: &mut StoreStats,
+    ) -> Step {
+        let (from, to) = (range.start, range.end);
         let Some(job) = self.jobs.get_mut(&id) else {
             return Step::Idle;
         };
@@ -381,7 +421,49 @@ impl Reads {
             let result = disk_bytes(log, request, bytes);
             return self.finish_and_read_ahead(id, result);
         }
-        let Some(in_segment) = log.segment_mut(segment) else {
+        let cached = self.read_from_cache(id, log, segment, range, stats);
+        cached.unwrap_or_else(|| self.read_from_disk(id, log, segment, from, to))
+    }
+
+    fn read_from_cache(
+        &mut self,
+        id: u64,
+        log: &Log,
+        segment: Offset,
+        range: Range<Pos>,
+        stats: &mut StoreStats,
+    ) -> Option<Step> {
+        let job = self.jobs.get_mut(&id)?;
+        let request = job
+            .kind
+            .request()
+            .filter(|_| !matches!(job.kind, JobKind::Record(_)))?;
+        let in_segment = log.segment(segment)?;
+        let range = match &in_segment.index {
+            // Only a disk read gains from being larger than the request.
+            IndexState::Ready(index) if !matches!(job.kind, JobKind::Ahead(_)) => {
+                let size = ReadSize::About(INTERVAL_BYTES + MAX_READ.min(request.max_bytes as u64));
+                range.start..range.end.min(range_end(in_segment, index, range.start, size))
+            }
+            _ => range,
+        };
+        let found = self.cached.find(in_segment, &range)?;
+        if let JobKind::Ahead(ReadRequest { offset: next, .. }) = job.kind {
+            // Its reader will find it there.
+            let batches = Vec::new();
+            return Some(Step::Finish(JobResult::Bytes(ReadBytes { batches, next })));
+        }
+        let Poll::Ready(bytes) = self.cached.read(id, log, segment, range, &found) else {
+            job.blocked = Blocked::Turn;
+            return Some(Step::Idle);
+        };
+        let bytes = bytes?;
+        (stats.memory_reads, stats.cache_reads) = (stats.memory_reads + 1, stats.cache_reads + 1);
+        Some(Step::Finish(disk_bytes(log, request, &bytes)))
+    }
+
+    fn read_from_disk(&mut self, id: u64, log: &mut Log, segment: Offset, from: Pos, to: Pos) -> Step {
+        let (Some(job), Some(in_segment)) = (self.jobs.get_mut(&id), log.segment_mut(segment)) else {
             return Step::Idle;
         };
         let FileState::Open(file) = in_segment.file else {
@@ -389,10 +471,11 @@ impl Reads {
         };
         let pos = from.floor(B).0;
         let len = (to.ceil(B).min(in_segment.tail.start().ceil(B)).0 - pos) as usize;
-        if matches!(job.kind, JobKind::Bytes(_) | JobKind::Ahead(_))
-            && self.shared.join((job.log, segment, from), len, id, job.class)
-        {
-            return job.wait(Blocked::Shared);
+        if matches!(job.kind, JobKind::Bytes(_) | JobKind::Ahead(_)) {
+            if self.shared.join((job.log, segment, from), len, id, job.class) {
+                return job.wait(Blocked::Shared);
+            }
+            job.cache_key = self.cached.cache().map(|it| it.key_of(in_segment));
         }
         job.blocked = Blocked::Disk { segment, from, to };
         in_segment.readers += 1;
@@ -495,6 +578,9 @@ impl Reads {
             }
         };
         let bytes = bytes.slice(0..good);
+        if let Some((cache, key)) = self.cached.cache().zip(job.cache_key.take()) {
+            cache.insert(Origin::Read, key, from, std::slice::from_ref(&bytes));
+        }
         self.shared
             .on_verified((job.log, segment, from), &bytes, self.ahead_bytes);
         let result = match &mut job.kind {

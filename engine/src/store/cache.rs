@@ -1,0 +1,306 @@
+//! Keeps the bytes that leave a tail, and those that were read from a file, in the host's [idle memory](IdleMemory).
+//!
+//! Each kind has a ring of its own, in which the oldest bytes make room. So a scan of a backlog evicts no recent records.
+//! The kernel may have zeroed any byte, so readers verify them like a file's. A segment whose bytes change gets a new [`CacheKey`].
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+
+use crate::io::buf::{AppendBuf, BufSlice};
+use crate::io::idle_memory::{IdleMemory, Write};
+use crate::partition::segment::{CacheKey, Segment};
+use crate::types::Pos;
+
+/// The buffers that may wait to be copied. Beyond that the host has no idle CPU, and nothing is cached until they are done.
+const MAX_PENDING_BYTES: u64 = 32 << 20;
+/// A reader that was behind the tails is likely to be followed by others for this long.
+const DEMAND_NS: u64 = 60_000_000_000;
+/// The index cannot be reclaimed. This many bytes per piece keep it below a three-hundredth of the capacity.
+const BYTES_PER_PIECE: usize = 32 << 10;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Origin {
+    Written,
+    Read,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Piece {
+    at: usize,
+    len: usize,
+    /// It is readable once the memory has completed this many bytes. No other piece has the same number.
+    ready_at: u64,
+}
+
+#[derive(Debug)]
+struct Ring {
+    memory: Range<usize>,
+    next: usize,
+    /// Oldest first, including those that were forgotten.
+    pieces: VecDeque<((CacheKey, Pos), Piece)>,
+}
+
+impl Ring {
+    fn new(memory: Range<usize>) -> Ring {
+        Ring {
+            next: memory.start,
+            memory,
+            pieces: VecDeque::new(),
+        }
+    }
+
+    /// Removes the oldest piece if it is in the way of one of `len` bytes.
+    fn make_room(&mut self, len: usize) -> Option<((CacheKey, Pos), Piece)> {
+        let oldest = self
+            .pieces
+            .front()
+            .map(|(_, it)| it.at)
+            .filter(|at| *at >= self.next);
+        if oldest.is_none() && self.next + len > self.memory.end {
+            self.next = self.memory.start;
+            return self.make_room(len);
+        }
+        let is_full = self.pieces.len() > self.memory.len() / BYTES_PER_PIECE + 16;
+        (is_full || oldest.is_some_and(|at| at < self.next + len)).then(|| self.pieces.pop_front())?
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Cache {
+    memory: Box<dyn IdleMemory>,
+    /// By [`Origin`].
+    rings: [Ring; 2],
+    /// Those of a segment are disjoint.
+    index: BTreeMap<(CacheKey, Pos), Piece>,
+    bytes: u64,
+    submitted: u64,
+    is_behind: bool,
+    last_key: CacheKey,
+    load: Load,
+    demand_until: u64,
+}
+
+/// What the producers ask of the drive.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Load {
+    pub(super) now: u64,
+    pub(super) has_producers: bool,
+    pub(super) is_saturated: bool,
+}
+
+impl Cache {
+    pub(super) fn new(memory: Box<dyn IdleMemory>) -> Cache {
+        let (capacity, written) = (memory.capacity(), memory.capacity() / 3 * 2);
+        Cache {
+            memory,
+            rings: [Ring::new(0..written), Ring::new(written..capacity)],
+            index: BTreeMap::new(),
+            bytes: 0,
+            submitted: 0,
+            is_behind: false,
+            last_key: CacheKey(0),
+            load: Load::default(),
+            demand_until: 0,
+        }
+    }
+
+    pub(super) fn set_load(&mut self, load: Load) {
+        self.load = load;
+    }
+
+    pub(super) fn has_producers(&self) -> bool {
+        self.load.has_producers
+    }
+
+    /// Even an idle CPU takes memory bandwidth, and a hypervisor's time, from producers that saturate the drive. That pays only
+    /// if it keeps readers off the drive.
+    pub(super) fn takes_written(&self) -> bool {
+        !self.load.is_saturated || self.load.now < self.demand_until
+    }
+
+    /// Including what the kernel has reclaimed, until a reader finds that out.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn key_of(&mut self, segment: &mut Segment) -> CacheKey {
+        *segment.cache_key.get_or_insert_with(|| {
+            self.last_key.0 += 1;
+            self.last_key
+        })
+    }
+
+    /// Adds those parts of `slices`, which begin at `from`, that it lacks.
+    pub(super) fn insert(&mut self, origin: Origin, key: CacheKey, from: Pos, slices: &[BufSlice]) {
+        if matches!(origin, Origin::Read) {
+            self.demand_until = self.load.now + DEMAND_NS;
+        }
+        let pending = self.submitted - self.memory.completed_bytes();
+        let most = MAX_PENDING_BYTES.min(self.memory.capacity() as u64 / 4);
+        // Long runs serve more reads than scattered pieces.
+        self.is_behind = pending > if self.is_behind { 0 } else { most };
+        let to = from.plus(slices.iter().map(|it| it.len() as u64).sum());
+        let mut pos = from;
+        while !self.is_behind && pos < to {
+            if let Some((start, piece)) = self.covering(key, pos) {
+                pos = start.plus(piece.len as u64);
+                continue;
+            }
+            let next = self.index.range((key, pos)..(key, to)).next();
+            let end = next.map_or(to, |((_, start), _)| *start);
+            let gap = (pos.0 - from.0) as usize..(end.0 - from.0) as usize;
+            self.add(origin, (key, pos), gap.len(), part_of(slices, gap));
+            pos = end;
+        }
+    }
+
+    fn add(&mut self, origin: Origin, name: (CacheKey, Pos), len: usize, slices: Vec<BufSlice>) {
+        let ring = &mut self.rings[origin as usize];
+        if len > ring.memory.len() {
+            return;
+        }
+        while let Some((name, old)) = ring.make_room(len) {
+            if self
+                .index
+                .get(&name)
+                .is_some_and(|it| it.ready_at == old.ready_at)
+            {
+                self.index.remove(&name);
+                self.bytes -= old.len as u64;
+            }
+        }
+        (self.submitted, self.bytes) = (self.submitted + len as u64, self.bytes + len as u64);
+        let (at, ready_at) = (ring.next, self.submitted);
+        ring.next += len;
+        ring.pieces.push_back((name, Piece { at, len, ready_at }));
+        self.index.insert(name, Piece { at, len, ready_at });
+        self.memory.write(Write {
+            at,
+            slices,
+            is_beside_producers: self.load.has_producers,
+        });
+    }
+
+    fn covering(&self, key: CacheKey, pos: Pos) -> Option<(Pos, Piece)> {
+        let ((_, start), piece) = self.index.range((key, Pos(0))..=(key, pos)).next_back()?;
+        (pos < start.plus(piece.len as u64)).then_some((*start, *piece))
+    }
+
+    /// Where a range is, if all of it can be read.
+    pub(super) fn find(&mut self, key: CacheKey, range: Range<Pos>) -> Option<Found> {
+        let (completed, mut found, mut pos) = (self.memory.completed_bytes(), Vec::new(), range.start);
+        while pos < range.end {
+            let (start, piece) = self
+                .covering(key, pos)
+                .filter(|(_, it)| it.ready_at <= completed)?;
+            let end = range.end.min(start.plus(piece.len as u64));
+            let at = piece.at + (pos.0 - start.0) as usize;
+            found.push((start, at..at + (end.0 - pos.0) as usize));
+            pos = end;
+        }
+        Some(Found { key, parts: found })
+    }
+
+    /// Continues to copy what was found to `to`, at most `max_bytes`. Returns whether that is complete.
+    /// Nothing may have been inserted since it was found.
+    pub(super) fn copy(&mut self, found: &Found, to: &mut AppendBuf, max_bytes: usize) -> bool {
+        self.demand_until = self.load.now + DEMAND_NS;
+        let (until, mut end) = (to.len().saturating_add(max_bytes), 0);
+        for (_, part) in &found.parts {
+            end += part.len();
+            let len = end.min(until).saturating_sub(to.len());
+            if len > 0 {
+                self.memory
+                    .read(part.end - (end - to.len()), &mut to.spare()[..len]);
+                to.advance(len);
+            }
+        }
+        to.len() >= end
+    }
+
+    /// Its bytes have failed their checks.
+    pub(super) fn forget(&mut self, found: &Found) {
+        for (start, _) in &found.parts {
+            self.bytes -= self
+                .index
+                .remove(&(found.key, *start))
+                .map_or(0, |it| it.len as u64);
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Found {
+    pub(super) key: CacheKey,
+    /// The start of each piece, and the memory of the part that is wanted.
+    parts: Vec<(Pos, Range<usize>)>,
+}
+
+/// The views of a range of the slices' bytes.
+fn part_of(slices: &[BufSlice], range: Range<usize>) -> Vec<BufSlice> {
+    let mut end = 0;
+    let part = |slice: &BufSlice| {
+        let start = end;
+        end += slice.len();
+        let (from, to) = (range.start.max(start), range.end.min(end));
+        (from < to).then(|| slice.slice(from - start..to - start))
+    };
+    slices.iter().filter_map(part).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::io::sim::{Rng, SimIdleMemory};
+
+    const KEY: CacheKey = CacheKey(1);
+
+    fn file(range: Range<u64>) -> Vec<u8> {
+        range.map(|pos| (pos % 251) as u8).collect()
+    }
+
+    fn insert(cache: &mut Cache, origin: Origin, range: Range<u64>) {
+        let bytes = file(range.clone());
+        let halves: [&[u8]; 2] = bytes.split_at(bytes.len() / 2).into();
+        cache.insert(origin, KEY, Pos(range.start), &halves.map(BufSlice::copy_of));
+    }
+
+    fn read(cache: &mut Cache, range: Range<u64>) -> Option<Vec<u8>> {
+        let found = cache.find(KEY, Pos(range.start)..Pos(range.end))?;
+        let mut bytes = AppendBuf::with_capacity((range.end - range.start) as usize);
+        while !cache.copy(&found, &mut bytes, 170) {}
+        Some(bytes.to_vec())
+    }
+
+    #[test]
+    fn a_scan_evicts_nothing_that_was_written() {
+        let mut cache = Cache::new(Box::new(SimIdleMemory::new(3_000, 1, 0)));
+        (0..5).for_each(|n| insert(&mut cache, Origin::Written, 90_000 + n * 500..90_500 + n * 500));
+        (0..100).for_each(|n| insert(&mut cache, Origin::Read, n * 300..n * 300 + 400));
+        assert_eq!(read(&mut cache, 90_500..92_500), Some(file(90_500..92_500)));
+        assert_eq!(read(&mut cache, 29_500..30_100), Some(file(29_500..30_100)));
+        assert_eq!([90_499, 0].map(|at| read(&mut cache, at..at + 2)), [None, None]);
+    }
+
+    #[test]
+    fn overlapping_ranges_of_any_size_are_read_as_they_were_given() {
+        let (mut rng, mut hits) = (Rng::new(1), 0);
+        let mut cache = Cache::new(Box::new(SimIdleMemory::new(6_000, 1, u64::MAX)));
+        for _ in 0..20_000 {
+            let (start, most) = (rng.below(12_000), *rng.pick(&[10, 500, 5_000]));
+            let range = start..start + rng.between(1, most);
+            match read(&mut cache, range.clone()) {
+                Some(bytes) => {
+                    assert_eq!(bytes, file(range));
+                    hits += 1;
+                }
+                None => insert(&mut cache, *rng.pick(&[Origin::Written, Origin::Read]), range),
+            }
+            assert_eq!(
+                cache.bytes(),
+                cache.index.values().map(|it| it.len as u64).sum::<u64>()
+            );
+        }
+        assert!(hits > 1_000, "{hits}");
+    }
+}
