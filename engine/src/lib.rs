@@ -43,6 +43,8 @@ mod embedded;
 pub mod error;
 mod extents;
 #[doc(hidden)]
+pub mod fifo;
+#[doc(hidden)]
 pub mod formats;
 pub mod io;
 #[doc(hidden)]

@@ -4,6 +4,7 @@
 //! shard's journal stream; the types keep them apart.
 
 use std::fmt;
+use std::hash::{Hash, Hasher};
 
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($raw:ty)) => {
@@ -115,12 +116,21 @@ impl TopicId {
 }
 
 /// One partition of one topic.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct PartitionId {
     /// The topic.
     pub topic: TopicId,
     /// Number of the partition within its topic, from 0.
     pub index: u32,
+}
+
+/// Two numbers hash faster than a slice with its length.
+impl Hash for PartitionId {
+    #[inline]
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_u128(u128::from_le_bytes(self.topic.0));
+        state.write_u32(self.index);
+    }
 }
 
 impl fmt::Display for PartitionId {

@@ -23,6 +23,7 @@ const ENGINE: Layers = Layers {
     order: &[
         "types",
         "limits",
+        "fifo",
         "names",
         "canary",
         "clock",

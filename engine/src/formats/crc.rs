@@ -1,4 +1,4 @@
-//! Continues a CRC-32 (IEEE) without a pass over the bytes: after a label whose own CRC is known, and after zeros.
+//! Shortcuts for a CRC-32 (IEEE): that of a label, and its continuation after a label or zeros without a pass over the bytes.
 //!
 //! A CRC is a polynomial over GF(2), with x^0 in its highest bit. Appending n bytes multiplies it by x^(8n), and adds the
 //! CRC of those bytes.
@@ -36,6 +36,21 @@ static LABEL_PRODUCTS: [[u32; 256]; 4] = {
     table
 };
 
+/// For each place in a label, what each value there adds to the CRC of zeros. A general routine takes three times as long for so few bytes.
+static LABEL_TERMS: [[u32; 256]; LABEL_BYTES] = {
+    let (mut table, mut byte) = ([[0; 256]; LABEL_BYTES], 0);
+    while byte < 256 {
+        let (mut term, mut place) = (byte as u32, LABEL_BYTES);
+        while place > 0 {
+            (term, place) = (shifted(term, 8), place - 1);
+            table[place][byte] = term;
+        }
+        byte += 1;
+    }
+    table
+};
+const ZERO_LABEL_CRC: u32 = !shifted(!0, 8 * LABEL_BYTES);
+
 /// Multiplies by x^`bits`.
 const fn shifted(mut value: u32, mut bits: usize) -> u32 {
     while bits > 0 {
@@ -61,7 +76,10 @@ pub(crate) struct LabelCrc(pub(crate) u32);
 impl LabelCrc {
     #[inline(always)]
     pub(crate) fn of(head: &[u8]) -> LabelCrc {
-        LabelCrc(crc32fast::hash(batch::label(head)))
+        let terms = LABEL_TERMS.iter().zip(batch::label(head));
+        LabelCrc(terms.fold(ZERO_LABEL_CRC, |crc, (terms, byte)| {
+            crc ^ terms[usize::from(*byte)]
+        }))
     }
 
     /// The CRC of the bytes that `crc` covers, followed by this label.

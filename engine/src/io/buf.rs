@@ -105,12 +105,14 @@ impl AppendBuf {
 
     /// Appends both parts, and returns a view of them.
     #[inline(always)]
-    pub(crate) fn append_viewed(&mut self, head: &[u8], rest: &[u8]) -> BufSlice {
+    pub(crate) fn append_viewed<const N: usize>(&mut self, head: &[u8; N], rest: &[u8]) -> BufSlice {
         // First, because an atomic operation waits for all earlier stores, and those of the copy miss the cache.
         let mut view = self.slice(self.len..self.len);
-        self.append(head);
-        self.append(rest);
-        view.len = head.len() + rest.len();
+        view.len = N + rest.len();
+        let (to_head, to_rest) = self.spare()[..view.len].split_at_mut(N);
+        to_head.copy_from_slice(head);
+        to_rest.copy_from_slice(rest);
+        self.len += view.len;
         view
     }
 

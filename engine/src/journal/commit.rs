@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 pub(crate) use self::residue::{Content, Residue};
 use crate::canary::Canary;
 use crate::config::StoreConfig;
+use crate::fifo::Fifo;
 use crate::io::buf::BufSlice;
 use crate::io::scheduler::DeviceQueue;
 use crate::io::{DiskOp, FileId, OpId};
@@ -161,7 +162,7 @@ pub(crate) struct Commit {
     prev_dir: Directory,
     group: Group,
     /// One for each record in flight, then one for each record of the group.
-    effects: VecDeque<Effect>,
+    effects: Fifo<Effect>,
     group_since: u64,
     balances_frames: bool,
     device: DeviceQueue,
@@ -217,7 +218,7 @@ impl Commit {
             prev_lsn: resume.prev_lsn,
             prev_dir: resume.directory,
             group: Group::default(),
-            effects: VecDeque::new(),
+            effects: Fifo::default(),
             group_since: 0,
             balances_frames: false,
             device: DeviceQueue::default(),
@@ -400,7 +401,7 @@ impl Commit {
             self.group_since = now.mono;
         }
         self.group.push(record, body);
-        self.effects.push_back(effect);
+        self.effects.push(effect);
         self.taken += 1;
     }
 
@@ -414,7 +415,7 @@ impl Commit {
             self.group_since = now.mono;
         }
         self.group.push_watermarks(table);
-        self.effects.push_back(Effect::None);
+        self.effects.push(Effect::None);
     }
 
     /// The number of records pushed so far, which is also the sequence number of the last one.
@@ -443,12 +444,12 @@ impl Commit {
         }
         if self.mark_due(now) && self.is_within_budget(now) {
             self.group.push(RedoRecord::Mark, None);
-            self.effects.push_back(Effect::None);
+            self.effects.push(Effect::None);
             if self.issue_frame(now, new_op, ops) {
                 self.stats.marks += 1;
             } else {
                 self.group = Group::default();
-                self.effects.pop_back();
+                self.effects.remove_last();
             }
         }
     }
@@ -676,8 +677,8 @@ impl Commit {
                 self.durable_data = front.end;
             }
             self.last_change = now.mono;
-            effects.extend(self.effects.range(..front.records));
-            self.effects.drain(..front.records);
+            effects.extend_from_slice(&self.effects[..front.records]);
+            self.effects.consume(front.records);
         }
     }
 
@@ -685,7 +686,8 @@ impl Commit {
     pub(crate) fn abandon(&mut self) -> Vec<(LogNo, u64)> {
         self.failed = true;
         self.group = Group::default();
-        self.effects.drain(..).filter_map(Effect::command).collect()
+        let effects = std::mem::take(&mut self.effects);
+        effects.iter().filter_map(|it| it.command()).collect()
     }
 
     /// Frees the files wholly below `lsn`, the older of the two valid checkpoints. The first `carried` bytes of extents

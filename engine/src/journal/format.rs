@@ -427,7 +427,7 @@ pub struct FrameStamp {
 /// A directory in its encoded form, kept to be repeated in the next frame.
 #[derive(Debug, Clone, Default)]
 pub struct Directory {
-    bytes: Vec<u8>,
+    bytes: BufSlice,
     records: u32,
     crc: u32,
 }
@@ -441,20 +441,12 @@ impl Directory {
 
     /// Encodes `records` for recovery's first frame.
     pub(crate) fn of_records(records: &[RedoRecord]) -> Directory {
-        Directory::encode(Vec::new(), records.iter())
-    }
-
-    /// Reuses the allocation of `bytes`.
-    fn encode<'r>(mut bytes: Vec<u8>, records: impl ExactSizeIterator<Item = &'r RedoRecord>) -> Directory {
-        let count = records.len() as u32;
-        bytes.clear();
-        for record in records {
-            record.encode(&mut bytes);
-        }
+        let mut bytes = AppendBuf::with_capacity(records.iter().map(RedoRecord::dir_bytes).sum());
+        records.iter().for_each(|record| record.encode(&mut bytes));
         Directory {
             crc: crc32fast::hash(&bytes),
-            bytes,
-            records: count,
+            bytes: bytes.freeze(),
+            records: records.len() as u32,
         }
     }
 }

@@ -19,6 +19,8 @@ pub(crate) struct Pushed {
     pub(crate) view: Option<BufSlice>,
     /// By how many bytes the tail's memory has grown.
     pub(crate) memory: u64,
+    /// The allocated bytes of the segment after it.
+    pub(crate) unused: u64,
 }
 
 impl Log {
@@ -143,6 +145,7 @@ impl Log {
             batch,
             view,
             memory: segment.tail.memory() - memory,
+            unused: segment.allocated.0.saturating_sub(segment.end().0),
         }
     }
 }

@@ -615,8 +615,11 @@ impl Log {
             partition: self.id,
             base: active.base,
         };
-        let old = active.first_append_ms > 0 && time.age(active.first_append_ms) >= self.roll_ms();
-        end.0 > self.roll_bytes() || !key.fits(end, next) || old || self.has_stand_in(active.base)
+        // Staggering takes off much less than half, so most appends need not compute it.
+        let is_old = |age: u64| age >= self.settings.segment_ms / 2 && age >= self.roll_ms();
+        let old = active.first_append_ms > 0 && is_old(time.age(active.first_append_ms));
+        let full = end.0 > self.settings.segment_bytes / 2 && end.0 > self.roll_bytes();
+        full || !key.fits(end, next) || old || self.has_stand_in(active.base)
     }
 
     fn roll_ms(&self) -> u64 {

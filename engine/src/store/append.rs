@@ -29,7 +29,7 @@ use crate::store::allocation::allocate_ahead;
 use crate::store::validation::Checked;
 use crate::store::writeback::Usage;
 use crate::store::{LogHandle, Outbox, Store, StoreEvent};
-use crate::types::{LeaderEpoch, LogNo, Now, PartitionId};
+use crate::types::{LeaderEpoch, LogNo, Now, Offset, PartitionId};
 
 /// Limit on the bytes of waiting appends; beyond it, appends fail as busy.
 const MAX_WAITING_BYTES: u64 = 64 << 20;
@@ -119,7 +119,16 @@ impl Store {
         out: &mut Outbox,
     ) -> Poll<Result<Appended, AppendError>> {
         let no = log.0;
-        let verdict = match self.check_target(log, batch.request, batch.epoch(), batch.is_copy) {
+        let check = || self.check_target(log, batch.request, batch.epoch(), batch.is_copy);
+        debug_assert!(
+            !batch.is_target_checked || check().is_ok(),
+            "the store has changed"
+        );
+        let checked = match self.log(no).filter(|_| batch.is_target_checked) {
+            Some(log) => Ok(log),
+            None => check(),
+        };
+        let verdict = match checked {
             Ok(log) if log.waiting.is_empty() && log.state == LogState::Open => {
                 self.try_accept(now, no, batch, out)
             }
@@ -285,8 +294,9 @@ impl Store {
     /// Whether the dirty bytes are below their limit. Each log's last block is exempt, because it is written only when
     /// full. Otherwise enough logs with partial blocks would block all appends forever. So would displaced bytes.
     pub(crate) fn has_dirty_room(&self) -> bool {
-        let exempt = (self.logs.len() * BLOCK) as u64 + self.checkpoint.displaced_bytes();
-        self.write_back.dirty() < self.cfg.dirty_bytes.saturating_add(exempt)
+        let exempt = || (self.logs.len() * BLOCK) as u64 + self.checkpoint.displaced_bytes();
+        let excess = self.write_back.dirty().checked_sub(self.cfg.dirty_bytes);
+        excess.is_none_or(|excess| excess < exempt())
     }
 
     #[inline(always)]
@@ -339,6 +349,7 @@ impl Store {
             return Err(AppendError::NoSpace);
         }
         let active = log.active();
+        let log_end = active.next;
         if active.allocated < active.end().plus(len as u64) || !matches!(active.file, FileState::Open(_)) {
             if now.mono < log.place_retry_at {
                 return Err(AppendError::of_allocation(log.place_error));
@@ -353,7 +364,13 @@ impl Store {
         if batch.is_copy {
             self.learn_epoch(now, no, batch.epoch());
         }
-        Ok(Verdict::Accepted(self.accept(now, time, no, batch, out)))
+        Ok(Verdict::Accepted(self.accept(
+            now,
+            time,
+            (no, log_end),
+            batch,
+            out,
+        )))
     }
 
     /// Starts a new leader epoch that a follower sees in a batch. The `EpochStart` record precedes the batch in the
@@ -384,7 +401,7 @@ impl Store {
         &mut self,
         now: Now,
         time: WallTime,
-        no: LogNo,
+        (no, log_end): (LogNo, Offset),
         checked: &Checked<'_>,
         out: &mut Outbox,
     ) -> Appended {
@@ -393,12 +410,19 @@ impl Store {
         let route = self.route(now, no, request, out);
         let log = target(&mut self.logs, no);
         let append_time = log.append_time(&header, time).filter(|_| !checked.is_copy);
-        let head = batch::stamped_head(bytes, &mut header, log.log_end(), checked.epoch(), append_time);
-        let Pushed { batch, view, memory } =
-            log.push_batch(&header, &head, bytes, self.write_back.has_memory_to_spare());
+        let head = batch::stamped_head(bytes, &mut header, log_end, checked.epoch(), append_time);
+        debug_assert_eq!(log_end, log.log_end());
+        let Pushed {
+            batch,
+            view,
+            memory,
+            unused,
+        } = log.push_batch(&header, &head, bytes, self.write_back.has_memory_to_spare());
         log.record_append(&header, bytes, time.stamp());
         log.is_catching_up = !request.is_awaited;
-        allocate_ahead(now, no, log, self.first_writes.is_enabled(), &mut self.ops, out);
+        if unused < log.place_step / 2 {
+            allocate_ahead(now, no, log, self.first_writes.is_enabled(), &mut self.ops, out);
+        }
 
         let dirty = bytes.len() as u64;
         self.write_back.add(Usage { dirty, memory });
@@ -485,7 +509,7 @@ fn report(request: &AppendRequest, result: Result<Appended, AppendError>, out: &
 }
 
 /// Borrows a log that passed [`Store::check_target`], and leaves the store's other fields free.
-#[inline]
+#[inline(always)]
 fn target(logs: &mut [Option<Box<Log>>], no: LogNo) -> &mut Log {
     logs[no.0 as usize]
         .as_deref_mut()

@@ -105,7 +105,9 @@ impl Store {
         if self.is_oversized(request.batch.len()) {
             return Route::Direct;
         }
-        let active = self.log(no).map(|log| log.active());
+        // The backlog of a smaller batch's log does not matter.
+        let is_candidate = request.batch.len() >= ExtentPlace::LEAST;
+        let active = is_candidate.then(|| self.log(no)).flatten().map(Log::active);
         let batch = Arrival {
             log: no,
             bytes: request.batch.len() as u64,

@@ -893,15 +893,17 @@ fn refuse_protected<T: Item>(
     items: &mut Vec<(u32, T)>,
     results: &mut WorkResult,
 ) {
-    let mut allowed = None;
+    let is_protected =
+        |topic, results: &WorkResult| internal_topics::is_protected(cx.metadata, topic, origin, results);
+    let mut runs = items.chunk_by(|(_, a), (_, b)| a.partition().topic == b.partition().topic);
+    if !runs.any(|run| is_protected(run[0].1.partition().topic, results)) {
+        return;
+    }
     items.retain(|(index, item)| {
-        let at = item.partition();
-        if allowed != Some(at.topic) && internal_topics::is_protected(cx.metadata, at.topic, origin, results)
-        {
+        let (at, is_refused) = (item.partition(), is_protected(item.partition().topic, results));
+        if is_refused {
             results.fail(*index, at, WireError::InvalidTopic);
-            return false;
         }
-        allowed = Some(at.topic);
-        true
+        !is_refused
     });
 }

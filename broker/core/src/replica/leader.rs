@@ -235,9 +235,10 @@ impl Leader {
     }
 
     /// Records that the log grew to `end`. Returns whether the high watermark advanced.
+    #[inline]
     pub fn accepted(&mut self, end: Offset) -> bool {
         self.accepted_end = self.accepted_end.max(end);
-        self.advance()
+        self.durability == Durability::Memory && self.advance()
     }
 
     /// Records that the log is synced up to `end`. Returns whether the high watermark advanced.

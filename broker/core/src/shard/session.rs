@@ -71,10 +71,14 @@ impl Authority<'_> {
     /// that has been silent for [`FOLLOWER_CONTACT_NS`]. Active followers send several requests in that time.
     #[inline]
     pub(super) fn may_be_deposed(&self, at: PartitionId, leader: &Leader) -> bool {
+        self.is_session_expired() && self.lacks_proof_of_leadership(at, leader)
+    }
+
+    #[cold]
+    fn lacks_proof_of_leadership(&self, at: PartitionId, leader: &Leader) -> bool {
         let since = self.now.instant().saturating_sub(FOLLOWER_CONTACT_NS);
-        self.is_session_expired()
-            && (self.may_be_deposed_uncleanly(at, leader)
-                || !leader.has_heard_from_isr(since, |follower_id| self.followers.heard_at(follower_id)))
+        self.may_be_deposed_uncleanly(at, leader)
+            || !leader.has_heard_from_isr(since, |follower_id| self.followers.heard_at(follower_id))
     }
 
     /// Whether an unclean election may have chosen another leader. Fetches from the ISR then prove nothing, and the new

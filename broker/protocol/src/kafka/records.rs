@@ -2,7 +2,7 @@
 
 use ringfence_engine::types::TopicId;
 
-use super::wire::{Records, messages};
+use super::wire::{Field, Records, Writer, messages};
 
 messages! {
     /// Batches to append.
@@ -59,6 +59,7 @@ messages! {
             0 => leader: CurrentLeader [10..],
         }
     }
+    @list put_appended;
 
     /// A record that caused an error.
     struct RecordError {
@@ -180,5 +181,55 @@ messages! {
     struct DivergingEpoch {
         epoch: i32 [0..] = -1,
         end: i64 [0..] = -1,
+    }
+}
+
+/// A keyed producer gets a hundred of these in one response. In the flexible versions, a success has a fixed layout.
+fn put_appended(parts: &[PartitionAppended], out: &mut Writer) {
+    /// No error, no record errors, a null message and no tags.
+    const SUCCESS: [u8; 33] = {
+        let mut bytes = [0; 33];
+        bytes[30] = 1;
+        bytes
+    };
+    let has_fixed_layout = out.shape.flexible && out.injected.is_none();
+    for part in parts {
+        let has_details = !part.record_errors.is_empty() || part.message.is_some() || part.leader.is_some();
+        if !has_fixed_layout || part.error != 0 || has_details {
+            part.put(out);
+            continue;
+        }
+        let mut bytes = SUCCESS;
+        bytes[..4].copy_from_slice(&part.index.to_be_bytes());
+        bytes[6..14].copy_from_slice(&part.base_offset.to_be_bytes());
+        bytes[14..22].copy_from_slice(&part.log_append_time.to_be_bytes());
+        bytes[22..30].copy_from_slice(&part.log_start.to_be_bytes());
+        out.put(&bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kafka::Api;
+
+    #[test]
+    fn a_list_of_results_is_encoded_like_each_of_them() {
+        let part = |error| PartitionAppended {
+            index: 0x0102_0304,
+            error,
+            base_offset: 1 << 40,
+            log_append_time: -2,
+            log_start: 77,
+            ..PartitionAppended::default()
+        };
+        let (first, last) = Api::Produce.versions();
+        for version in first..=last {
+            let parts = [0, 6, 0].map(part);
+            let [mut list, mut each] = [0; 2].map(|_| Writer::new(Api::Produce.shape(version)));
+            put_appended(&parts, &mut list);
+            parts.iter().for_each(|it| it.put(&mut each));
+            assert_eq!(list.into_bytes(), each.into_bytes(), "version {version}");
+        }
     }
 }

@@ -108,8 +108,9 @@ impl<'a> Reader<'a> {
 
     #[inline]
     fn bytes(&mut self, len: usize) -> Result<&'a [u8]> {
-        let bytes = self.frame[self.at..].get(..len).ok_or(DecodeError::Short)?;
-        self.at += len;
+        let end = self.at.wrapping_add(len);
+        let bytes = self.frame.get(self.at..end).ok_or(DecodeError::Short)?;
+        self.at = end;
         Ok(bytes)
     }
 
@@ -296,7 +297,7 @@ impl Writer {
         self.bytes.extend_from_slice(bytes);
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn error(&mut self, code: i16) {
         let code = self
             .injected
@@ -490,6 +491,15 @@ pub trait Field {
 
     /// Encodes the value.
     fn put(&self, out: &mut Writer);
+
+    /// Encodes the items of a list, without its length.
+    #[inline]
+    fn put_list(items: &[Self], out: &mut Writer)
+    where
+        Self: Sized,
+    {
+        items.iter().for_each(|item| item.put(out));
+    }
 }
 
 /// Decodes a value in the memory of `value`.
@@ -606,7 +616,7 @@ impl<T: Field> Field for Vec<T> {
     #[inline]
     fn put(&self, out: &mut Writer) {
         out.length(Some(self.len()), |out, length| length.put(out));
-        self.iter().for_each(|item| item.put(out));
+        T::put_list(self, out);
     }
 }
 
@@ -696,7 +706,9 @@ impl Field for Records {
         input.bytes(length.unwrap_or(0))?;
         self.0.clear();
         if start < input.at {
-            self.0.reserve_exact(1);
+            if self.0.capacity() == 0 {
+                self.0.reserve_exact(1);
+            }
             self.0.push(match input.shared {
                 Some(frame) => frame.slice(start..input.at),
                 None => BufSlice::copy_of(&input.frame[start..input.at]),
@@ -717,7 +729,7 @@ impl Field for Records {
 }
 
 /// Defines structures by their fields in order, each with its version range. In other versions a field has its default,
-/// or the value after `=`. Tagged fields are written when present.
+/// or the value after `=`. Tagged fields are written when present. `@list` names a faster way to write a list of them.
 #[macro_export]
 macro_rules! messages {
     ($(
@@ -726,6 +738,7 @@ macro_rules! messages {
             $($(#[$about:meta])* $field:ident: $type:ty [$($versions:tt)*] $(= $default:expr)?,)*
             $(@tagged { $($(#[$tag_about:meta])* $tag:literal => $tag_field:ident: $tag_type:ty [$($tag_versions:tt)*],)* })?
         }
+        $(@list $put_list:ident;)?
     )*) => {
         $(
             $(#[$doc])*
@@ -774,16 +787,21 @@ macro_rules! messages {
                     Ok(())
                 }
 
+                $(fn put_list(items: &[Self], out: &mut $crate::kafka::wire::Writer) {
+                    $put_list(items, out);
+                })?
+
                 fn put(&self, out: &mut $crate::kafka::wire::Writer) {
-                    $(if ($($versions)*).contains(&out.shape.version) {
+                    let shape = out.shape;
+                    $(if ($($versions)*).contains(&shape.version) {
                         messages!(@put $field, self.$field, out);
                     })*
-                    if out.shape.flexible {
+                    if shape.flexible {
                         out.tagged(&[$($((
                             $tag,
                             self.$tag_field
                                 .as_ref()
-                                .filter(|_| ($($tag_versions)*).contains(&out.shape.version))
+                                .filter(|_| ($($tag_versions)*).contains(&shape.version))
                                 .map(|field| field as &dyn $crate::kafka::wire::Field),
                         ),)*)?]);
                     }

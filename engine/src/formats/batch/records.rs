@@ -191,9 +191,19 @@ impl<'a> Records<'a> {
         self.rest = rest;
         let record = &mut record;
         // The attributes of a record are unused; Kafka ignores the byte, so do we.
-        *record = record.get(1..).ok_or(RecordFault::Field)?;
-        let timestamp = self.base_timestamp.wrapping_add(varlong(record)?);
-        let delta = self.deltas.take(index, varint(record)?)?;
+        let (time_delta, offset_delta) = match **record {
+            // In a small batch each takes one byte, and one check of the length does for all.
+            [_, time @ 0..0x80, offset @ 0..0x80, ..] => {
+                *record = &record[3..];
+                (Zigzag(time.into()).value(), Zigzag(offset.into()).value())
+            }
+            _ => {
+                *record = record.get(1..).ok_or(RecordFault::Field)?;
+                (varlong(record)?, varint(record)?)
+            }
+        };
+        let timestamp = self.base_timestamp.wrapping_add(time_delta);
+        let delta = self.deltas.take(index, offset_delta)?;
         let key = field(record)?;
         let value = field(record)?;
         let headers = headers(record)?;

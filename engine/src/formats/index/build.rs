@@ -19,6 +19,19 @@ struct Open {
     crc: u32,
 }
 
+impl Open {
+    fn new(key: SegmentKey, first: &BatchHeader, pos: Pos, epoch: LeaderEpoch) -> Open {
+        Open {
+            pos,
+            first: first.base_offset,
+            epoch,
+            max_timestamp: first.max_timestamp,
+            max_timestamp_base: first.base_offset,
+            crc: key.hasher(pos).finalize(),
+        }
+    }
+}
+
 /// Where recent reads began and ended: offsets, each with the position of the batch that holds it or will.
 #[derive(Debug, Clone, Default)]
 struct Bookmarks {
@@ -109,14 +122,10 @@ impl IndexBuilder {
         if self.open.as_ref().is_some_and(|open| open.epoch != epoch) {
             self.close();
         }
-        let open = self.open.get_or_insert_with(|| Open {
-            pos,
-            first: header.base_offset,
-            epoch,
-            max_timestamp: header.max_timestamp,
-            max_timestamp_base: header.base_offset,
-            crc: self.index.key().hasher(pos).finalize(),
-        });
+        let open = match &mut self.open {
+            Some(open) => open,
+            none => none.insert(Open::new(self.index.key(), header, pos, epoch)),
+        };
         open.crc = label.after(open.crc);
         if header.max_timestamp > open.max_timestamp {
             open.max_timestamp = header.max_timestamp;

@@ -4,11 +4,11 @@
 //! each other in memory is placed at the same offset within a block, after a gap of zeros, so that the frame can share its
 //! whole blocks with the tail.
 
-use std::collections::VecDeque;
 use std::mem;
 
 use super::writer::FrameWriter;
 use super::{Body, Directory, FRAME_HEADER_BYTES, FrameHeader, FrameStamp, MAX_RECORDS, RedoRecord};
+use crate::fifo::Fifo;
 use crate::formats::batch::LABEL_BYTES;
 use crate::io::buf::{BufSlice, prefetch};
 use crate::limits::BLOCK;
@@ -103,12 +103,10 @@ pub(crate) struct Limits {
 
 #[derive(Debug, Default)]
 pub(crate) struct Group {
-    entries: VecDeque<Entry>,
+    entries: Fifo<Entry>,
     /// The bodies of all entries, in order.
-    pieces: VecDeque<BufSlice>,
+    pieces: Fifo<BufSlice>,
     totals: Totals,
-    /// The buffer for the next directory.
-    directory: Vec<u8>,
     writer: FrameWriter,
     has_watermarks: bool,
 }
@@ -152,11 +150,11 @@ impl Group {
             };
             len += piece.len();
             pieces += 1;
-            self.pieces.push_back(piece);
+            self.pieces.push(piece);
         }
         self.totals.add(&record, len);
         let lead = lead.filter(|_| len >= BLOCK).map(|lead| lead as u16);
-        self.entries.push_back(Entry {
+        self.entries.push(Entry {
             record,
             len,
             pieces,
@@ -201,12 +199,12 @@ impl Group {
 
     fn place(&mut self, layout: &mut Layout, prev_dir: usize, grain: usize) {
         let mut at = FRAME_HEADER_BYTES + layout.totals.dir_bytes + prev_dir;
-        let mut run_end = 0;
-        for index in 0..layout.records {
-            if self.entries[index].lead.is_some() && index >= run_end {
-                run_end = index + self.run_len(index, layout.records);
+        let (entries, mut run_end) = (&mut self.entries[..layout.records], 0);
+        for index in 0..entries.len() {
+            if entries[index].lead.is_some() && index >= run_end {
+                run_end = index + run_len(&entries[index..]);
             }
-            let entry = &mut self.entries[index];
+            let entry = &mut entries[index];
             entry.gap = None;
             if let Some(lead) = entry.lead.filter(|_| index < run_end) {
                 let gap = usize::from(lead).wrapping_sub(at) % BLOCK;
@@ -224,20 +222,6 @@ impl Group {
         layout.frame_bytes = at.next_multiple_of(grain.max(BLOCK));
     }
 
-    /// The number of entries in the run that begins with `first`; 0 if it is too short.
-    fn run_len(&self, first: usize, end: usize) -> usize {
-        let lead = self.entries[first].lead.map_or(0, usize::from);
-        let (mut count, mut bytes) = (0, 0);
-        for entry in self.entries.range(first..end) {
-            if entry.lead.map(usize::from) != Some((lead + bytes) % BLOCK) {
-                break;
-            }
-            count += 1;
-            bytes += entry.len;
-        }
-        if bytes >= MIN_RUN_BYTES { count } else { 0 }
-    }
-
     /// Removes the records of the last layout and returns the buffers of their frame. Its directory replaces `prev`.
     pub(crate) fn encode(
         &mut self,
@@ -246,20 +230,21 @@ impl Group {
         wall_ms: i64,
         prev: &mut Directory,
     ) -> Vec<BufSlice> {
-        let records = self.entries.range(..layout.records).map(|entry| &entry.record);
-        let directory = Directory::encode(mem::take(&mut self.directory), records);
+        let (entries, pieces, mut taken) = (&self.entries[..layout.records], &mut *self.pieces, 0);
+        let records = entries.iter().map(|entry| &entry.record);
         let mut frame = self
             .writer
-            .begin(layout.frame_bytes - layout.shared_bytes, [&directory, &*prev]);
-        for entry in self.entries.range(..layout.records) {
+            .begin(layout.frame_bytes - layout.shared_bytes, records, prev);
+        for entry in entries {
             if let Some(gap @ 1..) = entry.gap {
                 frame.skip(usize::from(gap));
             }
             // The batch's own CRC covers what follows its label.
             let mut unsummed = entry.record.full_batch().map_or(entry.len, |_| LABEL_BYTES);
             for _ in 0..entry.pieces {
-                let piece = self.pieces.pop_front().expect("entries count their pieces");
-                if let Some(later) = self.pieces.get(PREFETCH_DISTANCE) {
+                let piece = mem::take(&mut pieces[taken]);
+                taken += 1;
+                if let Some(later) = pieces.get(taken + PREFETCH_DISTANCE) {
                     prefetch(later);
                 }
                 let summed = unsummed.min(piece.len());
@@ -278,20 +263,40 @@ impl Group {
             durable_lsn: stamp.durable_lsn,
             prev_lsn: stamp.prev_lsn,
             frame_len: layout.frame_bytes as u32,
-            dir_len: directory.len() as u32,
+            dir_len: frame.directory().len() as u32,
             prev_dir_len: prev.len() as u32,
-            records: directory.records,
+            records: layout.records as u32,
             prev_records: prev.records,
-            dir_crc: directory.crc,
+            dir_crc: crc32fast::hash(frame.directory()),
             prev_dir_crc: prev.crc,
             body_crc: frame.pad_to(layout.frame_bytes),
         };
-        self.entries.drain(..layout.records);
+        self.entries.consume(layout.records);
+        self.pieces.consume(taken);
         self.totals.remove(layout.totals);
         self.has_watermarks &= layout.watermarks.1 == 0;
-        self.directory = mem::replace(prev, directory).bytes;
-        frame.finish(&header.encode(wall_ms, layout.watermarks))
+        let (bufs, bytes) = frame.finish(&header.encode(wall_ms, layout.watermarks));
+        *prev = Directory {
+            bytes,
+            records: header.records,
+            crc: header.dir_crc,
+        };
+        bufs
     }
+}
+
+/// The number of entries in the run that begins with the first; 0 if it is too short.
+fn run_len(entries: &[Entry]) -> usize {
+    let lead = entries[0].lead.map_or(0, usize::from);
+    let (mut count, mut bytes) = (0, 0);
+    for entry in entries {
+        if entry.lead.map(usize::from) != Some((lead + bytes) % BLOCK) {
+            break;
+        }
+        count += 1;
+        bytes += entry.len;
+    }
+    if bytes >= MIN_RUN_BYTES { count } else { 0 }
 }
 
 /// Encodes one frame, for tests of what reads a journal. Sets `body_at` of each record with a body. Returns the buffers to write, and the directory.

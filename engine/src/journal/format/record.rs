@@ -3,6 +3,7 @@
 use super::{JournalError, PLACED_BATCH_BYTES, PlacedBatch};
 use crate::formats::codec::{Put, Reader};
 use crate::formats::remote_span::RemoteSpan;
+use crate::io::buf::AppendBuf;
 use crate::types::{LeaderEpoch, Offset, PartitionId, Pos, Term, TopicId};
 
 /// The kind and the partition, with which every record begins.
@@ -141,18 +142,17 @@ impl RedoRecord {
     }
 
     #[inline(always)]
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        match self.full_batch() {
-            // Nearly all records. One write checks the capacity once.
-            Some(batch) => {
-                let mut bytes = [0; RECORD_HEAD_BYTES + PLACED_BATCH_BYTES];
-                let mut rest = &mut bytes[..];
-                self.encode_head(&mut rest);
-                rest.put(batch.encode());
-                out.put(bytes);
-            }
-            None => self.encode_by_field(out),
-        }
+    pub(super) fn encode(&self, out: &mut AppendBuf) {
+        const LEN: usize = RECORD_HEAD_BYTES + PLACED_BATCH_BYTES;
+        let batch = match self {
+            RedoRecord::Append { batch } | RedoRecord::Extent { batch } => batch,
+            _ => return out.append(&self.encoded_by_field()),
+        };
+        // Nearly all records. This checks the capacity once.
+        let mut rest = &mut out.spare()[..LEN];
+        self.encode_head(&mut rest);
+        rest.put(batch.encode());
+        out.advance(LEN);
     }
 
     #[inline(always)]
@@ -164,6 +164,12 @@ impl RedoRecord {
     }
 
     #[inline(never)]
+    fn encoded_by_field(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.dir_bytes());
+        self.encode_by_field(&mut bytes);
+        bytes
+    }
+
     fn encode_by_field(&self, out: &mut Vec<u8>) {
         self.encode_head(out);
         match self {

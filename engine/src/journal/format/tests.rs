@@ -158,7 +158,10 @@ fn spans_and_horizons_keep_their_stored_bytes() {
         ),
     ] {
         let stored = [vec![kind, 0, 0, 0, 4, 0, 0, 0], vec![7; 16], fields].concat();
-        assert_eq!(Directory::of_records(std::slice::from_ref(&record)).bytes, stored);
+        assert_eq!(
+            *Directory::of_records(std::slice::from_ref(&record)).bytes,
+            *stored
+        );
         assert_eq!(record.dir_bytes(), stored.len());
         assert_eq!(
             RedoRecord::decode(&mut Reader::new(&stored)).as_ref(),

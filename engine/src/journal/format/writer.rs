@@ -1,8 +1,10 @@
 //! Assembles the buffers of a frame from copied bytes and shared blocks, and computes the checksum of its body.
 
+use std::ops::Range;
+
 use crc32fast::Hasher;
 
-use super::{Directory, FRAME_HEADER_BYTES};
+use super::{Directory, FRAME_HEADER_BYTES, RedoRecord};
 use crate::formats::batch::LABEL_BYTES;
 use crate::formats::crc::add_zeros;
 use crate::io::buf::{AppendBuf, BufSlice};
@@ -13,24 +15,32 @@ use crate::limits::BLOCK;
 pub(super) struct FrameWriter {
     /// Labels that the checksum does not cover yet. One pass over many costs a fraction of one call for each.
     labels: Vec<[u8; LABEL_BYTES]>,
-    /// The last frame of one block, and where its padding begins. Under light load frames are mostly padding.
-    block: Option<(AppendBuf, usize)>,
+    /// Earlier frames of one block, and where their padding begins. Under light load frames are mostly padding.
+    /// They take turns, because the last one holds the directory that the next repeats.
+    blocks: [Option<(AppendBuf, usize)>; 2],
 }
 
 impl FrameWriter {
-    /// Begins a frame that copies at most `capacity` bytes.
-    pub(super) fn begin(&mut self, capacity: usize, directories: [&Directory; 2]) -> OpenFrame<'_> {
-        let reused = self
-            .block
-            .take_if(|(block, _)| capacity == BLOCK && block.try_clear());
+    /// Begins a frame that copies at most `capacity` bytes, with the directory of `records` and the previous one.
+    pub(super) fn begin<'r>(
+        &mut self,
+        capacity: usize,
+        records: impl Iterator<Item = &'r RedoRecord>,
+        prev: &Directory,
+    ) -> OpenFrame<'_> {
+        let mut blocks = self.blocks.iter_mut();
+        let reused = blocks.find_map(|it| it.take_if(|(block, _)| capacity == BLOCK && block.try_clear()));
         let (mut copied, zeros_at) =
             reused.unwrap_or_else(|| (AppendBuf::with_capacity(capacity), usize::MAX));
         copied.advance(FRAME_HEADER_BYTES);
-        for directory in directories {
-            copied.append(&directory.bytes);
+        for record in records {
+            record.encode(&mut copied);
         }
+        let directory = FRAME_HEADER_BYTES..copied.len();
+        copied.append(&prev.bytes);
         OpenFrame {
             writer: self,
+            directory,
             copied,
             zeros_at,
             shared: Vec::new(),
@@ -43,6 +53,7 @@ impl FrameWriter {
 pub(super) struct OpenFrame<'a> {
     writer: &'a mut FrameWriter,
     copied: AppendBuf,
+    directory: Range<usize>,
     /// The unwritten memory of `copied` is zero from here on.
     zeros_at: usize,
     /// Whole blocks, each with the position in `copied` before which they belong.
@@ -53,6 +64,10 @@ pub(super) struct OpenFrame<'a> {
 }
 
 impl OpenFrame<'_> {
+    pub(super) fn directory(&self) -> &[u8] {
+        &self.copied[self.directory.clone()]
+    }
+
     /// Adds bytes to the checksum.
     #[inline]
     pub(super) fn sum(&mut self, bytes: &[u8]) {
@@ -124,8 +139,9 @@ impl OpenFrame<'_> {
         self.crc.clone().finalize()
     }
 
+    /// Returns the buffers of the frame, and its directory.
     #[inline]
-    pub(super) fn finish(mut self, header: &[u8; FRAME_HEADER_BYTES]) -> Vec<BufSlice> {
+    pub(super) fn finish(mut self, header: &[u8; FRAME_HEADER_BYTES]) -> (Vec<BufSlice>, BufSlice) {
         self.copied.patch(0, header);
         let mut bufs = Vec::with_capacity(2 * self.shared.len() + 1);
         let mut from = 0;
@@ -139,9 +155,11 @@ impl OpenFrame<'_> {
         if from < self.copied.len() {
             bufs.push(self.copied.slice(from..self.copied.len()));
         }
+        let directory = self.copied.slice(self.directory);
         if self.copied.capacity() == BLOCK {
-            self.writer.block = Some((self.copied, self.zeros_at));
+            let free = usize::from(self.writer.blocks[0].is_some());
+            self.writer.blocks[free] = Some((self.copied, self.zeros_at));
         }
-        bufs
+        (bufs, directory)
     }
 }

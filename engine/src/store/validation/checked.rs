@@ -12,6 +12,7 @@ pub struct Checked<'a> {
     pub(crate) header: BatchHeader,
     /// The batch is replicated from the leader and is stored unchanged.
     pub(crate) is_copy: bool,
+    pub(crate) is_target_checked: bool,
 }
 
 impl<'a> Checked<'a> {
@@ -21,6 +22,7 @@ impl<'a> Checked<'a> {
             request,
             header,
             is_copy: false,
+            is_target_checked: false,
         }
     }
 
@@ -42,7 +44,14 @@ impl<'a> Checked<'a> {
             request,
             header: batch::validate_copy(&request.batch)?,
             is_copy: true,
+            is_target_checked: false,
         })
+    }
+
+    /// Spares the append the checks of [`crate::store::Store::check_append_at`]. The store must not have changed since they passed.
+    #[inline]
+    pub fn skip_target_check(&mut self) {
+        self.is_target_checked = true;
     }
 
     /// The header that the batch will be stored with, except for what the leader assigns.
@@ -64,9 +73,9 @@ impl<'a> Checked<'a> {
     /// The leader epoch that the batch will be stored with.
     #[inline]
     pub(crate) fn epoch(&self) -> LeaderEpoch {
-        match self.header.leader_epoch {
-            Some(epoch) if self.is_copy => epoch,
-            _ => self.request.epoch,
+        match self.is_copy {
+            true => self.header.leader_epoch.unwrap_or(self.request.epoch),
+            false => self.request.epoch,
         }
     }
 
@@ -75,6 +84,7 @@ impl<'a> Checked<'a> {
             request: &waiting.request,
             header: waiting.header,
             is_copy: waiting.copied,
+            is_target_checked: false,
         }
     }
 

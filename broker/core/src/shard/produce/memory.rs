@@ -1,6 +1,5 @@
 //! Charges the producers and aborted transactions of a shard's replicas, and admits the batches that would add to them.
 
-use ringfence_engine::formats::batch;
 use ringfence_engine::store::{AppendRequest, LogHandle, ProducerCounts, Store};
 
 use crate::budget::{Budgets, Charge, Owner};
@@ -41,18 +40,16 @@ impl ProducerMemory {
         self.aborted.set(counts.aborted * ABORTED_BYTES);
     }
 
-    /// Checks a client's batch. The error is the kind of state that has no room.
+    /// Checks a batch of the producer `id`. The error is the kind of state that has no room.
     #[inline]
     pub(in crate::shard) fn admit(
         &mut self,
         now: Now,
         store: &Store,
         log: LogHandle,
+        id: i64,
         request: &AppendRequest,
     ) -> Result<(), StateKind> {
-        let Some((id, _)) = batch::peek_producer(&request.batch) else {
-            return Ok(());
-        };
         let at = request.partition;
         if !self.aborted.budget().has_room(ABORTED_BYTES)
             && super::is_transactional(&request.batch)

@@ -264,12 +264,14 @@ impl Produces {
         partitions: &mut Partitions,
         intake: &mut Intake,
     ) -> Option<Gated> {
+        let mut token = cx.calls.next_key();
         loop {
             let (_, batch) = intake.batches.next()?;
             let part = intake.part;
             intake.part = part.plus(1);
-            match self.start_batch(cx, partitions, intake, part, batch) {
-                Ok(Progress::Done | Progress::Waits) => {}
+            match self.start_batch(cx, partitions, intake, (part, token), batch) {
+                Ok(Progress::Done) => {}
+                Ok(Progress::Waits) => token = cx.calls.next_key(),
                 Ok(Progress::Gated(gated)) => return Some(gated),
                 Err(refusal) => self.fail(cx.now, part, *refusal),
             }
@@ -282,7 +284,7 @@ impl Produces {
         cx: &mut Context<'_>,
         partitions: &mut Partitions,
         intake: &mut Intake,
-        part: PartRef,
+        (part, token): (PartRef, u64),
         batch: ProduceBatch<BufSlice>,
     ) -> Result<Progress, Refusal> {
         let at = batch.partition;
@@ -305,7 +307,7 @@ impl Produces {
             return Err(refusal::because(at, WireError::Overloaded, AWAITS_REPAIR));
         }
         let request = AppendRequest {
-            token: cx.calls.next_key(),
+            token,
             partition: at,
             epoch: append.epoch,
             batch: batch.records,
@@ -320,7 +322,7 @@ impl Produces {
                     .map_err(|error| refusal::by_store(cx, at, &error.into()))?;
                 self.append(cx, state, &append, &checked)?
             }
-            _ => self.validate(cx, state, intake, &append, &request)?,
+            _ => self.validate(cx, state, intake, &append, &request, producer.map(|(id, _)| id))?,
         };
         if !matches!(progress, Progress::Done) {
             let token = cx.calls.insert(StoreCall::Append(append));
@@ -337,12 +339,15 @@ impl Produces {
         intake: &mut Intake,
         append: &Append,
         request: &AppendRequest,
+        producer: Option<i64>,
     ) -> Result<Progress, Refusal> {
         let at = request.partition;
         if let Err(error) = cx.store.check_append_at(append.log, request) {
             return Err(refusal::by_store(cx, at, &error));
         }
-        if let Err(full) = self.memory.admit(cx.now, cx.store, append.log, request) {
+        if let Some(id) = producer
+            && let Err(full) = self.memory.admit(cx.now, cx.store, append.log, id, request)
+        {
             return Err(refusal::with_log_start(
                 cx,
                 at,
@@ -350,16 +355,23 @@ impl Produces {
                 full.refusal(),
             ));
         }
-        intake.rules.take_if(|(topic, _)| *topic != at.topic);
-        let (_, rules) = intake
-            .rules
-            .get_or_insert_with(|| (at.topic, self.rules(cx, at.topic, &intake.writer)));
+        let rules = match &mut intake.rules {
+            Some((topic, rules)) if *topic == at.topic => rules,
+            other => {
+                &other
+                    .insert((at.topic, self.rules(cx, at.topic, &intake.writer)))
+                    .1
+            }
+        };
         let inspection = intake.inspections.iter().nth_back(intake.batches.len());
         match self
             .validator
             .check_inspected(request, rules, inspection.and_then(Option::as_ref))
         {
-            Poll::Ready(Ok(ref checked)) => self.pass_gate(cx, state, append, request.token, checked),
+            Poll::Ready(Ok(ref mut checked)) => {
+                checked.skip_target_check();
+                self.pass_gate(cx, state, append, request.token, checked)
+            }
             Poll::Ready(Err(it)) => Err(refusal::invalid(cx, at, &it.reason, it.invalid_records)),
             Poll::Pending => Ok(Progress::Waits),
         }
@@ -637,16 +649,19 @@ impl Produces {
             return;
         }
         let (is_unsafe, log_start) = (cx.authority.is_ack_unsafe(state, acks), log_start(cx, state));
-        while let Some((batch_end, part)) = state.parked.queue(acks).pop_up_to(end) {
-            cx.stats.parked_produces.sub(1);
-            match is_unsafe {
-                true => self.fail_in_doubt(cx.now, part, state, InDoubt::SessionExpired),
-                false if is_lost(cx, state, batch_end) => {
-                    self.fail_in_doubt(cx.now, part, state, InDoubt::Damaged);
+        let (at, log) = (state.id(), state.log().filter(|log| cx.store.has_losses_at(*log)));
+        let count = state.parked.queue(acks).take_up_to(
+            end,
+            #[inline(always)]
+            |batch_end, part| match is_unsafe {
+                true => self.fail_in_doubt(cx.now, part, at, InDoubt::SessionExpired),
+                false if log.is_some_and(|log| is_lost(cx, log, batch_end)) => {
+                    self.fail_in_doubt(cx.now, part, at, InDoubt::Damaged);
                 }
                 false => self.purgatory.acknowledge(part, log_start),
-            }
-        }
+            },
+        );
+        cx.stats.parked_produces.sub(count);
     }
 
     /// Fails the batches that are parked for these acks. They stay in the log.
@@ -657,10 +672,10 @@ impl Produces {
         acks: Acks,
         cause: InDoubt,
     ) {
-        while let Some(part) = state.parked.queue(acks).pop() {
-            cx.stats.parked_produces.sub(1);
-            self.fail_in_doubt(cx.now, part, state, cause);
-        }
+        let at = state.id();
+        let fail = |_, part| self.fail_in_doubt(cx.now, part, at, cause);
+        let count = state.parked.queue(acks).take_up_to(Offset(u64::MAX), fail);
+        cx.stats.parked_produces.sub(count);
     }
 
     pub(super) fn expire(&mut self, cx: &Context<'_>) {
@@ -668,8 +683,8 @@ impl Produces {
     }
 
     #[cold]
-    fn fail_in_doubt(&mut self, now: Now, part: PartRef, state: &Partition, cause: InDoubt) {
-        self.fail(now, part, ProduceResult::in_doubt(state.id(), cause));
+    fn fail_in_doubt(&mut self, now: Now, part: PartRef, at: PartitionId, cause: InDoubt) {
+        self.fail(now, part, ProduceResult::in_doubt(at, cause));
     }
 
     #[cold]
@@ -748,9 +763,8 @@ fn log_start(cx: &Context<'_>, state: &Partition) -> Option<Offset> {
 
 /// Whether the batch that ends at `end` is known to be damaged. Its producer may then have the only copy.
 #[inline]
-fn is_lost(cx: &Context<'_>, state: &Partition, end: Offset) -> bool {
-    let last = Offset(end.0 - 1);
-    state.log().is_some_and(|log| cx.store.is_lost_at(log, last)) && !Canary::AcknowledgesGivenUp.is_on()
+fn is_lost(cx: &Context<'_>, log: LogHandle, end: Offset) -> bool {
+    cx.store.is_lost_at(log, Offset(end.0 - 1)) && !Canary::AcknowledgesGivenUp.is_on()
 }
 
 fn is_transactional(records: &[u8]) -> bool {

@@ -1,7 +1,6 @@
 //! The batches of one partition that are in the log and wait for their acknowledgement.
 
-use std::collections::VecDeque;
-
+use ringfence_engine::fifo::Fifo;
 use ringfence_protocol::native::Acks;
 
 use super::PartRef;
@@ -9,15 +8,15 @@ use crate::Offset;
 
 /// Batches in the order of their end offsets.
 #[derive(Debug, Default)]
-pub(super) struct Queue(VecDeque<(Offset, PartRef)>);
+pub(super) struct Queue(Fifo<(Offset, PartRef)>);
 
 impl Queue {
     #[inline(always)]
     pub(super) fn push(&mut self, end: Offset, part: PartRef) {
-        match self.0.back() {
+        match self.0.last() {
             // A retry has the offsets of its original.
             Some((last, _)) if *last > end => self.insert(end, part),
-            _ => self.0.push_back((end, part)),
+            _ => self.0.push((end, part)),
         }
     }
 
@@ -26,36 +25,35 @@ impl Queue {
         self.0.insert(self.count_up_to(end), (end, part));
     }
 
-    /// Removes the first batch if it ends at or before `limit`, and returns it with its end.
-    #[inline]
-    pub(super) fn pop_up_to(&mut self, limit: Offset) -> Option<(Offset, PartRef)> {
-        if self.has_up_to(limit) {
-            self.0.pop_front()
-        } else {
-            None
+    /// Removes the batches that end at or before `limit`, passes each on with its end, and returns their number.
+    #[inline(always)]
+    pub(super) fn take_up_to(&mut self, limit: Offset, mut take: impl FnMut(Offset, PartRef)) -> u64 {
+        let mut count = 0;
+        for &(end, part) in self.0.iter().take_while(|(end, _)| *end <= limit) {
+            take(end, part);
+            count += 1;
         }
+        self.0.consume(count);
+        count as u64
     }
 
     #[inline]
     pub(super) fn has_up_to(&self, limit: Offset) -> bool {
-        self.0.front().is_some_and(|(end, _)| *end <= limit)
-    }
-
-    #[inline]
-    pub(super) fn pop(&mut self) -> Option<PartRef> {
-        self.0.pop_front().map(|(_, part)| part)
+        !self.0.is_empty() && self.0[0].0 <= limit
     }
 
     /// Visits the batches that end after `from` and at or before `to`.
     #[inline]
     pub(super) fn visit(&self, from: Offset, to: Offset, mut visit: impl FnMut(PartRef)) {
-        let mut at = match self.0.front() {
+        if self.0.is_empty() {
+            return;
+        }
+        let at = match self.0.first() {
             Some((first, _)) if *first <= from => self.count_up_to(from),
             _ => 0,
         };
-        while let Some((_, part)) = self.0.get(at).filter(|(end, _)| *end <= to) {
+        for (_, part) in self.0[at..].iter().take_while(|(end, _)| *end <= to) {
             visit(*part);
-            at += 1;
         }
     }
 
@@ -92,7 +90,9 @@ impl Parked {
 
     #[cfg(test)]
     pub(in crate::shard) fn break_order(&mut self) {
-        self.acks_all.0 = [2, 1].map(|end| (Offset(end), PartRef::first_of(0))).into();
+        for end in [2, 1] {
+            self.acks_all.0.push((Offset(end), PartRef::first_of(0)));
+        }
     }
 }
 
@@ -109,11 +109,14 @@ mod tests {
         let mut visited = Vec::new();
         queue.visit(Offset(5), Offset(8), |part| visited.push(part));
         assert_eq!(visited, [PartRef::first_of(4)]);
-        let mut up_to =
-            |end| std::iter::from_fn(|| Some(queue.pop_up_to(Offset(end))?.1)).collect::<Vec<_>>();
+        let mut up_to = |end| {
+            let mut parts = Vec::new();
+            queue.take_up_to(Offset(end), |_, part| parts.push(part));
+            parts
+        };
         assert!(up_to(4).is_empty());
         assert_eq!(up_to(5), [1, 3].map(PartRef::first_of));
         assert_eq!(up_to(8), [PartRef::first_of(4)]);
-        assert_eq!(queue.pop(), Some(PartRef::first_of(2)));
+        assert_eq!(up_to(9), [PartRef::first_of(2)]);
     }
 }

@@ -5,13 +5,14 @@ use std::collections::{BinaryHeap, VecDeque};
 
 use ringfence_engine::formats::batch;
 use ringfence_engine::store::Appended;
+use ringfence_protocol::native::ProduceBatch;
 use smallvec::SmallVec;
 
 use super::{Batches, ProduceTask};
 use crate::in_doubt::InDoubt;
 use crate::table::Table;
 use crate::work::ProduceResult;
-use crate::{MonoTime, Now, Offset};
+use crate::{BufSlice, MonoTime, Now, Offset};
 
 /// The deadlines of finished requests are removed once they outnumber the others by this many.
 const STALE_DEADLINES: usize = 64;
@@ -85,12 +86,15 @@ impl Purgatory {
     /// Returns the first part.
     #[inline(always)]
     pub(super) fn insert(&mut self, task: ProduceTask, batches: &Batches) -> PartRef {
-        let mut parts = SmallVec::with_capacity(batches.len());
-        parts.extend(batches.iter().map(|(_, batch)| Part {
+        let part = |(_, batch): &(u32, ProduceBatch<BufSlice>)| Part {
             producer: batch::peek_producer(&batch.records),
             stage: Stage::Received,
             awaits_registration: false,
-        }));
+        };
+        let parts = match &batches[..] {
+            [one] => SmallVec::from_buf([part(one)]),
+            many => SmallVec::from_vec(many.iter().map(part).collect()),
+        };
         let results = batches
             .iter()
             .map(|(index, batch)| (*index, ProduceResult::timed_out(batch.partition)))
@@ -271,10 +275,9 @@ impl Purgatory {
 
 #[cfg(test)]
 mod tests {
-    use ringfence_engine::io::buf::BufSlice;
     use ringfence_engine::types::{PartitionId, ShardId};
     use ringfence_protocol::error::WireError;
-    use ringfence_protocol::native::{Acks, ProduceBatch};
+    use ringfence_protocol::native::Acks;
 
     use super::*;
     use crate::call::CallRef;

@@ -72,7 +72,10 @@ fn a_partition_with_too_many_aborts_begins_no_transaction() {
     let results = [(0, 1), (0, 2), (1, 1)].map(|(index, producer_id)| {
         let request = append(at(topic, index), &transactional(producer_id, 0));
         let log = shard.store.handle_of(request.partition).unwrap();
-        shard.produces.memory().admit(now, &shard.store, log, &request)
+        shard
+            .produces
+            .memory()
+            .admit(now, &shard.store, log, producer_id, &request)
     });
     assert_eq!(results, [Err(StateKind::Aborted), Ok(()), Ok(())]);
 }
