@@ -94,9 +94,9 @@ pub struct CompareArgs {
     /// Ringfence's --cores; default: the broker's own, but one shard with --security or --compaction.
     #[arg(long, value_name = "CORES")]
     ringfence_cores: Option<String>,
-    /// Ringfence's --memory-bytes. Backlogs grow with it.
-    #[arg(long, default_value = "1GiB", value_parser = flags::size::<u64, 1>)]
-    memory_bytes: u64,
+    /// Ringfence's --memory-bytes, which turns off its cache. Backlogs are sized by it, or else by 1GiB.
+    #[arg(long, value_parser = flags::size::<u64, 1>)]
+    memory_bytes: Option<u64>,
     /// Partitions of the topic that beside-deletion deletes; fewer shorten its preparation.
     #[arg(long, default_value_t = 1000)]
     deleted_partitions: u32,
@@ -169,6 +169,16 @@ pub struct CompareArgs {
 }
 
 impl CompareArgs {
+    /// A soak judges the broker's memory by its limit, so it always has one.
+    fn memory_limit(&self) -> Option<u64> {
+        self.memory_bytes.or(self.soak.map(|_| self.shard_memory()))
+    }
+
+    /// The memory of a shard for records, without the cache.
+    fn shard_memory(&self) -> u64 {
+        self.memory_bytes.unwrap_or(1 << 30)
+    }
+
     /// `--systems`, and the build of `--before`.
     fn contenders(&self) -> Outcome<Vec<System>> {
         let mut systems = self.systems.clone();
@@ -292,9 +302,10 @@ fn setup(args: &CompareArgs) -> Outcome<Vec<String>> {
         args.rounds, args.seconds, args.laps
     ));
     lines.push(format!(
-        "Ringfence: {} cores, --memory-bytes {}MiB",
+        "Ringfence: {} cores, {} memory",
         args.ringfence_cores.as_deref().unwrap_or("default"),
-        args.memory_bytes >> 20
+        args.memory_bytes
+            .map_or("default".to_owned(), |it| format!("{} MiB of", it >> 20))
     ));
     lines.push(format!(
         "Runs with over 1 % of a core stolen are repeated up to {} times",

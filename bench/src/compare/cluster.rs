@@ -21,7 +21,7 @@ pub(super) struct Cluster {
     /// With [`Tls::SecondListener`].
     pub(super) tls_admin: Option<Admin>,
     pub(super) size: i16,
-    /// Per broker; only Ringfence has one.
+    /// Per broker; only Ringfence with --memory-bytes has one.
     pub(super) memory_limit: Option<u64>,
     /// Per broker; 0 for Kafka.
     pub(super) shards: u16,
@@ -115,7 +115,6 @@ impl Cluster {
                 .cores(&args.ringfence_cores.clone().or(pinned).unwrap_or_default())
                 .config("node.id", &node.to_string())
                 .config("metadata.store", &format!("{store:?}"))
-                .config("log.memory.bytes", &args.memory_bytes.to_string())
                 .config("broker.session.timeout.ms", "60000")
                 // Deletion may not use the device during another system's run.
                 .config("file.delete.delay.ms", "100");
@@ -128,6 +127,10 @@ impl Cluster {
                     .without("log.stall.limit.ms"))
                 .args(&["--enable-fault-injection"]),
             };
+            let setup = match args.memory_limit() {
+                Some(bytes) => setup.config("log.memory.bytes", &bytes.to_string()),
+                None => setup,
+            };
             let settings = args.compaction.settings(false);
             let setup = settings
                 .iter()
@@ -139,7 +142,7 @@ impl Cluster {
         self.shards = Native::connect_as(first.native, None, first.identity())?
             .hello
             .shards;
-        self.memory_limit = Some(args.memory_bytes * u64::from(self.shards));
+        self.memory_limit = args.memory_limit().map(|it| it * u64::from(self.shards));
         Ok(())
     }
 
@@ -151,6 +154,13 @@ impl Cluster {
             *broker = broker.setup.start();
         }
         Ok(())
+    }
+
+    /// Ringfence's cache ends only with its process.
+    pub(super) fn drop_caches(&mut self) -> Outcome<()> {
+        self.restart_ringfence()?;
+        self.settle()?;
+        Ok(files::evict(self.dir())?)
     }
 
     pub(super) fn dir(&self) -> &Path {

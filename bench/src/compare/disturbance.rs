@@ -1,7 +1,7 @@
 //! Background work beside a producer: a backlog to read, a topic to delete, replicas to catch up.
 
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
@@ -13,8 +13,9 @@ use ringfence_harness::kafka::topic_name;
 use super::cluster::{Cluster, wait_for, wait_until_removed};
 use super::workload::Workload;
 use super::{CompareArgs, files};
-use crate::kafka_load::admin::{Admin, TIMEOUT_MS, Topic, check, temporary_name};
-use crate::kafka_load::plan::{Plan, Producers};
+use crate::kafka_load::admin::{Admin, TIMEOUT_MS, Topic, check, retry, temporary_name};
+use crate::kafka_load::plan::{Backlog, Plan, Producers};
+use crate::subject::Outcome;
 
 pub(super) const BACKLOG: &str = "backlog";
 const MOVED_PARTITIONS: i32 = 4;
@@ -35,27 +36,28 @@ pub(super) fn fill(topic: Topic, like: Workload, bytes: u64) -> io::Result<Topic
     Ok(topic)
 }
 
-/// A topic larger than `memory`, none of which is cached.
-pub(super) fn cold_backlog(cluster: &mut Cluster, memory: u64) -> io::Result<Topic> {
-    let filled = |cluster: &Cluster, name: &str, bytes| {
-        fill(
-            cluster.admin.create(name, 16, cluster.size, &[])?,
-            Workload::Large,
-            bytes,
-        )
-    };
-    let backlog = cluster.topic(BACKLOG, |cluster, name| {
-        let backlog = filled(cluster, name, memory + memory / 2)?;
-        // Ringfence caches the newest records, so newer ones must displace the backlog.
-        if let Some(limit) = cluster.memory_limit {
-            let newer = filled(cluster, &temporary_name(), limit)?;
-            cluster.admin.delete(&newer.name)?;
-            wait_until_removed(cluster.dir(), &newer)?;
-        }
-        Ok(backlog)
+/// A topic larger than `memory`. The caches are dropped if it `is_cold`; otherwise it has just been read twice.
+pub(super) fn backlog(cluster: &mut Cluster, memory: u64, is_cold: bool) -> Outcome<Topic> {
+    let topic = cluster.topic(BACKLOG, |cluster, name| {
+        let topic = cluster.admin.create(name, 16, cluster.size, &[])?;
+        fill(topic, Workload::Large, memory + memory / 2)
     })?;
-    files::evict(cluster.dir())?;
-    Ok(backlog)
+    if is_cold {
+        cluster.drop_caches()?;
+        return Ok(retry(|| cluster.admin.existing(&topic.name))?);
+    }
+    let pass = Plan {
+        backlog: Some(Backlog {
+            topic: &topic,
+            readers: 16,
+            once: true,
+        }),
+        length: Duration::from_secs(600),
+        ..Plan::default()
+    };
+    pass.run()?;
+    pass.run()?;
+    Ok(topic)
 }
 
 pub(super) enum Disturbance {
@@ -71,7 +73,7 @@ impl Disturbance {
         workload: Workload,
         args: &CompareArgs,
     ) -> io::Result<Disturbance> {
-        let memory = args.memory_bytes;
+        let memory = args.shard_memory();
         match workload {
             Workload::BesideDeletion => {
                 let topic =

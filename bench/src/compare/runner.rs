@@ -5,7 +5,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use super::cluster::Cluster;
-use super::disturbance::{BACKLOG, Disturbance, cold_backlog, fill};
+use super::disturbance::{BACKLOG, Disturbance, backlog, fill};
 use super::results::{Metric, Results, Run, System};
 use super::workload::Workload;
 use super::{CompareArgs, files, floor, kafka, render, usage};
@@ -226,7 +226,7 @@ impl Trial<'_> {
             .transpose()?;
         let backlog = workload
             .readers()
-            .map(|_| cold_backlog(cluster, args.memory_bytes))
+            .map(|_| backlog(cluster, args.shard_memory(), workload.is_cold()))
             .transpose()?;
         let disturbance = Disturbance::prepare(cluster, workload, args)?;
         let plan = self.plan(topic.as_ref(), backlog.as_ref(), cluster.size)?;
@@ -286,7 +286,7 @@ impl Trial<'_> {
             producers.rate = Some(0.4 * self.saturation(&System::DEFAULT, replicas)?);
         }
         let length = Duration::try_from_secs_f64(self.args.seconds)?;
-        let once = self.workload == Workload::Cold;
+        let once = self.workload.is_cold();
         let backlog = backlog
             .zip(self.workload.readers())
             .map(|(topic, readers)| Backlog { topic, readers, once });

@@ -84,7 +84,7 @@ fn own(results: &Results, row: &Row) -> Vec<Check> {
             ),
         ],
         Workload::Small => vec![versus_kafka(Metric::Records, 3.0)],
-        Workload::Cold => vec![versus_kafka(Metric::Read, 1.0)],
+        Workload::Cold | Workload::ColdReaders | Workload::Readers => vec![versus_kafka(Metric::Read, 1.0)],
         _ => Vec::new(),
     }
 }

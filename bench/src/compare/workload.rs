@@ -51,6 +51,8 @@ pub(super) enum Workload {
     BesideReaders,
     /// 16 backlog readers
     Readers,
+    /// 16 backlog readers, caches dropped
+    ColdReaders,
     /// One cold reader
     Cold,
     /// 1 KB at 1,000/s beside replica catch-up
@@ -100,7 +102,7 @@ impl Workload {
     pub(super) fn is_portable(self) -> bool {
         match self {
             Self::BesideReaders => true,
-            Self::Cold | Self::PerfTest => false,
+            Self::Cold | Self::ColdReaders | Self::PerfTest => false,
             _ => self.baselines().is_empty(),
         }
     }
@@ -127,7 +129,7 @@ impl Workload {
     /// Of the topic that is produced to.
     pub(super) fn partitions(self) -> Option<u32> {
         match self {
-            Self::Readers | Self::Cold => None,
+            Self::Readers | Self::ColdReaders | Self::Cold => None,
             Self::Partitions => Some(1000),
             _ if self.is_keyed() => Some(100),
             _ if self.is_light() => Some(1),
@@ -137,10 +139,15 @@ impl Workload {
 
     pub(super) fn readers(self) -> Option<usize> {
         match self {
-            Self::BesideReaders | Self::Readers => Some(16),
+            Self::BesideReaders | Self::Readers | Self::ColdReaders => Some(16),
             Self::Cold => Some(1),
             _ => None,
         }
+    }
+
+    /// Whether the backlog is read once, from the drive.
+    pub(super) fn is_cold(self) -> bool {
+        matches!(self, Self::ColdReaders | Self::Cold)
     }
 
     /// Consumers that follow the producers.
@@ -222,7 +229,7 @@ impl Workload {
                 Metric::Records,
             ],
             Self::Sweep => &[Metric::Knee],
-            Self::Readers | Self::Cold => &[Metric::Read],
+            Self::Readers | Self::ColdReaders | Self::Cold => &[Metric::Read],
             _ => &[
                 Metric::P99,
                 Metric::P50,

@@ -31,7 +31,7 @@ pub(super) fn measure(args: &CompareArgs, segments: i32) -> Outcome<Column> {
     let dir = temporary_dir(args)?;
     let setup = Setup::of(args.program()?, dir.path())
         .config("log.journal.bytes", JOURNAL_BYTES)
-        .config("log.memory.bytes", &args.memory_bytes.to_string())
+        .config("log.memory.bytes", &args.shard_memory().to_string())
         // The scrub would report the holes as damage.
         .config("log.scrub.bytes.per.second", "0");
     construct(&setup, segments)?;

@@ -105,7 +105,7 @@ fn start(args: &CompareArgs, adapt: fn(Setup) -> Setup) -> Outcome<(Members, [u3
     let members = Members::of("compare", &args.program()?, dirs, |_, setup| {
         adapt(setup)
             .config("log.journal.bytes", JOURNAL_BYTES)
-            .config("log.memory.bytes", &args.memory_bytes.to_string())
+            .config("log.memory.bytes", &args.shard_memory().to_string())
             .without("message.max.bytes")
             .without("replica.lag.time.max.ms")
     })

@@ -28,7 +28,7 @@ pub(super) fn measure(args: &CompareArgs, readers: u32) -> Outcome<Column> {
     let (dir, bucket) = (temporary_dir(args)?, tempfile::tempdir()?);
     let mut broker = Setup::of(args.program()?, dir.path())
         .config("log.journal.bytes", super::JOURNAL_BYTES)
-        .config("log.memory.bytes", &args.memory_bytes.to_string())
+        .config("log.memory.bytes", &args.shard_memory().to_string())
         .text(
             "remote.storage.url",
             format!("file://{}", fs::canonicalize(bucket.path())?.display()),

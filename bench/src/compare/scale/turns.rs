@@ -49,7 +49,7 @@ pub(super) fn measure(args: &CompareArgs, topics: i32) -> Outcome<Column> {
     let broker = Setup::of(args.program()?, dir.path())
         .cores(&format!("{core}-{core}"))
         .config("log.journal.bytes", JOURNAL_BYTES)
-        .config("log.memory.bytes", &args.memory_bytes.to_string())
+        .config("log.memory.bytes", &args.shard_memory().to_string())
         .config("file.delete.delay.ms", "0")
         .start();
     let _pinned = Pinned::to(&cores[1..])?;
