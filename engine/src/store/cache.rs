@@ -15,6 +15,9 @@ use crate::types::Pos;
 const MAX_PENDING_BYTES: u64 = 32 << 20;
 /// A reader that was behind the tails is likely to be followed by others for this long.
 const DEMAND_NS: u64 = 60_000_000_000;
+/// Producers saturate the drive if this much waits for it, on average over a time that a single slow write does not fill.
+const SATURATED_BYTES: u64 = 512 << 10;
+const BACKLOG_NS: u64 = 200_000_000;
 /// The index cannot be reclaimed. This many bytes per piece keep it below a three-hundredth of the capacity.
 const BYTES_PER_PIECE: usize = 32 << 10;
 
@@ -77,6 +80,8 @@ pub(super) struct Cache {
     is_behind: bool,
     last_key: CacheKey,
     load: Load,
+    /// The average over the last [`BACKLOG_NS`].
+    backlog: u64,
     demand_until: u64,
 }
 
@@ -85,7 +90,9 @@ pub(super) struct Cache {
 pub(super) struct Load {
     pub(super) now: u64,
     pub(super) has_producers: bool,
-    pub(super) is_saturated: bool,
+    /// Accepted bytes that are not durable yet.
+    pub(super) backlog: u64,
+    pub(super) is_write_back_behind: bool,
 }
 
 impl Cache {
@@ -100,11 +107,14 @@ impl Cache {
             is_behind: false,
             last_key: CacheKey(0),
             load: Load::default(),
+            backlog: 0,
             demand_until: 0,
         }
     }
 
     pub(super) fn set_load(&mut self, load: Load) {
+        let lasted = load.now.saturating_sub(self.load.now).min(BACKLOG_NS);
+        self.backlog = (self.backlog * (BACKLOG_NS - lasted) + self.load.backlog * lasted) / BACKLOG_NS;
         self.load = load;
     }
 
@@ -115,7 +125,8 @@ impl Cache {
     /// Even an idle CPU takes memory bandwidth, and a hypervisor's time, from producers that saturate the drive. That pays only
     /// if it keeps readers off the drive.
     pub(super) fn takes_written(&self) -> bool {
-        !self.load.is_saturated || self.load.now < self.demand_until
+        let is_saturated = self.load.is_write_back_behind || self.backlog >= SATURATED_BYTES;
+        !is_saturated || self.load.now < self.demand_until
     }
 
     /// Including what the kernel has reclaimed, until a reader finds that out.
@@ -280,6 +291,29 @@ mod tests {
         assert_eq!(read(&mut cache, 90_500..92_500), Some(file(90_500..92_500)));
         assert_eq!(read(&mut cache, 29_500..30_100), Some(file(29_500..30_100)));
         assert_eq!([90_499, 0].map(|at| read(&mut cache, at..at + 2)), [None, None]);
+    }
+
+    #[test]
+    fn saturating_producers_fill_it_only_for_readers() {
+        let (mut cache, mut now) = (Cache::new(Box::new(SimIdleMemory::new(3_000, 1, 0))), 0);
+        let mut takes_after = |cache: &mut Cache, ms, backlog| {
+            for _ in 0..ms {
+                now += 1_000_000;
+                cache.set_load(Load {
+                    now,
+                    backlog,
+                    ..Load::default()
+                });
+            }
+            cache.takes_written()
+        };
+        assert!(takes_after(&mut cache, 1_000, 128 << 10));
+        assert!(takes_after(&mut cache, 10, 4 << 20));
+        assert!(!takes_after(&mut cache, 50, 4 << 20));
+        insert(&mut cache, Origin::Read, 0..100);
+        assert!(takes_after(&mut cache, 59_000, 4 << 20));
+        assert!(!takes_after(&mut cache, 2_000, 4 << 20));
+        assert!(takes_after(&mut cache, 1_000, 0));
     }
 
     #[test]

@@ -852,7 +852,8 @@ impl Store {
             cache.set_load(cache::Load {
                 now: now.mono,
                 has_producers: self.io.is_contended(),
-                is_saturated: self.io.is_saturated(),
+                backlog: self.commit.backlog() + self.runs.backlog(),
+                is_write_back_behind: self.io.is_write_back_behind(),
             });
         }
         self.pump_reads(now, out);

@@ -231,7 +231,7 @@ impl IoScheduler {
     }
 
     /// Whether producers send more than write-back can write in their pauses.
-    pub(crate) fn is_saturated(&self) -> bool {
+    pub(crate) fn is_write_back_behind(&self) -> bool {
         self.now < self.keeps_up_until && self.is_contended()
     }
 
