@@ -50,6 +50,12 @@ fn table(header: &[&str], rows: impl IntoIterator<Item = String>) -> String {
 }
 
 fn setting(name: &str, default: Option<&str>, doc: &str) -> String {
+    // Their nominal defaults stand for a rule.
+    let default = match name {
+        "min.insync.replicas" => return row(&[&format!("`{name}`"), "[`2` or `1`](#the-minimum-isr)", doc]),
+        "default.replication.factor" | "offsets.topic.replication.factor" => Some("3"),
+        _ => default,
+    };
     let default = default.map(|value| format!("`{value}`")).unwrap_or_default();
     row(&[&format!("`{name}`"), &default, doc])
 }
