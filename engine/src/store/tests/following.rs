@@ -167,3 +167,53 @@ fn a_gap_can_be_copied() {
         follower.checkpoint();
     }
 }
+
+impl Rig {
+    /// Copies one record at the log's end, as the leader of `epoch` has stored it.
+    fn follow(&mut self, epoch: u32, value: &[u8]) {
+        let mut bytes = batch_of(value, START_MS, None);
+        let (mut header, end) = (batch::peek(&bytes).expect("a header"), self.view(P).log_end);
+        let head = batch::stamped_head(&bytes, &mut header, end, LeaderEpoch(epoch), None);
+        bytes[..head.len()].copy_from_slice(&head);
+        self.copy(&bytes).expect("it continues the log");
+        self.settle();
+    }
+
+    fn truncate_to(&mut self, offset: u64) {
+        self.call(|store, now, out| store.truncate(now, 4, P, Offset(offset), out));
+        self.done(4).expect("it is within the log");
+    }
+}
+
+#[test]
+fn a_follower_evicts_a_segment_that_ends_below_what_it_had_written_before_a_truncation() {
+    let mut follower = Rig::new();
+    (0..10).for_each(|i| follower.follow(5, &[i; 20_000]));
+    follower.truncate_to(0);
+    follower.follow(6, &[1; 20_000]);
+    follower.call(|store, _, out| _ = store.begin_segment(P, out));
+    (0..150).for_each(|i| follower.follow(6, &[i; 20_000]));
+    assert_eq!(follower.read_all().len(), 151);
+}
+
+#[test]
+fn a_follower_never_serves_truncated_records_after_lost_writes() {
+    use crate::io::fault::{Fault, FaultKind, When};
+
+    let mut follower = Rig::new();
+    (0..12).for_each(|_| follower.follow(5, &[b'o'; 20_000]));
+    follower.checkpoint();
+    follower.truncate_to(2);
+    let lose = Fault::new(FaultKind::Lose, When::From(0));
+    follower.disk.add_fault(lose.class(crate::io::FileClass::Segment));
+    (2..12).for_each(|_| follower.follow(6, &[b'n'; 20_000]));
+    (0..3).for_each(|_| follower.checkpoint());
+    follower.disk.clear_faults();
+    let (values, damaged) = follower.restart(Crash::Power).survey(P);
+    assert!(
+        values
+            .iter()
+            .all(|(offset, value)| *offset < 2 || value[0] == b'n')
+    );
+    assert!(damaged.contains(&5), "{damaged:?}");
+}

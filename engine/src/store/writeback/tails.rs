@@ -39,9 +39,9 @@ impl Tails {
 
     /// Evicts the segment's written bytes below `end`.
     pub(super) fn evict(&mut self, segment: &mut Segment, end: Pos, cache: Option<&mut Cache>) {
-        // A truncation may have removed the range, and bytes appended there since are not in the file yet.
-        let floor = end.min(segment.written).floor(BLOCK as u64);
-        self.move_out(segment, floor.min(segment.end()), cache, |tail| {
+        // A truncation may have removed the range. Bytes appended there since may not be in the file yet, or may end sooner.
+        let floor = end.min(segment.written).min(segment.end()).floor(BLOCK as u64);
+        self.move_out(segment, floor, cache, |tail| {
             tail.evict(floor) + tail.shrink(floor)
         });
     }
