@@ -75,6 +75,8 @@ pub(crate) struct Returns {
 struct Findings {
     /// The files that the current search may read beside their stand-ins.
     accepted: Vec<SegmentName>,
+    /// The segment whose file is being checked. It must not be renamed meanwhile.
+    held: Option<Offset>,
     /// By log, what its last search found foreign. Each is reported once.
     foreign: BTreeMap<LogNo, Vec<Subject>>,
 }
@@ -215,7 +217,15 @@ impl Search<'_> {
             (Step::Listed, _) => return None,
             (Step::Vet(vetting), _) if vetting.is_done() => self.adopt(&vetting)?,
             (Step::Vet(mut vetting), result) => {
+                self.findings
+                    .held
+                    .take()
+                    .into_iter()
+                    .for_each(|base| self.release(base));
                 self.tasks.extend(vetting.advance(self.log, result, self.files));
+                let examined = vetting.examined().map(SegmentName::base);
+                self.findings.held = examined.filter(|base| self.log.segment(*base).is_some());
+                self.findings.held.into_iter().for_each(|base| self.hold(base));
                 Step::Vet(vetting)
             }
             (Step::Choose { from, len }, _) => self.choose(from, len),

@@ -54,6 +54,14 @@ impl Vetting {
         !matches!(self.step, Step::Next)
     }
 
+    /// The file that is being opened or read.
+    pub(super) fn examined(&self) -> Option<SegmentName> {
+        match self.step {
+            Step::Opened(Subject::File(name), _) | Step::Read(Subject::File(name), ..) => Some(name),
+            _ => None,
+        }
+    }
+
     pub(super) fn is_done(&self) -> bool {
         self.left.is_empty() && !self.has_open_file()
     }
