@@ -326,7 +326,7 @@ impl NetDriver {
         for key in self.to_send.drain(..) {
             match self.conns.get_mut(key) {
                 Some(conn) if conn.send.next_bytes(self.send_bytes) <= SMALL_SEND => {
-                    arm_send(ring, key, conn, self.send_bytes)
+                    arm_send(ring, key, conn, self.send_bytes);
                 }
                 _ => self.large_sends.push_back(key),
             }
