@@ -7,11 +7,12 @@ use std::sync::{Condvar, Mutex, OnceLock};
 use std::time::Instant;
 
 use protobuf::well_known_types::BytesValue;
-use raft_engine::{LogBatch, MessageExt, ReadableSize};
-use ringfence_engine::{Batch, Engine, LogHandle, Offset};
+use raft_engine::{Command, LogBatch, MessageExt, ReadableSize};
+use ringfence_engine::{Batch, Engine, LeaderEpoch, LogHandle, Offset};
 
 /// Logs besides log 0.
 pub const LOGS: usize = 1000;
+pub const SMALL_LOGS: usize = 100_000;
 pub const IN_FLIGHT: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -22,10 +23,10 @@ pub enum Name {
 
 impl Name {
     /// With `is_trimmed`, the peer gets prefilled files to recycle, as its manual advises. Ringfence always has its defaults.
-    pub fn open(self, dir: &Path, is_trimmed: bool) -> Box<dyn System> {
+    pub fn open(self, dir: &Path, logs: usize, is_trimmed: bool) -> Box<dyn System> {
         match self {
-            Name::Ringfence => Box::new(Ringfence::open(dir)),
-            Name::RaftEngine => Box::new(RaftEngine::open(dir, is_trimmed)),
+            Name::Ringfence => Box::new(Ringfence::open(dir, logs)),
+            Name::RaftEngine => Box::new(RaftEngine::open(dir, logs, is_trimmed)),
         }
     }
 }
@@ -36,6 +37,14 @@ pub trait System: Sync {
     fn append_shared(&self, record: &[u8]);
     /// Keeps [`IN_FLIGHT`] records in flight, and returns how many it has written.
     fn pipeline(&self, record: &[u8], until: Instant) -> usize;
+    /// Gives each of these logs, which may be new, one record. All are in flight together.
+    fn spread(&self, logs: &[usize], record: &[u8]);
+    /// Removes the last `count` records of log 0, which are only a part of their batch.
+    fn truncate(&self, count: u64, record: &[u8]);
+    /// Empties log 0, lets it continue at a later offset in a later term, and appends the record.
+    fn reset(&self, record: &[u8]);
+    /// Returns the bytes of the last `count` records of log 0.
+    fn recent(&self, count: u64) -> usize;
     /// Removes all but the last record of log 0.
     fn trim(&self);
     /// Returns the bytes of all records of log 0.
@@ -47,13 +56,16 @@ pub trait System: Sync {
 struct Ringfence {
     engine: Engine,
     logs: Vec<OnceLock<LogHandle>>,
+    /// Of log 0, unless it is shared or in a pipeline.
+    end: AtomicU64,
 }
 
 impl Ringfence {
-    fn open(dir: &Path) -> Ringfence {
+    fn open(dir: &Path, logs: usize) -> Ringfence {
         Ringfence {
             engine: Engine::open(dir).unwrap(),
-            logs: vec![OnceLock::new(); LOGS + 1],
+            logs: vec![OnceLock::new(); logs + 1],
+            end: AtomicU64::new(0),
         }
     }
 
@@ -65,7 +77,45 @@ impl Ringfence {
 impl System for Ringfence {
     fn append(&self, log: usize, records: &[&[u8]]) {
         let batch = Batch::of_values(records.iter().copied()).unwrap();
-        self.log(log).append_batch(batch).wait().unwrap();
+        let base = self.log(log).append_batch(batch).wait().unwrap();
+        if log == 0 {
+            self.end.store(base.0 + records.len() as u64, Relaxed);
+        }
+    }
+
+    fn spread(&self, logs: &[usize], record: &[u8]) {
+        let new = logs.iter().filter(|log| self.logs[**log].get().is_none());
+        for (log, opened) in Vec::from_iter(new.map(|log| (*log, self.engine.log(*log as u32)))) {
+            self.logs[log].set(opened.wait().unwrap()).unwrap();
+        }
+        for append in Vec::from_iter(logs.iter().map(|log| self.log(*log).append(record))) {
+            append.wait().unwrap();
+        }
+    }
+
+    fn truncate(&self, count: u64, _: &[u8]) {
+        let end = self.end.fetch_sub(count, Relaxed) - count;
+        self.log(0).truncate(Offset(end)).wait().unwrap();
+    }
+
+    fn reset(&self, record: &[u8]) {
+        let (log, start) = (self.log(0), self.end.load(Relaxed) + 10);
+        let changes = [
+            log.reset(Offset(start)),
+            log.start_epoch(LeaderEpoch(start as u32)),
+        ];
+        self.append(0, &[record]);
+        changes.into_iter().for_each(|it| it.wait().unwrap());
+    }
+
+    fn recent(&self, count: u64) -> usize {
+        let end = self.end.load(Relaxed);
+        let read = self
+            .log(0)
+            .read_range(Offset(end - count)..Offset(end), usize::MAX)
+            .wait()
+            .unwrap();
+        read.records().map(|it| it.unwrap().value.unwrap().len()).sum()
     }
 
     fn append_shared(&self, record: &[u8]) {
@@ -140,7 +190,7 @@ struct RaftEngine {
 }
 
 impl RaftEngine {
-    fn open(dir: &Path, is_trimmed: bool) -> RaftEngine {
+    fn open(dir: &Path, logs: usize, is_trimmed: bool) -> RaftEngine {
         let mut config = raft_engine::Config {
             dir: dir.to_str().unwrap().into(),
             batch_compression_threshold: ReadableSize(0),
@@ -155,7 +205,7 @@ impl RaftEngine {
         let engine = raft_engine::Engine::open(config).unwrap();
         let next = |log: usize| AtomicU64::new(engine.last_index(log as u64).map_or(1, |last| last + 1));
         RaftEngine {
-            next_index: (0..=LOGS).map(next).collect(),
+            next_index: (0..=logs).map(next).collect(),
             engine,
             group: Mutex::default(),
             was_written: Condvar::new(),
@@ -163,6 +213,12 @@ impl RaftEngine {
     }
 
     fn write(&self, log: usize, records: Vec<Vec<u8>>) {
+        let mut batch = LogBatch::default();
+        self.add(&mut batch, log, records);
+        self.engine.write(&mut batch, true).unwrap();
+    }
+
+    fn add(&self, batch: &mut LogBatch, log: usize, records: Vec<Vec<u8>>) {
         let first = self.next_index[log].fetch_add(records.len() as u64, Relaxed);
         let entries = Vec::from_iter(records.into_iter().zip(first..).map(|(mut value, index)| {
             value[..8].copy_from_slice(&index.to_le_bytes());
@@ -171,9 +227,7 @@ impl RaftEngine {
                 ..BytesValue::default()
             }
         }));
-        let mut batch = LogBatch::default();
         batch.add_entries::<Indexed>(log as u64, &entries).unwrap();
-        self.engine.write(&mut batch, true).unwrap();
     }
 }
 
@@ -199,6 +253,35 @@ impl System for RaftEngine {
             group.written = group.begun;
             self.was_written.notify_all();
         }
+    }
+
+    fn spread(&self, logs: &[usize], record: &[u8]) {
+        let mut batch = LogBatch::default();
+        logs.iter()
+            .for_each(|log| self.add(&mut batch, *log, vec![record.to_vec()]));
+        self.engine.write(&mut batch, true).unwrap();
+    }
+
+    /// It truncates by overwriting an entry, here the last one that stays.
+    fn truncate(&self, count: u64, record: &[u8]) {
+        self.next_index[0].fetch_sub(count + 1, Relaxed);
+        self.append(0, &[record]);
+    }
+
+    fn reset(&self, record: &[u8]) {
+        let mut batch = LogBatch::default();
+        batch.add_command(0, Command::Clean);
+        self.next_index[0].fetch_add(10, Relaxed);
+        self.add(&mut batch, 0, vec![record.to_vec()]);
+        self.engine.write(&mut batch, true).unwrap();
+    }
+
+    fn recent(&self, count: u64) -> usize {
+        let (end, mut entries) = (self.next_index[0].load(Relaxed), Vec::new());
+        self.engine
+            .fetch_entries_to::<Indexed>(0, end - count, end, None, &mut entries)
+            .unwrap();
+        entries.iter().map(|it| it.value.len()).sum()
     }
 
     /// Its writes block, so it gets the records as one batch.

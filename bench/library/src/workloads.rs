@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{Advice, fadvise, syncfs};
 
-use crate::systems::{LOGS, Name, System};
+use crate::systems::{LOGS, Name, SMALL_LOGS, System};
 
 const THREADS: usize = 64;
 const SMALL_BYTES: usize = 256;
@@ -19,6 +19,9 @@ const WARM_UP_BYTES: usize = 768 << 20;
 const FILL_RECORDS: usize = 1 << 20;
 const FILL_RECORD_BYTES: usize = 1 << 10;
 const FILL_BATCH: usize = 128;
+/// The records that the small logs get in all, and how many of them are in flight.
+const SPREAD_RECORDS: usize = 250_000;
+const SPREAD_WINDOW: usize = 1000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Workload {
@@ -27,7 +30,10 @@ pub enum Workload {
     Threads,
     Pipeline,
     Logs,
+    Small,
+    Changes,
     Large,
+    Neighbour,
     Fill,
     /// Opens what `Fill` has left.
     Read,
@@ -47,6 +53,9 @@ impl Run<'_> {
             Workload::Threads => self.threads(self.warmed_up()),
             Workload::Pipeline => self.pipeline(self.warmed_up()),
             Workload::Logs => self.logs(self.warmed_up()),
+            Workload::Small => self.small_logs(),
+            Workload::Changes => self.changes(self.warmed_up()),
+            Workload::Neighbour => self.neighbour(self.warmed_up()),
             Workload::Large => self.large(self.warmed_up()),
             Workload::Fill => self.fill(),
             Workload::Read => self.read(),
@@ -54,7 +63,7 @@ impl Run<'_> {
     }
 
     fn open(&self, is_trimmed: bool) -> &'static dyn System {
-        Box::leak(self.name.open(self.dir, is_trimmed))
+        Box::leak(self.name.open(self.dir, LOGS, is_trimmed))
     }
 
     fn warmed_up(&self) -> &'static dyn System {
@@ -90,11 +99,60 @@ impl Run<'_> {
             "A new engine with one record: time (ms)",
             time.as_secs_f64() * 1e3,
         );
-        let blocks: u64 = files(self.dir)
-            .iter()
-            .map(|it| it.metadata().unwrap().blocks())
-            .sum();
-        report("A new engine with one record: disk (MB)", blocks as f64 * 512e-6);
+        report("A new engine with one record: disk (MB)", disk_mb(self.dir));
+    }
+
+    fn small_logs(&self) {
+        let system: &dyn System = Box::leak(self.name.open(self.dir, SMALL_LOGS, false));
+        let (record, logs, cpu_before) = (noise(SMALL_BYTES), Vec::from_iter(1..=SMALL_LOGS), cpu_micros());
+        logs.chunks(SPREAD_WINDOW)
+            .for_each(|it| system.spread(it, &record));
+        report(
+            "100,000 logs: CPU for a first record each (ms)",
+            (cpu_micros() - cpu_before) / 1e3,
+        );
+        let mut state = SEED;
+        let logs = Vec::from_iter(
+            (SMALL_LOGS..SPREAD_RECORDS).map(|_| 1 + random(&mut state) as usize % SMALL_LOGS),
+        );
+        logs.chunks(SPREAD_WINDOW)
+            .for_each(|it| system.spread(it, &record));
+        // For a checkpoint that is under way.
+        thread::sleep(Duration::from_secs(1));
+        report("100,000 logs: disk for 250,000 records (MB)", disk_mb(self.dir));
+    }
+
+    fn report_cpu(&self, label: &str, step: impl FnMut(usize)) {
+        let cpu_before = cpu_micros();
+        let calls = self.repeat(step).len();
+        report(label, (cpu_micros() - cpu_before) / calls as f64);
+    }
+
+    fn changes(&self, system: &dyn System) {
+        let record = noise(SMALL_BYTES);
+        self.report_cpu("Two appends and a truncation inside a batch: CPU (µs)", |_| {
+            (0..2).for_each(|_| system.append(0, &[&record[..]; 10]));
+            system.truncate(5, &record);
+        });
+        self.report_cpu("A reset and an append: CPU (µs)", |_| system.reset(&record));
+        system.append(0, &[&record[..]; 1000]);
+        self.report_cpu("16 recent records of a batch of 1,000: CPU (µs)", |_| {
+            assert_eq!(system.recent(16), 16 * SMALL_BYTES);
+        });
+    }
+
+    fn neighbour(&self, system: &dyn System) {
+        let record = noise(16 << 10);
+        let worst = || {
+            self.repeat(|_| system.append(0, &[&record]))
+                .last()
+                .unwrap()
+                .as_secs_f64()
+                * 1e3
+        };
+        report("The worst append of 16 KB (ms)", worst());
+        fs::write(self.dir.join("unsynced"), vec![1; 1 << 30]).unwrap();
+        report("The same beside 1 GB of unsynced files (ms)", worst());
     }
 
     fn lone(&self, system: &dyn System) {
@@ -146,6 +204,7 @@ impl Run<'_> {
     fn large(&self, system: &dyn System) {
         for (label, bytes) in [
             ("One writer, 64 KB (MB/s)", 64 << 10),
+            ("One writer, 256 KB (MB/s)", 256 << 10),
             ("One writer, 1 MB (MB/s)", 1 << 20),
         ] {
             let record = noise(bytes);
@@ -229,6 +288,13 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     paths
         .flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] })
         .collect()
+}
+
+fn disk_mb(dir: &Path) -> f64 {
+    let blocks = files(dir)
+        .into_iter()
+        .filter_map(|it| Some(it.metadata().ok()?.blocks()));
+    blocks.sum::<u64>() as f64 * 512e-6
 }
 
 /// Takes the files of `dir` out of the page cache. One may have been renamed or removed meanwhile.
