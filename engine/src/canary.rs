@@ -140,10 +140,20 @@ pub enum Canary {
     StandInReplacesReturnedFile,
     /// The library appends a batch at another offset than the expected one.
     ExpectedOffsetIsIgnored,
-    /// The library truncates inside a batch without first saving the records that stay.
-    RewriteIsNotSaved,
+    /// The records of one change are not kept in one frame.
+    ChangeSpansFrames,
+    /// A snapshot holds a part of a change that is not durable yet.
+    SnapshotOvertakesChange,
     /// A log's value does not wait for the earlier appends.
     ValueOvertakesAppends,
+    /// A change follows one that has failed, although its caller could not know that.
+    FailureCancelsNothing,
+    /// A truncation leaves the removed bytes in the file, where they return if the writes over them are lost.
+    TruncatedBytesStayInFile,
+    /// A checkpoint does not wait for the pack.
+    CheckpointOvertakesPack,
+    /// A pack is emptied while the older snapshot still refers to it.
+    PackIsFreedEarly,
     /// A read of one record does not check its batch's piece table against the index.
     PieceTableIsTrusted,
     /// A trimmed segment's file that was kept for reuse, and not taken, is never removed.

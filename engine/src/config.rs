@@ -3,11 +3,13 @@
 use thiserror::Error;
 
 use crate::limits::{BLOCK, MAX_BATCH_BYTES};
-use crate::types::{ShardId, Term};
+use crate::types::{Owner, ShardId, Term};
 
 /// Settings of one shard's store.
 #[derive(Debug, Clone)]
 pub struct StoreConfig {
+    /// Decides the format of the directory.
+    pub owner: Owner,
     /// Node id, stamped into every file.
     pub node: u32,
     /// Generation of the journal set (from `journal-set`).
@@ -94,6 +96,7 @@ impl StoreConfig {
     #[must_use]
     pub fn new(node: u32, shard: ShardId) -> StoreConfig {
         StoreConfig {
+            owner: Owner::Broker,
             node,
             generation: 1,
             shard,
@@ -124,18 +127,18 @@ impl StoreConfig {
         }
     }
 
-    /// Largest frame: a file holds at least four of them.
-    #[must_use]
-    pub(crate) fn max_frame_bytes(&self, grain: usize) -> usize {
-        ((self.journal_file_bytes as usize - grain) / 4) / grain * grain
+    /// The bytes of each journal file that a new journal allocates. That of a library grows as it is used.
+    pub(crate) fn first_journal_file_bytes(&self, grain: usize) -> u64 {
+        match self.owner == Owner::Library && self.generation == 1 {
+            true => self.journal_file_bytes.min(128 * grain as u64),
+            false => self.journal_file_bytes,
+        }
     }
 
-    /// Largest batch that fits into a frame with its directory and the copy of a full previous one.
+    /// Largest batch that goes through the journal.
     #[must_use]
     pub fn max_batch_bytes(&self, grain: usize) -> usize {
-        (self.max_frame_bytes(grain) / 2)
-            .saturating_sub(2 * BLOCK)
-            .min(MAX_BATCH_BYTES)
+        max_batch_bytes(self.journal_file_bytes, grain)
     }
 
     /// Bytes of frames that the whole journal can hold.
@@ -161,4 +164,14 @@ impl StoreConfig {
     }
 }
 
-impl StoreConfig {}
+/// Largest frame: a journal file of `file_bytes` holds at least four of them.
+pub(crate) fn max_frame_bytes(file_bytes: u64, grain: usize) -> usize {
+    ((file_bytes as usize - grain) / 4) / grain * grain
+}
+
+/// Largest batch that fits into such a frame with its directory and the copy of a full previous one.
+pub(crate) fn max_batch_bytes(file_bytes: u64, grain: usize) -> usize {
+    (max_frame_bytes(file_bytes, grain) / 2)
+        .saturating_sub(2 * BLOCK)
+        .min(MAX_BATCH_BYTES)
+}

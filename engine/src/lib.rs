@@ -30,6 +30,7 @@
 //! | [`Engine`], [`Options`] | Open a directory of logs |
 //! | [`LogHandle`] | Append, read, truncate and trim one log, and keep a value beside it |
 //! | [`Batch`], [`Fetched`] | Records to append, and records that were read |
+//! | [`WriteBatch`] | Change several logs atomically |
 //! | [`Pending`], [`EngineError`] | The result of a call |
 //! | [`LogStatus`], [`EngineStats`] | Offsets, sizes and counters |
 
@@ -71,7 +72,7 @@ pub mod batch {
 }
 
 pub use embedded::{
-    Batch, Engine, EngineError, EngineStats, Fetched, LogHandle, LogStatus, Options, Pending,
+    Batch, Engine, EngineError, EngineStats, Fetched, LogHandle, LogStatus, Options, Pending, WriteBatch,
 };
 #[doc(inline)]
 pub use recovery::RecoverError;

@@ -1,7 +1,29 @@
 //! Constants, in two classes: part of the on-disk format, or bounds of this process.
 
+use crate::types::Owner;
+
 /// On-disk format: version of every file's layout. Raised on an incompatible change.
 pub const FORMAT_VERSION: u32 = 3;
+
+/// On-disk format: the version of a library's `journal-set` and snapshots.
+pub(crate) const LIBRARY_FORMAT_VERSION: u32 = 4;
+
+/// On-disk format: a library's log needs no files of its own up to this size.
+pub(crate) const SMALL_LOG_BYTES: u64 = 32 << 10;
+
+pub(crate) fn format_version(owner: Owner) -> u32 {
+    match owner {
+        Owner::Broker => FORMAT_VERSION,
+        Owner::Library => LIBRARY_FORMAT_VERSION,
+    }
+}
+
+/// Whose files have this version, if it is known.
+pub(crate) fn owner_of_version(version: u32) -> Option<Owner> {
+    [Owner::Broker, Owner::Library]
+        .into_iter()
+        .find(|owner| format_version(*owner) == version)
+}
 
 /// On-disk format: the block size of segment writes, and the minimum frame grain.
 pub const BLOCK: usize = 4096;

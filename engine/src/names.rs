@@ -15,6 +15,8 @@ pub const DELETE_SUFFIX: &str = "-delete";
 /// The snapshot files of a shard, written in rotation. A crash while one is written leaves the two previous ones
 /// intact, so recovery tolerates corruption of either.
 pub const SNAPSHOT_FILES: [&str; 3] = ["checkpoint-a", "checkpoint-b", "checkpoint-c"];
+/// The files that a library's small logs share. Generations use them in turn.
+pub(crate) const PACK_FILES: [&str; 2] = ["pack-a", "pack-b"];
 /// Extension of a segment file that a repair is still writing.
 pub(crate) const REFILL: &str = "refill";
 
@@ -106,10 +108,12 @@ pub fn number(name: &str) -> Option<u64> {
         .filter(|number: &u64| number.to_string() == name)
 }
 
-/// Whether `name` is a journal file, finished or not, or a snapshot.
+/// Whether `name` is a journal file, finished or not, a snapshot or a pack.
 #[must_use]
 pub fn is_shard_file(name: &str) -> bool {
-    is_journal_file(name.strip_suffix(".tmp").unwrap_or(name)) || SNAPSHOT_FILES.contains(&name)
+    is_journal_file(name.strip_suffix(".tmp").unwrap_or(name))
+        || SNAPSHOT_FILES.contains(&name)
+        || PACK_FILES.contains(&name)
 }
 
 /// Whether `name` is a finished journal file.

@@ -283,6 +283,14 @@ pub(crate) fn staggered(threshold: u64, spread: u64, number: u32) -> u64 {
     threshold - ((u128::from(spread) * u128::from(fraction)) >> u32::BITS) as u64
 }
 
+/// What uses a store. A library's store has journal records and files that a broker's never has.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Owner {
+    #[default]
+    Broker,
+    Library,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

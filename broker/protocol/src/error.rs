@@ -241,6 +241,7 @@ impl From<&CommandError> for WireError {
             CommandError::OutOfRange { .. } => WireError::OffsetOutOfRange,
             CommandError::NoSpace => WireError::DiskFull,
             CommandError::Unreadable(read) => read.into(),
+            CommandError::TooLarge { .. } => WireError::MessageTooLarge,
             CommandError::Busy => WireError::Overloaded,
             CommandError::NoCopy => WireError::InvalidRecord,
             CommandError::Disk(disk) => (*disk).into(),

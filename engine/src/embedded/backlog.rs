@@ -1,4 +1,4 @@
-//! Counts the memory of the appends that the store has not taken yet.
+//! Counts the memory of the writes that the store has not taken yet.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

@@ -7,7 +7,7 @@ use super::EngineError;
 use crate::formats::batch::pieces::{self, Encoded};
 use crate::formats::batch::{self, NewRecord, Record};
 use crate::partition::requests::ReadBytes;
-use crate::types::{LeaderEpoch, Offset};
+use crate::types::Offset;
 
 /// Records that are appended together: after a crash the log has all of them or none. Clones share the bytes.
 #[derive(Debug, Clone)]
@@ -35,19 +35,11 @@ impl Batch {
         }))
     }
 
-    /// A batch of `head` and of copies of `records`.
-    pub(super) fn of_records(
-        head: Option<NewRecord<'_>>,
-        records: &[Record<'_>],
-    ) -> Result<Batch, EngineError> {
-        let headers = Vec::from_iter(records.iter().map(|it| Vec::from_iter(it.headers.clone())));
-        let copies = records.iter().zip(&headers).map(|(it, headers)| NewRecord {
-            timestamp: it.timestamp,
-            key: it.key,
-            value: it.value,
-            headers,
-        });
-        Batch::new(head.into_iter().chain(copies))
+    /// A batch of copies of `records`.
+    pub(super) fn of_records(records: &[Record<'_>]) -> Result<Batch, EngineError> {
+        pieces::encode_copies(records)?
+            .map(Batch)
+            .ok_or(EngineError::EmptyBatch)
     }
 
     /// Its size on disk, in bytes.
@@ -90,26 +82,17 @@ impl Fetched {
     pub fn records(&self) -> impl Iterator<Item = Result<Record<'_>, EngineError>> {
         batch::batches(self.bytes())
             .flat_map(|found| {
-                let records = found.and_then(|(_, bytes)| batch::records(bytes));
-                let error = records.as_ref().err().cloned();
+                let mut records = found.and_then(|(_, bytes)| batch::records(bytes));
+                let error = records
+                    .as_mut()
+                    .map(|it| it.skip_below(self.offsets.start))
+                    .err()
+                    .cloned();
                 records.into_iter().flatten().chain(error.map(Err))
             })
-            .filter(|record| {
-                !record
-                    .as_ref()
-                    .is_ok_and(|record| !self.offsets.contains(&record.offset))
-            })
+            .skip_while(|record| record.as_ref().is_ok_and(|it| it.offset < self.offsets.start))
+            .take_while(|record| !record.as_ref().is_ok_and(|it| it.offset >= self.offsets.end))
             .map(|record| Ok(record?))
-    }
-
-    /// Where the first batch starts.
-    pub(super) fn base(&self) -> Option<Offset> {
-        batch::peek(self.bytes()).map(|header| header.base_offset)
-    }
-
-    pub(super) fn first_epoch(&self) -> LeaderEpoch {
-        let epoch = batch::peek(self.bytes()).and_then(|header| header.leader_epoch);
-        epoch.unwrap_or_default()
     }
 
     fn bytes(&self) -> &[u8] {

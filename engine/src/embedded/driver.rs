@@ -1,4 +1,4 @@
-//! The engine's thread: owns the directory's lock, the ring and the logs.
+//! The engine's thread: owns the directory's lock, the ring and the sequencer.
 
 use std::fs::{self, File, TryLockError};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -10,23 +10,24 @@ use std::thread::{self, JoinHandle};
 use std::{fmt, io};
 
 use super::backlog::Backlog;
+use super::failure::Learned;
 use super::gather::Gather;
-use super::logs::{Call, Logs};
-use super::operation::{Operation, Part};
+use super::operation::{Ack, Change, ChangeKind, LogIds};
 use super::pending::Reply;
+use super::queues::Call;
 use super::sequencer::Sequencer;
 use super::waiter::{Waiter, wake_all};
 use super::{EngineError, EngineStats, Options, Pending};
 use crate::config::StoreConfig;
-use crate::formats::meta::JournalSet;
 use crate::io::fault::Fault;
 use crate::io::mailbox::{Endpoint, Waker, mesh};
 use crate::io::uring::{Injector, IoEvent, Reactor, RingConfig, now};
 use crate::io::{Disk, blocks};
 use crate::limits::BLOCK;
-use crate::recovery::{JOURNAL_SET, open_set};
+use crate::recovery::{JOURNAL_SET, journal_dir, open_set};
+use crate::store::write::Part;
 use crate::store::{Store, upkeep};
-use crate::types::Now;
+use crate::types::{Now, TopicId};
 
 /// How often the free space is sampled while the thread is awake.
 const SPACE_MS: u64 = 1_000;
@@ -34,26 +35,21 @@ const SPACE_MS: u64 = 1_000;
 const MANY_CALLERS: usize = 4;
 
 pub(super) enum Command {
-    Log(u32, Call),
-    List(Reply<Vec<u32>>),
+    Call(Call),
+    AwaitRoom(Reply<()>),
+    List(TopicId, Reply<Vec<u32>>),
     Stats(Reply<EngineStats>),
     SetFaults(Vec<Fault>, Reply<()>),
     Close,
 }
 
-impl Command {
-    fn is_small_append(&self) -> bool {
-        matches!(self, Command::Log(_, Call::Direct(Operation::Append(it))) if it.batch.size() <= BLOCK)
-    }
-}
-
 /// Sends commands to the engine's thread.
-#[derive(Clone)]
 pub(super) struct Commands {
     sender: Sender<Command>,
     waker: Waker,
     /// The engine's thread will wake up by itself before it could write another small append.
     is_syncing: Arc<AtomicBool>,
+    learned: Learned,
     pub(super) backlog: Backlog,
     pub(super) max_batch_bytes: usize,
 }
@@ -65,28 +61,50 @@ impl fmt::Debug for Commands {
 }
 
 impl Commands {
-    pub(super) fn new(waker: Waker, options: &Options, logs: &mut Logs) -> (Commands, Receiver<Command>) {
-        let (sender, receiver) = channel();
+    pub(super) fn new(waker: Waker, sequencer: &mut Sequencer) -> (Arc<Commands>, Receiver<Command>) {
+        let ((sender, receiver), (backlog, learned)) = (channel(), sequencer.counters());
         let commands = Commands {
             sender,
             waker,
             is_syncing: Arc::default(),
-            backlog: Backlog::new(options.backlog_bytes()),
-            max_batch_bytes: logs.sequencer().store().max_batch_bytes(),
+            learned,
+            backlog,
+            max_batch_bytes: sequencer.store().max_batch_bytes(),
         };
-        (commands, receiver)
+        (Arc::new(commands), receiver)
     }
 
     /// After the close the command is dropped, which fails its [`Pending`].
     pub(super) fn send(&self, command: Command) {
-        let may_wait = command.is_small_append();
-        if self.sender.send(command).is_err() {
-            return;
-        }
-        // Either this sees the end of the sync, or the engine's thread sees the command after it.
-        if !may_wait || !self.is_syncing.fetch_or(false, AcqRel) {
+        if self.sender.send(command).is_ok() {
             self.waker.wake();
         }
+    }
+
+    pub(super) fn change<T>(
+        &self,
+        logs: LogIds,
+        kind: ChangeKind,
+        ack: impl FnOnce(Reply<T>) -> Ack,
+    ) -> Pending<T> {
+        let bytes = match &kind {
+            ChangeKind::Write(parts) => Some(parts.iter().map(Part::bytes).sum()),
+            _ => None,
+        };
+        let (reply, pending) = Pending::new();
+        let command = Command::Call(Call::Change(Change {
+            logs,
+            kind,
+            stamp: self.learned.stamp(),
+            ack: ack(reply),
+            _charge: bytes.map(|bytes| self.backlog.charge(bytes)),
+        }));
+        let is_small = bytes.is_some_and(|bytes| bytes <= BLOCK);
+        // Either this sees the end of the sync, or the engine's thread sees the command after it.
+        if self.sender.send(command).is_ok() && !(is_small && self.is_syncing.fetch_or(false, AcqRel)) {
+            self.waker.wake();
+        }
+        pending
     }
 
     pub(super) fn call<T>(&self, command: impl FnOnce(Reply<T>) -> Command) -> Pending<T> {
@@ -96,12 +114,12 @@ impl Commands {
     }
 }
 
+pub(super) type Thread = JoinHandle<Result<(), EngineError>>;
+
 /// Starts the engine's thread, and returns once the directory is recovered.
-pub(super) fn spawn(
-    dir: &Path,
-    options: Options,
-) -> Result<(Commands, JoinHandle<Result<(), EngineError>>), EngineError> {
+pub(super) fn spawn(dir: &Path, options: Options) -> Result<(Arc<Commands>, Thread), EngineError> {
     let lock = lock(dir)?;
+    check_space(dir, &options)?;
     let endpoint: Endpoint<()> = mesh(1, 1).map_err(open_error(dir))?.remove(0);
     let (opened, is_open) = channel();
     let ring = RingConfig {
@@ -112,11 +130,10 @@ pub(super) fn spawn(
         let _lock = lock;
         let mut driver = Driver::open(&ring, &options)?;
         driver.reactor.attach(&endpoint);
-        let (commands, receiver) = Commands::new(endpoint.waker(), &options, &mut driver.logs);
-        let backlog = commands.backlog.clone();
+        let (commands, receiver) = Commands::new(endpoint.waker(), &mut driver.sequencer);
         driver.is_syncing = Arc::clone(&commands.is_syncing);
         opened.send(commands).map_err(|_| EngineError::Closed)?;
-        driver.run(receiver, &backlog)
+        driver.run(receiver)
     };
     let thread = thread::Builder::new()
         .name("ringfence".into())
@@ -129,6 +146,23 @@ pub(super) fn spawn(
             .ok()
             .and_then(Result::err)
             .unwrap_or(EngineError::Closed)),
+    }
+}
+
+/// A new journal is small at first, so only this tells the program in time that it could not grow.
+fn check_space(dir: &Path, options: &Options) -> Result<(), EngineError> {
+    let config = options.store_config();
+    let needed = config.journal_file_bytes * config.journal_files as u64;
+    match usage(dir).filter(|(_, free)| *free < needed && !dir.join(JOURNAL_SET).exists()) {
+        Some((_, free)) => Err(open_error(dir)(io::Error::new(
+            io::ErrorKind::StorageFull,
+            format!(
+                "the journal grows to {} MiB, and only {} MiB are free; free some space, or lower `Options::journal_bytes`",
+                needed >> 20,
+                free >> 20
+            ),
+        ))),
+        None => Ok(()),
     }
 }
 
@@ -179,9 +213,8 @@ fn create_durably(dir: &Path) -> io::Result<()> {
         .try_for_each(|parent| File::open(parent)?.sync_all())
 }
 
-pub(super) fn recover(disk: &mut dyn Disk, options: &Options, now: Now) -> Result<Logs, EngineError> {
+pub(super) fn recover(disk: &mut dyn Disk, options: &Options, now: Now) -> Result<Sequencer, EngineError> {
     let config = options.store_config();
-    let open_files = config.open_files;
     let set = open_set(disk, &config, 1, now)?;
     let (mut store, report) = Store::recover(
         disk,
@@ -194,14 +227,9 @@ pub(super) fn recover(disk: &mut dyn Disk, options: &Options, now: Now) -> Resul
     )?;
     tracing::info!(?report, "engine recovered");
     upkeep::begin(&mut store);
-    store.wait_for_descriptors();
-    store.reuse_files();
     store.commit.balance_frames();
-    Ok(Logs::new(Sequencer::new(
-        store,
-        options.log_settings(),
-        open_files,
-    )))
+    let backlog = Backlog::new(options.backlog_bytes());
+    Ok(Sequencer::new(store, options.log_settings(), backlog))
 }
 
 fn set_faults(reactor: &mut Reactor, faults: Vec<Fault>) -> Result<(), EngineError> {
@@ -228,7 +256,7 @@ fn usage(dir: &Path) -> Option<(u64, u64)> {
 
 struct Driver {
     reactor: Reactor,
-    logs: Logs,
+    sequencer: Sequencer,
     dir: PathBuf,
     samples_space_at: u64,
     /// Their appends are acknowledged, and they are still to be woken.
@@ -246,18 +274,12 @@ impl Driver {
             reactor.inject(Injector::new(0, *seed));
             set_faults(&mut reactor, plan.clone())?;
         }
-        let set = fs::read(ring.data_dir.join(JOURNAL_SET)).ok();
-        if let Some(set) = set.and_then(|bytes| JournalSet::decode(&bytes).ok()) {
-            for shard in 0..set.shards {
-                blocks::own_journal(
-                    &ring
-                        .data_dir
-                        .join(crate::recovery::journal_dir(set.generation, shard)),
-                );
-            }
-        }
+        let mut sequencer = recover(&mut reactor, options, now())?;
+        let store = sequencer.store();
+        let journal = ring.data_dir.join(journal_dir(store.cfg.generation, 0));
+        blocks::own_growing_journal(&journal, store.commit.usable_bytes());
         Ok(Driver {
-            logs: recover(&mut reactor, options, now())?,
+            sequencer,
             reactor,
             dir: ring.data_dir.clone(),
             samples_space_at: 0,
@@ -266,36 +288,39 @@ impl Driver {
         })
     }
 
-    fn run(&mut self, commands: Receiver<Command>, backlog: &Backlog) -> Result<(), EngineError> {
-        self.serve(&commands, backlog)?;
+    fn run(&mut self, commands: Receiver<Command>) -> Result<(), EngineError> {
+        self.serve(&commands)?;
         drop(commands);
         loop {
             self.submit(now());
-            if let Some(outcome) = self.logs.close(now()) {
+            if let Some(outcome) = self.sequencer.close(now()) {
                 return outcome;
             }
             self.wait(Some(
-                self.logs.next_wake().unwrap_or(u64::MAX).min(now().after_ms(1)),
+                self.sequencer
+                    .next_wake()
+                    .unwrap_or(u64::MAX)
+                    .min(now().after_ms(1)),
             ))?;
         }
     }
 
     /// Runs until `Command::Close`.
-    fn serve(&mut self, commands: &Receiver<Command>, backlog: &Backlog) -> Result<(), EngineError> {
+    fn serve(&mut self, commands: &Receiver<Command>) -> Result<(), EngineError> {
         let mut gather = Gather::default();
-        while let Some(count) = self.receive(commands, backlog) {
+        while let Some(count) = self.receive(commands) {
             let now = now();
             if gather.waits(now.mono, count) {
                 match count {
                     0 => thread::yield_now(),
-                    _ => self.logs.sequencer().dispatch(now),
+                    _ => self.sequencer.dispatch(now),
                 }
                 continue;
             }
             self.submit(now);
             self.wait_and_wake()?;
             let now = self.reactor.now();
-            let acknowledged = self.logs.sequencer().acknowledge(now, &mut self.callers);
+            let acknowledged = self.sequencer.acknowledge(now, &mut self.callers);
             if self.callers.len() < MANY_CALLERS {
                 wake_all(&mut self.callers);
                 gather.begin(now.mono, acknowledged);
@@ -308,13 +333,12 @@ impl Driver {
     /// Callers that are still to be woken are woken as soon as the turn's operations are under way.
     fn wait_and_wake(&mut self) -> Result<(), EngineError> {
         let until = if self.callers.is_empty() {
-            self.logs.next_wake()
+            self.sequencer.next_wake()
         } else {
             Some(0)
         };
         // After a failed write the journal stays saturated, and no completion would wake this thread.
-        let is_syncing =
-            self.logs.sequencer().store().commit.is_saturated() && self.reactor.disk_pending() > 0;
+        let is_syncing = self.sequencer.store().commit.is_saturated() && self.reactor.disk_pending() > 0;
         self.is_syncing.swap(is_syncing, AcqRel);
         let waited = self.wait(until);
         wake_all(&mut self.callers);
@@ -323,17 +347,22 @@ impl Driver {
     }
 
     /// Executes the commands that have arrived, and returns their number; `None` after `Command::Close`.
-    fn receive(&mut self, commands: &Receiver<Command>, backlog: &Backlog) -> Option<usize> {
-        let execute = |count, command| self.execute(command, backlog).then_some(count + 1);
+    fn receive(&mut self, commands: &Receiver<Command>) -> Option<usize> {
+        let mut time = None;
+        let execute = |count, command| {
+            self.execute(*time.get_or_insert_with(now), command)
+                .then_some(count + 1)
+        };
         commands.try_iter().try_fold(0, execute)
     }
 
     /// Returns false for `Command::Close`.
-    fn execute(&mut self, command: Command, backlog: &Backlog) -> bool {
+    fn execute(&mut self, now: Now, command: Command) -> bool {
         match command {
-            Command::Log(log, call) => self.logs.submit(log, call),
-            Command::List(reply) => reply.send(Ok(self.logs.sequencer().logs_with(Part::Records))),
-            Command::Stats(reply) => reply.send(Ok(EngineStats::of(self.logs.sequencer().store(), backlog))),
+            Command::Call(call) => self.sequencer.submit(now, call),
+            Command::AwaitRoom(reply) => self.sequencer.await_room(reply),
+            Command::List(topic, reply) => reply.send(Ok(self.sequencer.logs_of(topic))),
+            Command::Stats(reply) => reply.send(Ok(self.sequencer.stats())),
             Command::SetFaults(faults, reply) => reply.send(set_faults(&mut self.reactor, faults)),
             Command::Close => return false,
         }
@@ -343,9 +372,9 @@ impl Driver {
     fn submit(&mut self, now: Now) {
         if now.mono >= self.samples_space_at {
             self.samples_space_at = now.after_ms(SPACE_MS);
-            upkeep::report_space(self.logs.sequencer().store(), usage(&self.dir));
+            upkeep::report_space(self.sequencer.store(), usage(&self.dir));
         }
-        for (id, op) in self.logs.turn_end(now) {
+        for (id, op) in self.sequencer.turn_end(now) {
             self.reactor.submit_disk(id, op);
         }
     }
@@ -353,7 +382,7 @@ impl Driver {
     fn wait(&mut self, until: Option<u64>) -> Result<(), EngineError> {
         Ok(self.reactor.turn(until, &mut |event| {
             if let IoEvent::Disk(completion) = event {
-                self.logs.sequencer().complete(now(), completion);
+                self.sequencer.complete(now(), completion);
             }
         })?)
     }

@@ -11,7 +11,6 @@ use crate::io::DiskError;
 use crate::io::fault::FaultError;
 use crate::io::uring::RingError;
 use crate::recovery::RecoverError;
-use crate::types::Offset;
 
 /// Why an operation of an [`Engine`](super::Engine) failed.
 #[derive(Debug, Error)]
@@ -44,10 +43,15 @@ pub enum EngineError {
     Read(ReadError),
     #[error("{}", explain_command(.0))]
     Command(CommandError),
-    /// No call returns this: it tells a truncation to rewrite the batch.
-    #[doc(hidden)]
-    #[error("offset {offset} is inside the batch that starts at {base}; truncate between batches")]
-    InsideBatch { offset: Offset, base: Offset },
+    /// Nothing was changed, because an earlier change of the log had failed for this reason.
+    #[error("cancelled, because an earlier change of the log failed: {0}")]
+    Cancelled(String),
+    #[error("a write can have at most {0} appends and values; split it")]
+    TooManyChanges(usize),
+    #[error("the write has a log of another engine; give each engine a write of its own")]
+    OtherEngine,
+    #[error("cannot convert what an earlier release has stored for log {0}: {1}")]
+    Upgrade(u32, Box<EngineError>),
     /// The operation may or may not have become durable.
     #[error("{}", explain_fence(*.0))]
     Fenced(FenceReason),
@@ -70,13 +74,25 @@ macro_rules! wraps {
     )*};
 }
 
-wraps!(
-    Ring(RingError),
-    Append(AppendError),
-    Read(ReadError),
-    Command(CommandError),
-    Fenced(FenceReason)
-);
+wraps!(Ring(RingError), Read(ReadError), Fenced(FenceReason));
+
+impl From<AppendError> for EngineError {
+    fn from(error: AppendError) -> EngineError {
+        match error {
+            AppendError::UnknownPartition(id) => EngineError::Deleted(id.index),
+            error => EngineError::Append(error),
+        }
+    }
+}
+
+impl From<CommandError> for EngineError {
+    fn from(error: CommandError) -> EngineError {
+        match error {
+            CommandError::Fenced(reason) => EngineError::Fenced(reason),
+            error => EngineError::Command(error),
+        }
+    }
+}
 
 impl From<EngineError> for io::Error {
     fn from(error: EngineError) -> io::Error {
@@ -125,7 +141,7 @@ fn explain_append(error: &AppendError) -> String {
         AppendError::Fenced(reason) => explain_fence(*reason),
         AppendError::TooLarge { size, max } => {
             format!(
-                "the batch has {size} bytes, and the limit is {max}; split it, or raise `Options::journal_bytes`"
+                "the batch, value or write has {size} bytes, and the limit is {max}; split it, or raise `Options::journal_bytes`"
             )
         }
         AppendError::NotNext { base, log_end } => {
@@ -155,12 +171,13 @@ fn explain_read(error: &ReadError) -> String {
 
 fn explain_command(error: &CommandError) -> String {
     match error {
-        CommandError::Fenced(reason) => explain_fence(*reason),
         CommandError::StaleEpoch { asked, current } => {
             format!("epoch {asked} is below the log's epoch {current}")
         }
         CommandError::NoSpace => DISK_FULL.to_owned(),
-        CommandError::Busy => "the journal is full for the moment; retry".to_owned(),
+        CommandError::TooLarge { .. } => {
+            format!("{error}; raise `Options::journal_bytes`, or truncate between two batches")
+        }
         CommandError::Unreadable(error) => {
             format!("cannot find the place to truncate at: {}", explain_read(error))
         }

@@ -1,14 +1,17 @@
 //! The handle of a log.
 
 use std::ops::Range;
+use std::sync::Arc;
+
+use smallvec::smallvec;
 
 use super::driver::{Command, Commands};
-use super::logs::Call;
-use super::operation::{Append, Change, Operation, Query, Scope, Span};
+use super::operation::{Ack, ChangeKind, Query, Scope, Span};
 use super::pending::{Pending, Reply};
-use super::{Batch, EngineError, Fetched};
-use crate::error::AppendError;
-use crate::types::{LeaderEpoch, Offset};
+use super::queues::Call;
+use super::{Batch, EngineError, Fetched, write};
+use crate::store::write::{Append, Part};
+use crate::types::{LeaderEpoch, Offset, PartitionId};
 
 /// The offsets, epoch and size of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,23 +29,70 @@ pub struct LogStatus {
 
 /// One log of an [`Engine`](super::Engine). Clones can be used from any thread.
 ///
-/// Changes apply in the order of the calls. One that fails does not cancel later ones, so use [`append_at`](Self::append_at) if
-/// several appends are pending and the log must have no gap. Reads see durable records only, unless the handle is from
-/// [`with_pending`](Self::with_pending). No call blocks, and a pending batch stays in memory: see [`ready`](Self::ready).
+/// Changes apply in the order of the calls, and after a crash each is whole or absent. Reads see durable records only, unless
+/// the handle is from [`with_pending`](Self::with_pending). No call blocks, and a pending batch stays in memory: see
+/// [`ready`](Self::ready).
+///
+/// ```
+/// use ringfence_engine::{Engine, Offset};
+///
+/// # let dir = tempfile::tempdir()?;
+/// let engine = Engine::open(&dir)?;
+/// let log = engine.log(0).wait()?;
+/// // These share a sync. If one fails, the later ones do too, so it is enough to wait for the last.
+/// drop((log.append("first"), log.append("second")));
+/// log.set_value("vote").wait()?;
+///
+/// log.trim(Offset(1)).wait()?;
+/// let read = log.read(Offset(1), 1 << 20).wait()?;
+/// assert_eq!(read.records().next().transpose()?.and_then(|it| it.value), Some(&b"second"[..]));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// # Errors
+///
+/// A change that fails has changed nothing, unless the error is [`EngineError::Fenced`]. The log's later changes then fail with
+/// [`EngineError::Cancelled`], until the program has received one of these errors from a [`Pending`]. So a log never has a gap.
+///
+/// | Error | Cause |
+/// |---|---|
+/// | [`Append`](EngineError::Append) | A batch or value is too large, the disk is full, or the batch would get another offset |
+/// | [`Command`](EngineError::Command) | An offset or epoch is not possible for this log, or the disk is full |
+/// | [`Read`](EngineError::Read) | The offset is outside the log, or the records are damaged or unreadable |
+/// | [`Fenced`](EngineError::Fenced) | A write or sync has failed. Open the directory again to see what is durable |
+/// | [`Deleted`](EngineError::Deleted), [`Closed`](EngineError::Closed) | The log or its engine is gone |
 #[derive(Debug, Clone)]
 pub struct LogHandle {
-    number: u32,
+    id: PartitionId,
     scope: Scope,
-    commands: Commands,
+    commands: Arc<Commands>,
 }
 
 impl LogHandle {
-    pub(super) fn new(number: u32, commands: Commands) -> LogHandle {
+    fn new(id: PartitionId, commands: &Arc<Commands>) -> LogHandle {
         LogHandle {
-            number,
+            id,
             scope: Scope::Durable,
-            commands,
+            commands: Arc::clone(commands),
         }
+    }
+
+    pub(super) fn open(id: PartitionId, commands: &Arc<Commands>) -> Pending<LogHandle> {
+        let ack = |reply| Ack::Opened(reply, LogHandle::new(id, commands));
+        commands.change(smallvec![id], ChangeKind::Open { creates: true }, ack)
+    }
+
+    pub(super) fn find(id: PartitionId, commands: &Arc<Commands>) -> Pending<Option<LogHandle>> {
+        let ack = |reply| Ack::Found(reply, Some(LogHandle::new(id, commands)));
+        commands.change(smallvec![id], ChangeKind::Open { creates: false }, ack)
+    }
+
+    pub(super) fn id(&self) -> PartitionId {
+        self.id
+    }
+
+    pub(super) fn commands(&self) -> &Arc<Commands> {
+        &self.commands
     }
 
     /// A handle whose reads and status include all earlier appends, even those that a crash could still lose.
@@ -56,28 +106,25 @@ impl LogHandle {
 
     /// Appends one record. Resolves to its offset when it is durable.
     pub fn append(&self, value: impl AsRef<[u8]>) -> Pending<Offset> {
-        match Batch::of_values([value.as_ref()]) {
-            Ok(batch) => self.append_batch(batch),
-            Err(error) => Pending::of(Err(error)),
-        }
+        self.submit_batch(Batch::of_values([value.as_ref()]), None)
     }
 
     /// Appends a batch. Resolves to the offset of its first record when all are durable.
     pub fn append_batch(&self, batch: Batch) -> Pending<Offset> {
-        self.submit_batch(batch, None)
+        self.submit_batch(Ok(batch), None)
     }
 
-    /// Appends a batch only if its first record gets `offset`. So once an append is refused, those that were submitted behind it
-    /// are too, with [`AppendError::NotNext`].
+    /// Appends a batch only if its first record gets `offset`. Otherwise it fails with
+    /// [`AppendError::NotNext`](crate::error::AppendError::NotNext).
     pub fn append_at(&self, offset: Offset, batch: Batch) -> Pending<Offset> {
-        self.submit_batch(batch, Some(offset))
+        self.submit_batch(Ok(batch), Some(offset))
     }
 
-    /// Resolves when the engine has room for another append. A writer that awaits this before each one keeps about a quarter of
-    /// [`Options::memory_bytes`](super::Options::memory_bytes) queued at most.
+    /// Resolves when the engine has room for another append. Writers that await this before each one keep about a quarter of
+    /// [`Options::memory_bytes`](super::Options::memory_bytes) queued at most, plus a batch each.
     pub fn ready(&self) -> Pending<()> {
         match self.commands.backlog.is_full() {
-            true => self.query(Query::Accepted),
+            true => self.commands.call(Command::AwaitRoom),
             false => Pending::of(Ok(())),
         }
     }
@@ -119,76 +166,65 @@ impl LogHandle {
 
     /// Starts `epoch` at the end of the log, durably. It must not be below the current one.
     pub fn start_epoch(&self, epoch: LeaderEpoch) -> Pending<()> {
-        self.call(|reply| Call::Direct(Operation::Change(Change::StartEpoch(epoch), reply)))
+        self.change(ChangeKind::StartEpoch(epoch))
     }
 
     /// Removes the records and epochs from `offset` on, durably. If that is below the start, the log continues there in epoch 0.
-    ///
-    /// Inside a batch that takes several syncs, and space for a copy of the records that stay. If it fails after making that copy,
-    /// the next call on the log completes it first.
     pub fn truncate(&self, offset: Offset) -> Pending<()> {
-        self.call(|reply| Call::Truncate(offset, reply))
+        self.change(ChangeKind::Truncate(offset))
     }
 
     /// Removes the records below `offset`, durably. If that is beyond the end, the log continues there.
     pub fn trim(&self, offset: Offset) -> Pending<()> {
-        self.call(|reply| Call::Trim(offset, reply))
+        self.change(ChangeKind::Trim(offset))
     }
 
     /// Removes all records, durably, and continues at `offset` in the current epoch. The offset must be below 2^62.
     pub fn reset(&self, offset: Offset) -> Pending<()> {
-        self.call(|reply| Call::Reset(offset, reply))
+        self.change(ChangeKind::Reset(offset))
     }
 
-    /// Replaces the small value that is kept beside the records, such as a vote. It becomes durable after the earlier appends, and
-    /// before the later ones. Only [`delete`](Self::delete) removes it.
+    /// Replaces the small value that is kept beside the records, such as a vote. It is durable no sooner than the earlier
+    /// changes, and no later than the next ones. Only [`delete`](Self::delete) removes it.
     pub fn set_value(&self, value: impl AsRef<[u8]>) -> Pending<()> {
-        match Batch::of_values([value.as_ref()]).and_then(|batch| self.checked(batch)) {
-            Ok(batch) => self.call(|reply| Call::SetValue(batch, reply)),
-            Err(error) => Pending::of(Err(error)),
-        }
+        let value = value.as_ref();
+        let part = Part {
+            value: Some(value.into()),
+            ..Part::new(self.id)
+        };
+        self.change(write::checked(smallvec![part], value.len(), &self.commands))
     }
 
     /// The last value that was [set](Self::set_value).
     pub fn value(&self) -> Pending<Option<Vec<u8>>> {
-        self.call(Call::Value)
+        self.query(Query::Value)
     }
 
     /// Deletes the log, durably. Waits and later calls fail with [`EngineError::Deleted`], until
     /// [`Engine::log`](super::Engine::log) creates an empty log with this number.
     pub fn delete(&self) -> Pending<()> {
-        self.call(Call::Delete)
+        self.change(ChangeKind::Delete)
     }
 
-    fn checked(&self, batch: Batch) -> Result<Batch, EngineError> {
-        let (size, max) = (batch.0.size_without_table, self.commands.max_batch_bytes);
-        match size <= max {
-            true => Ok(batch),
-            false => Err(AppendError::TooLarge { size, max }.into()),
-        }
+    fn submit_batch(&self, batch: Result<Batch, EngineError>, base: Option<Offset>) -> Pending<Offset> {
+        let kind = batch.map_or_else(ChangeKind::Refused, |Batch(encoded)| {
+            let batch = encoded.bytes;
+            let part = Part {
+                appends: smallvec![Append { batch, base }],
+                ..Part::new(self.id)
+            };
+            write::checked(smallvec![part], encoded.size_without_table, &self.commands)
+        });
+        self.commands
+            .change(smallvec![self.id], kind, |reply| Ack::Offset(reply, Offset(0)))
     }
 
-    fn submit_batch(&self, batch: Batch, expected: Option<Offset>) -> Pending<Offset> {
-        let batch = match self.checked(batch) {
-            Ok(batch) => batch,
-            Err(error) => return Pending::of(Err(error)),
-        };
-        let charge = self.commands.backlog.charge(batch.size());
-        self.call(|reply| {
-            Call::Direct(Operation::Append(Append {
-                batch,
-                expected,
-                reply,
-                _charge: Some(charge),
-            }))
-        })
+    fn change(&self, kind: ChangeKind) -> Pending<()> {
+        self.commands.change(smallvec![self.id], kind, Ack::Done)
     }
 
     fn query<T>(&self, query: impl FnOnce(Reply<T>) -> Query) -> Pending<T> {
-        self.call(|reply| Call::Direct(Operation::Query(query(reply))))
-    }
-
-    fn call<T>(&self, call: impl FnOnce(Reply<T>) -> Call) -> Pending<T> {
-        self.commands.call(|reply| Command::Log(self.number, call(reply)))
+        self.commands
+            .call(|reply| Command::Call(Call::Query(self.id, query(reply))))
     }
 }

@@ -4,41 +4,43 @@ mod backlog;
 mod batches;
 mod driver;
 mod error;
+mod failure;
 mod gather;
 mod handle;
-mod logs;
 mod operation;
 mod options;
 mod pending;
-mod rewrite;
+mod queues;
 mod sequencer;
 mod stats;
-mod steps;
 #[cfg(test)]
 mod tests;
-mod value;
+mod upgrade;
 mod waiter;
+mod write;
 
 use std::path::Path;
-use std::thread::JoinHandle;
+use std::sync::Arc;
 
 pub use batches::{Batch, Fetched};
 use driver::{Command, Commands};
 pub use error::EngineError;
 pub use handle::{LogHandle, LogStatus};
-use logs::Call;
+use operation::LOGS;
 pub use options::Options;
 pub use pending::Pending;
 pub use stats::EngineStats;
+pub use write::WriteBatch;
 
 use crate::io::buf::MemoryShare;
 use crate::io::fault::Fault;
+use crate::types::{Offset, PartitionId};
 
 /// An open directory of logs. Dropping it closes it.
 #[derive(Debug)]
 pub struct Engine {
-    commands: Commands,
-    thread: Option<JoinHandle<Result<(), EngineError>>>,
+    commands: Arc<Commands>,
+    thread: Option<driver::Thread>,
     /// Dropped after the thread has ended, and has returned its buffers.
     _memory: MemoryShare,
 }
@@ -55,28 +57,48 @@ impl Engine {
     /// Creates `dir` if it is missing, locks it and recovers its logs. Blocks. The engine's thread inherits the caller's CPU affinity.
     ///
     /// # Errors
-    /// When the directory is in use, belongs to a broker or cannot be recovered, or the kernel refuses io_uring.
+    /// When the directory is in use, belongs to a broker or cannot be recovered, a new one has no space for its journal,
+    /// or the kernel refuses io_uring.
     pub fn open_with(dir: impl AsRef<Path>, options: Options) -> Result<Engine, EngineError> {
         options.check()?;
         let memory = MemoryShare::new(options.buffer_bytes());
         let (commands, thread) = driver::spawn(dir.as_ref(), options)?;
-        Ok(Engine {
+        let engine = Engine {
             commands,
             thread: Some(thread),
             _memory: memory,
-        })
+        };
+        upgrade::run(&engine.commands)?;
+        Ok(engine)
     }
 
     /// The log with this number. A new one is empty and in epoch 0.
     pub fn log(&self, number: u32) -> Pending<LogHandle> {
-        let handle = LogHandle::new(number, self.commands.clone());
-        self.commands
-            .call(|reply| Command::Log(number, Call::Open(handle, reply)))
+        LogHandle::open(log_id(number), &self.commands)
+    }
+
+    /// The log with this number, if it exists.
+    pub fn existing_log(&self, number: u32) -> Pending<Option<LogHandle>> {
+        LogHandle::find(log_id(number), &self.commands)
+    }
+
+    /// Applies all changes of the write or none, in each log after the earlier calls. Resolves to the offset of each append's
+    /// first record when all are durable. If it fails, so do the later changes of all its logs, as described for [`LogHandle`].
+    ///
+    /// Its batches and values, with 72 bytes for each, must fit into [`max_batch_bytes`](Self::max_batch_bytes).
+    pub fn write(&self, write: WriteBatch) -> Pending<Vec<Offset>> {
+        write.submit(&self.commands)
+    }
+
+    /// The largest [batch](Batch::size) or value that this engine is sure to take. It follows from [`Options::journal_bytes`].
+    #[must_use]
+    pub fn max_batch_bytes(&self) -> usize {
+        self.commands.max_batch_bytes
     }
 
     /// The numbers of the logs that exist, ascending.
     pub fn logs(&self) -> Pending<Vec<u32>> {
-        self.commands.call(Command::List)
+        self.commands.call(|reply| Command::List(LOGS, reply))
     }
 
     /// The engine's counters and sizes.
@@ -103,6 +125,10 @@ impl Engine {
             .take()
             .map_or(Ok(()), |thread| thread.join().unwrap_or(Err(EngineError::Closed)))
     }
+}
+
+fn log_id(index: u32) -> PartitionId {
+    PartitionId { topic: LOGS, index }
 }
 
 impl Drop for Engine {

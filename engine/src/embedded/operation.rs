@@ -1,54 +1,22 @@
-//! The operations that a [sequencer](super::sequencer) runs, each on one of the store's partitions.
+//! What handles ask of the [sequencer](super::sequencer).
 
 use std::ops::Range;
+use std::sync::Arc;
+
+use smallvec::SmallVec;
 
 use super::backlog::Charge;
+use super::failure::{Failure, Stamp};
 use super::pending::Reply;
-use super::{Batch, EngineError, Fetched, LogStatus};
+use super::waiter::Waiter;
+use super::{EngineError, Fetched, LogHandle, LogStatus};
+use crate::store::write::Part;
 use crate::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
-/// What a partition holds of its log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Part {
-    Records,
-    /// Its last record is the log's value.
-    Value,
-    /// Exists only during a [rewrite](super::rewrite).
-    Rewrite,
-}
+/// The topic of a library's logs. It is stored.
+pub(super) const LOGS: TopicId = TopicId(*b"ringfence-embed\0");
 
-impl Part {
-    const ALL: [Part; 3] = [Part::Records, Part::Value, Part::Rewrite];
-
-    /// These are stored.
-    const fn topic(self) -> TopicId {
-        TopicId(match self {
-            Part::Records => *b"ringfence-embed\0",
-            Part::Value => *b"ringfence-value\0",
-            Part::Rewrite => *b"ringfence-redo\0\0",
-        })
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct Key {
-    pub(super) log: u32,
-    pub(super) part: Part,
-}
-
-impl Key {
-    pub(super) fn of(id: PartitionId) -> Option<Key> {
-        let part = Part::ALL.into_iter().find(|part| part.topic() == id.topic)?;
-        Some(Key { log: id.index, part })
-    }
-
-    pub(super) fn partition(self) -> PartitionId {
-        PartitionId {
-            topic: self.part.topic(),
-            index: self.log,
-        }
-    }
-}
+pub(super) type LogIds = SmallVec<[PartitionId; 1]>;
 
 /// Which records a query sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,28 +26,113 @@ pub(super) enum Scope {
     Pending,
 }
 
-pub(super) enum Operation {
-    Open(Reply<()>),
-    Append(Append),
-    Query(Query),
-    Change(Change, Reply<()>),
+pub(super) struct Change {
+    /// Only a write can have several. They are distinct.
+    pub(super) logs: LogIds,
+    pub(super) kind: ChangeKind,
+    pub(super) stamp: Stamp,
+    pub(super) ack: Ack,
+    pub(super) _charge: Option<Charge>,
 }
 
-pub(super) struct Append {
-    pub(super) batch: Batch,
-    /// The offset that its first record must get.
-    pub(super) expected: Option<Offset>,
-    pub(super) reply: Reply<Offset>,
-    pub(super) _charge: Option<Charge>,
+pub(super) enum ChangeKind {
+    /// Serves the log. With `creates`, it need not exist.
+    Open {
+        creates: bool,
+    },
+    Write(SmallVec<[Part; 1]>),
+    StartEpoch(LeaderEpoch),
+    Truncate(Offset),
+    Trim(Offset),
+    Reset(Offset),
+    Delete,
+    /// The handle has found the call invalid. It fails in its turn, so that it cancels the later ones.
+    Refused(EngineError),
+}
+
+impl ChangeKind {
+    /// Whether the store shows it before it is durable, so that queries have to wait.
+    pub(super) fn is_visible_early(&self) -> bool {
+        match self {
+            ChangeKind::Write(parts) => parts.iter().any(|it| it.value.is_some()),
+            ChangeKind::Open { .. } => false,
+            _ => true,
+        }
+    }
+}
+
+/// The reply to a change, and what it will say.
+pub(super) enum Ack {
+    Done(Reply<()>),
+    Offset(Reply<Offset>, Offset),
+    /// With each append's part, and its position there.
+    Offsets(Reply<Vec<Offset>>, Vec<(usize, usize)>, Vec<Offset>),
+    Opened(Reply<LogHandle>, LogHandle),
+    Found(Reply<Option<LogHandle>>, Option<LogHandle>),
+}
+
+impl Ack {
+    /// Takes the offsets of a write that was accepted.
+    pub(super) fn note_offsets(&mut self, parts: &[Part]) {
+        let base =
+            |(part, append): (usize, usize)| parts[part].appends[append].base.expect("it was accepted");
+        match self {
+            Ack::Offset(_, offset) => *offset = base((0, 0)),
+            Ack::Offsets(_, places, offsets) => offsets.extend(places.drain(..).map(base)),
+            Ack::Done(_) | Ack::Opened(..) | Ack::Found(..) => {}
+        }
+    }
+
+    /// Returns the caller, who is still to be woken.
+    #[must_use]
+    pub(super) fn succeed(self) -> Option<Waiter> {
+        match self {
+            Ack::Done(reply) => reply.store(Ok(())),
+            Ack::Offset(reply, offset) => reply.store(Ok(offset)),
+            Ack::Offsets(reply, _, offsets) => reply.store(Ok(offsets)),
+            Ack::Opened(reply, log) => reply.store(Ok(log)),
+            Ack::Found(reply, log) => reply.store(Ok(log)),
+        }
+    }
+
+    pub(super) fn fail(self, error: EngineError, failure: Option<Arc<Failure>>) {
+        match self {
+            Ack::Done(reply) => reply.fail(error, failure),
+            Ack::Offset(reply, _) => reply.fail(error, failure),
+            Ack::Offsets(reply, ..) => reply.fail(error, failure),
+            Ack::Opened(reply, _) => reply.fail(error, failure),
+            Ack::Found(reply, _) => reply.fail(error, failure),
+        }
+    }
 }
 
 pub(super) enum Query {
     Read(Span, Reply<Fetched>),
     Status(Scope, Reply<LogStatus>),
+    Value(Reply<Option<Vec<u8>>>),
     WaitFor(Offset, Reply<()>),
     EpochEnd(LeaderEpoch, Reply<Option<(LeaderEpoch, Offset)>>),
-    /// Completes when the store has accepted or refused the earlier appends.
-    Accepted(Reply<()>),
+}
+
+impl Query {
+    /// Whether its answer must reflect only durable changes.
+    pub(super) fn needs_durable_state(&self) -> bool {
+        match self {
+            Query::Read(Span { scope, .. }, _) | Query::Status(scope, _) => *scope == Scope::Durable,
+            Query::Value(_) | Query::EpochEnd(..) => true,
+            Query::WaitFor(..) => false,
+        }
+    }
+
+    pub(super) fn fail(self, error: EngineError) {
+        match self {
+            Query::Read(_, reply) => reply.send(Err(error)),
+            Query::Status(_, reply) => reply.send(Err(error)),
+            Query::Value(reply) => reply.send(Err(error)),
+            Query::WaitFor(_, reply) => reply.send(Err(error)),
+            Query::EpochEnd(_, reply) => reply.send(Err(error)),
+        }
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -92,49 +145,5 @@ pub(super) struct Span {
 impl Span {
     pub(super) fn is_one_record(&self) -> bool {
         self.offsets.end.0.checked_sub(self.offsets.start.0) == Some(1)
-    }
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Change {
-    StartEpoch(LeaderEpoch),
-    /// Between two batches.
-    Truncate(Offset),
-    /// Up to the log's end.
-    Trim(Offset),
-    /// Empties the log, and continues in epoch 0 at its start or at an offset outside it.
-    Restart(Offset),
-    Delete,
-    /// Changes nothing, but completes only when the earlier appends have.
-    Flush,
-}
-
-impl Operation {
-    pub(super) fn is_change(&self) -> bool {
-        matches!(self, Operation::Open(_) | Operation::Change(..))
-    }
-
-    /// Whether it depends on which of the earlier appends the store accepts.
-    pub(super) fn needs_log_end(&self) -> bool {
-        match self {
-            Operation::Append(append) => append.expected.is_some(),
-            Operation::Query(Query::Read(Span { scope, .. }, _) | Query::Status(scope, _)) => {
-                *scope == Scope::Pending
-            }
-            Operation::Query(Query::Accepted(_)) => true,
-            _ => false,
-        }
-    }
-
-    pub(super) fn fail(self, error: EngineError) {
-        match self {
-            Operation::Open(reply)
-            | Operation::Change(_, reply)
-            | Operation::Query(Query::WaitFor(_, reply) | Query::Accepted(reply)) => reply.send(Err(error)),
-            Operation::Append(append) => append.reply.send(Err(error)),
-            Operation::Query(Query::Read(_, reply)) => reply.send(Err(error)),
-            Operation::Query(Query::Status(_, reply)) => reply.send(Err(error)),
-            Operation::Query(Query::EpochEnd(_, reply)) => reply.send(Err(error)),
-        }
     }
 }

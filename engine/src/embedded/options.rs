@@ -7,10 +7,10 @@ use crate::io::probe::descriptor_limit;
 use crate::io::uring::Driver;
 use crate::limits::{MAX_BATCH_BYTES, MAX_SEGMENT_BYTES};
 use crate::partition::settings::LogSettings;
-use crate::types::ShardId;
+use crate::types::{Owner, ShardId};
 
 const MIB: u64 = 1 << 20;
-/// The journal takes up to 16 of them.
+/// The journal, its snapshots and its packs take up to 21 of them.
 const MIN_OPEN_FILES: usize = 32;
 
 /// Settings of an [`Engine`](super::Engine). All can change between opens.
@@ -39,7 +39,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Size of the journal, which is allocated at once; 128 MiB by default. A batch may take just under 1/64 of it, or 1/128 from 1 GiB.
+    /// The size to which the journal grows; 128 MiB by default. A batch may take just under 1/64 of it, or 1/128 from 1 GiB.
     pub fn journal_bytes(self, journal_bytes: u64) -> Options {
         Options {
             journal_bytes,
@@ -119,6 +119,7 @@ impl Options {
         let files = if self.journal_bytes < 1024 * MIB { 8 } else { 16 };
         let dirty_bytes = self.memory_bytes / 2;
         StoreConfig {
+            owner: Owner::Library,
             journal_files: files as usize,
             journal_file_bytes: self.journal_bytes / files / MIB * MIB,
             resize_journal: true,

@@ -6,14 +6,16 @@
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
 
 use super::EngineError;
+use super::failure::Failure;
 use super::waiter::{Seat, Waiter};
 
 #[derive(Debug)]
 enum State<T> {
     Waiting(Option<Waiter>),
-    Done(Result<T, EngineError>),
+    Done(Result<T, EngineError>, Option<Arc<Failure>>),
 }
 
 #[derive(Debug)]
@@ -41,7 +43,7 @@ impl<T> Pending<T> {
     }
 
     pub(super) fn of(result: Result<T, EngineError>) -> Pending<T> {
-        Pending(Slot::new(State::Done(result)))
+        Pending(Slot::new(State::Done(result, None)))
     }
 
     /// Blocks this thread until the operation completes.
@@ -49,19 +51,39 @@ impl<T> Pending<T> {
     /// # Errors
     /// The operation's error.
     pub fn wait(self) -> Result<T, EngineError> {
+        self.wait_until(None)
+            .expect("only a deadline ends the wait early")
+    }
+
+    /// Like [`wait`](Self::wait), for at most `timeout`.
+    ///
+    /// # Errors
+    /// The `Pending` itself, if the time has run out. The operation goes on.
+    pub fn wait_timeout(self, timeout: Duration) -> Result<Result<T, EngineError>, Pending<T>> {
+        self.wait_until(Instant::now().checked_add(timeout)).ok_or(self)
+    }
+
+    fn wait_until(&self, deadline: Option<Instant>) -> Option<Result<T, EngineError>> {
         let seat = Seat::own();
         loop {
             let wake_ups = seat.wake_ups();
-            match self.take(|| Waiter::Thread(seat)) {
-                Poll::Pending => seat.sleep(wake_ups),
-                Poll::Ready(result) => return result,
+            if let Poll::Ready(result) = self.take(|| Waiter::Thread(seat)) {
+                return Some(result);
             }
+            let left = match deadline {
+                Some(deadline) => Some(deadline.checked_duration_since(Instant::now())?),
+                None => None,
+            };
+            seat.sleep(wake_ups, left);
         }
     }
 
     fn take(&self, waiter: impl FnOnce() -> Waiter) -> Poll<Result<T, EngineError>> {
         match &mut *self.0.lock() {
-            State::Done(result) => Poll::Ready(std::mem::replace(result, Err(EngineError::Closed))),
+            State::Done(result, failure) => {
+                failure.take().inspect(|it| it.on_received());
+                Poll::Ready(std::mem::replace(result, Err(EngineError::Closed)))
+            }
             State::Waiting(known) => {
                 *known = Some(waiter());
                 Poll::Pending
@@ -89,26 +111,33 @@ impl<T> Reply<T> {
     /// Like [`send`](Self::send), but leaves it to the caller to wake the receiver.
     #[must_use]
     pub(super) fn store(mut self, result: Result<T, EngineError>) -> Option<Waiter> {
-        self.finish(result)
+        self.finish(result, None)
+    }
+
+    /// The `failure` learns when the program receives the error.
+    pub(super) fn fail(mut self, error: EngineError, failure: Option<Arc<Failure>>) {
+        self.finish(Err(error), failure)
+            .into_iter()
+            .for_each(Waiter::wake);
     }
 
     pub(super) fn is_abandoned(&self) -> bool {
         self.0.as_ref().is_none_or(|slot| Arc::strong_count(slot) == 1)
     }
 
-    fn finish(&mut self, result: Result<T, EngineError>) -> Option<Waiter> {
+    fn finish(&mut self, result: Result<T, EngineError>, failure: Option<Arc<Failure>>) -> Option<Waiter> {
         let slot = self.0.take()?;
-        let before = std::mem::replace(&mut *slot.lock(), State::Done(result));
+        let before = std::mem::replace(&mut *slot.lock(), State::Done(result, failure));
         match before {
             State::Waiting(waiter) => waiter,
-            State::Done(_) => unreachable!("only the reply stores a result, and only once"),
+            State::Done(..) => unreachable!("only the reply stores a result, and only once"),
         }
     }
 }
 
 impl<T> Drop for Reply<T> {
     fn drop(&mut self) {
-        self.finish(Err(EngineError::Closed))
+        self.finish(Err(EngineError::Closed), None)
             .into_iter()
             .for_each(Waiter::wake);
     }

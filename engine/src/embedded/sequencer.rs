@@ -1,139 +1,129 @@
-//! Feeds operations to a store in order and completes them. Sans-IO.
+//! Passes calls to a store in their order, and replies to them. Sans-IO.
 //!
-//! Appends and queries of a log overlap. Any other change waits for those before it and holds back those after it.
+//! A change does not wait for the earlier ones to be durable, because the journal keeps their order. Only a deletion, and a
+//! truncation that waits for appends or has files to rename, hold back the later calls of their log.
 
 use std::collections::VecDeque;
-use std::ops::Range;
-use std::task::Poll;
+use std::sync::Arc;
+use std::task::{Poll, ready};
 
 use foldhash::HashMap;
 
-use super::operation::{Append, Change, Key, Operation, Part, Query, Scope, Span};
+use super::backlog::Backlog;
+use super::failure::{Failure, Learned};
+use super::operation::{Ack, Change, ChangeKind, LogIds, Query, Scope, Span};
 use super::pending::Reply;
+use super::queues::{Call, Queues};
 use super::waiter::{Waiter, wake_all};
-use super::{EngineError, Fetched, LogStatus};
+use super::{EngineError, EngineStats, Fetched, LogStatus};
 use crate::canary::Canary;
-use crate::error::{AppendError, CommandError, FenceReason, ReadError};
-use crate::formats::batch;
+use crate::error::{AppendError, CommandError, FenceReason};
 use crate::formats::epochs::EpochOf;
 use crate::io::{Completion, DiskOp, OpId};
 use crate::limits::BLOCK;
 use crate::partition::log::PartitionView;
-use crate::partition::requests::{AppendRequest, Appended, ReadBytes, ReadRequest};
+use crate::partition::requests::ReadRequest;
 use crate::partition::settings::LogSettings;
-use crate::store::validation::Checked;
+use crate::store::write::{Begun, Part};
 use crate::store::{Outbox, Store, StoreEvent};
-use crate::types::{Now, Offset, PartitionId};
+use crate::types::{Now, Offset, PartitionId, TopicId};
 
-/// These keep the store from refusing anything as busy, which would reorder appends.
-const MAX_UNACCEPTED_BYTES: usize = 16 << 20;
 const MAX_CALLS: usize = 128;
-/// Append bytes per turn, so that the device gets work while more appends arrive.
+/// Bytes of changes per turn, so that the device gets work while more arrive.
 const TURN_BYTES: usize = 512 << 10;
-/// Of the partitions that hold only a few current records.
-const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
+/// Leaves room for more records than a disk can hold.
+const MAX_OFFSET: Offset = Offset(1 << 62);
 
-#[derive(Default)]
-struct Queue {
-    waiting: VecDeque<Operation>,
-    /// Operations that are in `calls`.
-    calls: usize,
-    /// The appends among them.
-    unaccepted: usize,
-    is_changing: bool,
-    is_listed: bool,
-    /// Accepted appends with their base and end.
-    unsynced: VecDeque<(Offset, Offset, Reply<Offset>)>,
-    /// Each waits until the log is durable beyond its offset.
-    waiters: Vec<(Offset, Reply<()>)>,
-}
-
-impl Queue {
-    fn pop_runnable(&mut self) -> Option<Operation> {
-        let next = self.waiting.front()?;
-        let waits = self.is_changing
-            || (next.is_change() && (self.calls > 0 || !self.unsynced.is_empty()))
-            || (self.unaccepted > 0 && next.needs_log_end());
-        if waits {
-            return None;
-        }
-        self.waiting.pop_front()
-    }
-
-    fn fail(&mut self, reason: FenceReason) {
-        self.unsynced
-            .drain(..)
-            .for_each(|(.., reply)| reply.send(Err(reason.into())));
-        self.fail_waiters(|| reason.into());
-    }
-
-    fn fail_waiters(&mut self, error: impl Fn() -> EngineError) {
-        self.waiters
-            .drain(..)
-            .for_each(|(_, reply)| reply.send(Err(error())));
-    }
+/// A change that is in the journal.
+struct Unsynced {
+    /// The sequence number of its last record.
+    seq: u64,
+    ack: Ack,
+    /// The logs whose queries wait for it.
+    logs: LogIds,
 }
 
 pub(super) struct Sequencer {
     store: Store,
     out: Outbox,
     settings: LogSettings,
-    queues: HashMap<Key, Queue>,
-    /// Logs whose next operation may be able to run.
-    runnable: VecDeque<Key>,
-    /// Operations that wait for an event of the store, by token.
-    calls: HashMap<u64, Operation>,
+    queues: Queues,
+    /// Changes that the store has no room for yet. They are tried again in every turn.
+    blocked: Vec<Change>,
+    /// Calls that wait for an event of the store, by token.
+    underway: HashMap<u64, Call>,
+    /// Of both kinds together.
     max_calls: usize,
     last_token: u64,
-    unaccepted_bytes: usize,
-    /// Appends that were acknowledged since [`Sequencer::acknowledge`].
+    turn_bytes: usize,
+    unsynced: VecDeque<Unsynced>,
+    backlog: Backlog,
+    /// They wait for the backlog to shrink.
+    writers: Vec<Reply<()>>,
+    learned: Learned,
+    /// The batches and values that were written, and their bytes.
+    written: (u64, u64),
+    /// Changes that were acknowledged since [`Sequencer::acknowledge`].
     acknowledged: usize,
     /// Their callers, until all events are handled.
     callers: Vec<Waiter>,
 }
 
-fn key(id: PartitionId) -> Key {
-    Key::of(id).expect("only the sequencer's partitions have calls")
-}
-
 impl Sequencer {
-    pub(super) fn new(store: Store, settings: LogSettings, open_files: usize) -> Sequencer {
+    pub(super) fn new(store: Store, settings: LogSettings, backlog: Backlog) -> Sequencer {
         Sequencer {
+            // Each call may open a file beyond the limit.
+            max_calls: MAX_CALLS.min(store.cfg.open_files / 4),
             store,
             out: Outbox::default(),
             settings,
-            queues: HashMap::default(),
-            runnable: VecDeque::new(),
-            calls: HashMap::default(),
-            // Each call may open a file beyond the limit.
-            max_calls: MAX_CALLS.min(open_files / 4),
+            queues: Queues::default(),
+            blocked: Vec::new(),
+            underway: HashMap::default(),
             last_token: 0,
-            unaccepted_bytes: 0,
+            turn_bytes: 0,
+            unsynced: VecDeque::new(),
+            backlog,
+            writers: Vec::new(),
+            learned: Learned::default(),
+            written: (0, 0),
             acknowledged: 0,
             callers: Vec::new(),
         }
     }
 
-    /// The numbers of the logs that have this part, ascending.
-    pub(super) fn logs_with(&self, part: Part) -> Vec<u32> {
-        let keys = self.store.partitions().filter_map(|(id, _)| Key::of(id));
-        let mut numbers: Vec<u32> = keys.filter(|it| it.part == part).map(|it| it.log).collect();
+    /// The numbers of the topic's logs, ascending.
+    pub(super) fn logs_of(&self, topic: TopicId) -> Vec<u32> {
+        let ids = self.store.partitions().map(|(id, _)| id);
+        let mut numbers = Vec::from_iter(ids.filter(|it| it.topic == topic).map(|it| it.index));
         numbers.sort_unstable();
         numbers
-    }
-
-    /// Whether the partition exists, opened or not.
-    pub(super) fn has(&self, key: Key) -> bool {
-        self.store.has_partition(key.partition())
     }
 
     pub(super) fn store(&mut self) -> &mut Store {
         &mut self.store
     }
 
-    pub(super) fn submit(&mut self, key: Key, operation: Operation) {
-        self.queue(key).waiting.push_back(operation);
-        self.wake(key);
+    /// What it shares with the handles.
+    pub(super) fn counters(&self) -> (Backlog, Learned) {
+        (self.backlog.clone(), self.learned.clone())
+    }
+
+    pub(super) fn stats(&self) -> EngineStats {
+        EngineStats::of(&self.store, &self.backlog, self.written)
+    }
+
+    /// The journal write of a change waits for the end of the turn.
+    pub(super) fn submit(&mut self, now: Now, call: Call) {
+        match self.has_room() && self.queues.is_free_for(&call) {
+            true => self.start(now, call),
+            false => self.queues.push(call),
+        }
+    }
+
+    /// Replies once the backlog is below its limit.
+    pub(super) fn await_room(&mut self, reply: Reply<()>) {
+        self.writers.push(reply);
     }
 
     pub(super) fn complete(&mut self, now: Now, completion: Completion) {
@@ -147,29 +137,31 @@ impl Sequencer {
             self.store.tick(now, &mut self.out);
         }
         self.store.turn_end(now, &mut self.out);
+        // Only a broker has a use for them.
+        self.store.take_journal_latencies();
         self.out.ops.drain(..)
     }
 
-    /// Replies to what has completed. Returns how many appends were acknowledged since the last call, and leaves it to the caller
+    /// Replies to what has completed. Returns how many changes were acknowledged since the last call, and leaves it to the caller
     /// to wake those who wait for them.
     pub(super) fn acknowledge(&mut self, now: Now, callers: &mut Vec<Waiter>) -> usize {
         self.handle_events(now);
         callers.append(&mut self.callers);
-        std::mem::take(&mut self.acknowledged)
+        // Their callers are not about to submit anything if they wait for calls that were held back.
+        std::mem::take(&mut self.acknowledged) * usize::from(!self.queues.has_runnable())
     }
 
     pub(super) fn next_wake(&self) -> Option<u64> {
-        match !self.out.events.is_empty() || (self.has_room() && !self.runnable.is_empty()) {
+        match !self.out.events.is_empty() || (self.has_room() && self.queues.has_runnable()) {
             true => Some(0),
             false => self.store.next_wake(),
         }
     }
 
-    /// Stops the store once every operation has completed. Returns the outcome when it has stopped.
+    /// Stops the store once every call has completed. Returns the outcome when it has stopped.
     pub(super) fn close(&mut self, now: Now) -> Option<Result<(), EngineError>> {
-        let is_done = |queue: &Queue| queue.waiting.is_empty() && queue.unsynced.is_empty();
-        if self.calls.is_empty()
-            && self.queues.values().all(is_done)
+        if self.unsynced.is_empty()
+            && !self.queues.has_calls()
             && self.store.finish_erasure(now, &mut self.out)
         {
             self.store.begin_stop();
@@ -179,271 +171,289 @@ impl Sequencer {
             .then(|| self.store.fenced().map_or(Ok(()), |reason| Err(reason.into())))
     }
 
-    fn queue(&mut self, key: Key) -> &mut Queue {
-        self.queues.entry(key).or_default()
-    }
-
-    fn wake(&mut self, key: Key) {
-        let queue = self.queue(key);
-        if !queue.waiting.is_empty() && !std::mem::replace(&mut queue.is_listed, true) {
-            self.runnable.push_back(key);
-        }
-    }
-
     fn has_room(&self) -> bool {
-        self.unaccepted_bytes < MAX_UNACCEPTED_BYTES && self.calls.len() < self.max_calls
+        self.turn_bytes < TURN_BYTES && self.blocked.len() + self.underway.len() < self.max_calls
     }
 
-    /// Passes runnable operations to the store. Their journal write waits for the end of the turn.
+    /// Passes the calls that have waited to the store.
     pub(super) fn dispatch(&mut self, now: Now) {
-        let mut bytes = 0;
         self.handle_events(now);
-        while bytes < TURN_BYTES
-            && self.has_room()
-            && let Some(key) = self.runnable.pop_front()
+        for change in std::mem::take(&mut self.blocked) {
+            self.start(now, Call::Change(change));
+        }
+        while self.has_room()
+            && let Some(call) = self.queues.pop()
         {
-            let queue = self.queue(key);
-            queue.is_listed = false;
-            let Some(operation) = queue.pop_runnable() else {
-                continue;
-            };
-            if let Operation::Append(append) = &operation {
-                bytes += append.batch.size();
-            }
-            self.start(now, key.partition(), operation);
-            self.handle_events(now);
-            self.wake(key);
+            self.start(now, call);
+        }
+        self.turn_bytes = 0;
+        if !self.backlog.is_full() {
+            self.callers
+                .extend(self.writers.drain(..).filter_map(|it| it.store(Ok(()))));
         }
         wake_all(&mut self.callers);
     }
 
-    fn view(&self, id: PartitionId) -> PartitionView {
-        self.store
-            .view(id)
-            .expect("operations on a deleted log fail before they start")
-    }
-
-    /// Keeps an operation until the event with the returned token.
-    fn park(&mut self, id: PartitionId, operation: Operation) -> u64 {
-        let queue = self.queue(key(id));
-        queue.calls += 1;
-        queue.unaccepted += usize::from(matches!(operation, Operation::Append(_)));
-        queue.is_changing = operation.is_change();
+    fn start(&mut self, now: Now, call: Call) {
         self.last_token += 1;
-        self.calls.insert(self.last_token, operation);
-        self.last_token
-    }
-
-    fn unpark(&mut self, id: PartitionId, token: u64) -> Option<Operation> {
-        let operation = self.calls.remove(&token)?;
-        let queue = self.queue(key(id));
-        queue.calls -= 1;
-        queue.unaccepted -= usize::from(matches!(operation, Operation::Append(_)));
-        queue.is_changing = false;
-        self.wake(key(id));
-        Some(operation)
-    }
-
-    fn start(&mut self, now: Now, id: PartitionId, operation: Operation) {
-        match operation {
-            Operation::Open(reply) => {
-                self.create(id);
-                self.ensure_epoch(now, id, reply);
-            }
-            Operation::Append(append) => self.append(now, id, append),
-            // A part that recovery has found is deleted without being opened.
-            Operation::Change(Change::Delete, reply) if self.has(key(id)) => {
-                self.change(now, id, Change::Delete, reply);
-            }
-            _ if self.store.view(id).is_none() => operation.fail(EngineError::Deleted(id.index)),
-            Operation::Query(query) => self.query(now, id, query),
-            Operation::Change(Change::StartEpoch(epoch), reply) if i32::try_from(epoch.0).is_err() => {
-                reply.send(Err(EngineError::EpochTooLarge));
-            }
-            // The store would round down to the start of the batch, and so remove records that the caller keeps.
-            Operation::Change(Change::Truncate(offset), _) => {
-                let offsets = offset..self.view(id).durable_end;
-                self.read(now, id, offsets, 1, operation);
-            }
-            Operation::Change(change, reply) => self.change(now, id, change, reply),
+        match call {
+            Call::Change(change) => self.change(now, change),
+            Call::Query(id, query) => match self.store.view(id) {
+                Some(view) => self.query(now, id, view, query),
+                None => query.fail(EngineError::Deleted(id.index)),
+            },
         }
+        self.handle_events(now);
     }
 
-    fn create(&mut self, id: PartitionId) {
-        let mut settings = self.settings.clone();
-        if key(id).part != Part::Records {
-            settings.segment_bytes = settings.segment_bytes.min(SMALL_SEGMENT_BYTES);
+    fn change(&mut self, now: Now, mut change: Change) {
+        if let Some(failure) = self.cancelling(&change) {
+            let error = self.why_cancelled(&change, &failure);
+            return self.cancel(change, error, &failure);
         }
-        self.store.create(id, "log", settings);
-        // The handles check the callers' batches. A rewrite must succeed even if the journal has become smaller.
-        self.store.lift_batch_limit(id);
-    }
-
-    fn append(&mut self, now: Now, id: PartitionId, append: Append) {
-        let found = self
-            .store
-            .handle_of(id)
-            .and_then(|it| Some((it, self.store.served(it)?)));
-        let Some((handle, log)) = found else {
-            return append.reply.send(Err(EngineError::Deleted(id.index)));
+        let begun = match self.begin(now, &mut change) {
+            Poll::Ready(Ok(Begun::Recorded)) => return self.await_sync(change),
+            Poll::Ready(Err(error)) => return self.fail(change, error),
+            begun => begun,
         };
-        let log_end = log.log_end();
-        if let Some(base) = append.expected.filter(|base| *base != log_end)
-            && !Canary::ExpectedOffsetIsIgnored.is_on()
-        {
-            return append
-                .reply
-                .send(Err(AppendError::NotNext { base, log_end }.into()));
+        for id in &change.logs {
+            self.queues.update(*id, |queue| queue.is_halted = true);
         }
-        assert!(
-            self.out.events.is_empty(),
-            "an earlier append would lose its place"
-        );
-        let request = AppendRequest {
-            batch: append.batch.0.bytes.clone(),
-            token: self.last_token + 1,
-            partition: id,
-            epoch: log.epoch(),
-            begins_anywhere: false,
-            is_awaited: true,
+        match begun {
+            Poll::Pending => self.blocked.push(change),
+            Poll::Ready(_) => _ = self.underway.insert(self.last_token, Call::Change(change)),
+        }
+    }
+
+    fn cancelling(&mut self, change: &Change) -> Option<Arc<Failure>> {
+        if matches!(change.kind, ChangeKind::Open { .. }) || Canary::FailureCancelsNothing.is_on() {
+            return None;
+        }
+        let mut logs = change.logs.iter();
+        logs.find_map(|id| {
+            self.queues
+                .update_existing(*id, |it| it.cancelling(change.stamp))?
+        })
+    }
+
+    /// The error that the change would have got anyway, if that says more.
+    fn why_cancelled(&self, change: &Change, failure: &Failure) -> EngineError {
+        let own = || match &change.kind {
+            ChangeKind::Write(parts) => {
+                let (base, log_end) = (
+                    parts[0].appends.first()?.base?,
+                    self.store.view(parts[0].partition)?.log_end,
+                );
+                (base != log_end).then(|| AppendError::NotNext { base, log_end }.into())
+            }
+            _ => None,
         };
-        // A `Batch` is valid by construction, so its records are not read again.
-        let header = batch::peek(&request.batch).expect("a batch has a header");
-        match self
-            .store
-            .append_at(now, handle, &Checked::new(&request, header), &mut self.out)
+        let fence = self.store.fenced().map(EngineError::from);
+        fence.or_else(own).unwrap_or_else(|| failure.cancellation())
+    }
+
+    fn begin(&mut self, now: Now, change: &mut Change) -> Poll<Result<Begun, EngineError>> {
+        let (id, token, out) = (change.logs[0], self.last_token, &mut self.out);
+        let log_end = |store: &Store| store.view(id).map(|it| it.log_end);
+        let begun = match change.kind {
+            ChangeKind::Open { creates } => return self.open(now, id, creates, &mut change.ack),
+            ChangeKind::Write(ref mut parts) => return self.write(now, parts, &mut change.ack),
+            ChangeKind::Refused(ref mut error) => {
+                return Poll::Ready(Err(std::mem::replace(error, EngineError::Closed)));
+            }
+            _ if log_end(&self.store).is_none() => return Poll::Ready(Err(EngineError::Deleted(id.index))),
+            ChangeKind::StartEpoch(epoch) if i32::try_from(epoch.0).is_err() => {
+                return Poll::Ready(Err(EngineError::EpochTooLarge));
+            }
+            ChangeKind::StartEpoch(epoch) => self.store.start_epoch(now, id, epoch),
+            ChangeKind::Truncate(offset) => self.store.cut(now, token, id, (offset, false), out),
+            ChangeKind::Trim(offset) if Some(offset) <= log_end(&self.store) => {
+                self.store.trim(now, token, id, offset, out)
+            }
+            ChangeKind::Trim(offset) | ChangeKind::Reset(offset) if offset >= MAX_OFFSET => {
+                return Poll::Ready(Err(EngineError::OffsetTooLarge));
+            }
+            ChangeKind::Trim(offset) | ChangeKind::Reset(offset) => {
+                self.store.cut(now, token, id, (offset, true), out)
+            }
+            ChangeKind::Delete => {
+                self.store.drop_partition(now, token, id, out);
+                Poll::Ready(Ok(Begun::Underway))
+            }
+        };
+        begun.map_err(EngineError::from)
+    }
+
+    /// A new log has no epoch yet, nor has one that an earlier release truncated below the epochs in memory.
+    fn open(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        creates: bool,
+        ack: &mut Ack,
+    ) -> Poll<Result<Begun, EngineError>> {
+        if !creates
+            && !self.store.has_partition(id)
+            && let Ack::Found(_, log) = ack
         {
-            Poll::Ready(result) => self.was_appended(id, append.reply, result),
-            Poll::Pending => {
-                self.unaccepted_bytes += append.batch.size();
-                let token = self.park(id, Operation::Append(append));
-                assert_eq!(token, request.token);
+            *log = None;
+            return Poll::Ready(Ok(Begun::Recorded));
+        }
+        self.store.create(id, "log", self.settings.clone());
+        if self.store.find(id).is_ok_and(|log| !log.epochs.is_empty()) {
+            return Poll::Ready(Ok(Begun::Recorded));
+        }
+        let Ok(last) = self.store.last_record_epoch(id) else {
+            self.store
+                .read_epochs(now, self.last_token, id, EpochOf::LastRecord, &mut self.out);
+            return Poll::Ready(Ok(Begun::Underway));
+        };
+        self.store
+            .start_epoch(now, id, last.unwrap_or_default())
+            .map_err(EngineError::from)
+    }
+
+    fn write(&mut self, now: Now, parts: &mut [Part], ack: &mut Ack) -> Poll<Result<Begun, EngineError>> {
+        let records: usize = parts.iter().map(Part::records).sum();
+        let bytes: usize = parts.iter().map(Part::bytes).sum();
+        ready!(self.store.write(now, parts, &mut self.out))?;
+        ack.note_offsets(parts);
+        self.turn_bytes += bytes;
+        self.written = (self.written.0 + records as u64, self.written.1 + bytes as u64);
+        Poll::Ready(Ok(Begun::Recorded))
+    }
+
+    fn await_sync(&mut self, change: Change) {
+        let Change {
+            mut logs, kind, ack, ..
+        } = change;
+        self.resume(&logs);
+        if !kind.is_visible_early() {
+            let id = logs[0];
+            logs.clear();
+            if matches!(kind, ChangeKind::Write(_)) && self.store.is_holding(id) {
+                let end = self.store.view(id).map(|it| it.log_end).unwrap_or_default();
+                return self.queues.update(id, |queue| queue.held.push_back((end, ack)));
+            }
+        }
+        for id in &logs {
+            self.queues.update(*id, |queue| queue.unsynced += 1);
+        }
+        let seq = match kind {
+            // It has added no record, and may be for the reads of a store that has failed.
+            ChangeKind::Open { .. } if self.store.fenced().is_some() => 0,
+            _ if Canary::EmbeddedAckBeforeSync.is_on() => 0,
+            _ => self.store.commit.taken(),
+        };
+        self.unsynced.push_back(Unsynced { seq, ack, logs });
+    }
+
+    fn resume(&mut self, logs: &[PartitionId]) {
+        for id in logs {
+            self.queues.update_existing(*id, |queue| queue.is_halted = false);
+        }
+    }
+
+    fn fail(&mut self, change: Change, error: EngineError) {
+        match change.kind {
+            ChangeKind::Open { .. } => {
+                self.resume(&change.logs);
+                change.ack.fail(error, None);
+            }
+            _ => {
+                let failure = Failure::new(&error, &self.learned);
+                self.cancel(change, error, &failure);
             }
         }
     }
 
-    fn was_appended(&mut self, id: PartitionId, reply: Reply<Offset>, result: Result<Appended, AppendError>) {
-        match result {
-            Ok(at) if Canary::EmbeddedAckBeforeSync.is_on() => reply.send(Ok(at.base)),
-            Ok(at) => self.queue(key(id)).unsynced.push_back((at.base, at.end, reply)),
-            Err(error) => reply.send(Err(error.into())),
+    /// Fails a change, and has the later ones of its logs fail too.
+    fn cancel(&mut self, change: Change, error: EngineError, failure: &Arc<Failure>) {
+        self.resume(&change.logs);
+        for id in change.logs.iter().filter(|id| self.store.has_partition(**id)) {
+            self.queues.update(*id, |queue| queue.note_failure(failure));
         }
+        change.ack.fail(error, Some(Arc::clone(failure)));
     }
 
-    fn query(&mut self, now: Now, id: PartitionId, query: Query) {
-        let view = self.view(id);
+    fn query(&mut self, now: Now, id: PartitionId, view: PartitionView, query: Query) {
+        let token = self.last_token;
         let end = |scope| match scope {
             Scope::Durable => view.durable_end,
             Scope::Pending => view.log_end,
         };
         match query {
-            Query::WaitFor(offset, reply) => self.wait_for(id, offset, reply),
-            Query::Accepted(reply) => reply.send(Ok(())),
-            Query::Read(
-                Span {
-                    ref offsets,
-                    max_bytes,
-                    scope,
-                },
-                _,
-            ) => {
-                // The store serves no batch that crosses its limit, so only the size keeps a read near its range.
-                let (from, to) = (offsets.start, offsets.end.max(offsets.start));
-                let max_bytes = match to < end(scope) {
-                    true => max_bytes.min(2 * self.store.bytes_between(id, from, to) as usize + BLOCK),
-                    false => max_bytes,
-                };
-                self.read(now, id, from..end(scope), max_bytes, Operation::Query(query));
+            Query::WaitFor(offset, reply) => return self.wait_for(id, view, offset, reply),
+            Query::Value(reply) => {
+                let value = self.store.find(id).ok().and_then(|log| log.value.as_deref());
+                // After a failed sync it may not be durable.
+                let fence = self.store.fenced().map(EngineError::from);
+                return reply.send(fence.map_or(Ok(value.map(<[u8]>::to_vec)), Err));
             }
-            Query::Status(scope, reply) => reply.send(Ok(LogStatus {
-                start: view.log_start,
-                end: end(scope),
-                epoch: view.epoch,
-                bytes: self.store.bytes_between(id, view.log_start, end(scope)),
-            })),
-            Query::EpochEnd(epoch, reply) => match self.store.end_offset_for(id, epoch) {
-                Ok(found) => reply.send(Ok(found.map(|(epoch, end)| (epoch, end.min(view.durable_end))))),
-                Err(_) => {
-                    let token = self.park(id, Operation::Query(Query::EpochEnd(epoch, reply)));
-                    self.store
-                        .read_epochs(now, token, id, EpochOf::End(epoch), &mut self.out);
+            Query::Status(scope, reply) => {
+                return reply.send(Ok(LogStatus {
+                    start: view.log_start,
+                    end: end(scope),
+                    epoch: view.epoch,
+                    bytes: self.store.bytes_between(id, view.log_start, end(scope)),
+                }));
+            }
+            Query::EpochEnd(epoch, reply) => {
+                if let Ok(found) = self.store.end_offset_for(id, epoch) {
+                    let within = |end: Offset| end.min(view.durable_end).max(view.log_start);
+                    return reply.send(Ok(found.map(|(epoch, end)| (epoch, within(end)))));
                 }
-            },
+                self.store
+                    .read_epochs(now, token, id, EpochOf::End(epoch), &mut self.out);
+                self.underway
+                    .insert(token, Call::Query(id, Query::EpochEnd(epoch, reply)));
+            }
+            Query::Read(ref span, _) => {
+                self.read(now, id, span, end(span.scope));
+                self.underway.insert(token, Call::Query(id, query));
+            }
         }
+        self.queues.update(id, |queue| queue.reads += 1);
     }
 
-    fn wait_for(&mut self, id: PartitionId, offset: Offset, reply: Reply<()>) {
-        let view = self.view(id);
-        if view.durable_end > offset {
+    fn wait_for(&mut self, id: PartitionId, view: PartitionView, offset: Offset, reply: Reply<()>) {
+        let is_durable = self.queues.update_existing(id, |it| it.unsynced == 0) != Some(false);
+        if view.durable_end > offset && is_durable {
             return reply.send(Ok(()));
         }
-        if let Some(reason) = view.fenced.or(self.store.fenced()) {
+        if let Some(reason) = view.fenced {
             return reply.send(Err(reason.into()));
         }
-        let waiters = &mut self.queue(key(id)).waiters;
-        if waiters.len() == waiters.capacity() {
-            waiters.retain(|(_, reply)| !reply.is_abandoned());
-        }
-        waiters.push((offset, reply));
+        self.queues.update(id, |queue| {
+            if queue.waiters.len() == queue.waiters.capacity() {
+                queue.waiters.retain(|(_, reply)| !reply.is_abandoned());
+            }
+            queue.waiters.push((offset, reply));
+        });
     }
 
-    fn read(
-        &mut self,
-        now: Now,
-        id: PartitionId,
-        offsets: Range<Offset>,
-        max_bytes: usize,
-        operation: Operation,
-    ) {
-        let is_one = matches!(&operation, Operation::Query(Query::Read(span, _)) if span.is_one_record());
+    fn read(&mut self, now: Now, id: PartitionId, span: &Span, limit: Offset) {
+        // The store serves no batch that crosses its limit, so only the size keeps a read near its range.
+        let (from, to) = (span.offsets.start, span.offsets.end.max(span.offsets.start));
+        let max_bytes = match to < limit {
+            true => (span.max_bytes).min(2 * self.store.bytes_between(id, from, to) as usize + BLOCK),
+            false => span.max_bytes,
+        };
         let request = ReadRequest {
-            token: self.park(id, operation),
+            token: self.last_token,
             partition: id,
-            offset: offsets.start,
-            limit: offsets.end,
+            offset: from,
+            limit,
             max_bytes,
         };
-        match is_one {
+        match span.is_one_record() {
             true => self.store.read_record(now, request, &mut self.out),
             false => self.store.read(now, request, &mut self.out),
         }
     }
 
-    fn change(&mut self, now: Now, id: PartitionId, change: Change, reply: Reply<()>) {
-        let token = self.park(id, Operation::Change(change, reply));
-        let (store, out) = (&mut self.store, &mut self.out);
-        match change {
-            Change::StartEpoch(epoch) => store.begin_epoch(now, token, id, epoch, out),
-            Change::Truncate(offset) => store.truncate(now, token, id, offset, out),
-            Change::Delete => store.drop_partition(now, token, id, out),
-            Change::Trim(offset) => {
-                store.set_high_watermark(id, offset);
-                store.set_log_start(now, token, id, offset, out);
-            }
-            Change::Restart(offset) if store.view(id).is_some_and(|it| it.log_start == offset) => {
-                store.clear(now, token, id, out);
-            }
-            Change::Restart(offset) => store.start_at(now, token, id, offset, out),
-            Change::Flush => self.was_changed(now, id, token, Ok(())),
-        }
-    }
-
-    /// A new log has no current epoch, nor has one that was truncated below the epochs in memory.
-    fn ensure_epoch(&mut self, now: Now, id: PartitionId, reply: Reply<()>) {
-        if self.store.find(id).is_ok_and(|log| !log.epochs.is_empty()) {
-            return reply.send(Ok(()));
-        }
-        match self.store.last_record_epoch(id) {
-            Ok(last) => self.change(now, id, Change::StartEpoch(last.unwrap_or_default()), reply),
-            Err(_) => {
-                let token = self.park(id, Operation::Open(reply));
-                self.store
-                    .read_epochs(now, token, id, EpochOf::LastRecord, &mut self.out);
-            }
-        }
-    }
-
     fn handle_events(&mut self, now: Now) {
+        self.acknowledge_durable();
         while !self.out.events.is_empty() {
             for event in std::mem::take(&mut self.out.events) {
                 self.handle(now, event);
@@ -451,105 +461,105 @@ impl Sequencer {
         }
     }
 
+    fn acknowledge_durable(&mut self) {
+        let durable = self.store.commit.durable_seq();
+        while self.unsynced.front().is_some_and(|it| it.seq <= durable)
+            && let Some(Unsynced { ack, logs, .. }) = self.unsynced.pop_front()
+        {
+            for id in logs {
+                let end = self.store.view(id).map(|it| it.durable_end);
+                self.queues.update(id, |queue| {
+                    queue.unsynced -= 1;
+                    end.filter(|_| queue.unsynced == 0)
+                        .into_iter()
+                        .for_each(|end| queue.pass_waiters(end));
+                });
+            }
+            self.succeed(ack);
+        }
+    }
+
+    fn succeed(&mut self, ack: Ack) {
+        self.acknowledged += 1;
+        self.callers.extend(ack.succeed());
+    }
+
     fn handle(&mut self, now: Now, event: StoreEvent) {
         match event {
-            StoreEvent::Appended {
-                token,
-                partition,
-                result,
-            } => {
-                let Some(Operation::Append(Append { batch, reply, .. })) = self.unpark(partition, token)
-                else {
-                    return;
-                };
-                self.unaccepted_bytes -= batch.size();
-                self.was_appended(partition, reply, result);
-            }
-            StoreEvent::Durable { partition, end } => {
-                let unsynced = &mut self.queues.entry(key(partition)).or_default().unsynced;
-                let count = unsynced.partition_point(|append| append.1 <= end);
-                let durable = unsynced.drain(..count);
-                self.callers
-                    .extend(durable.filter_map(|(base, _, reply)| reply.store(Ok(base))));
-                self.acknowledged += count;
-                let waiters = &mut self.queue(key(partition)).waiters;
-                waiters
-                    .extract_if(.., |(offset, _)| *offset < end)
-                    .for_each(|(_, reply)| reply.send(Ok(())));
-                self.wake(key(partition));
-            }
-            StoreEvent::Read {
-                token,
-                partition,
-                result,
-            } => self.was_read(now, partition, token, result),
-            StoreEvent::EpochsRead {
-                token,
-                partition,
-                result,
-            } => match (self.unpark(partition, token), result) {
-                (Some(operation), Err(error)) => operation.fail(error.into()),
-                (Some(operation), _) => self.start(now, partition, operation),
-                (None, _) => {}
-            },
-            StoreEvent::Done {
-                token,
-                partition,
-                result,
-            } => self.was_changed(now, partition, token, result),
-            StoreEvent::PartitionFenced { partition, reason } => {
-                Key::of(partition)
-                    .into_iter()
-                    .for_each(|key| self.fail(key, reason));
-            }
-            StoreEvent::ShardFenced { reason } => {
-                let keys = Vec::from_iter(self.queues.keys().copied());
-                keys.into_iter().for_each(|key| self.fail(key, reason));
-            }
-            _ => {}
-        }
-    }
-
-    fn fail(&mut self, key: Key, reason: FenceReason) {
-        self.queue(key).fail(reason);
-        self.wake(key);
-    }
-
-    fn was_read(&mut self, now: Now, id: PartitionId, token: u64, result: Result<ReadBytes, ReadError>) {
-        match self.unpark(id, token) {
-            Some(Operation::Query(Query::Read(span, reply))) => {
-                reply.send(
-                    result
-                        .map(|read| Fetched::new(span.offsets, read))
-                        .map_err(Into::into),
-                );
-            }
-            Some(Operation::Change(change @ Change::Truncate(offset), reply)) => {
-                match result.map(|read| Fetched::new(offset..read.next, read).base()) {
-                    Ok(Some(base)) if base < offset => {
-                        reply.send(Err(EngineError::InsideBatch { offset, base }));
-                    }
-                    Ok(_) | Err(ReadError::Damaged { .. }) => self.change(now, id, change, reply),
-                    Err(error) => reply.send(Err(error.into())),
+            StoreEvent::Durable { partition, end } => self.became_durable(partition, end),
+            StoreEvent::Read { token, result, .. } => {
+                if let Some(Call::Query(_, Query::Read(span, reply))) = self.end_call(token) {
+                    let fetched = result.map(|read| Fetched::new(span.offsets, read));
+                    reply.send(fetched.map_err(Into::into));
                 }
             }
+            StoreEvent::EpochsRead { token, result, .. } => match (self.end_call(token), result) {
+                (Some(Call::Change(change)), Err(error)) => self.fail(change, error.into()),
+                (Some(Call::Query(_, query)), Err(error)) => query.fail(error.into()),
+                (Some(call), Ok(())) => self.start(now, call),
+                (None, _) => {}
+            },
+            StoreEvent::Done { token, result, .. } => match (self.end_call(token), result) {
+                (Some(Call::Change(change)), Ok(())) => self.end_change(change),
+                (Some(Call::Change(change)), Err(CommandError::Busy)) => self.blocked.push(change),
+                (Some(Call::Change(change)), Err(error)) => self.fail(change, error.into()),
+                (Some(Call::Query(..)) | None, _) => {}
+            },
+            StoreEvent::PartitionFenced { partition, reason } => {
+                self.queues
+                    .update_existing(partition, |queue| queue.fail_waiters(|| reason.into()));
+            }
+            StoreEvent::ShardFenced { reason } => self.fail_unsynced(reason),
             _ => {}
         }
     }
 
-    fn was_changed(&mut self, now: Now, id: PartitionId, token: u64, result: Result<(), CommandError>) {
-        let Some(Operation::Change(change, reply)) = self.unpark(id, token) else {
-            return;
-        };
-        match (change, result) {
-            (Change::Truncate(_) | Change::Restart(_), Ok(())) => self.ensure_epoch(now, id, reply),
-            (Change::Delete, Ok(())) => {
-                self.queue(key(id))
-                    .fail_waiters(|| EngineError::Deleted(id.index));
-                reply.send(Ok(()));
+    fn end_call(&mut self, token: u64) -> Option<Call> {
+        let call = self.underway.remove(&token)?;
+        if let Call::Query(id, _) = call {
+            self.queues.update(id, |queue| queue.reads -= 1);
+        }
+        Some(call)
+    }
+
+    fn became_durable(&mut self, id: PartitionId, end: Offset) {
+        let durable = self.queues.update_existing(id, |queue| {
+            queue.pass_waiters(end);
+            let count = queue.held.partition_point(|(held, _)| *held <= end);
+            Vec::from_iter(queue.held.drain(..count))
+        });
+        for (_, ack) in durable.into_iter().flatten() {
+            self.succeed(ack);
+        }
+    }
+
+    /// A truncation or a deletion is durable.
+    fn end_change(&mut self, change: Change) {
+        let id = change.logs[0];
+        let end = self.store.view(id).map(|it| it.durable_end);
+        self.queues.update(id, |queue| {
+            queue.is_halted = false;
+            match end {
+                Some(end) => queue.pass_waiters(end),
+                None => queue.fail_waiters(|| EngineError::Deleted(id.index)),
             }
-            (_, Err(CommandError::Fenced(reason))) => reply.send(Err(reason.into())),
-            (_, result) => reply.send(result.map_err(Into::into)),
+        });
+        self.succeed(change.ack);
+    }
+
+    fn fail_unsynced(&mut self, reason: FenceReason) {
+        for Unsynced { ack, .. } in std::mem::take(&mut self.unsynced) {
+            ack.fail(reason.into(), None);
+        }
+        for id in self.queues.logs() {
+            self.queues.update(id, |queue| {
+                queue.unsynced = 0;
+                queue
+                    .held
+                    .drain(..)
+                    .for_each(|(_, ack)| ack.fail(reason.into(), None));
+                queue.fail_waiters(|| reason.into());
+            });
         }
     }
 }

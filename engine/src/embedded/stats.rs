@@ -26,11 +26,11 @@ pub struct EngineStats {
 }
 
 impl EngineStats {
-    pub(super) fn of(store: &Store, backlog: &Backlog) -> EngineStats {
+    pub(super) fn of(store: &Store, backlog: &Backlog, (batches, bytes): (u64, u64)) -> EngineStats {
         let (stats, journal) = (store.stats(), store.commit_stats());
         EngineStats {
-            appended_batches: stats.batches,
-            appended_bytes: stats.accepted_bytes,
+            appended_batches: batches,
+            appended_bytes: bytes,
             journal_writes: journal.frames,
             written_bytes: journal.bytes + stats.written_back_bytes + stats.extent_bytes,
             read_bytes: stats.read_bytes,

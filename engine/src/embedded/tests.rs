@@ -1,8 +1,10 @@
 //! Tests of the embedded engine on real files.
 
-mod crashes;
 mod files;
+mod model;
 mod simulated;
+mod small_logs;
+mod swarm;
 
 use std::pin::Pin;
 use std::task::{Context, Waker};
@@ -372,4 +374,119 @@ fn a_small_append_wakes_an_engine_that_has_gone_to_sleep_after_a_failed_write() 
     let (sender, result) = std::sync::mpsc::channel();
     std::thread::spawn(move || sender.send(log.append("refused").wait()));
     assert!(result.recv_timeout(Duration::from_secs(60)).unwrap().is_err());
+}
+
+#[test]
+fn a_failure_cancels_the_later_changes_of_its_logs_until_the_program_knows_of_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, log) = open(&dir);
+    let (other, third) = (engine.log(8).wait().unwrap(), engine.log(9).wait().unwrap());
+    let (first, refused) = (log.append("a"), log.append(vec![0; engine.max_batch_bytes()]));
+    // The refusal is long since ready when the later changes are submitted.
+    log.status().wait().unwrap();
+    let mut write = WriteBatch::new();
+    write
+        .append(&log, batch(&["gap"]))
+        .append(&other, batch(&["gap"]));
+    let (write, later) = (engine.write(write), other.set_value("gap"));
+    third.append("unaffected").wait().and(first.wait()).unwrap();
+    let error = later.wait().unwrap_err();
+    assert!(matches!(&error, EngineError::Cancelled(cause) if cause.contains("journal_bytes")));
+    assert_eq!(log.append("b").wait().unwrap(), Offset(1));
+    assert!(matches!(write.wait(), Err(EngineError::Cancelled(_))));
+    assert!(matches!(
+        refused.wait(),
+        Err(EngineError::Append(AppendError::TooLarge { .. }))
+    ));
+    assert_eq!(other.append("b").wait().unwrap(), Offset(0));
+    assert_eq!(values(&log), [b"a", b"b"]);
+}
+
+#[test]
+fn a_write_returns_its_offsets_in_the_order_of_its_appends_or_changes_nothing() {
+    let (dir, other_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let ((engine, log), (_other_engine, foreign)) = (open(&dir), open(&other_dir));
+    let other = engine.log(8).wait().unwrap();
+    let write = |fill: &dyn Fn(&mut WriteBatch)| {
+        let mut write = WriteBatch::new();
+        write.append(&log, batch(&["a", "b"])).set_value(&log, "set");
+        fill(&mut write);
+        engine.write(write).wait()
+    };
+    let refusals = [
+        write(&|it| _ = it.append_at(&other, Offset(1), batch(&["c"]))),
+        write(&|it| _ = it.set_value(&foreign, "")),
+        write(&|it| _ = it.set_value(&other, vec![0; engine.max_batch_bytes()])),
+        write(&|it| (0..20_000).for_each(|_| _ = it.append(&other, batch(&[""])))),
+    ];
+    assert!(refusals.iter().all(Result::is_err), "{refusals:?}");
+    assert_eq!(log.value().wait().unwrap(), None);
+    let offsets = write(&|it| {
+        _ = it
+            .append(&other, batch(&["c"]))
+            .append_at(&log, Offset(2), batch(&["d"]));
+    });
+    assert_eq!(offsets.unwrap(), [Offset(0), Offset(0), Offset(2)]);
+    assert_eq!(engine.write(WriteBatch::new()).wait().unwrap(), []);
+}
+
+#[test]
+fn a_wait_can_time_out_and_a_lookup_creates_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, log) = open(&dir);
+    let timeout = std::time::Duration::from_millis(20);
+    let wait = log.wait_for(Offset(0)).wait_timeout(timeout).unwrap_err();
+    drop(log.append("a"));
+    wait.wait_timeout(std::time::Duration::MAX).unwrap().unwrap();
+    assert!(engine.existing_log(8).wait().unwrap().is_none());
+    assert_eq!(engine.logs().wait().unwrap(), [7]);
+    drop(engine);
+    let engine = Engine::open_with(&dir, small()).unwrap();
+    assert_eq!(values(&engine.existing_log(7).wait().unwrap().unwrap()), [b"a"]);
+}
+
+#[test]
+fn the_values_and_an_interrupted_truncation_of_an_earlier_release_are_converted() {
+    // Before the truncation's second step, after it, and after the third.
+    for (end, appended) in [(3, 0), (0, 0), (0, 2)] {
+        let dir = tempfile::tempdir().unwrap();
+        let (engine, log) = open(&dir);
+        let old = |topic, index| {
+            LogHandle::open(PartitionId { topic, index }, &engine.commands)
+                .wait()
+                .unwrap()
+        };
+        let record = |key, value| NewRecord {
+            key,
+            value: Some(value),
+            ..NewRecord::default()
+        };
+        let saved = [
+            record(Some(&[0; 8]), &[0, 0, 0, 4]),
+            record(None, b"a"),
+            record(None, b"b"),
+        ];
+        drop(old(upgrade::REWRITES, 7).append_batch(Batch::new(saved).unwrap()));
+        let (value, orphan) = (old(upgrade::VALUES, 7), old(upgrade::VALUES, 8));
+        drop((
+            value.append("first"),
+            value.append("last"),
+            orphan.append("of a deleted log"),
+        ));
+        drop((
+            log.start_epoch(LeaderEpoch(4)),
+            log.append_batch(batch(&["a", "b", "c"])),
+        ));
+        drop(log.truncate(Offset(end)));
+        ["a", "b"][..appended].iter().for_each(|it| drop(log.append(it)));
+        engine.close().unwrap();
+        for last in ["last", "newer"] {
+            let (engine, log) = open(&dir);
+            assert_eq!(values(&log), [b"a", b"b"]);
+            assert_eq!(log.status().wait().unwrap().epoch, LeaderEpoch(4));
+            assert_eq!(log.value().wait().unwrap(), Some(last.into()));
+            assert_eq!(engine.log(8).wait().unwrap().value().wait().unwrap(), None);
+            log.set_value("newer").wait().unwrap();
+        }
+    }
 }

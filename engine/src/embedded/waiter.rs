@@ -6,8 +6,11 @@
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::task::Waker;
+use std::time::Duration;
 
 use rustix::thread::futex;
+
+use crate::io::uring::futex_time;
 
 const WORDS: usize = 32;
 /// Each counts its wake-ups.
@@ -36,10 +39,17 @@ impl Seat {
     }
 
     /// Sleeps unless there was a wake-up since [`Seat::wake_ups`]. It may end early.
-    pub(super) fn sleep(self, wake_ups: u32) {
+    pub(super) fn sleep(self, wake_ups: u32, timeout: Option<Duration>) {
+        let deadline = timeout.and_then(|it| futex_time().checked_add(it)?.try_into().ok());
         let bit = NonZeroU32::new(self.bit).expect("a seat has a bit");
-        // A changed count and a signal are errors, and both mean that the caller should look again.
-        let _ = futex::wait_bitset(&FUTEXES[self.word], futex::Flags::PRIVATE, wake_ups, None, bit);
+        // A changed count, a signal and the deadline are errors, and all mean that the caller should look again.
+        let _ = futex::wait_bitset(
+            &FUTEXES[self.word],
+            futex::Flags::PRIVATE,
+            wake_ups,
+            deadline.as_ref(),
+            bit,
+        );
     }
 }
 

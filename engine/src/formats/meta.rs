@@ -11,8 +11,8 @@
 use thiserror::Error;
 
 use crate::formats::codec::{Put, Reader};
-use crate::limits::FORMAT_VERSION;
-use crate::types::{PartitionId, Term, TopicId};
+use crate::limits::{FORMAT_VERSION, format_version, owner_of_version};
+use crate::types::{Owner, PartitionId, Term, TopicId};
 
 /// Size of an identity file's content: the smallest sector of a block device.
 pub const META_BYTES: usize = 512;
@@ -63,6 +63,8 @@ pub struct NodeMeta {
 /// `journal-set`: the current generation of journals and the latest term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JournalSet {
+    /// Stored as the file's version, so that a release that would misread the directory refuses it.
+    pub owner: Owner,
     /// The node.
     pub node_id: u32,
     /// Names the set; one more at every change of the shard count.
@@ -110,10 +112,10 @@ const PARTITION: Kind = Kind {
 
 impl Kind {
     /// Builds the file's contents from the encoded `fields`.
-    fn seal(&self, fields: &[u8]) -> Vec<u8> {
+    fn seal(&self, owner: Owner, fields: &[u8]) -> Vec<u8> {
         let mut file = Vec::with_capacity(META_BYTES);
         file.put(self.magic);
-        file.put_u32(FORMAT_VERSION);
+        file.put_u32(format_version(owner));
         file.put_u32(0);
         file.extend_from_slice(fields);
         assert!(file.len() <= CRC_AT, "fields of {} outgrow a sector", self.name);
@@ -128,8 +130,8 @@ impl Kind {
         file
     }
 
-    /// The fields (and the zeros after them) of a file of this kind, from the first copy that is whole.
-    fn open<'a>(&self, file: &'a [u8]) -> Result<Reader<'a>, MetaError> {
+    /// The owner and the fields (with the zeros after them) of a file of this kind, from the first copy that is whole.
+    fn open<'a>(&self, file: &'a [u8]) -> Result<(Owner, Reader<'a>), MetaError> {
         if !self.copied {
             return self.open_sector(file);
         }
@@ -138,7 +140,7 @@ impl Kind {
         first.or_else(|error| second().ok_or(error))
     }
 
-    fn open_sector<'a>(&self, file: &'a [u8]) -> Result<Reader<'a>, MetaError> {
+    fn open_sector<'a>(&self, file: &'a [u8]) -> Result<(Owner, Reader<'a>), MetaError> {
         let truncated = MetaError::Truncated { found: file.len() };
         let mut reader = Reader::new(file);
         let magic: [u8; 8] = reader.array().ok_or(truncated)?;
@@ -146,9 +148,9 @@ impl Kind {
             return Err(MetaError::WrongMagic { expected: self.name });
         }
         let version = reader.u32().ok_or(truncated)?;
-        if version != FORMAT_VERSION {
-            return Err(MetaError::UnsupportedVersion { found: version });
-        }
+        let owner = owner_of_version(version)
+            .filter(|owner| *owner == Owner::Broker || self.magic == JOURNAL_SET.magic)
+            .ok_or(MetaError::UnsupportedVersion { found: version })?;
         let (body, stated) = file.split_last_chunk::<4>().ok_or(truncated)?;
         match file.len() {
             META_BYTES => {}
@@ -159,7 +161,7 @@ impl Kind {
         if stated != found {
             return Err(MetaError::BadChecksum { stated, found });
         }
-        Ok(Reader::new(&body[HEAD_BYTES..]))
+        Ok((owner, Reader::new(&body[HEAD_BYTES..])))
     }
 }
 
@@ -171,12 +173,12 @@ impl NodeMeta {
         fields.put(self.cluster_id);
         fields.put(self.disk_id);
         fields.put_u32(self.node_id);
-        NODE.seal(&fields)
+        NODE.seal(Owner::Broker, &fields)
     }
 
     /// Reads the file.
     pub fn decode(file: &[u8]) -> Result<NodeMeta, MetaError> {
-        let mut fields = NODE.open(file)?;
+        let (_, mut fields) = NODE.open(file)?;
         Ok(NodeMeta {
             cluster_id: fields.array().ok_or(MetaError::BadField("cluster id"))?,
             disk_id: fields.array().ok_or(MetaError::BadField("disk id"))?,
@@ -194,13 +196,14 @@ impl JournalSet {
         fields.put_u64(self.term.0);
         fields.put_u32(self.node_id);
         fields.put_u16(self.shards);
-        JOURNAL_SET.seal(&fields)
+        JOURNAL_SET.seal(self.owner, &fields)
     }
 
     /// Reads the file.
     pub fn decode(file: &[u8]) -> Result<JournalSet, MetaError> {
-        let mut fields = JOURNAL_SET.open(file)?;
+        let (owner, mut fields) = JOURNAL_SET.open(file)?;
         Ok(JournalSet {
+            owner,
             generation: fields.u64().ok_or(MetaError::BadField("generation"))?,
             term: fields.u64().map(Term).ok_or(MetaError::BadField("term"))?,
             node_id: fields.u32().ok_or(MetaError::BadField("node id"))?,
@@ -232,12 +235,12 @@ impl PartitionMeta {
         // at most MAX_TOPIC_NAME
         fields.put_u16(name.len() as u16);
         fields.extend_from_slice(name);
-        PARTITION.seal(&fields)
+        PARTITION.seal(Owner::Broker, &fields)
     }
 
     /// Reads the file.
     pub fn decode(file: &[u8]) -> Result<PartitionMeta, MetaError> {
-        let mut fields = PARTITION.open(file)?;
+        let (_, mut fields) = PARTITION.open(file)?;
         let topic = fields
             .array()
             .map(TopicId)
@@ -276,6 +279,7 @@ mod tests {
 
     fn set() -> JournalSet {
         JournalSet {
+            owner: Owner::Broker,
             node_id: 3,
             generation: 5,
             shards: 4,

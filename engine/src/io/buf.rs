@@ -2,12 +2,13 @@
 //!
 //! An [`AppendBuf`] is the only writer of its memory and writes only beyond its length; a [`BufSlice`] sees only bytes
 //! below the length at the time it was made. So a slice never changes, and may be in flight while its buffer grows.
-//! Memory is block-aligned, always initialised, and recycled when the last view of it is dropped.
+//! Memory is block-aligned unless it is [small](AppendBuf::small), always initialised, and recycled when the last view of it is dropped.
 
 #![allow(unsafe_code)]
 
 mod pool;
 
+use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::cell::Cell;
 use std::fmt;
 use std::ops::{Deref, Range};
@@ -24,7 +25,7 @@ pub(crate) const CACHE_LINE: usize = 64;
 /// A buffer that small slices share. Any one of them keeps all of it alive.
 const SHARED_BYTES: usize = 16 << 10;
 
-/// A block-aligned allocation from the pool.
+/// A block-aligned allocation from the pool, or one of less than a block from the heap.
 struct Memory {
     start: NonNull<u8>,
     capacity: usize,
@@ -44,11 +45,30 @@ impl Memory {
             capacity,
         }
     }
+
+    fn small(capacity: usize) -> Memory {
+        assert!((1..BLOCK).contains(&capacity), "less than a block");
+        let layout = heap_layout(capacity);
+        // SAFETY: the size is not zero.
+        let start = NonNull::new(unsafe { alloc_zeroed(layout) });
+        Memory {
+            start: start.unwrap_or_else(|| handle_alloc_error(layout)),
+            capacity,
+        }
+    }
+}
+
+fn heap_layout(capacity: usize) -> Layout {
+    Layout::array::<u8>(capacity).expect("less than a block")
 }
 
 impl Drop for Memory {
     fn drop(&mut self) {
-        pool::give(self.start, self.capacity);
+        match self.capacity {
+            // SAFETY: only `Memory::small` gives such a capacity, and it allocates with this layout.
+            ..BLOCK => unsafe { dealloc(self.start.as_ptr(), heap_layout(self.capacity)) },
+            _ => pool::give(self.start, self.capacity),
+        }
     }
 }
 
@@ -66,6 +86,21 @@ impl AppendBuf {
             memory: Arc::new(Memory::new(capacity)),
             len: 0,
         }
+    }
+
+    /// An empty buffer for less than a block. It is not aligned, so its bytes must be copied for direct I/O.
+    pub(crate) fn small(capacity: usize) -> AppendBuf {
+        AppendBuf {
+            memory: Arc::new(Memory::small(capacity)),
+            len: 0,
+        }
+    }
+
+    /// A view of `len` zeros.
+    pub(crate) fn zeros(len: usize) -> BufSlice {
+        let mut zeros = AppendBuf::with_capacity(len);
+        zeros.append_zeros(len);
+        zeros.freeze()
     }
 
     /// Bytes written.

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 pub(crate) use self::residue::{Content, Residue};
 use crate::canary::Canary;
-use crate::config::StoreConfig;
+use crate::config::{StoreConfig, max_batch_bytes, max_frame_bytes};
 use crate::fifo::Fifo;
 use crate::io::buf::BufSlice;
 use crate::io::scheduler::DeviceQueue;
@@ -114,6 +114,9 @@ pub(crate) struct Resume {
     pub(crate) directory: Directory,
     /// Bytes of extents that were replayed.
     pub(crate) carried: u64,
+    /// The bytes that are allocated in every file, and those that the current one may use.
+    pub(crate) usable_bytes: u64,
+    pub(crate) current_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -123,6 +126,8 @@ struct InFlight {
     done: bool,
     issued_at: u64,
     records: usize,
+    /// The sequence number of its last record.
+    seq: u64,
     /// The write has records other than `Mark`.
     data: bool,
 }
@@ -152,6 +157,9 @@ pub(crate) struct Commit {
     max_frame_bytes: usize,
     max_batch_bytes: usize,
     files: Vec<RingFile>,
+    /// See [`Resume::usable_bytes`].
+    usable_bytes: u64,
+    current_bytes: u64,
     /// The bytes left in the current file and in the free ones.
     unused: u64,
     current: usize,
@@ -188,6 +196,9 @@ pub(crate) struct Commit {
     /// Records added to the group, and records issued in frames, since startup.
     taken: u64,
     issued: u64,
+    durable_seq: u64,
+    /// The last record of the last [change](Commit::end_change).
+    change_seq: u64,
     /// Bytes of records that wait for extents: the journal keeps room for them.
     held: u64,
     /// The total size of extents, and the part of it below the older checkpoint. Replay reads extents too, so the rest
@@ -207,9 +218,11 @@ impl Commit {
         let mut commit = Commit {
             cfg: cfg.clone(),
             grain,
-            max_frame_bytes: cfg.max_frame_bytes(grain),
+            max_frame_bytes: max_frame_bytes(resume.usable_bytes, grain),
             max_batch_bytes: cfg.max_batch_bytes(grain),
             files: resume.files,
+            usable_bytes: resume.usable_bytes,
+            current_bytes: resume.current_bytes,
             unused: 0,
             current: resume.current,
             incarnation: resume.incarnation,
@@ -236,6 +249,8 @@ impl Commit {
             leaves_file: false,
             taken: 0,
             issued: 0,
+            durable_seq: 0,
+            change_seq: 0,
             held: 0,
             carried: resume.carried,
             recycled_extent_bytes: 0,
@@ -260,10 +275,48 @@ impl Commit {
 
     fn count_unused(&self) -> u64 {
         let free = self.files.iter().filter(|f| f.state == RingState::Free).count() as u64;
-        (free + 1) * self.file_capacity() - self.used_in_current()
+        free * self.file_capacity() + self.left_in_current()
     }
 
-    /// The largest batch that fits into a frame.
+    fn left_in_current(&self) -> u64 {
+        (self.current_bytes - self.grain as u64).saturating_sub(self.used_in_current())
+    }
+
+    /// The bytes of each file that frames may use.
+    pub(crate) fn usable_bytes(&self) -> u64 {
+        self.usable_bytes
+    }
+
+    /// The usable bytes with which a frame holds `bytes` of records, and that are at least `least`.
+    pub(crate) fn usable_bytes_for(&self, bytes: usize, least: u64) -> u64 {
+        let doubled = std::iter::successors(Some(least), |it| Some(it * 2));
+        let mut sizes = doubled.take_while(|it| *it < self.cfg.journal_file_bytes);
+        let found = sizes.find(|it| bytes <= max_batch_bytes(*it, self.grain));
+        found.unwrap_or(self.cfg.journal_file_bytes)
+    }
+
+    #[inline]
+    pub(crate) fn is_grown(&self) -> bool {
+        self.usable_bytes == self.cfg.journal_file_bytes
+    }
+
+    /// Every file is now durably allocated up to here. The current one keeps the limit that its header states.
+    pub(crate) fn grow(&mut self, usable_bytes: u64) {
+        assert!((self.usable_bytes..=self.cfg.journal_file_bytes).contains(&usable_bytes));
+        self.usable_bytes = usable_bytes;
+        self.max_frame_bytes = max_frame_bytes(usable_bytes, self.grain);
+        self.unused = self.count_unused();
+    }
+
+    pub(crate) fn file(&self, index: usize) -> Option<FileId> {
+        self.files.get(index).map(|it| it.file)
+    }
+
+    pub(crate) fn grain(&self) -> usize {
+        self.grain
+    }
+
+    /// The largest batch that fits into a frame, once the journal has grown.
     pub(crate) fn max_batch_bytes(&self) -> usize {
         self.max_batch_bytes
     }
@@ -280,6 +333,11 @@ impl Commit {
     /// Bytes of frames that one file holds.
     #[must_use]
     pub(crate) fn file_capacity(&self) -> u64 {
+        self.usable_bytes - self.grain as u64
+    }
+
+    /// The addresses that one file spans.
+    fn stride(&self) -> u64 {
         self.cfg.journal_file_bytes - self.grain as u64
     }
 
@@ -430,6 +488,31 @@ impl Commit {
         self.issued >= seq
     }
 
+    /// The sequence number of the last durable record.
+    pub(crate) fn durable_seq(&self) -> u64 {
+        self.durable_seq
+    }
+
+    /// Whether a [change](Commit::end_change) may be added. The next frame repeats its directory, and that must fit into the reserve.
+    pub(crate) fn takes_changes(&self) -> bool {
+        self.group.room() as u64 <= self.file_capacity() / 2
+    }
+
+    /// Makes one change of the records after sequence number `after`: they share a frame, and no snapshot has a part of them
+    /// before that is durable. The journal must have room for them, or checkpoints would wait for ever.
+    pub(crate) fn end_change(&mut self, after: u64) {
+        if !Canary::ChangeSpansFrames.is_on() {
+            self.group.join_last(self.taken - after);
+        }
+        if !Canary::SnapshotOvertakesChange.is_on() {
+            self.change_seq = self.taken;
+        }
+    }
+
+    pub(crate) fn change_seq(&self) -> u64 {
+        self.change_seq
+    }
+
     /// Issues the frames that are due. `new_op` supplies the ids of the writes.
     pub(crate) fn issue(
         &mut self,
@@ -540,14 +623,16 @@ impl Commit {
     ) -> bool {
         let limits = Limits {
             bytes: self.cfg.frame_bytes,
-            room: self.max_frame_bytes - self.prev_dir.len() - FRAME_HEADER_BYTES - 2 * self.grain,
+            room: self
+                .max_frame_bytes
+                .saturating_sub(self.prev_dir.len() + FRAME_HEADER_BYTES + 2 * self.grain),
         };
         let layout = self.group.lay_out(limits, self.prev_dir.len(), self.grain);
         let len = layout.frame_bytes as u64;
         if std::mem::take(&mut self.leaves_file) && self.can_leave_file() {
             self.roll(now, new_op, ops);
         }
-        if self.used_in_current() + len > self.file_capacity() && !self.roll(now, new_op, ops) {
+        if len > self.left_in_current() && !self.roll(now, new_op, ops) {
             self.stats.stalls += 1;
             self.stalled = true;
             return false;
@@ -600,6 +685,7 @@ impl Commit {
             done: false,
             issued_at,
             records,
+            seq: self.issued,
             data,
         });
         ops.push((op, write));
@@ -610,7 +696,7 @@ impl Commit {
         let Some(free) = self.oldest_free_file() else {
             return false;
         };
-        let first = Lsn(self.first_of_current().0 + self.file_capacity());
+        let first = Lsn(self.first_of_current().0 + self.stride());
         let end_of_current = self.next;
         if let RingState::Used { end, .. } = &mut self.files[self.current].state {
             *end = end_of_current;
@@ -622,7 +708,7 @@ impl Commit {
             first,
             end: Lsn(first.0 + self.file_capacity()),
         };
-        self.current = free;
+        (self.current, self.current_bytes) = (free, self.usable_bytes);
         self.next = first;
         self.unused = self.count_unused();
         self.stats.files_taken += 1;
@@ -650,6 +736,7 @@ impl Commit {
             grain: self.grain as u32,
             file_bytes: self.cfg.journal_file_bytes,
             files: self.files.len() as u32,
+            usable_bytes: (!self.is_grown()).then_some(self.usable_bytes),
         }
     }
 
@@ -672,7 +759,7 @@ impl Commit {
             let Some(front) = self.flight.pop_front() else {
                 break;
             };
-            self.durable = front.end;
+            (self.durable, self.durable_seq) = (front.end, front.seq);
             if front.data {
                 self.durable_data = front.end;
             }

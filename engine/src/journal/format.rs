@@ -72,9 +72,16 @@ pub struct FileHeader {
     pub file_bytes: u64,
     /// The number of files in the ring, so that recovery notices any missing file.
     pub files: u32,
+    /// Set while the journal is still growing: only so many bytes of each file are allocated, and the rest is a hole.
+    pub usable_bytes: Option<u64>,
 }
 
 impl FileHeader {
+    /// The position below which the file's frames end.
+    pub(crate) fn limit(&self) -> u64 {
+        self.usable_bytes.unwrap_or(self.file_bytes)
+    }
+
     /// Encodes into one block of `grain` bytes.
     #[must_use]
     pub fn encode(&self) -> BufSlice {
@@ -92,6 +99,7 @@ impl FileHeader {
         bytes.put_u64(self.file_bytes);
         bytes.put_u32(self.grain);
         bytes.put_u32(self.files);
+        bytes.put_u64(self.usable_bytes.unwrap_or(0));
         bytes.resize(FILE_HEADER_BYTES - 4, 0);
         let crc = crc32fast::hash(&bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
@@ -136,6 +144,7 @@ impl FileHeader {
                 file_bytes: reader.u64()?,
                 grain: reader.u32()?,
                 files: reader.u32()?,
+                usable_bytes: Some(reader.u64()?).filter(|bytes| *bytes > 0),
             })
         };
         parse(&mut reader).ok_or(JournalError::Length("file header"))

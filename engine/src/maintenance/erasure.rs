@@ -116,13 +116,15 @@ impl Erasure {
         (self.run.is_some() && !self.is_busy) || self.next_wake().is_some_and(|at| at <= now.mono)
     }
 
-    /// The wall time of `now` is the one that appends get. Without `may_write`, the run waits.
+    /// The wall time of `now` is the one that appends get. Without `may_write`, the run waits. `is_in_pack` tells whether
+    /// the pack may have records that were deleted before an LSN.
     pub(crate) fn poll(
         &mut self,
         now: Now,
         commit: &Commit,
         counts: Checkpoints,
         may_write: bool,
+        is_in_pack: impl FnOnce(Lsn) -> bool,
     ) -> Option<Need> {
         self.measure(now, commit);
         if self.run.is_none() {
@@ -140,7 +142,7 @@ impl Erasure {
             self.is_writing = true;
             return Some(Need::Zero(residue));
         }
-        let is_clean = !commit.has_bytes_below(run.below);
+        let is_clean = !commit.has_bytes_below(run.below) && !is_in_pack(run.below);
         if is_clean && counts.completed >= run.checkpoints {
             (self.run, self.erased_before_ms) = (None, run.began_ms);
             self.rests_until = now.after_ms(REST_MS);

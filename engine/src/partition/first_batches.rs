@@ -149,6 +149,16 @@ impl Log {
         self.first_batches.record(name, first);
     }
 
+    /// Snapshots leave it out, because they have the batch.
+    pub(crate) fn note_first_batch_of_small_log(&mut self) {
+        let segment = self.active();
+        if self.is_small()
+            && let Some(header) = batch::peek(segment.tail.chunk_at(Pos(0)))
+        {
+            self.note_first_batch(segment.file_name(), FirstBatch::at_start(&header));
+        }
+    }
+
     /// Whether [`Log::origin`] can find a file of this name foreign.
     pub(crate) fn knows_first_batch(&self, name: SegmentName) -> bool {
         self.first_batch(name).is_some() || self.is_outdated(name)

@@ -458,7 +458,7 @@ impl IndexLoader<'_> {
         let (segment, load) = (&self.log.segments[self.at], &mut *self.load);
         let end = segment.end();
         load.builder.set_limit(segment.next);
-        let mut window = vec![0; STEP as usize];
+        let mut window = vec![0; STEP.min(end.0.saturating_sub(load.builder.end().0)) as usize];
         let why = loop {
             if load.builder.end() >= end {
                 return Next::Loaded;

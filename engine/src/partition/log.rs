@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
+use std::sync::Arc;
 
 use crate::canary::Canary;
 use crate::clock::{Correction, WallTime};
@@ -16,7 +17,7 @@ use crate::formats::epochs::EpochTable;
 use crate::formats::index::SegmentKey;
 use crate::formats::producers::ProducerTable;
 use crate::io::DiskError;
-use crate::limits::BLOCK;
+use crate::limits::{BLOCK, SMALL_LOG_BYTES};
 use crate::names::{CLEANING, DIVERGED, REFILL, STAND_IN, SegmentName, segment_base};
 use crate::partition::append_times::AppendTimes;
 use crate::partition::compaction::Compaction;
@@ -32,12 +33,14 @@ use crate::partition::segment::{FileState, IndexState, Segment, SegmentState};
 use crate::partition::settings::LogSettings;
 use crate::partition::snapshot::Entry;
 use crate::partition::tiering::Tiering;
-use crate::types::{LeaderEpoch, Offset, PartitionId, Pos, staggered};
+use crate::types::{LeaderEpoch, Offset, Owner, PartitionId, Pos, staggered};
 
 /// Segments of at least this size roll slightly early, so that evenly loaded partitions do not roll together.
 const STAGGERED_SEGMENT_BYTES: u64 = 256 << 20;
 /// The same for their age.
 const STAGGERED_SEGMENT_MS: u64 = 600_000;
+/// Smallest allocation step.
+pub(crate) const MIN_STEP: u64 = 64 << 10;
 
 /// Whether the segments below the active one are known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,13 +80,19 @@ pub(crate) enum LogState {
     Dropping { token: u64 },
 }
 
-/// How far back a truncation may go.
+/// What a truncation to an offset removes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reach {
-    /// Exactly to the requested offset.
+    /// The batch with that offset, and all later ones.
     Exact,
-    /// Further back, if the bytes at the requested offset cannot be read.
+    /// Earlier batches too, if the bytes at the offset cannot be read.
     Readable,
+    /// The records from the offset on. The earlier ones of their batch are appended again.
+    Record,
+    /// Everything. The log continues at the offset, in this epoch.
+    All(LeaderEpoch),
+    /// The batches of a small log that lie below the offset. The others are appended again.
+    Front,
 }
 
 /// The offsets and state of a partition.
@@ -107,6 +116,9 @@ pub struct PartitionView {
 #[derive(Debug)]
 pub(crate) struct Log {
     pub(crate) id: PartitionId,
+    pub(crate) owner: Owner,
+    /// What a library keeps beside the records.
+    pub(crate) value: Option<Arc<[u8]>>,
     /// Topic name, for `partition.meta` and for display.
     pub(crate) name: Box<str>,
     pub(crate) settings: LogSettings,
@@ -154,6 +166,11 @@ pub(crate) struct Log {
     /// Segments that a truncation reopened, whose `.index` files describe removed bytes. Those files are renamed for
     /// deletion, like the files of later segments, before an index is written again.
     pub(crate) stale_indexes: BTreeSet<Offset>,
+    /// A library's segments whose files may hold truncated batches beyond their written bytes. If the drive lost the writes
+    /// over those, they would pass every check, so they are cut off first. A broker's differ from later ones in their epoch.
+    pub(crate) stale_files: Vec<Offset>,
+    /// None of its segments has a file, as far as the directory is listed.
+    pub(crate) is_fileless: bool,
     /// The number of renames for deletion in flight, of the log's files or its directory.
     pub(crate) renaming: u32,
     /// A file was renamed for deletion during a listing, so the directory must be listed again.
@@ -188,6 +205,10 @@ pub(crate) struct Log {
     pub(crate) state: LogState,
     /// Appends that wait for segment space, for journal or memory room, or for another operation to end; in order.
     pub(crate) waiting: VecDeque<Waiting>,
+    /// The bytes that a library waits to append. It keeps the batches itself.
+    pub(crate) wanted: u64,
+    /// The journal room that a library's truncation has lacked. Repeated without it, that would only hold up write-back.
+    pub(crate) sequel_bytes: usize,
     /// Records that wait for extents before they may enter the journal, in order.
     pub(crate) held: VecDeque<Held>,
     /// The log is in the store's queue of logs that wait for room.
@@ -243,6 +264,8 @@ impl Log {
     ) -> Log {
         Log {
             id,
+            owner: Owner::Broker,
+            value: None,
             name: name.into(),
             settings,
             served: false,
@@ -270,6 +293,8 @@ impl Log {
             leftovers: false,
             vouched: Vec::new(),
             stale_indexes: BTreeSet::new(),
+            stale_files: Vec::new(),
+            is_fileless: true,
             renaming: 0,
             relist: false,
             oldest: Offset(0),
@@ -289,6 +314,8 @@ impl Log {
             expects_dir: false,
             state: LogState::Open,
             waiting: VecDeque::new(),
+            wanted: 0,
+            sequel_bytes: 0,
             held: VecDeque::new(),
             awaits_room: false,
             watched: false,
@@ -306,7 +333,7 @@ impl Log {
             unwritable_until: 0,
             place_error: DiskError::NoSpace,
             is_displaced: false,
-            place_step: 64 << 10,
+            place_step: MIN_STEP,
             #[cfg(feature = "canary")]
             dir_by_name: false,
         }
@@ -353,6 +380,39 @@ impl Log {
             epoch: self.epoch(),
             fenced: self.fenced,
         }
+    }
+
+    /// Whether it is a library's log that needs no segment file. Checkpoints keep its bytes, and all of them are in memory.
+    #[inline]
+    pub(crate) fn is_small(&self) -> bool {
+        let is_small = |it: &Segment| {
+            it.end().0 <= SMALL_LOG_BYTES
+                && it.file == FileState::Closed
+                && it.extents.is_empty()
+                && [it.allocated, it.submitted, it.tail.start()] == [Pos(0); 3]
+        };
+        self.owner == Owner::Library && self.segments.len() == 1 && is_small(self.active())
+    }
+
+    /// Whether it is a library's log in which a truncation has no file to rename.
+    pub(crate) fn has_no_files(&self) -> bool {
+        self.owner == Owner::Library && self.is_fileless && self.listing == Listing::Known
+    }
+
+    /// See [`Log::stale_files`].
+    pub(crate) fn note_stale_file(&mut self, base: Offset) {
+        if self.owner == Owner::Library
+            && !self.stale_files.contains(&base)
+            && !Canary::TruncatedBytesStayInFile.is_on()
+        {
+            self.stale_files.push(base);
+        }
+    }
+
+    /// Whether the segment's file has nothing but truncated batches, and is not in use.
+    pub(crate) fn is_wholly_stale(&self, base: Offset) -> bool {
+        let is_unused = |it: &Segment| it.in_file() == Pos(0) && it.file == FileState::Closed;
+        self.stale_files.contains(&base) && self.segment(base).is_none_or(is_unused)
     }
 
     /// Estimates the bytes of the records in `from..to`. A partly covered segment counts in proportion to its offsets.
@@ -430,7 +490,8 @@ impl Log {
     /// Whether `file` is a temporary file, or a segment file that belongs to none of the known segments.
     pub(crate) fn is_leftover(&self, file: &str) -> bool {
         let is_known = |name: SegmentName| self.segment(name.base()).is_some_and(|s| s.file_name() == name);
-        SegmentName::parse(file, "log").is_some_and(|name| !is_known(name))
+        SegmentName::parse(file, "log")
+            .is_some_and(|name| !is_known(name) || self.is_wholly_stale(name.base()))
             || SegmentName::parse(file, "index")
                 .is_some_and(|name| !is_known(name) || self.stale_indexes.contains(&name.base()))
             || segment_base(file, "producers").is_some_and(|base| self.segment(base).is_none())
@@ -484,7 +545,7 @@ impl Log {
     pub(crate) fn recovered(&mut self) {
         (self.durable_start, self.recovered_end) = (self.log_start, self.log_end());
         self.forget_below_start();
-        self.listing = Listing::Unknown;
+        (self.listing, self.is_fileless) = (Listing::Unknown, false);
         self.leftovers |= self.segments.len() > 1 || !self.stale_indexes.is_empty();
     }
 
@@ -604,20 +665,20 @@ impl Log {
     }
 
     #[inline(always)]
-    pub(crate) fn rolls_before(&self, time: WallTime, header: &BatchHeader, len: u64) -> bool {
+    pub(crate) fn rolls_before(&self, time: WallTime, offsets: u64, len: u64) -> bool {
         let active = self.active();
         if active.next == active.base {
             return false;
         }
         let end = active.end().plus(len);
-        let next = active.next.plus(header.next_offset().0 - header.base_offset.0);
+        let next = active.next.plus(offsets);
         let key = SegmentKey {
             partition: self.id,
             base: active.base,
         };
         // Staggering takes off much less than half, so most appends need not compute it.
         let is_old = |age: u64| age >= self.settings.segment_ms / 2 && age >= self.roll_ms();
-        let old = active.first_append_ms > 0 && is_old(time.age(active.first_append_ms));
+        let old = active.first_append_ms > 0 && is_old(time.age(active.first_append_ms)) && !self.is_small();
         let full = end.0 > self.settings.segment_bytes / 2 && end.0 > self.roll_bytes();
         full || !key.fits(end, next) || old || self.has_stand_in(active.base)
     }
@@ -758,6 +819,11 @@ impl Log {
             .iter_mut()
             .take(last)
             .for_each(|s| s.set_state(SegmentState::Sealing));
+        if let Some(extras) = &entry.extras {
+            log.owner = Owner::Library;
+            (log.value, log.stale_files) = (extras.value.clone(), extras.stale_files.clone());
+            log.active_mut().packed = extras.packed;
+        }
         log.log_start = entry.log_start;
         log.high_watermark = entry.high_watermark;
         log.durable_end = log.log_end();
@@ -804,7 +870,10 @@ impl Log {
     pub(crate) fn raise_start(&mut self, start: Offset) {
         self.log_start = self.log_start.max(start.min(self.log_end()));
         self.high_watermark = self.high_watermark.max(self.log_start);
-        self.epochs.truncate_from_start(self.log_start);
+        // A library continues in the epoch of the last deleted record after a truncation to the start.
+        let kept = u64::from(self.owner == Owner::Library);
+        self.epochs
+            .truncate_from_start(Offset(self.log_start.0.saturating_sub(kept)));
         self.epochs_dirty = true;
         self.drop_damage_below(self.log_start);
     }
@@ -830,6 +899,7 @@ impl Log {
         self.vouched.clear();
         self.deleted_prefix = None;
         self.drop_damage_below(Offset(u64::MAX));
+        self.place_step = self.place_step.min(MIN_STEP);
         self.oldest = offset;
         self.log_start = offset;
         self.durable_start = offset;

@@ -16,6 +16,7 @@ use crate::limits::BLOCK;
 use crate::names::SegmentName;
 use crate::partition::excerpt::Excerpt;
 use crate::partition::index_load::Load;
+use crate::partition::packed::Packed;
 use crate::types::{Offset, PartitionId, Pos};
 
 const B: u64 = BLOCK as u64;
@@ -24,6 +25,8 @@ const MAX_CHUNK: usize = 1 << 20;
 /// Chunks for small batches stop growing at this size. Tails then reuse each other's chunks, whatever the number of
 /// partitions; memory that moves between sizes has to be faulted in again.
 const USUAL_CHUNK: usize = 64 << 10;
+/// A segment's first bytes get a chunk of their size up to here, so that many tiny logs do not take a block each.
+const SMALL_CHUNK: usize = BLOCK / 2;
 
 #[derive(Debug)]
 struct Chunk {
@@ -122,6 +125,16 @@ impl Tail {
     }
 
     fn append_across_chunks(&mut self, mut bytes: &[u8], mut hint: usize, room_ahead: bool) {
+        // Only the last chunk may end inside a block, so a small one is replaced.
+        if self
+            .chunks
+            .back()
+            .is_some_and(|it| it.buf.capacity() < BLOCK && it.buf.remaining() < bytes.len() + hint)
+            && let Some(small) = self.pop_back_chunk()
+        {
+            self.end = small.start;
+            self.append_across_chunks(&small.buf, bytes.len() + hint, room_ahead);
+        }
         while !bytes.is_empty() {
             if self.chunks.back().is_none_or(|chunk| chunk.buf.remaining() == 0) {
                 self.add_chunk(bytes.len() + hint, room_ahead);
@@ -151,11 +164,11 @@ impl Tail {
         // A partition that has filled a chunk is busy: the next one is twice as large.
         let last = self.chunks.back().filter(|_| room_ahead);
         let grown = last.map_or(BLOCK, |chunk| USUAL_CHUNK.min(chunk.buf.capacity() * 2));
-        let size = wanted.max(grown).min(MAX_CHUNK).next_power_of_two();
-        self.push_chunk(Chunk {
-            start,
-            buf: AppendBuf::with_capacity(size),
-        });
+        let buf = match start == Pos(0) && wanted <= SMALL_CHUNK {
+            true => AppendBuf::small(wanted.next_power_of_two()),
+            false => AppendBuf::with_capacity(wanted.max(grown).min(MAX_CHUNK).next_power_of_two()),
+        };
+        self.push_chunk(Chunk { start, buf });
     }
 
     fn push_chunk(&mut self, chunk: Chunk) {
@@ -462,6 +475,8 @@ pub(crate) struct Segment {
     pub(crate) last_read: Option<Pos>,
     /// Taking it away invalidates all that the cache has of the segment.
     pub(crate) cache_key: Option<CacheKey>,
+    /// How much of a small log is in the pack.
+    pub(crate) packed: Option<Packed>,
     /// Full index blocks in the index file.
     pub(crate) index_blocks: usize,
     /// The index file ends with its seal.
@@ -534,6 +549,7 @@ impl Segment {
             excerpt: None,
             last_read: None,
             cache_key: None,
+            packed: None,
             index_blocks: 0,
             index_sealed: false,
             index_distrusted: false,
@@ -637,6 +653,7 @@ impl Segment {
             self.allocated = Pos(0);
         }
         self.cache_key = None;
+        self.packed.take_if(|it| it.end > pos);
         self.found = Pos(0);
         self.next = next;
         self.began = self.began.min((pos, next));

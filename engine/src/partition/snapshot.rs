@@ -3,6 +3,11 @@
 //! A snapshot is valid only if header and body match their checksums. The header is written with the last bytes, so a
 //! torn snapshot is invalid. For the layout, see `docs/internals/formats.md`, section "Snapshot".
 
+use std::borrow::Cow;
+use std::io::{Read, Write};
+use std::sync::Arc;
+
+use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 use thiserror::Error;
 
 use crate::canary::Canary;
@@ -13,13 +18,14 @@ use crate::formats::epochs::EpochTable;
 use crate::formats::producers::ProducerTable;
 use crate::formats::transactions::TransactionTable;
 use crate::io::buf::{AppendBuf, BufSlice};
-use crate::limits::{BLOCK, FORMAT_VERSION};
+use crate::limits::{BLOCK, SMALL_LOG_BYTES, format_version, owner_of_version};
 pub use crate::names::SNAPSHOT_FILES;
 use crate::partition::damage::{Cause, Damage, GivenUp};
 use crate::partition::deleted_prefix::DeletedPrefix;
 use crate::partition::log::Log;
+use crate::partition::packed::{PackSpan, Packed};
 use crate::partition::segment::{Segment, SegmentState};
-use crate::types::{LeaderEpoch, Lsn, Offset, PartitionId, Pos, Term, TopicId};
+use crate::types::{LeaderEpoch, Lsn, Offset, Owner, PartitionId, Pos, Term, TopicId};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"RFCP");
 const HEADER_BYTES: usize = 96;
@@ -42,6 +48,8 @@ pub enum SnapshotError {
 /// Header of a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SnapshotHeader {
+    /// Stored as the version. A library's entries have [`Extras`], and its body is [compressed](Compressor).
+    pub(crate) owner: Owner,
     pub node: u32,
     pub generation: u64,
     pub shard: u16,
@@ -58,6 +66,7 @@ pub struct SnapshotHeader {
     pub(crate) body_crc: u32,
     /// `None` if the journal or the snapshots may hold deleted records. Otherwise the wall time before which they hold no record at all.
     pub(crate) erased_before_ms: Option<i64>,
+    pub(crate) pack: PackSpan,
 }
 
 impl SnapshotHeader {
@@ -66,7 +75,7 @@ impl SnapshotHeader {
     pub(crate) fn encode(&self) -> BufSlice {
         let mut bytes = Vec::with_capacity(HEADER_BYTES);
         bytes.put_u32(MAGIC);
-        bytes.put_u32(FORMAT_VERSION);
+        bytes.put_u32(format_version(self.owner));
         bytes.put_u32(self.node);
         bytes.put_u32(u32::from(self.shard));
         bytes.put_u64(self.generation);
@@ -78,6 +87,8 @@ impl SnapshotHeader {
         bytes.put_u32(self.body_crc);
         bytes.put_u32(self.erased_before_ms.is_some().into());
         bytes.put_i64(self.erased_before_ms.unwrap_or(0));
+        bytes.put_u64(self.pack.generation);
+        bytes.put_u64(self.pack.len);
         bytes.resize(HEADER_BYTES - 4, 0);
         let crc = crc32fast::hash(&bytes);
         bytes.put_u32(crc);
@@ -98,28 +109,27 @@ impl SnapshotHeader {
             return Err(SnapshotError::Magic);
         }
         let version = reader.u32().unwrap_or(0);
-        if version != FORMAT_VERSION {
-            return Err(SnapshotError::Version(version));
-        }
+        let owner = owner_of_version(version).ok_or(SnapshotError::Version(version))?;
         let (content, crc) = bytes.split_at(HEADER_BYTES - 4);
         if crc32fast::hash(content).to_le_bytes() != crc {
             return Err(SnapshotError::Checksum("header"));
         }
-        let header = SnapshotHeader::parse(&mut reader).ok_or(SnapshotError::Length("header"))?;
+        let header = SnapshotHeader::parse(owner, &mut reader).ok_or(SnapshotError::Length("header"))?;
         let fits = header
             .body_bytes
             .checked_add(BLOCK as u64)
             .is_some_and(|end| end <= file_bytes);
-        if !fits || u64::from(header.count) * MIN_ENTRY > header.body_bytes {
+        if !fits || (owner == Owner::Broker && u64::from(header.count) * MIN_ENTRY > header.body_bytes) {
             return Err(SnapshotError::Length("body"));
         }
         Ok(header)
     }
 
-    fn parse(reader: &mut Reader<'_>) -> Option<SnapshotHeader> {
+    fn parse(owner: Owner, reader: &mut Reader<'_>) -> Option<SnapshotHeader> {
         let node = reader.u32()?;
         let shard = u16::try_from(reader.u32()?).ok()?;
         Some(SnapshotHeader {
+            owner,
             node,
             shard,
             generation: reader.u64()?,
@@ -130,7 +140,43 @@ impl SnapshotHeader {
             count: reader.u32()?,
             body_crc: reader.u32()?,
             erased_before_ms: (reader.u32()? == 1).then_some(reader.i64()?),
+            pack: PackSpan {
+                generation: reader.u64()?,
+                len: reader.u64()?,
+            },
         })
+    }
+}
+
+/// Compresses a library's body as one LZ4 frame. The entries of many small logs are nearly alike, and would outweigh their records.
+#[derive(Debug)]
+pub(crate) struct Compressor(FrameEncoder<Vec<u8>>);
+
+impl Compressor {
+    /// `None` if the owner's bodies are stored as they are.
+    pub(crate) fn of(owner: Owner) -> Option<Compressor> {
+        (owner == Owner::Library).then(|| {
+            Compressor(FrameEncoder::with_frame_info(
+                FrameInfo::new().block_size(BlockSize::Max64KB),
+                Vec::new(),
+            ))
+        })
+    }
+
+    /// Takes the bytes out of `plain`.
+    pub(crate) fn take(&mut self, plain: &mut Vec<u8>) {
+        self.0.write_all(plain).expect("it writes to memory");
+        plain.clear();
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.get_ref().len()
+    }
+
+    /// Replaces the last `plain` bytes by the whole body.
+    pub(crate) fn finish(mut self, plain: &mut Vec<u8>) {
+        self.take(plain);
+        *plain = self.0.finish().expect("it writes to memory");
     }
 }
 
@@ -158,8 +204,16 @@ fn entry_crc(seed: u64, content: &[u8]) -> u32 {
 
 /// Appends the snapshot entry of `log`, checksummed with `seed` ([`entry_seed`]). The entry includes everything that
 /// the log accepted before LSN `applied`, and possibly more, which replay skips. With `carry`, it also holds every byte
-/// that is in no file yet. Otherwise the caller must write back all whole blocks before the snapshot becomes valid.
-pub(crate) fn encode_entry(log: &Log, seed: u64, applied: Lsn, carry: bool, out: &mut Vec<u8>) {
+/// that is in no file yet, except those that are `packed`. Otherwise the caller must write back all whole blocks before the
+/// snapshot becomes valid.
+pub(crate) fn encode_entry(
+    log: &Log,
+    seed: u64,
+    applied: Lsn,
+    carry: bool,
+    packed: Option<Packed>,
+    out: &mut Vec<u8>,
+) {
     let start = out.len();
     out.put_u32(0);
     out.put(log.id.topic.0);
@@ -171,6 +225,9 @@ pub(crate) fn encode_entry(log: &Log, seed: u64, applied: Lsn, carry: bool, out:
     out.put_u64(log.log_start.0);
     out.put_u64(log.high_watermark.0);
     out.put_u64(log.oldest.0);
+    if log.owner == Owner::Library {
+        Extras::encode(log, packed, out);
+    }
     log.epochs.encode_into(out);
     log.producers.encode_into(out);
     out.put_u32(log.trusted_producers.len() as u32);
@@ -182,7 +239,7 @@ pub(crate) fn encode_entry(log: &Log, seed: u64, applied: Lsn, carry: bool, out:
     vouched.iter().for_each(|base| out.put_u64(base.0));
     out.put_u32(open.len() as u32);
     for segment in open {
-        encode_segment(segment, carry, out);
+        encode_segment(segment, carry, packed, out);
     }
     log.producers.transactions.encode_into(out);
     let len = (out.len() - start + 4) as u32;
@@ -275,12 +332,12 @@ fn open_segments(log: &Log, carry: bool) -> Vec<&Segment> {
         .collect()
 }
 
-fn encode_segment(segment: &Segment, carry: bool, out: &mut Vec<u8>) {
+fn encode_segment(segment: &Segment, carry: bool, packed: Option<Packed>, out: &mut Vec<u8>) {
     let floor = segment.end().floor(BLOCK as u64);
-    let from = if carry {
-        segment.written.min(floor).max(segment.tail.start())
-    } else {
-        floor
+    let from = match packed {
+        Some(packed) => packed.end,
+        None if carry => segment.written.min(floor).max(segment.tail.start()),
+        None => floor,
     };
     out.put_u64(segment.base.0);
     out.put_u64(segment.next.0);
@@ -288,9 +345,55 @@ fn encode_segment(segment: &Segment, carry: bool, out: &mut Vec<u8>) {
     out.put_u64(segment.end().0 - from.0);
     segment
         .tail
-        .slices(from, segment.end())
-        .iter()
-        .for_each(|slice| out.extend_from_slice(slice));
+        .views(from, segment.end())
+        .for_each(|slice| out.extend_from_slice(&slice));
+}
+
+/// The fields that only a library's entries have.
+#[derive(Debug, Clone)]
+pub(crate) struct Extras {
+    pub(crate) value: Option<Arc<[u8]>>,
+    pub(crate) stale_files: Vec<Offset>,
+    /// The tail of the only segment has zeros for these bytes, until recovery has read the pack.
+    pub(crate) packed: Option<Packed>,
+}
+
+impl Extras {
+    fn encode(log: &Log, packed: Option<Packed>, out: &mut Vec<u8>) {
+        out.put_u32(log.value.as_ref().map_or(0, |it| it.len() as u32 + 1));
+        out.extend_from_slice(log.value.as_deref().unwrap_or_default());
+        out.put_u32(log.stale_files.len() as u32);
+        log.stale_files.iter().for_each(|base| out.put_u64(base.0));
+        out.put_u32(packed.map_or(0, |it| it.end.0 as u32));
+        if let Some(packed) = packed {
+            out.put_u32(packed.key);
+            out.put_u32(packed.crc);
+            out.put_u64(packed.next.0);
+        }
+    }
+
+    fn decode(reader: &mut Reader<'_>, generation: u64) -> Option<Extras> {
+        let value = match reader.u32()?.checked_sub(1) {
+            Some(len) => Some(reader.bytes(len as usize)?.into()),
+            None => None,
+        };
+        let stale_files = decode_offsets(reader)?;
+        let packed = match Some(u64::from(reader.u32()?)).filter(|end| *end <= SMALL_LOG_BYTES)? {
+            0 => None,
+            end => Some(Packed {
+                generation,
+                end: Pos(end),
+                key: reader.u32()?,
+                crc: reader.u32()?,
+                next: Offset(reader.u64()?),
+            }),
+        };
+        Some(Extras {
+            value,
+            stale_files,
+            packed,
+        })
+    }
 }
 
 /// A segment as stored in a snapshot.
@@ -315,6 +418,7 @@ pub struct Entry {
     pub log_start: Offset,
     pub high_watermark: Offset,
     pub(crate) oldest: Offset,
+    pub(crate) extras: Option<Extras>,
     pub epochs: EpochTable,
     pub producers: ProducerTable,
     /// Base offsets of the segments whose `.producers` files are valid.
@@ -335,10 +439,33 @@ pub fn decode_body(
     body: &[u8],
     cfg: &StoreConfig,
 ) -> Result<Vec<Entry>, SnapshotError> {
-    if crc32fast::hash(body) != header.body_crc {
+    decode_entries(header, &plain_body(header, body)?, cfg)
+}
+
+/// Verifies a body as it is stored, and returns its entries and sections.
+pub(crate) fn plain_body<'a>(
+    header: &SnapshotHeader,
+    stored: &'a [u8],
+) -> Result<Cow<'a, [u8]>, SnapshotError> {
+    if crc32fast::hash(stored) != header.body_crc {
         return Err(SnapshotError::Checksum("body"));
     }
-    let mut rest = body;
+    if header.owner == Owner::Broker {
+        return Ok(stored.into());
+    }
+    let mut plain = Vec::new();
+    match FrameDecoder::new(stored).read_to_end(&mut plain) {
+        Ok(len) if u64::from(header.count) * MIN_ENTRY <= len as u64 => Ok(plain.into()),
+        _ => Err(SnapshotError::Length("body")),
+    }
+}
+
+pub(crate) fn decode_entries(
+    header: &SnapshotHeader,
+    plain: &[u8],
+    cfg: &StoreConfig,
+) -> Result<Vec<Entry>, SnapshotError> {
+    let mut rest = plain;
     let mut entries = Vec::with_capacity(header.count as usize);
     for _ in 0..header.count {
         let len = Reader::new(rest).u32().ok_or(SnapshotError::Length("entry"))? as usize;
@@ -351,12 +478,12 @@ pub fn decode_body(
         if entry_crc(entry_seed(header.term, header.number), content).to_le_bytes() != crc {
             return Err(SnapshotError::Checksum("entry"));
         }
-        entries.push(decode_entry(content, cfg).ok_or(SnapshotError::Length("entry"))?);
+        entries.push(decode_entry(header, content, cfg).ok_or(SnapshotError::Length("entry"))?);
     }
     Ok(entries)
 }
 
-fn decode_entry(content: &[u8], cfg: &StoreConfig) -> Option<Entry> {
+fn decode_entry(header: &SnapshotHeader, content: &[u8], cfg: &StoreConfig) -> Option<Entry> {
     let mut reader = Reader::new(content);
     let _len = reader.u32()?;
     let topic = TopicId(reader.array()?);
@@ -370,6 +497,11 @@ fn decode_entry(content: &[u8], cfg: &StoreConfig) -> Option<Entry> {
     let applied = Lsn(reader.u64()?);
     let (log_start, high_watermark) = (Offset(reader.u64()?), Offset(reader.u64()?));
     let oldest = Offset(reader.u64()?);
+    let extras = match header.owner {
+        Owner::Broker => None,
+        Owner::Library => Some(Extras::decode(&mut reader, header.pack.generation)?),
+    };
+    let packed = extras.as_ref().and_then(|it| it.packed);
     let (mut epochs, rest) = EpochTable::decode(reader.rest(), cfg.epoch_entries)?;
     epochs.set_accepted(LeaderEpoch(flags >> 1));
     let (mut producers, rest) = ProducerTable::decode(rest, cfg.producers)?;
@@ -389,7 +521,7 @@ fn decode_entry(content: &[u8], cfg: &StoreConfig) -> Option<Entry> {
     let count = reader.count(32)?;
     let mut segments = Vec::with_capacity(count);
     for _ in 0..count {
-        segments.push(decode_segment(&mut reader)?);
+        segments.push(decode_segment(&mut reader, packed)?);
     }
     producers.transactions = TransactionTable::decode(reader.rest())?;
     (!segments.is_empty()).then_some(Entry {
@@ -400,6 +532,7 @@ fn decode_entry(content: &[u8], cfg: &StoreConfig) -> Option<Entry> {
         log_start,
         high_watermark,
         oldest,
+        extras,
         epochs,
         producers,
         trusted_producers,
@@ -415,12 +548,13 @@ fn decode_offsets(reader: &mut Reader<'_>) -> Option<Vec<Offset>> {
     (0..count).map(|_| reader.u64().map(Offset)).collect()
 }
 
-fn decode_segment(reader: &mut Reader<'_>) -> Option<SegmentEntry> {
+fn decode_segment(reader: &mut Reader<'_>, packed: Option<Packed>) -> Option<SegmentEntry> {
     let (base, next) = (Offset(reader.u64()?), Offset(reader.u64()?));
     let end = Pos(reader.u64()?);
     let len = usize::try_from(reader.u64()?).ok()?;
-    let tail = reader.bytes(len)?.to_vec();
-    let starts_at_block = (end.0.checked_sub(len as u64)?).is_multiple_of(BLOCK as u64);
+    let mut tail = vec![0; packed.map_or(0, |it| it.end.0 as usize)];
+    tail.extend_from_slice(reader.bytes(len)?);
+    let starts_at_block = (end.0.checked_sub(tail.len() as u64)?).is_multiple_of(BLOCK as u64);
     (starts_at_block && base <= next).then_some(SegmentEntry {
         base,
         next,
@@ -452,9 +586,11 @@ mod tests {
             log.segments[0].base = Offset(offset);
             log.segments[0].next = Offset(offset);
             let seed = entry_seed(term, number);
-            encode_entry(&log, seed, Lsn(offset), false, &mut body);
+            encode_entry(&log, seed, Lsn(offset), false, None, &mut body);
         }
         let header = SnapshotHeader {
+            owner: Owner::Broker,
+            pack: PackSpan::default(),
             node: 1,
             generation: 1,
             shard: 0,

@@ -14,6 +14,7 @@ mod extents;
 mod generations;
 mod incarnation;
 mod offline;
+mod pack;
 mod replay;
 mod ring;
 mod set;
@@ -37,10 +38,11 @@ use crate::partition::append_times::{self, AppendTimes};
 use crate::partition::compaction::Progress;
 use crate::partition::first_batches::FirstBatches;
 use crate::partition::log::Log;
-use crate::partition::snapshot::{Entry, SnapshotHeader, decode_body};
+use crate::partition::packed::PackSpan;
+use crate::partition::snapshot::{Entry, SnapshotHeader, decode_entries, plain_body};
 use crate::store::checkpoint::{Checkpointer, INITIAL_SNAPSHOT_BYTES};
 use crate::store::{Ops, Pending, Store};
-use crate::types::{Lsn, Now, PartitionId, Term};
+use crate::types::{Lsn, Now, Owner, PartitionId, Term};
 
 pub use offline::offline_store;
 pub(crate) use replay::Replayed;
@@ -256,12 +258,25 @@ pub(crate) struct Snapshots {
     pub(crate) spans: HashMap<PartitionId, RemoteSpan>,
     /// See [`SnapshotHeader::erased_before_ms`].
     erased_before_ms: Option<i64>,
+    body_bytes: u64,
+    pack_span: PackSpan,
+    /// Only a library has one.
+    pack: Option<crate::store::pack::Found>,
     pub(crate) older_used: bool,
     /// The paths of those that were missing or empty.
     created: Vec<String>,
 }
 
 impl Snapshots {
+    fn checkpointer(&self) -> Checkpointer {
+        let allocated = self.lens.map(|len| len / BLOCK as u64 * BLOCK as u64);
+        let mut checkpointer = Checkpointer::new(self.files, allocated, self.newest, self.number, self.lsn);
+        if let Some(pack) = self.pack {
+            checkpointer.resume_pack(pack, self.body_bytes);
+        }
+        checkpointer
+    }
+
     fn empty() -> Snapshots {
         Snapshots {
             files: [FileId(0); SNAPSHOT_FILES.len()],
@@ -278,6 +293,9 @@ impl Snapshots {
             stopped: Vec::new(),
             spans: HashMap::new(),
             erased_before_ms: Some(0),
+            body_bytes: 0,
+            pack_span: PackSpan::default(),
+            pack: None,
             older_used: false,
             created: Vec::new(),
         }
@@ -320,12 +338,13 @@ fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots,
     let lsns: Vec<Lsn> = headers.iter().map(|(_, _, header)| header.lsn).collect();
     for (at, (slot, path, header)) in headers.into_iter().enumerate() {
         let body = files.read(&path, snapshots.files[slot], BLOCK as u64, header.body_bytes)?;
-        match decode_body(&header, &body, cfg) {
-            Ok(entries) => {
+        match plain_body(&header, &body).and_then(|body| Ok((decode_entries(&header, &body, cfg)?, body))) {
+            Ok((entries, body)) => {
                 (snapshots.newest, snapshots.number, snapshots.lsn) = (slot, header.number, header.lsn);
                 (snapshots.term, snapshots.erased_before_ms) = (header.term, header.erased_before_ms);
                 snapshots.keep = lsns.get(at + 1).copied().unwrap_or(header.lsn).min(header.lsn);
-                snapshots.entries = entries;
+                (snapshots.entries, snapshots.body_bytes, snapshots.pack_span) =
+                    (entries, header.body_bytes, header.pack);
                 let (times, stopped, compaction) =
                     append_times::decode(&header, &body, &mut snapshots.spans, &mut snapshots.first_batches);
                 snapshots.stopped = stopped;
@@ -391,15 +410,8 @@ impl Store {
         report.fenced = logs.iter().filter(|log| log.fenced.is_some()).count();
         resume.max_incarnation = incarnation::unpredictable(resume.max_incarnation, files.disk);
         let commit = Commit::new(&cfg, grain, checkpoint_lsn, resume);
-        let checkpoint = Checkpointer::new(
-            snapshots.files,
-            snapshots.lens.map(|len| len / BLOCK as u64 * BLOCK as u64),
-            snapshots.newest,
-            snapshots.number,
-            snapshots.lsn,
-        );
         let Files { disk, ops } = files;
-        let mut store = Store::assemble(cfg, commit, ops, checkpoint, disk.secret());
+        let mut store = Store::assemble(cfg, commit, ops, snapshots.checkpointer(), disk.secret());
         for log in logs {
             store.adopt(log);
         }
@@ -425,6 +437,12 @@ impl Store {
         }
         if let Some(log) = self.logs[no.0 as usize].as_deref_mut() {
             self.write_back.adopt(no, log);
+            self.checkpoint
+                .expect(log.value.as_ref().map_or(0, |it| it.len() as u64), 0);
+            if log.is_small() {
+                let bytes = log.dirty() - log.active().packed.map_or(0, |it| it.end.0);
+                self.checkpoint.expect(bytes, bytes);
+            }
         }
     }
 
@@ -561,6 +579,14 @@ fn replay_shard(
     let (cfg, ring) = ring::open(files, cfg, grain)?;
     cfg.check(grain)?;
     let mut snapshots = open_snapshots(files, &cfg)?;
+    if cfg.owner == Owner::Library {
+        snapshots.pack = Some(pack::open(
+            files,
+            &cfg,
+            snapshots.pack_span,
+            &mut snapshots.entries,
+        )?);
+    }
     if !Canary::NoDirectorySync.is_on() {
         files.one(&dir, DiskOp::SyncDir { path: dir.clone() })?;
     }

@@ -38,6 +38,8 @@ pub fn offline_store(cfg: StoreConfig) -> Store {
         prev_lsn: start,
         directory: Default::default(),
         carried: 0,
+        usable_bytes: cfg.journal_file_bytes,
+        current_bytes: cfg.journal_file_bytes,
     };
     let commit = Commit::new(&cfg, BLOCK, start, resume);
     let checkpointer = Checkpointer::new(

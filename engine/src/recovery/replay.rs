@@ -225,14 +225,17 @@ fn begin(
             snapshots.lsn
         ))
     })?;
-    if !has_frames_below(files, ring, &cursor, grain as u64)? {
+    if has_frames_below(files, ring, &cursor, grain as u64)? {
+        return Ok(cursor);
+    }
+    // A file whose last frame ends at the snapshot is not needed, and a crash may have interrupted its erasure.
+    start_of_next(ring, cursor.first.plus(capacity), snapshots.lsn).ok_or_else(|| {
         let path = &ring.files[cursor.file].path;
-        return Err(damaged(format!(
+        damaged(format!(
             "{path} is empty, but frames were in it when the snapshot was made. Put back what it held; without that, `ringfence dump` still \
              reads the segments below logs/"
-        )));
-    }
-    Ok(cursor)
+        ))
+    })
 }
 
 /// Replays the journal, twice if its bytes exceed `budget`; see [`Spill`].
@@ -383,6 +386,7 @@ fn first_header(
         grain: grain as u32,
         file_bytes: cfg.journal_file_bytes,
         files: cfg.journal_files as u32,
+        usable_bytes: Some(cfg.first_journal_file_bytes(grain)).filter(|it| *it < cfg.journal_file_bytes),
     };
     let found = &mut ring.files[0];
     let write = DiskOp::Write {
@@ -396,24 +400,27 @@ fn first_header(
     Ok(())
 }
 
+fn cursor_in(ring: &Ring, first: Lsn, lsn: Lsn) -> Option<Cursor> {
+    let file = ring.starting_at(first)?;
+    let incarnation = ring.files[file].header?.incarnation;
+    Some(Cursor {
+        file,
+        first,
+        incarnation,
+        lsn,
+    })
+}
+
+/// The start of the file at `first`, if the frames before it end at `lsn`. They may end before their file does.
+fn start_of_next(ring: &Ring, first: Lsn, lsn: Lsn) -> Option<Cursor> {
+    let next = cursor_in(ring, first, first)?;
+    (ring.files[next.file].header?.prev_end == lsn).then_some(next)
+}
+
 /// The cursor for `lsn`, a frame boundary that a snapshot or a frame's durable LSN refers to.
 fn start_cursor(ring: &Ring, lsn: Lsn, capacity: u64) -> Option<Cursor> {
-    let at = |first: Lsn, lsn: Lsn| {
-        let file = ring.starting_at(first)?;
-        let incarnation = ring.files[file].header?.incarnation;
-        Some(Cursor {
-            file,
-            first,
-            incarnation,
-            lsn,
-        })
-    };
-    // Frames may end before their file does. The next file's header records where.
-    let start_of_next = |first: Lsn| {
-        let next = at(first, first)?;
-        let header = ring.files[next.file].header?;
-        (header.prev_end == lsn).then_some(next)
-    };
+    let at = |first, lsn| cursor_in(ring, first, lsn);
+    let start_of_next = |first| start_of_next(ring, first, lsn);
     let first = Lsn(lsn.0 / capacity * capacity);
     if first < lsn {
         // A file whose last frame ends at `lsn` is not needed, and may have been reused.
@@ -789,11 +796,14 @@ impl Replay<'_> {
                 };
             }
         }
+        let limit_of = |found: &super::ring::Found| Some(found.header?.limit());
+        let usable_bytes = self.ring.files.iter().filter_map(limit_of).max();
+        let usable_bytes = usable_bytes.unwrap_or(self.cfg.journal_file_bytes);
         let files = self.ring.files.iter().zip(states).map(|(found, state)| RingFile {
             file: found.file,
             state,
             content: match found.header {
-                Some(_) => Content::unknown(self.cfg.journal_file_bytes),
+                Some(_) => Content::unknown(usable_bytes),
                 None => Content::ZEROS,
             },
         });
@@ -806,6 +816,8 @@ impl Replay<'_> {
             prev_lsn: self.prev_lsn,
             directory: self.directory,
             carried: self.extents.bytes(),
+            usable_bytes,
+            current_bytes: limit_of(&self.ring.files[current]).unwrap_or(usable_bytes),
         };
         let dropped = std::mem::take(&mut self.state.dropped);
         Replayed {
@@ -837,6 +849,7 @@ impl State {
             .iter()
             .map(|entry| {
                 let mut log = Log::restored(entry);
+                log.owner = cfg.owner;
                 log.is_stopped = snapshots.stopped.contains(&entry.id);
                 log.append_times = snapshots.append_times.get(&entry.id).cloned().unwrap_or_default();
                 log.first_batches = snapshots
@@ -844,6 +857,7 @@ impl State {
                     .get(&entry.id)
                     .cloned()
                     .unwrap_or_default();
+                log.note_first_batch_of_small_log();
                 log.tiering.recorded = snapshots.spans.get(&entry.id).copied().map(Box::new);
                 log.restore_append_times();
                 log.compaction.progress = snapshots.compaction.get(&entry.id).cloned().unwrap_or_default();
@@ -873,16 +887,15 @@ impl State {
         let cfg = &self.cfg;
         self.logs.entry(id).or_insert_with(|| {
             let epochs = EpochTable::new(cfg.epoch_entries);
-            (
-                Log::new(
-                    id,
-                    "",
-                    Default::default(),
-                    epochs,
-                    ProducerTable::new(cfg.producers),
-                ),
-                Lsn(0),
-            )
+            let mut log = Log::new(
+                id,
+                "",
+                Default::default(),
+                epochs,
+                ProducerTable::new(cfg.producers),
+            );
+            log.owner = cfg.owner;
+            (log, Lsn(0))
         })
     }
 
@@ -941,15 +954,12 @@ impl State {
                 prefix,
                 ..
             } => {
-                // New segments may get the same base offsets, so the old index files must not be used.
                 let gone = log.truncate(*offset, *segment, *pos, prefix);
-                log.leftovers |= !gone.is_empty();
-                log.stale_indexes.extend(gone.iter().map(|s| s.base));
+                distrust_files(log, &gone);
             }
             RedoRecord::StartAt { offset, .. } => {
                 let gone = log.begin_at(*offset);
-                log.leftovers |= !gone.is_empty();
-                log.stale_indexes.extend(gone.iter().map(|s| s.base));
+                distrust_files(log, &gone);
             }
             RedoRecord::LogStart { offset, .. } => log.raise_start(*offset),
             RedoRecord::GiveUp {
@@ -962,6 +972,7 @@ impl State {
                 ..
             } => log.compaction.progress.replay(*removed, *purged, *source_epoch),
             RedoRecord::RemoteSpan { span, .. } => log.tiering.recorded = Some(Box::new(*span)),
+            RedoRecord::Value { value, .. } => log.value = Some(value.clone()),
             RedoRecord::AcceptLoss { .. } => {
                 log.fenced = None;
                 log.unnamed_loss = 0;
@@ -1018,6 +1029,14 @@ impl State {
     }
 }
 
+/// New segments may get the base offsets of those that a truncation has removed, so the old files must not be used.
+fn distrust_files(log: &mut Log, gone: &[Segment]) {
+    log.leftovers |= !gone.is_empty();
+    log.stale_indexes.extend(gone.iter().map(|s| s.base));
+    let bases = gone.iter().map(|s| s.base).chain([log.active().base]);
+    bases.for_each(|base| log.note_stale_file(base));
+}
+
 /// Whether `record` shows where its log ends, so that a frame lost before it cannot have held the log's last records.
 fn settles_log_end(record: &RedoRecord, log_end: Offset) -> bool {
     match record {
@@ -1032,6 +1051,7 @@ fn settles_log_end(record: &RedoRecord, log_end: Offset) -> bool {
         | RedoRecord::GiveUp { .. }
         | RedoRecord::Horizon { .. }
         | RedoRecord::RemoteSpan { .. }
+        | RedoRecord::Value { .. }
         | RedoRecord::Start { .. }
         | RedoRecord::Mark => false,
     }

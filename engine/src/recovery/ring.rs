@@ -119,7 +119,13 @@ pub(super) fn open(
     if fresh {
         remove_surplus(files, &dir, entries, cfg.journal_files)?;
         for number in 0..cfg.journal_files {
-            make_file(files, &dir, number, cfg.journal_file_bytes)?;
+            make_file(
+                files,
+                &dir,
+                number,
+                cfg.first_journal_file_bytes(grain),
+                cfg.journal_file_bytes,
+            )?;
         }
         files.one(&dir, DiskOp::SyncDir { path: dir.clone() })?;
     }
@@ -178,8 +184,14 @@ fn remove_surplus(
     generations::remove_shard_files(files, dir, &entries)
 }
 
-/// Creates one journal file: zeroes and syncs it under a temporary name, then renames it.
-fn make_file(files: &mut Files<'_>, dir: &str, number: usize, len: u64) -> Result<(), RecoverError> {
+/// Creates one journal file of `file_bytes`: zeroes `len` of them and syncs it under a temporary name, then renames it.
+fn make_file(
+    files: &mut Files<'_>,
+    dir: &str,
+    number: usize,
+    len: u64,
+    file_bytes: u64,
+) -> Result<(), RecoverError> {
     let path = format!("{dir}/{number:03}");
     let temporary = format!("{path}.tmp");
     let how = OpenHow {
@@ -192,9 +204,16 @@ fn make_file(files: &mut Files<'_>, dir: &str, number: usize, len: u64) -> Resul
     };
     files.one(&temporary, DiskOp::Resize { file, len: 0 })?;
     files.one(&temporary, DiskOp::Allocate { file, pos: 0, len })?;
-    let mut zeros = AppendBuf::with_capacity(ZERO_PIECE as usize);
-    zeros.append_zeros(ZERO_PIECE as usize);
-    let zeros = zeros.freeze();
+    if len < file_bytes {
+        files.one(
+            &temporary,
+            DiskOp::Resize {
+                file,
+                len: file_bytes,
+            },
+        )?;
+    }
+    let zeros = AppendBuf::zeros(ZERO_PIECE.min(len) as usize);
     let starts: Vec<u64> = (0..len.div_ceil(ZERO_PIECE)).map(|i| i * ZERO_PIECE).collect();
     for group in starts.chunks(ZERO_DEPTH) {
         let piece = |pos: &u64| {
@@ -348,6 +367,8 @@ fn rebuild(
         grain: grain as u32,
         file_bytes: cfg.journal_file_bytes,
         files: cfg.journal_files as u32,
+        // The frames may lie anywhere, so growth must zero nothing.
+        usable_bytes: None,
     };
     let prev_lsn = first_frame
         .filter(|first| first.incarnation == frame.incarnation)

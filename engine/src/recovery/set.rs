@@ -18,9 +18,10 @@ use crate::limits::BLOCK;
 use crate::names::SNAPSHOT_FILES;
 use crate::partition::append_times;
 use crate::partition::log::Log;
-use crate::partition::snapshot::{SnapshotHeader, decode_body, encode_entry, entry_seed};
+use crate::partition::packed::PackSpan;
+use crate::partition::snapshot::{Compressor, SnapshotHeader, decode_body, encode_entry, entry_seed};
 use crate::store::Ops;
-use crate::types::{Lsn, Now, ShardId, Term};
+use crate::types::{Lsn, Now, Owner, ShardId, Term};
 
 /// Path of the set's file.
 pub const JOURNAL_SET: &str = "journal-set";
@@ -89,6 +90,7 @@ pub fn open_drive_set(
             return Err(RecoverError::Damaged { shard: 0, what });
         }
         let set = JournalSet {
+            owner: template.owner,
             node_id,
             generation: 1,
             shards,
@@ -106,7 +108,14 @@ pub fn open_drive_set(
             generation: old.generation,
         });
     }
+    if (old.owner, template.owner) == (Owner::Library, Owner::Broker) {
+        let what = format!(
+            "{JOURNAL_SET} is that of a program that uses the engine as a library; choose another directory"
+        );
+        return Err(RecoverError::Damaged { shard: 0, what });
+    }
     let mut set = JournalSet {
+        owner: template.owner,
         term: Term(old.term.0 + u64::from(!Canary::NoNewTerm.is_on())),
         ..old
     };
@@ -263,7 +272,8 @@ fn make_generation(
             .files
             .iter()
             .map(|f| f.file)
-            .chain(snapshots.files);
+            .chain(snapshots.files)
+            .chain(snapshots.pack.into_iter().flat_map(|it| it.files));
         close_all(files, &journal_dir(old.generation, shard), open)?;
         // The new journals record neither deletions nor truncations, so their file operations must be completed now.
         let dropped = set_dropped_aside(files, &config(old, shard), &replayed.dropped)?;
@@ -355,13 +365,18 @@ fn write_snapshot(
     let mut body = Vec::new();
     let seed = entry_seed(cfg.term, number);
     logs.iter()
-        .for_each(|log| encode_entry(log, seed, Lsn(0), true, &mut body));
+        .for_each(|log| encode_entry(log, seed, Lsn(0), true, None, &mut body));
     logs.iter().for_each(|log| append_times::encode(log, &mut body));
     let mut compaction = Vec::new();
     logs.iter()
         .for_each(|log| log.compaction.progress.encode(log.id, &mut compaction));
     body.append(&mut compaction);
+    if let Some(compressor) = Compressor::of(cfg.owner) {
+        compressor.finish(&mut body);
+    }
     let header = SnapshotHeader {
+        owner: cfg.owner,
+        pack: PackSpan::default(),
         node: cfg.node,
         generation: cfg.generation,
         shard: cfg.shard.0,

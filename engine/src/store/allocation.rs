@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use crate::canary::Canary;
 use crate::io::{DiskError, DiskOp, FileClass, FileId, OpenHow};
 use crate::limits::{BLOCK, MAX_SEGMENT_BYTES};
-use crate::partition::log::{DirState, Listing, Log, LogState};
+use crate::partition::log::{DirState, Listing, Log, LogState, MIN_STEP};
 use crate::partition::segment::{FileState, Segment, SegmentState};
 use crate::store::{Ops, Outbox, Pending};
 use crate::types::{LogNo, Now, Offset, Pos, staggered};
@@ -18,8 +18,6 @@ use crate::types::{LogNo, Now, Offset, Pos, staggered};
 const B: u64 = BLOCK as u64;
 /// Largest step by which a segment is allocated ahead of need.
 const MAX_STEP: u64 = 16 << 20;
-/// Smallest allocation step.
-pub(super) const MIN_STEP: u64 = 64 << 10;
 /// The step of a log whose next append has to allocate its own space, even as a first write.
 pub(super) const NO_STEP: u64 = 1;
 /// With ample space, the steps of a segment that is younger than this grow twice as fast. Each delays the journal's flushes.
@@ -37,6 +35,11 @@ pub(super) enum Need {
     Descriptor,
     File {
         create: bool,
+    },
+    /// The file has [truncated batches](Log::stale_files) beyond this length.
+    Cut {
+        file: FileId,
+        len: Pos,
     },
     Room {
         from: Pos,
@@ -114,7 +117,10 @@ pub(super) fn need(log: &Log, base: Offset, may_open: bool, is_probe: bool) -> N
     let Some(segment) = log.segment(base).filter(|_| !waits && !log.is_dropping()) else {
         return Need::Nothing;
     };
+    let needs_no_file = log.is_small() && log.wanted == 0 && !is_probe;
+    let is_stale = log.stale_files.contains(&base) && segment.state() != SegmentState::Sealed;
     match (log.dir, segment.file) {
+        (dir, _) if needs_no_file && (dir != DirState::Unknown || !log.expects_dir) => Need::Nothing,
         (DirState::Unknown, _) => Need::Directory,
         (DirState::Making, _) | (_, FileState::Opening) => Need::Nothing,
         (DirState::Made, FileState::Closed) if segment.written == Pos(0) && log.listing != Listing::Known => {
@@ -127,10 +133,20 @@ pub(super) fn need(log: &Log, base: Offset, may_open: bool, is_probe: bool) -> N
         (DirState::Made, FileState::Closed) => Need::File {
             create: segment.in_file() == Pos(0),
         },
+        (DirState::Made, FileState::Open(_))
+            if is_stale && (segment.allocating.is_some() || segment.cutting) =>
+        {
+            Need::Nothing
+        }
+        (DirState::Made, FileState::Open(file)) if is_stale => Need::Cut {
+            file,
+            len: segment.in_file(),
+        },
         (DirState::Made, FileState::Open(_)) => {
             let is_active = base == log.active().base;
             let waiting = match log.waiting.front().filter(|_| is_active) {
                 Some(next) => next.request.batch.len() as u64,
+                None if is_active && log.wanted > 0 => log.wanted,
                 None if is_active && is_probe => {
                     segment.allocated.0.saturating_sub(segment.end().0) + MIN_STEP
                 }
@@ -192,6 +208,7 @@ pub(super) fn has_unwritten(log: &Log) -> bool {
 
 /// Begins to open `path` as the segment's file.
 pub(super) fn open(log: &mut Log, base: Offset, path: String, file: FileId, create: bool) -> DiskOp {
+    log.is_fileless = false;
     if let Some(segment) = log.segment_mut(base) {
         segment.file = FileState::Opening;
     }

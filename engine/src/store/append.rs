@@ -29,7 +29,7 @@ use crate::store::allocation::allocate_ahead;
 use crate::store::validation::Checked;
 use crate::store::writeback::Usage;
 use crate::store::{LogHandle, Outbox, Store, StoreEvent};
-use crate::types::{LeaderEpoch, LogNo, Now, Offset, PartitionId};
+use crate::types::{LeaderEpoch, LogNo, Now, Offset, Owner, PartitionId};
 
 /// Limit on the bytes of waiting appends; beyond it, appends fail as busy.
 const MAX_WAITING_BYTES: u64 = 64 << 20;
@@ -326,19 +326,50 @@ impl Store {
                 return Ok(Verdict::Accepted(original));
             }
         }
-        let rolls = log.rolls_before(time, header, len as u64);
+        let size = (header.next_offset().0 - header.base_offset.0, len);
+        let log_end = match self.make_room(now, time, no, size, request.is_awaited, out)? {
+            Ok(log_end) => log_end,
+            Err(obstacle) => return Ok(Verdict::Wait(obstacle)),
+        };
+        if batch.is_copy {
+            self.learn_epoch(now, no, batch.epoch());
+        }
+        let route = self.route(now, no, request, out);
+        Ok(Verdict::Accepted(self.accept(
+            now,
+            time,
+            (no, log_end),
+            batch,
+            route,
+            out,
+        )))
+    }
+
+    /// Rolls if so many offsets and bytes need it. Returns the log's end if they can be accepted now, or else what they wait for.
+    #[inline(always)]
+    pub(super) fn make_room(
+        &mut self,
+        now: Now,
+        time: WallTime,
+        no: LogNo,
+        (offsets, len): (u64, usize),
+        is_awaited: bool,
+        out: &mut Outbox,
+    ) -> Result<Result<Offset, Obstacle>, AppendError> {
+        let log = target(&mut self.logs, no);
+        let rolls = log.rolls_before(time, offsets, len as u64);
         let awaits_seals = rolls
             && log
                 .segments
                 .iter()
                 .nth_back(MAX_SEALING)
                 .is_some_and(|it| it.state() == SegmentState::Sealing);
-        let is_its_turn = request.is_awaited || self.io.admits_catch_up(self.runs.backlog());
+        let is_its_turn = is_awaited || self.io.admits_catch_up(self.runs.backlog());
         if !is_its_turn || awaits_seals || !self.has_room(len as u64) || self.is_extent_backlog_full(no, len)
         {
             return match self.is_out_of_space() {
                 true => Err(AppendError::NoSpace),
-                false => Ok(Verdict::Wait(Obstacle::Room)),
+                false => Ok(Err(Obstacle::Room)),
             };
         }
         if rolls {
@@ -350,27 +381,18 @@ impl Store {
         }
         let active = log.active();
         let log_end = active.next;
-        if active.allocated < active.end().plus(len as u64) || !matches!(active.file, FileState::Open(_)) {
-            if now.mono < log.place_retry_at {
-                return Err(AppendError::of_allocation(log.place_error));
-            }
-            if !self.admits_first_write(no, len) {
-                return Ok(Verdict::Wait(Obstacle::Allocation));
-            }
+        if (active.allocated < active.end().plus(len as u64) || !matches!(active.file, FileState::Open(_)))
+            && !self.admits_without_file(now, no, len)?
+        {
+            return Ok(Err(Obstacle::Allocation));
         }
-        if self.is_oversized(len) && !self.files().has_durable_name(no, out) {
-            return Ok(Verdict::Wait(Obstacle::Allocation));
+        if self.is_oversized(len)
+            && self.cfg.owner == Owner::Broker
+            && !self.files().has_durable_name(no, out)
+        {
+            return Ok(Err(Obstacle::Allocation));
         }
-        if batch.is_copy {
-            self.learn_epoch(now, no, batch.epoch());
-        }
-        Ok(Verdict::Accepted(self.accept(
-            now,
-            time,
-            (no, log_end),
-            batch,
-            out,
-        )))
+        Ok(Ok(log_end))
     }
 
     /// Starts a new leader epoch that a follower sees in a batch. The `EpochStart` record precedes the batch in the
@@ -397,17 +419,17 @@ impl Store {
 
     /// Adds the batch to memory and to the group commit. From here on the append cannot be withdrawn.
     #[inline(always)]
-    fn accept(
+    pub(super) fn accept(
         &mut self,
         now: Now,
         time: WallTime,
         (no, log_end): (LogNo, Offset),
         checked: &Checked<'_>,
+        route: Route,
         out: &mut Outbox,
     ) -> Appended {
         let (request, mut header) = (checked.request, checked.header);
         let bytes: &[u8] = &request.batch;
-        let route = self.route(now, no, request, out);
         let log = target(&mut self.logs, no);
         let append_time = log.append_time(&header, time).filter(|_| !checked.is_copy);
         let head = batch::stamped_head(bytes, &mut header, log_end, checked.epoch(), append_time);
@@ -487,7 +509,7 @@ fn effect_of(log: LogNo, batch: &PlacedBatch) -> Effect {
 
 /// What an append waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Obstacle {
+pub(super) enum Obstacle {
     Allocation,
     Room,
     Producers,
@@ -510,7 +532,7 @@ fn report(request: &AppendRequest, result: Result<Appended, AppendError>, out: &
 
 /// Borrows a log that passed [`Store::check_target`], and leaves the store's other fields free.
 #[inline(always)]
-fn target(logs: &mut [Option<Box<Log>>], no: LogNo) -> &mut Log {
+pub(super) fn target(logs: &mut [Option<Box<Log>>], no: LogNo) -> &mut Log {
     logs[no.0 as usize]
         .as_deref_mut()
         .expect("the target was checked")

@@ -2,7 +2,7 @@
 //!
 //! Order of effects:
 //!
-//! 1. The whole blocks of every captured partition are written.
+//! 1. The whole blocks of every captured partition are written, and so is the pack.
 //! 2. The file system is synced (one `syncfs`) and the device cache flushed (one `fdatasync`).
 //! 3. The captured records are durable in the journal.
 //! 4. The snapshot is written and synced.
@@ -22,12 +22,14 @@ use crate::limits::BLOCK;
 use crate::names::SNAPSHOT_FILES;
 use crate::partition::append_times;
 use crate::partition::log::Log;
+use crate::partition::packed::PackSpan;
 use crate::partition::segment::{FileState, SegmentState};
-use crate::partition::snapshot::{SnapshotHeader, encode_entry, entry_seed};
+use crate::partition::snapshot::{Compressor, SnapshotHeader, encode_entry, entry_seed};
 use crate::stats::StoreStats;
+use crate::store::pack::{self, Pack};
 use crate::store::writeback::WriteBack;
 use crate::store::{Ops, Outbox, Pending, Store, log_in};
-use crate::types::{LogNo, Lsn, Now, Offset};
+use crate::types::{LogNo, Lsn, Now, Offset, Owner};
 
 /// Longest delay from new data to a checkpoint, however little was written. Only snapshots hold the high watermarks
 /// that the owner does not journal.
@@ -94,10 +96,24 @@ pub(crate) struct Checkpointer {
     carried: u64,
     newer_carried: u64,
     preparing: Option<Preparing>,
+    /// Only a library has one.
+    pack: Option<Pack>,
+    pack_span: PackSpan,
+    /// About how many bytes the newest snapshot has, how many a library has added since its capture, and how many of those the
+    /// running checkpoint covers.
+    last_bytes: u64,
+    added_bytes: u64,
+    covered_bytes: u64,
+    /// The last [change](Commit::end_change) that the running checkpoint may have captured.
+    change_seq: u64,
     phase: Phase,
     /// Zeros may follow the snapshot's `body_bytes`.
     body: Vec<u8>,
     body_bytes: usize,
+    /// It takes a library's entries out of `body` until all are captured.
+    compressor: Option<Compressor>,
+    /// The captured values. Others of their size need this much more space if they compress less.
+    value_bytes: usize,
     /// Sections that are appended to `body` once all entries are captured.
     append_times: Vec<u8>,
     compaction: Vec<u8>,
@@ -165,9 +181,17 @@ impl Checkpointer {
             carried: 0,
             newer_carried: 0,
             preparing: None,
+            pack: None,
+            pack_span: PackSpan::default(),
+            last_bytes: 0,
+            added_bytes: 0,
+            covered_bytes: 0,
+            change_seq: 0,
             phase: Phase::Idle,
             body: Vec::new(),
             body_bytes: 0,
+            compressor: None,
+            value_bytes: 0,
             append_times: Vec::new(),
             compaction: Vec::new(),
             count: 0,
@@ -193,6 +217,32 @@ impl Checkpointer {
             completed: 0,
             required: 0,
         }
+    }
+
+    /// Continues a library's pack, and its snapshot of `snapshot_bytes`.
+    pub(crate) fn resume_pack(&mut self, found: pack::Found, snapshot_bytes: u64) {
+        (self.pack, self.last_bytes) = (Some(Pack::new(found)), snapshot_bytes);
+    }
+
+    pub(super) fn pack(&self) -> Option<&Pack> {
+        self.pack.as_ref()
+    }
+
+    /// Notes that the next snapshot will be larger by `bytes`, unless the pack takes the `record_bytes` among them.
+    pub(crate) fn expect(&mut self, bytes: u64, record_bytes: u64) {
+        self.added_bytes += bytes;
+        if let Some(pack) = &mut self.pack {
+            pack.expect(record_bytes);
+        }
+    }
+
+    /// Whether a library can add `bytes` to the snapshots without new space for them.
+    pub(super) fn has_room_for(&self, bytes: u64) -> bool {
+        BLOCK as u64 + self.last_bytes + self.added_bytes + bytes <= self.preallocated_bytes()
+    }
+
+    fn is_pack_allocating(&self) -> bool {
+        self.pack.as_ref().is_some_and(Pack::is_allocating)
     }
 
     fn set_phase(&mut self, phase: Phase) {
@@ -221,7 +271,8 @@ impl Checkpointer {
     /// Returns the next snapshot file to extend before this snapshot is written, and its new size. All files grow
     /// together: if the disk fills up later, a snapshot without space would block journal reuse and file removal.
     fn next_growth(&self) -> Option<(usize, u64)> {
-        let min_size = (BLOCK + self.body.len()).next_multiple_of(PIECE) as u64;
+        let min_size =
+            (BLOCK + self.body.len().max(self.body_bytes + self.value_bytes)).next_multiple_of(PIECE) as u64;
         let small = |slot: &usize| self.allocated[*slot] < min_size;
         let target = self.target();
         match self.tight {
@@ -239,7 +290,9 @@ impl Checkpointer {
         if !log.is_displaced {
             return false;
         }
-        let captured = (BLOCK + self.body.len() + self.append_times.len() + self.compaction.len()) as u64;
+        let compressed = self.compressor.as_ref().map_or(0, Compressor::len);
+        let captured =
+            (BLOCK + compressed + self.body.len() + self.append_times.len() + self.compaction.len()) as u64;
         let allocated = self.allocated[self.target()];
         !log.place_error.is_exhaustion()
             || captured + log.dirty() < allocated
@@ -252,7 +305,7 @@ impl Checkpointer {
 
     /// Whether no checkpoint can complete until something is freed.
     pub(super) fn is_blocked(&self) -> bool {
-        self.full || self.awaits_displaced
+        self.is_full() || self.awaits_displaced
     }
 
     /// Handles an extension that failed for lack of space. The snapshot is written even if its own file could not be
@@ -278,10 +331,10 @@ impl Checkpointer {
         }
     }
 
-    /// Whether the last checkpoint was abandoned because the disk was full.
+    /// Whether the last checkpoint was abandoned, or this one waits, because the disk is full.
     #[must_use]
     pub(crate) fn is_full(&self) -> bool {
-        self.full
+        self.full || self.pack.as_ref().is_some_and(Pack::is_refused)
     }
 
     /// The current phase.
@@ -295,7 +348,8 @@ impl Checkpointer {
     /// that work would otherwise wait for the next retention check.
     pub(crate) fn next_wake(&self) -> Option<u64> {
         match self.phase {
-            Phase::Capturing { .. } => Some(0),
+            Phase::Capturing { .. } => (!self.is_pack_allocating()).then_some(0),
+            Phase::Draining => self.pack.as_ref().and_then(Pack::next_wake),
             Phase::Idle if self.wanted => Some(self.failed_until),
             Phase::Idle => self.due_at.map(|at| at.max(self.failed_until)),
             _ => None,
@@ -330,7 +384,7 @@ impl Checkpointer {
         self.completed < self.required
     }
 
-    fn begin(&mut self, commit: &Commit) {
+    fn begin(&mut self, commit: &Commit, owner: Owner) {
         let lsn = commit.next_lsn();
         self.wanted = false;
         // If the previous checkpoint was abandoned, this one takes its number.
@@ -339,10 +393,12 @@ impl Checkpointer {
         self.due_at = None;
         self.carried = commit.carried();
         self.body.clear();
+        (self.compressor, self.value_bytes) = (Compressor::of(owner), 0);
         self.append_times.clear();
         self.compaction.clear();
         self.count = 0;
         self.displaced_bytes = 0;
+        self.covered_bytes = self.added_bytes;
         self.lsn = lsn;
         self.applied = lsn;
         self.pinned = 0;
@@ -368,16 +424,22 @@ impl Checkpointer {
             return;
         }
         // The snapshot carries the bytes that cannot be written back, so that they never pin the journal.
-        let carry = log.fenced.is_some() || self.can_carry(log);
+        let carry = log.fenced.is_some() || log.is_small() || self.can_carry(log);
+        let packed = self
+            .pack
+            .as_mut()
+            .filter(|_| log.is_small())
+            .and_then(|it| it.capture(log));
         if carry {
             self.displaced_bytes += log.counted_dirty();
         }
         let number = self.number + 1;
         let seed = entry_seed(cfg.term, number);
         let includes_dirty = carry && !(log.is_displaced && Canary::DisplacedLeftOut.is_on());
-        encode_entry(log, seed, applied, includes_dirty, &mut self.body);
+        encode_entry(log, seed, applied, includes_dirty, packed, &mut self.body);
         append_times::encode(log, &mut self.append_times);
         log.compaction.progress.encode(log.id, &mut self.compaction);
+        self.value_bytes += log.value.as_ref().map_or(0, |it| it.len());
         self.count += 1;
         if !carry && !log.is_dropping() && !log.is_written() && !Canary::CheckpointOvertakesWriteBack.is_on()
         {
@@ -398,16 +460,30 @@ impl Checkpointer {
     ) {
         let applied = commit.next_lsn();
         let last = (next + SLICE).min(logs.len());
+        if let Some(pack) = self.pack.as_mut().filter(|_| next == 0) {
+            pack.begin_counting();
+        }
         for no in next..last {
             self.capture_log(LogNo(no as u32), applied, cfg, commit, logs, write_back);
         }
         stats.checkpoint_slices += 1;
-        self.applied = applied;
+        (self.applied, self.change_seq) = (applied, commit.change_seq());
         let done = last == logs.len();
+        if let Some(compressor) = &mut self.compressor {
+            compressor.take(&mut self.body);
+        }
         if done {
             self.body.append(&mut self.append_times);
             self.body.append(&mut self.compaction);
+            if let Some(compressor) = self.compressor.take() {
+                compressor.finish(&mut self.body);
+            }
             self.body_bytes = self.body.len();
+            self.pack_span = self
+                .pack
+                .as_mut()
+                .map(|it| it.end_capture(self.lsn))
+                .unwrap_or_default();
         }
         self.drained_at = stats.written_back_bytes + write_back.dirty();
         self.set_phase(if done {
@@ -487,6 +563,8 @@ impl Checkpointer {
 
     fn write_header(&mut self, cfg: &StoreConfig, ops: &mut Ops, io: &mut IoScheduler, out: &mut Outbox) {
         let header = SnapshotHeader {
+            owner: cfg.owner,
+            pack: self.pack_span,
             node: cfg.node,
             generation: cfg.generation,
             shard: cfg.shard.0,
@@ -552,7 +630,7 @@ impl Checkpointer {
         let durable = commit.durable_lsn();
         // The captured frames must be durable. Otherwise other frames could reuse their LSNs after a crash, and replay
         // would skip those.
-        if self.outstanding > 0 || durable < self.applied {
+        if self.outstanding > 0 || durable < self.applied || commit.durable_seq() < self.change_seq {
             return;
         }
         let file = self.files[self.target()];
@@ -598,6 +676,8 @@ impl Checkpointer {
         self.set_phase(Phase::Idle);
         stats.checkpoints += 1;
         stats.snapshot_bytes = self.body_bytes as u64;
+        self.last_bytes = (self.body_bytes + self.value_bytes) as u64;
+        self.added_bytes -= self.covered_bytes;
         // Keep the buffer: the next snapshot is about as large, and fresh memory costs page faults.
         self.body.clear();
         let freed = match Canary::FreedBelowNewer.is_on() {
@@ -622,9 +702,11 @@ impl Store {
         let is_due = self.checkpoint.phase == Phase::Idle && self.checkpoint_due(now);
         match self.checkpoint.phase {
             Phase::Idle if is_due => {
-                self.checkpoint.begin(&self.commit);
+                self.checkpoint.begin(&self.commit, self.cfg.owner);
                 self.checkpoint.preparing = Some(self.io.device().rounds().prepare());
+                self.prepare_pack(now, out);
             }
+            Phase::Capturing { .. } if self.checkpoint.is_pack_allocating() => {}
             Phase::Syncing if self.commit.data_room() < self.commit.data_capacity() / 8 => {
                 self.io.device().rounds().hurry(now.mono);
             }
@@ -645,6 +727,26 @@ impl Store {
                 self.write_snapshot(out);
             }
         }
+        let (completed, may_write) = (self.checkpoint.completed, !self.stop.is_finishing());
+        let pack = self.checkpoint.pack.as_mut().filter(|_| may_write);
+        if let Some(op) = pack.and_then(|it| it.poll(now, completed)) {
+            self.schedule(IoClass::WriteBack, Pending::Pack, op, out);
+        }
+    }
+
+    fn prepare_pack(&mut self, now: Now, out: &mut Outbox) {
+        let (number, is_erasing) = (self.checkpoint.begun(), self.erasure.is_running());
+        let pack = self.checkpoint.pack.as_mut();
+        if let Some(op) = pack.and_then(|it| it.begin_capture(now, number, self.logs.len(), is_erasing)) {
+            out.ops.push((self.ops.id(Pending::Pack), op));
+        }
+    }
+
+    pub(super) fn pack_step(&mut self, now: Now, error: Option<DiskError>, out: &mut Outbox) {
+        let pack = self.checkpoint.pack.as_mut();
+        if pack.is_some_and(|it| it.completed(now, error).is_err()) {
+            self.fence_shard(FenceReason::SyncFailed, out);
+        }
     }
 
     fn write_snapshot(&mut self, out: &mut Outbox) {
@@ -658,7 +760,8 @@ impl Store {
     /// Starts the sync once the captured bytes are written, which may be the case immediately.
     fn end_draining(&mut self, out: &mut Outbox) {
         let checkpoint = &self.checkpoint;
-        if checkpoint.phase == Phase::Draining && checkpoint.pinned == 0 && !self.clear_leftovers(out) {
+        let is_written = checkpoint.pinned == 0 && checkpoint.pack.as_ref().is_none_or(Pack::is_written);
+        if checkpoint.phase == Phase::Draining && is_written && !self.clear_leftovers(out) {
             self.checkpoint.sync_everything(&mut self.ops, out);
         }
     }

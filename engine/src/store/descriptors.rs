@@ -12,8 +12,6 @@ pub(super) struct DescriptorQueue {
     waiting: BTreeSet<LogNo>,
     /// The logs are served in turn, from this one on.
     next: Option<LogNo>,
-    /// This one may exceed the limit until the next sweep.
-    exempt: Option<LogNo>,
     sweep_at: u64,
 }
 
@@ -29,24 +27,10 @@ impl DescriptorQueue {
         self.waiting.take(&no)
     }
 
-    pub(super) fn waiting(&self) -> impl Iterator<Item = LogNo> {
-        self.waiting.iter().copied()
-    }
-
-    pub(super) fn exempt(&mut self, no: LogNo) {
-        self.waiting.remove(&no);
-        self.exempt = Some(no);
-    }
-
-    pub(super) fn is_exempt(&self, no: LogNo) -> bool {
-        self.exempt == Some(no)
-    }
-
     /// Whether it is time to look for files that can be closed.
     pub(super) fn begin_sweep(&mut self, now: Now, logs: usize) -> bool {
         let is_due = now.mono >= self.sweep_at;
         if is_due {
-            self.exempt = None;
             self.sweep_at = now.after_ms(1 + logs as u64 / LOGS_PER_MS);
         }
         is_due

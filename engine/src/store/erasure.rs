@@ -54,11 +54,14 @@ impl Store {
             completed: self.checkpoint.completed(),
         };
         // Freeing space is more urgent.
-        let (stamped, may_write) = (
-            self.stamped(now),
-            !self.is_disk_full() && !self.removal.is_removing(),
-        );
-        match self.erasure.poll(stamped, &self.commit, counts, may_write) {
+        let (stamped, pack) = (self.stamped(now), self.checkpoint.pack());
+        let may_write =
+            !self.is_disk_full() && !self.removal.is_removing() && pack.is_none_or(|it| !it.lacks_space(now));
+        let is_in_pack = |lsn| pack.is_some_and(|it| it.has_bytes_below(lsn));
+        match self
+            .erasure
+            .poll(stamped, &self.commit, counts, may_write, is_in_pack)
+        {
             Some(Need::Zero(residue)) => self.zero(residue, out),
             // Where too little of the journal is free for that, a checkpoint frees more.
             Some(Need::LeaveFile) if self.commit.leave_file() => {}
@@ -73,12 +76,10 @@ impl Store {
             .begin_erasing(residue, self.io.piece().min(MAX_WRITE_BYTES));
         let len = (piece.bytes.end - piece.bytes.start) as usize;
         self.stats.erased_bytes += len as u64;
-        let mut zeros = AppendBuf::with_capacity(len);
-        zeros.append_zeros(len);
         let write = DiskOp::Write {
             file,
             pos: piece.bytes.start,
-            bufs: vec![zeros.freeze()],
+            bufs: vec![AppendBuf::zeros(len)],
             sync: false,
         };
         self.schedule(IoClass::Deletion, Pending::Erase(piece), write, out);

@@ -119,7 +119,10 @@ impl Store {
         match self.write_policy.route(now.mono, batch) {
             route
                 if route != Route::Journal
-                    && self.log(no).is_some_and(|log| log.active().allocated.0 > 0)
+                    && self
+                        .log(no)
+                        .map(Log::active)
+                        .is_some_and(|it| it.allocated.0 > 0 && matches!(it.file, FileState::Open(_)))
                     && self.files().has_durable_name(no, out) =>
             {
                 route

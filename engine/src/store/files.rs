@@ -192,11 +192,16 @@ impl LogFiles<'_> {
         }
     }
 
-    /// Closes a finished log's files, because other logs need the descriptors.
-    pub(super) fn close_segments(&mut self, no: LogNo, out: &mut Outbox) {
+    /// Closes all files of a log that no operation uses, and that no write-back is about to use.
+    pub(super) fn close_unused(&mut self, no: LogNo, out: &mut Outbox) {
+        let is_idle = |log: &Log| !(log.is_busy_on_disk() || log.queued) && log.held.is_empty();
+        self.close_segments(no, self.log(no).is_some_and(is_idle), out);
+    }
+
+    /// Closes a log's sealed files, and `with_unsealed` the others, because other logs need the descriptors.
+    pub(super) fn close_segments(&mut self, no: LogNo, with_unsealed: bool, out: &mut Outbox) {
         let segments = self.log_mut(no).into_iter().flat_map(|log| &mut log.segments);
-        let idle =
-            segments.filter(|s| s.state() == SegmentState::Sealed && s.readers == 0 && !s.is_loading());
+        let idle = segments.filter(|s| (with_unsealed || s.state() == SegmentState::Sealed) && s.is_idle());
         let files: Vec<FileId> = idle.filter_map(Segment::take_file).collect();
         for file in files {
             self.close_file(file, out);
@@ -283,7 +288,9 @@ impl LogFiles<'_> {
         out: &mut Outbox,
     ) {
         self.stats.segments_removed += 1;
-        let Some(log) = self.log_mut(no) else { return };
+        let Some(log) = self.log_mut(no).filter(|log| !log.has_no_files()) else {
+            return;
+        };
         let stand_in = log.take_stand_in(name.base());
         let producers = with_producers.then(|| log.path(name.base(), "producers"));
         for path in [log.path_of(name, "log"), log.path_of(name, "index")]

@@ -11,6 +11,7 @@
 //! - Truncation: I/O drains; ends lowered in memory; `Truncate` durable; later files and the index renamed; appends
 //!   resume. The record carries the surviving part of the last block, which a rewrite could tear.
 //! - Full resync: as truncation, with `StartAt`.
+//! - A library's change: all its records enter one frame; frame durable; acknowledged; in a snapshot.
 //! - Log start: raised in memory; `LogStart` durable; reported; earlier files renamed.
 //! - Partition deletion: appends stop; `Drop` durable; I/O drains; directory renamed; reported.
 //! - File removal: renamed to `*-delete`; two checkpoints; `file.delete.delay.ms`; shrunk in steps; unlinked. Freeing
@@ -36,11 +37,13 @@ mod erasure;
 pub(crate) mod extent;
 mod files;
 mod first_writes;
+mod growth;
 pub(crate) mod index_cache;
 mod index_loading;
 pub(crate) mod listing;
 mod log_start;
 mod maintenance;
+pub(crate) mod pack;
 mod pending;
 pub(crate) mod producer_rebuild;
 pub(crate) mod read;
@@ -56,6 +59,7 @@ pub mod upkeep;
 pub mod validation;
 pub(crate) mod view;
 mod watermarks;
+pub(crate) mod write;
 pub(crate) mod writeback;
 
 use std::collections::VecDeque;
@@ -99,7 +103,7 @@ use crate::store::small_files::SmallFiles;
 use crate::store::stall::{Stalls, Wait};
 use crate::store::watermarks::WatermarkWriter;
 use crate::store::writeback::{Usage, WriteBack};
-use crate::types::{LeaderEpoch, LogNo, Now, Offset, PartitionId, Pos};
+use crate::types::{LeaderEpoch, LogNo, Now, Offset, Owner, PartitionId, Pos};
 use deletion::PendingRemovals;
 pub(crate) use pending::{Ops, Pending};
 pub use view::ProducerCounts;
@@ -198,6 +202,7 @@ pub struct Store {
     allocator: Allocator,
     indexes: index_cache::IndexCache,
     first_writes: first_writes::FirstWrites,
+    growth: growth::Growth,
     reuses_files: bool,
     /// `None` if a log that lacks a descriptor refuses its appends.
     descriptors: Option<descriptors::DescriptorQueue>,
@@ -262,8 +267,9 @@ impl Store {
             allocator: Allocator::default(),
             indexes: index_cache::IndexCache::new(cfg.memory_bytes),
             first_writes: first_writes::FirstWrites::default(),
-            reuses_files: false,
-            descriptors: None,
+            growth: growth::Growth::default(),
+            reuses_files: cfg.owner == Owner::Library,
+            descriptors: (cfg.owner == Owner::Library).then(Default::default),
             logged_shard: cfg.shard.0,
             watermarks: WatermarkWriter::default(),
             cfg,
@@ -326,7 +332,8 @@ impl Store {
         self.logs.get_mut(no.0 as usize)?.as_deref_mut()
     }
 
-    pub(crate) fn add_log(&mut self, log: Log) -> LogNo {
+    pub(crate) fn add_log(&mut self, mut log: Log) -> LogNo {
+        log.owner = self.cfg.owner;
         #[cfg(feature = "canary")]
         let log = Log {
             dir_by_name: crate::canary::Canary::DropByName.is_on(),
@@ -395,11 +402,6 @@ impl Store {
     #[doc(hidden)]
     pub fn reuse_files(&mut self) {
         self.reuses_files = true;
-    }
-
-    /// Makes appends wait at the limit of open files, while other logs close theirs.
-    pub(crate) fn wait_for_descriptors(&mut self) {
-        self.descriptors.get_or_insert_default();
     }
 
     /// Names the shard in log messages by its number on a broker with several drives.
@@ -477,7 +479,7 @@ impl Store {
         report_failure(token, partition, result, out);
     }
 
-    fn try_begin_epoch(
+    pub(crate) fn try_begin_epoch(
         &mut self,
         now: Now,
         token: u64,
@@ -745,6 +747,9 @@ impl Store {
             Pending::Extent { extent, end } => self.extent_written(now, extent, end, result, out),
             Pending::SyncName { log, base } => self.name_synced(now, log, base, result, out),
             Pending::TruncateFile { log, base } => self.file_truncated(log, base, result, out),
+            Pending::CutStale { log, base } => self.stale_bytes_cut(now, log, base, result.err(), out),
+            Pending::Growth { is_write } => self.growth_step(now, is_write, result.err(), out),
+            Pending::Pack => self.pack_step(now, result.err(), out),
             Pending::Small { file } => self.small_step(now, file, result, out),
             Pending::Close { file } => self.ops.files.release(file),
             Pending::Checkpoint => self.checkpoint_step(now, result, out),
@@ -889,6 +894,9 @@ impl Store {
         if self.descriptors.is_some() {
             self.pass_descriptors(now, out);
         }
+        if !self.commit.is_grown() {
+            self.pump_growth(now, out);
+        }
         self.pump_erasure(now, out);
         // A checkpoint determines what must be written back, so it runs before write-back.
         self.pump_checkpoint(now, out);
@@ -902,6 +910,24 @@ impl Store {
         self.pump_cleaner(now, out);
         self.io.dispatch(&mut out.ops);
         self.measure_device(now);
+    }
+
+    #[cold]
+    fn pump_growth(&mut self, now: Now, out: &mut Outbox) {
+        if !self.is_halted()
+            && let Some(op) = self.growth.poll(now, &self.commit, self.io.piece())
+        {
+            let is_write = matches!(op, DiskOp::Write { .. });
+            self.schedule(IoClass::WriteBack, Pending::Growth { is_write }, op, out);
+        }
+    }
+
+    fn growth_step(&mut self, now: Now, is_write: bool, error: Option<DiskError>, out: &mut Outbox) {
+        self.growth.completed(now, error, &mut self.commit);
+        // Every write to a journal file is synced.
+        if is_write && error.is_some_and(DiskError::may_be_failed_flush) {
+            self.fence_shard(FenceReason::JournalFailed, out);
+        }
     }
 
     /// Whether the shard is fenced or stopping, so that no background work begins.
@@ -1016,6 +1042,8 @@ impl Store {
             && self.write_back.in_flight() == 0
             && self.runs.is_idle()
             && self.unblocked.is_empty()
+            && self.growth.is_idle()
+            && self.checkpoint.pack().is_none_or(pack::Pack::is_idle)
     }
 
     /// Fences the whole shard, in the step that saw the failure.

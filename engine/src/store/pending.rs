@@ -57,6 +57,12 @@ pub(crate) enum Pending {
     SyncName { log: LogNo, base: Offset },
     /// Truncating a sealing segment's file to its exact length.
     TruncateFile { log: LogNo, base: Offset },
+    /// Cutting truncated batches off the end of a segment's file.
+    CutStale { log: LogNo, base: Offset },
+    /// An allocation or a write that grows the journal.
+    Growth { is_write: bool },
+    /// A step on the pack.
+    Pack,
     /// A step of writing a small file.
     Small { file: FileId },
     /// Closing a descriptor; nothing waits for it.
@@ -100,6 +106,7 @@ impl Pending {
             }
             | Pending::SyncName { log, .. }
             | Pending::TruncateFile { log, .. }
+            | Pending::CutStale { log, .. }
             | Pending::List { log }
             | Pending::IndexLoad { log, .. }
             | Pending::Rebuild { log }
@@ -111,6 +118,8 @@ impl Pending {
             Pending::Journal
             | Pending::Close { .. }
             | Pending::Checkpoint
+            | Pending::Growth { .. }
+            | Pending::Pack
             | Pending::Erase(_)
             | Pending::Remove => None,
             Pending::Task { log, purpose } => (*purpose != Purpose::Inventory).then_some(*log),

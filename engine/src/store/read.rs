@@ -19,6 +19,7 @@ use std::ops::Range;
 use crate::error::ReadError;
 use crate::formats::batch::scheduler::Turn;
 use crate::formats::epochs::EpochOf;
+use crate::io::buf::BufSlice;
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, Done};
 use crate::limits::BLOCK;
@@ -116,6 +117,21 @@ pub(crate) struct TruncationPoint {
     pub(crate) pos: Pos,
     /// Bytes of the block before the position.
     pub(crate) prefix: Vec<u8>,
+    /// The batch at the position, if the truncation is before a batch.
+    pub(crate) batch: Option<BufSlice>,
+}
+
+impl TruncationPoint {
+    /// One whose block needs no bytes from the disk.
+    pub(super) fn bare(base: Offset, segment: Offset, pos: Pos) -> TruncationPoint {
+        TruncationPoint {
+            base,
+            segment,
+            pos,
+            prefix: Vec::new(),
+            batch: None,
+        }
+    }
 }
 
 /// What a reader should do next.

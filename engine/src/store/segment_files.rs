@@ -7,14 +7,13 @@ use crate::formats::meta::PartitionMeta;
 use crate::formats::producers::encode_file;
 use crate::io::scheduler::{IoClass, Pace};
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId};
-use crate::limits::BLOCK;
+use crate::limits::{BLOCK, SMALL_LOG_BYTES};
 use crate::maintenance::spares::MAX_FILL_MS;
 use crate::partition::damage::{Cause, Damage};
 use crate::partition::first_batches::Origin;
-use crate::partition::log::{DirState, Listing, Log, LogState};
+use crate::partition::log::{DirState, Listing, Log, LogState, MIN_STEP};
 use crate::partition::segment::{FileState, Segment, SegmentState};
 use crate::store::allocation::{self, Need};
-use crate::store::checkpoint::Phase;
 use crate::store::descriptors::DescriptorQueue;
 use crate::store::first_writes::Spare;
 use crate::store::pending::Opened;
@@ -22,7 +21,7 @@ use crate::store::shutdown::ShutdownPhase;
 use crate::store::small_files::SmallKind;
 use crate::store::writeback::{Piece, Step, URGENT_SHARE, Usage};
 use crate::store::{Outbox, Pending, Store, log_in};
-use crate::types::{LogNo, Now, Offset, PartitionId, Pos};
+use crate::types::{LogNo, Now, Offset, Owner, PartitionId, Pos};
 
 const B: u64 = BLOCK as u64;
 /// Each keeps its descriptor until a checkpoint.
@@ -39,9 +38,37 @@ impl Store {
         }
     }
 
-    /// Whether a batch of `len` bytes can be accepted before its log has a file.
+    /// Whether `len` bytes can be accepted although the active segment's file is not open, or lacks the space.
+    ///
+    /// # Errors
+    /// What has just kept the log from getting those.
     #[cold]
-    pub(super) fn admits_first_write(&mut self, no: LogNo, len: usize) -> bool {
+    pub(super) fn admits_without_file(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        len: usize,
+    ) -> Result<bool, AppendError> {
+        let Some(log) = self.log(no) else { return Ok(false) };
+        let end = log.active().end().plus(len as u64);
+        match self.cfg.owner {
+            // Its write-back opens the file again.
+            Owner::Library if end <= log.active().allocated => Ok(true),
+            Owner::Library if log.is_small() && self.may_stay_small(end, len) => Ok(true),
+            _ if now.mono < log.place_retry_at => Err(AppendError::of_allocation(log.place_error)),
+            Owner::Library => Ok(false),
+            Owner::Broker => Ok(self.admits_first_write(no, len)),
+        }
+    }
+
+    /// Whether a small log may grow by `len` bytes to `end`. A file would not free the memory of its last block.
+    fn may_stay_small(&self, end: Pos, len: usize) -> bool {
+        let has_memory = end.0 <= B || self.write_back.dirty() < self.cfg.dirty_bytes;
+        let is_ample = self.first_writes.is_enabled() && !self.is_disk_full();
+        end.0 <= SMALL_LOG_BYTES && has_memory && (is_ample || self.checkpoint.has_room_for(len as u64))
+    }
+
+    fn admits_first_write(&mut self, no: LogNo, len: usize) -> bool {
         let spare = Spare {
             snapshot_bytes: self
                 .checkpoint
@@ -56,7 +83,7 @@ impl Store {
             && self.logs[no.0 as usize]
                 .as_deref()
                 // `NO_STEP` has doubled if the allocation for this very batch is in flight.
-                .filter(|log| log.place_step >= allocation::MIN_STEP)
+                .filter(|log| log.place_step >= MIN_STEP)
                 .is_some_and(|log| self.first_writes.admit(no, log, len as u64, &spare))
     }
 
@@ -76,8 +103,7 @@ impl Store {
         if self.fenced.is_some() || (self.stop.is_finishing() && base == log.active().base) {
             return;
         }
-        let may_open = self.ops.files.in_use() < self.cfg.open_files
-            || self.descriptors.as_ref().is_some_and(|it| it.is_exempt(no));
+        let may_open = self.ops.files.in_use() < self.cfg.open_files;
         match allocation::need(log, base, may_open, self.shortages.is_probing(no)) {
             // The directory is still that of a deleted log of this partition.
             Need::Directory if self.removal.is_renaming(&log.dir()) => {}
@@ -93,6 +119,13 @@ impl Store {
             },
             Need::File { create: true } if self.reuses_files => self.files().create_segment(no, base, out),
             Need::File { create } => self.files().open_segment(no, base, create, out),
+            Need::Cut { file, len } => {
+                if let Some(segment) = log.segment_mut(base) {
+                    segment.allocating = Some(len);
+                }
+                let op = self.ops.id(Pending::CutStale { log: no, base });
+                out.ops.push((op, DiskOp::Resize { file, len: len.0 }));
+            }
             Need::Room { from, to } => {
                 if let Some(op) = allocation::extend(now, log, base, from, to) {
                     out.ops
@@ -129,7 +162,10 @@ impl Store {
                     // segments later.
                     log.listing = Listing::Unknown;
                     log.leftovers = true;
-                    log.stale_indexes.extend(log.segments.iter().map(|s| s.base));
+                    for base in Vec::from_iter(log.segments.iter().map(|s| s.base)) {
+                        log.stale_indexes.insert(base);
+                        log.note_stale_file(base);
+                    }
                     self.pending_removals.leftovers.push(no);
                 }
                 let Some(log) = self.log_mut(no) else { return };
@@ -502,6 +538,29 @@ impl Store {
         }
     }
 
+    pub(super) fn stale_bytes_cut(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        base: Offset,
+        error: Option<DiskError>,
+        out: &mut Outbox,
+    ) {
+        let Some(log) = self.log_mut(no) else { return };
+        if let Some(segment) = log.segment_mut(base) {
+            (segment.allocating, segment.found) = (None, Pos(0));
+        }
+        match error {
+            None => {
+                log.stale_files.retain(|it| *it != base);
+                self.advance_allocation(now, no, base, out);
+                self.file_became_ready(now, no, base, out);
+            }
+            Some(DiskError::NoSpace) => self.allocation_failed(now, no, DiskError::NoSpace, out),
+            Some(_) => self.fence_partition(no, FenceReason::SegmentFailed, out),
+        }
+    }
+
     /// Resumes the work that waited for a segment's file to be opened or extended.
     fn file_became_ready(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
         self.queue_write_back(no);
@@ -594,34 +653,23 @@ impl Store {
             .as_mut()
             .is_some_and(|it| it.begin_sweep(now, count))
         {
-            self.sweep_files(now, out);
+            self.sweep_files(out);
         }
     }
 
+    /// Unwritten bytes do not keep a file open, because their write-back could wait for a descriptor that they hold.
     #[cold]
-    fn sweep_files(&mut self, now: Now, out: &mut Outbox) {
-        let before = out.ops.len();
+    fn sweep_files(&mut self, out: &mut Outbox) {
         self.files().close_sealed_beyond(0, out);
-        let mut has_unwritten = false;
-        for no in 0..self.logs.len() {
-            has_unwritten |= self.close_unused_file(LogNo(no as u32), out);
-        }
-        let waiting = || self.descriptors.iter().flat_map(DescriptorQueue::waiting);
-        if waiting().next().is_none() || out.ops.len() > before {
-            return;
-        }
-        let is_stuck = self.checkpoint.phase() == Phase::Draining && self.write_back.in_flight() == 0;
-        let pinned = waiting().find(|no| self.log(*no).is_some_and(|log| log.pin.is_some()));
-        match pinned {
-            None if has_unwritten || !self.checkpoint.sealed.is_empty() => self.request_checkpoint(),
-            // The open files got their bytes after it began, so only a new one has those written.
-            Some(_) if is_stuck && has_unwritten => self.checkpoint.restart(&mut self.logs),
-            // All open files wait for the checkpoint, and that waits for this log.
-            Some(no) if is_stuck => {
-                self.descriptors.iter_mut().for_each(|it| it.exempt(no));
-                self.advance_open_segments(now, no, out);
+        for no in (0..self.logs.len() as u32).map(LogNo) {
+            let is_open = |log: &Log| {
+                log.segments
+                    .iter()
+                    .any(|it| matches!(it.file, FileState::Open(_)))
+            };
+            if self.log(no).is_some_and(is_open) && !self.reads.is_reading(no) {
+                self.files().close_unused(no, out);
             }
-            _ => {}
         }
     }
 
@@ -833,6 +881,9 @@ impl Store {
             return;
         }
         segment.set_state(SegmentState::Sealed);
+        if let Some(log) = self.log_mut(no) {
+            log.stale_files.retain(|it| *it != base);
+        }
         self.files().write_seal(no, base, out);
         self.checkpoint.sealed.push((no, base));
         self.indexes.measure(&self.logs, (no, base));

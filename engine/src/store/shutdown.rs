@@ -68,7 +68,8 @@ impl ShutdownPhase {
 /// Whether the log's active segment has records and can be sealed.
 fn can_finish(log: &Log) -> bool {
     let active = log.active();
-    log.state == LogState::Open && log.fenced.is_none() && log.waiting.is_empty() && active.next > active.base
+    let has_file = active.next > active.base && !log.is_small();
+    log.state == LogState::Open && log.fenced.is_none() && log.waiting.is_empty() && has_file
 }
 
 /// Whether the log is sealing and can get its files. Descriptors become free as other logs finish.
@@ -117,7 +118,7 @@ impl Store {
         for no in std::mem::take(&mut finishing.open) {
             match self.log(no) {
                 Some(log) if is_worth_waiting_for(log) => finishing.open.push_back(no),
-                _ => self.files().close_segments(no, out),
+                _ => self.files().close_segments(no, false, out),
             }
         }
         while finishing.open.len() < MAX_CONCURRENT_SEALS && finishing.next < self.logs.len() {

@@ -284,6 +284,7 @@ fn describe(record: &RedoRecord) -> (&'static str, Vec<(&'static str, Value)>) {
                 ("time", json!(wall_ms)),
             ],
         ),
+        RedoRecord::Value { value, .. } => ("value", vec![("bytes", json!(value.len()))]),
         RedoRecord::AcceptLoss { .. } => ("accept loss", vec![]),
         RedoRecord::Start { term } => ("start", vec![("term", json!(term.0))]),
         RedoRecord::Mark => ("mark", vec![]),

@@ -106,6 +106,7 @@ fn journal(last: Option<RedoRecord>) -> (Vec<u8>, Vec<usize>) {
     const GRAIN: usize = BLOCK;
     let file_bytes = 8 * GRAIN;
     let header = FileHeader {
+        usable_bytes: None,
         node: 1,
         generation: 1,
         shard: 0,

@@ -6,6 +6,8 @@ use crate::canary::Canary;
 use crate::embedded::{Batch, EngineError, LogHandle};
 use crate::error::ReadError;
 use crate::formats::batch::NewRecord;
+use crate::io::FileClass;
+use crate::io::fault::{Fault, FaultKind, When};
 use crate::io::sim::Crash;
 use crate::types::Offset;
 
@@ -179,14 +181,11 @@ fn space_kept() -> u64 {
     let kept = |end| {
         let mut node = Node::new(1, small());
         let log = node.log(0);
-        let empty = node.disk.used();
+        let empty = node.used_when_grown(&log);
         write_and_trim(&mut node, &log, end);
         node.wait(log.trim(Offset(end)));
         node.run_for(15_000);
-        let names = node
-            .disk
-            .names(segments(&node)[0].rsplit_once('/').unwrap().0)
-            .unwrap();
+        let names = node.disk.names(&format!("logs/{}", log.id().dir_name())).unwrap();
         assert!(node.disk.used() < empty + (3 << 20));
         names
             .iter()
@@ -219,4 +218,40 @@ fn the_directory_and_its_files_are_closed_to_other_users() {
             "{path:?}"
         );
     }
+}
+
+/// Returns whether a read gives a record that was truncated, after the drive has lost the writes of its successors.
+fn truncated_record_returns(crashes: bool) -> bool {
+    let mut node = Node::new(1, small());
+    let fill = |node: &mut Node, first: u64, mark: u64| {
+        let log = node.log(0);
+        (first..60).for_each(|offset| _ = node.wait(log.append(value(offset + mark, 8_000))));
+        // Until then the journal would have the records.
+        for _ in 0..3 {
+            node.store().request_checkpoint();
+            node.run_for(200);
+        }
+    };
+    fill(&mut node, 0, 1_000);
+    let mut node = node.crash(Crash::Power, 1);
+    let truncation = node.log(0).truncate(Offset(10));
+    node.wait(truncation);
+    if crashes {
+        node = node.crash(Crash::Power, 1);
+    }
+    let lose = Fault::new(FaultKind::Lose, When::From(0));
+    node.disk.add_fault(lose.class(FileClass::Segment));
+    fill(&mut node, 10, 0);
+    node.disk.clear_faults();
+    let mut node = node.crash(Crash::Power, 1);
+    let log = node.log(0);
+    let found = super::model::Found::read(&mut node, &log).records;
+    found[10..].iter().flatten().any(|id| id.swap_bytes() > 1_000)
+}
+
+#[test]
+fn truncated_records_never_return_and_with_the_canary_they_do() {
+    assert!(!truncated_record_returns(false) && !truncated_record_returns(true));
+    Canary::set(Some(Canary::TruncatedBytesStayInFile));
+    assert!(truncated_record_returns(false));
 }

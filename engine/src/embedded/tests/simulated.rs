@@ -1,27 +1,32 @@
 //! The library on a simulated disk, behind its public handles.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::task::{Context, Poll, Waker};
 
 use super::{batch, small};
 use crate::canary::Canary;
 use crate::embedded::driver::{self, Command, Commands};
-use crate::embedded::logs::{Call, Logs};
-use crate::embedded::operation::Part;
-use crate::embedded::{Batch, EngineError, LogHandle, Options, Pending};
+use crate::embedded::operation::LOGS;
+use crate::embedded::sequencer::Sequencer;
+use crate::embedded::{Batch, EngineError, LogHandle, Options, Pending, WriteBatch, log_id};
 use crate::error::AppendError;
+use crate::io::FileClass;
+use crate::io::fault::{Fault, FaultKind, When};
 use crate::io::mailbox::mesh;
 use crate::io::sim::{Crash, SimConfig, SimDisk};
-use crate::store::upkeep;
-use crate::types::{Now, Offset};
+use crate::store::{Store, upkeep};
+use crate::types::{LeaderEpoch, Now, Offset};
 
 pub(super) struct Node {
     pub(super) disk: SimDisk,
-    logs: Logs,
-    commands: Commands,
+    sequencer: Sequencer,
+    pub(super) commands: Arc<Commands>,
     receiver: Receiver<Command>,
-    options: Options,
+    pub(super) options: Options,
+    /// How long a call may take.
+    pub(super) patience_ms: u64,
 }
 
 pub(super) fn poll<T>(pending: &mut Pending<T>) -> Poll<Result<T, EngineError>> {
@@ -40,67 +45,89 @@ impl Node {
         Node::open(SimDisk::new(seed, SimConfig::default()), options)
     }
 
-    fn open(mut disk: SimDisk, options: Options) -> Node {
+    pub(super) fn open(mut disk: SimDisk, options: Options) -> Node {
         let now = now(&disk);
-        let mut logs = driver::recover(&mut disk, &options, now).unwrap();
+        let mut sequencer = driver::recover(&mut disk, &options, now).unwrap();
         // The real sample is of a disk with ample space.
-        upkeep::report_space(logs.sequencer().store(), Some((1 << 40, 1 << 39)));
+        upkeep::report_space(sequencer.store(), Some((1 << 40, 1 << 39)));
         let waker = mesh::<()>(1, 1).unwrap()[0].waker();
-        let (commands, receiver) = Commands::new(waker, &options, &mut logs);
+        let (commands, receiver) = Commands::new(waker, &mut sequencer);
         Node {
             disk,
-            logs,
+            sequencer,
             commands,
             receiver,
             options,
+            patience_ms: 4_000,
         }
     }
 
     pub(super) fn crash(self, kind: Crash, seed: u64) -> Node {
-        Node::open(self.disk.crash(kind, seed), self.options)
+        Node {
+            patience_ms: self.patience_ms,
+            ..Node::open(self.disk.crash(kind, seed), self.options)
+        }
+    }
+
+    pub(super) fn store(&mut self) -> &mut Store {
+        self.sequencer.store()
+    }
+
+    /// The bytes in use, once a small journal has its full size.
+    pub(super) fn used_when_grown(&mut self, log: &LogHandle) -> u64 {
+        self.wait(log.set_value([0; 100_000]));
+        self.disk.used()
+    }
+
+    /// Leaves so many bytes free.
+    pub(super) fn fill_disk(&mut self, free: u64) {
+        self.disk.set_capacity(Some(self.disk.used() + free));
+        upkeep::report_space(self.store(), Some((1 << 30, free)));
     }
 
     pub(super) fn log(&mut self, number: u32) -> LogHandle {
-        let (reply, pending) = Pending::new();
-        let handle = LogHandle::new(number, self.commands.clone());
-        self.logs.submit(number, Call::Open(handle, reply));
-        self.wait(pending)
+        self.wait(LogHandle::open(log_id(number), &self.commands))
+    }
+
+    pub(super) fn write(&self, write: WriteBatch) -> Pending<Vec<Offset>> {
+        write.submit(&self.commands)
     }
 
     fn turn(&mut self) {
         for command in self.receiver.try_iter() {
-            let Command::Log(log, call) = command else {
-                unreachable!("a log's handle sends no other")
-            };
-            self.logs.submit(log, call);
+            match command {
+                Command::Call(call) => self.sequencer.submit(now(&self.disk), call),
+                Command::AwaitRoom(reply) => self.sequencer.await_room(reply),
+                _ => unreachable!("a log's handle sends no other"),
+            }
         }
-        let ops = self.logs.turn_end(now(&self.disk));
+        let ops = self.sequencer.turn_end(now(&self.disk));
         ops.for_each(|(id, op)| self.disk.submit(id, op));
     }
 
     /// Like the engine's thread, it sleeps until the disk or a timer has news.
     pub(super) fn step(&mut self) {
         self.turn();
-        let until = self.logs.next_wake().expect("retention has a timer");
+        let until = self.sequencer.next_wake().expect("retention has a timer");
         self.sleep(until);
     }
 
     fn sleep(&mut self, until: u64) {
         let until = until.max(self.disk.now() + 1_000);
         match self.disk.step(until) {
-            Some(completion) => self.logs.sequencer().complete(now(&self.disk), completion),
+            Some(completion) => self.sequencer.complete(now(&self.disk), completion),
             None => self.disk.pass_time(until),
         }
     }
 
     pub(super) fn result<T>(&mut self, mut pending: Pending<T>) -> Result<T, EngineError> {
-        let end = now(&self.disk).after_ms(4_000);
+        let end = now(&self.disk).after_ms(self.patience_ms);
         loop {
             self.turn();
             if let Poll::Ready(result) = poll(&mut pending) {
                 return result;
             }
-            let until = self.logs.next_wake().expect("retention has a timer");
+            let until = self.sequencer.next_wake().expect("retention has a timer");
             self.sleep(until);
             assert!(self.disk.now() < end, "a call hangs");
         }
@@ -114,13 +141,19 @@ impl Node {
         let end = now(&self.disk).after_ms(ms);
         while self.disk.now() < end {
             self.turn();
-            self.sleep(self.logs.next_wake().map_or(end, |wake| wake.min(end)));
+            self.sleep(self.sequencer.next_wake().map_or(end, |wake| wake.min(end)));
         }
     }
 
-    fn close(&mut self) {
-        let end = now(&self.disk).after_ms(4_000);
-        while self.logs.close(now(&self.disk)).transpose().unwrap().is_none() {
+    pub(super) fn close(&mut self) {
+        let end = now(&self.disk).after_ms(self.patience_ms);
+        while self
+            .sequencer
+            .close(now(&self.disk))
+            .transpose()
+            .unwrap()
+            .is_none()
+        {
             self.turn();
             self.sleep(now(&self.disk).after_ms(1));
             assert!(self.disk.now() < end, "the close hangs");
@@ -128,7 +161,7 @@ impl Node {
     }
 
     pub(super) fn read_bytes(&mut self) -> u64 {
-        self.logs.sequencer().store().stats().read_bytes
+        self.store().stats().read_bytes
     }
 
     pub(super) fn max_batch_bytes(&self) -> usize {
@@ -136,7 +169,7 @@ impl Node {
     }
 
     fn files_in_use(&mut self) -> usize {
-        self.logs.sequencer().store().files_in_use()
+        self.store().files_in_use()
     }
 }
 
@@ -177,18 +210,15 @@ fn an_acknowledged_deletion_survives_power_cuts() {
         let log = node.log(0);
         node.wait(log.append([1; 900]));
         node.wait(log.delete());
-        let mut node = node.crash(Crash::Power, seed);
-        assert!(
-            node.logs.sequencer().logs_with(Part::Records).is_empty(),
-            "seed {seed}"
-        );
+        let node = node.crash(Crash::Power, seed);
+        assert!(node.sequencer.logs_of(LOGS).is_empty(), "seed {seed}");
     }
 }
 
 #[test]
 fn a_new_log_has_no_value_after_a_crash_in_the_deletion_of_the_old_one() {
-    let mut orphans = 0;
-    for steps in 0..40 {
+    let mut deleted = 0;
+    for steps in 0..10 {
         let mut node = Node::new(steps, small());
         let log = node.log(0);
         drop(log.append("old"));
@@ -196,12 +226,117 @@ fn a_new_log_has_no_value_after_a_crash_in_the_deletion_of_the_old_one() {
         drop(log.delete());
         (0..steps).for_each(|_| node.step());
         let mut node = node.crash(Crash::Power, steps);
-        let parts = [Part::Records, Part::Value].map(|part| node.logs.sequencer().logs_with(part).len());
-        orphans += usize::from(parts == [0, 1]);
+        let is_deleted = node.sequencer.logs_of(LOGS).is_empty();
+        deleted += usize::from(is_deleted);
         let value = node.log(0).value();
-        assert_eq!(node.wait(value).is_some(), parts[0] == 1, "after {steps} steps");
+        assert_eq!(node.wait(value).is_none(), is_deleted, "after {steps} steps");
     }
-    assert!(orphans > 0);
+    assert!((1..10).contains(&deleted));
+}
+
+/// The journal writes of some calls, without those that only mark the journal's end.
+fn syncs_of<T>(node: &mut Node, calls: impl FnOnce(&Node) -> Pending<T>) -> u64 {
+    let syncs = |node: &mut Node| node.store().commit_stats().frames - node.store().commit_stats().marks;
+    let before = syncs(node);
+    node.wait(calls(node));
+    syncs(node) - before
+}
+
+#[test]
+fn every_change_takes_one_sync_and_those_in_flight_share_it() {
+    let mut node = Node::new(1, small());
+    let (log, other) = (node.log(0), node.log(1));
+    let pipeline = |_: &Node| {
+        (0..200u8)
+            .for_each(|index| drop((log.append_batch(batch(&["a", "b", "c"])), log.set_value([index]))));
+        drop(log.start_epoch(LeaderEpoch(2)));
+        log.trim(Offset(4))
+    };
+    assert_eq!(syncs_of(&mut node, pipeline), 1);
+    let write = |node: &Node| {
+        let mut write = WriteBatch::new();
+        write
+            .append(&log, batch(&["d"]))
+            .append(&other, batch(&["e"]))
+            .set_value(&other, "f");
+        node.write(write)
+    };
+    assert_eq!(syncs_of(&mut node, write), 1);
+    let cuts: [fn(&LogHandle) -> Pending<()>; 4] = [
+        |log| log.truncate(Offset(590)),
+        |log| log.truncate(Offset(5)),
+        |log| log.trim(Offset(1000)),
+        |log| log.reset(Offset(7)),
+    ];
+    let restart = |_: &Node| {
+        drop((other.reset(Offset(50)), other.start_epoch(LeaderEpoch(9))));
+        other.append("in the frame of the reset")
+    };
+    assert_eq!(syncs_of(&mut node, restart), 1);
+    for cut in cuts {
+        assert_eq!(syncs_of(&mut node, |_| cut(&log)), 1);
+    }
+}
+
+#[test]
+fn a_truncation_to_the_start_keeps_the_epoch_of_the_deleted_records() {
+    for bytes in [10, 40_000] {
+        let mut node = Node::new(1, small());
+        let log = node.log(0);
+        drop((
+            log.start_epoch(LeaderEpoch(3)),
+            log.append(vec![0; bytes]),
+            log.trim(Offset(1)),
+        ));
+        node.wait(log.start_epoch(LeaderEpoch(5)));
+        let mut node = node.crash(Crash::Power, 1);
+        let log = node.log(0);
+        drop(log.truncate(Offset(1)));
+        assert_eq!(node.wait(log.status()).epoch, LeaderEpoch(3));
+        assert_eq!(node.wait(log.append("next")), Offset(1));
+    }
+}
+
+#[test]
+fn a_waiter_is_told_when_the_log_jumps_past_its_offset() {
+    let mut node = Node::new(1, small());
+    let log = node.log(0);
+    let (passed, mut ahead) = (log.wait_for(Offset(5)), log.wait_for(Offset(100)));
+    drop(log.trim(Offset(100)));
+    node.wait(passed);
+    assert!(poll(&mut ahead).is_pending());
+}
+
+#[test]
+fn a_full_disk_takes_values_a_read_and_a_trim_for_as_long_as_it_lasts() {
+    for journal_bytes in [8 << 20, 128 << 20] {
+        let mut node = Node::new(1, small().journal_bytes(journal_bytes));
+        let (large, tiny) = (node.log(0), node.log(1));
+        drop((tiny.append("gone"), tiny.append("kept")));
+        node.wait(large.set_value([0; 200]));
+        node.fill_disk(3 << 20);
+        while node.result(large.append([7; 30_000])).is_ok() {}
+        node.fill_disk(0);
+        // Several laps of the journal.
+        (0..5_000).for_each(|_| node.wait(large.set_value([1; 200])));
+        node.wait(tiny.trim(Offset(1)));
+        assert!(!node.wait(tiny.read_one(Offset(1))).is_empty());
+        assert!(!node.wait(large.read_one(Offset(0))).is_empty());
+        let end = node.wait(large.status()).end;
+        node.wait(large.trim(Offset(end.0 + 10)));
+        node.run_for(2_000);
+        node.wait(large.append([7; 30_000]));
+    }
+}
+
+#[test]
+fn a_change_is_seen_only_when_it_is_durable() {
+    let mut node = Node::new(1, small());
+    let log = node.log(0);
+    let (mut vote, value) = (log.set_value("vote"), log.value());
+    assert!(node.wait(value).is_some() && poll(&mut vote).is_ready());
+    let (mut epoch, status) = (log.start_epoch(LeaderEpoch(1)), log.status());
+    assert!(node.wait(status).epoch == LeaderEpoch(1) && poll(&mut epoch).is_ready());
 }
 
 #[test]
@@ -258,27 +393,25 @@ fn a_refused_append_leaves_no_gap_and_the_canary_does() {
 }
 
 #[test]
-fn a_truncation_without_space_for_its_copy_changes_nothing_and_blocks_nothing() {
+fn a_full_disk_takes_a_truncation_inside_a_batch() {
     let mut node = Node::new(1, small());
     let log = node.log(0);
     let values = [&[7; 40_000][..]; 3];
     node.wait(log.append_batch(Batch::of_values(values).unwrap()));
     node.run_for(100);
-    node.disk.set_capacity(Some(node.disk.used()));
-    upkeep::report_space(node.logs.sequencer().store(), Some((1 << 30, 0)));
-    assert!(node.result(log.truncate(Offset(2))).is_err());
-    assert_eq!(node.wait(log.status()).end, Offset(3));
+    node.fill_disk(0);
+    node.wait(log.truncate(Offset(2)));
+    assert_eq!(node.wait(log.read(Offset(0), 1)).records().count(), 2);
     node.disk.set_capacity(None);
     node.run_for(200);
-    node.wait(log.truncate(Offset(2)));
     assert_eq!(node.wait(log.append_batch(batch(&["next"]))), Offset(2));
 }
 
 #[test]
 fn a_writer_that_awaits_room_queues_little() {
     let mut node = Node::new(1, small());
-    let log = node.log(0);
-    for _ in 0..300 {
+    let logs = Vec::from_iter((0..100).map(|number| node.log(number)));
+    for log in logs.iter().cycle().take(300) {
         // The engine runs only while the writer waits.
         let mut ready = log.ready();
         if poll(&mut ready).is_pending() {
@@ -287,7 +420,7 @@ fn a_writer_that_awaits_room_queues_little() {
         drop(log.append([0; 100_000]));
         assert!(node.commands.backlog.bytes() < small().backlog_bytes() + 101_000);
     }
-    node.wait(log.wait_for(Offset(299)));
+    node.wait(logs[99].wait_for(Offset(2)));
 }
 
 fn take_turns(seed: u64) {
@@ -318,7 +451,7 @@ fn more_logs_than_descriptors_take_turns() {
 fn a_trim_frees_the_files_of_an_earlier_run() {
     let mut node = Node::new(1, small());
     let log = node.log(0);
-    let empty = node.disk.used();
+    let empty = node.used_when_grown(&log);
     (0..200).for_each(|_| _ = node.wait(log.append([0; 100_000])));
     let mut node = node.crash(Crash::Power, 1);
     let trim = node.log(0).trim(Offset(200));
@@ -329,4 +462,95 @@ fn a_trim_frees_the_files_of_an_earlier_run() {
         "{} bytes stay",
         node.disk.used() - empty
     );
+}
+
+/// A checkpoint captures one log before a write and one after it, while slow journal writes keep the write from its frame.
+fn is_write_atomic_in_snapshot(seed: u64) -> bool {
+    let mut node = Node::new(seed, small());
+    let logs = Vec::from_iter((0..100).map(|number| node.log(number)));
+    node.run_for(100);
+    let stall =
+        |ms: u64| Fault::new(FaultKind::Stall(ms * 1_000_000), When::From(0)).class(FileClass::Journal);
+    node.disk.add_fault(stall(50));
+    for _ in 0..2 {
+        drop(logs[1].append("in flight"));
+        node.turn();
+    }
+    node.store().request_checkpoint();
+    (0..2).for_each(|_| node.turn());
+    let mut write = WriteBatch::new();
+    write.set_value(&logs[0], "both").set_value(&logs[99], "both");
+    drop(node.write(write));
+    node.disk.clear_faults();
+    node.disk.add_fault(stall(60_000));
+    node.run_for(2_000);
+    node.disk.clear_faults();
+    let mut node = node.crash(Crash::Power, seed);
+    let values = [0, 99].map(|number| {
+        let value = node.log(number).value();
+        node.wait(value)
+    });
+    values[0] == values[1]
+}
+
+#[test]
+fn no_snapshot_has_a_part_of_a_write_and_with_the_canary_one_does() {
+    assert!((0..6).all(is_write_atomic_in_snapshot));
+    Canary::set(Some(Canary::SnapshotOvertakesChange));
+    assert!(!(0..6).all(is_write_atomic_in_snapshot));
+}
+
+/// The appends are so large that they bypass the journal.
+fn value_follows_its_append(seed: u64) -> bool {
+    let mut node = Node::new(
+        seed,
+        small()
+            .journal_bytes(32 << 20)
+            .memory_bytes(2 << 20)
+            .segment_bytes(64 << 20),
+    );
+    let log = node.log(0);
+    let follows = (0..60).all(|_| {
+        let mut append = log.append(vec![0; 400_000]);
+        node.wait(log.set_value("after it"));
+        poll(&mut append).is_ready()
+    });
+    assert!(!follows || node.store().stats().extents > 0);
+    follows
+}
+
+#[test]
+fn a_value_is_durable_no_sooner_than_the_appends_before_it_and_the_canary_is() {
+    assert!((0..3).all(value_follows_its_append));
+    Canary::set(Some(Canary::ValueOvertakesAppends));
+    assert!(!(0..3).all(value_follows_its_append));
+}
+
+/// So many changes are in flight that they take several frames. Each gives two logs a batch.
+fn is_write_atomic_in_journal(seed: u64) -> bool {
+    let mut node = Node::new(seed, small());
+    let logs = [node.log(0), node.log(1)];
+    // Both get their space ahead.
+    (0..10).for_each(|_| logs.iter().for_each(|log| _ = node.wait(log.append([0; 50_000]))));
+    for _ in 0..20 {
+        let mut write = WriteBatch::new();
+        for log in &logs {
+            write.append(log, Batch::of_values([&[0; 27_000][..]]).unwrap());
+        }
+        drop(node.write(write));
+    }
+    (0..seed % 5).for_each(|_| node.step());
+    let mut node = node.crash(Crash::Power, seed);
+    let ends = [0, 1].map(|number| {
+        let status = node.log(number).status();
+        node.wait(status).end
+    });
+    ends[0] == ends[1]
+}
+
+#[test]
+fn a_write_is_in_one_frame_and_the_canary_is_not() {
+    assert!((0..20).all(is_write_atomic_in_journal));
+    Canary::set(Some(Canary::ChangeSpansFrames));
+    assert!(!(0..20).all(is_write_atomic_in_journal));
 }

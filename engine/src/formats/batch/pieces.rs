@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 
 use super::builder::Summary;
 use super::{
-    BatchError, HEADER_BYTES, LABEL_BYTES, LENGTH_OVERHEAD, MAGIC, NewRecord, batch_crc, field, put,
+    BatchError, HEADER_BYTES, LABEL_BYTES, LENGTH_OVERHEAD, MAGIC, NewRecord, Record, batch_crc, field, put,
 };
 use crate::formats::codec::{Put, Reader};
 use crate::formats::index::INTERVAL_BYTES;
@@ -93,6 +93,17 @@ pub(crate) fn encode<'a>(
     Ok(Some(Encoded {
         bytes: BufSlice::filled(size + table_bytes, fill),
         size_without_table: size,
+    }))
+}
+
+/// Encodes copies of `records` as one batch. `None` without records.
+pub(crate) fn encode_copies(records: &[Record<'_>]) -> Result<Option<Encoded>, BatchError> {
+    let headers = Vec::from_iter(records.iter().map(|it| Vec::from_iter(it.headers.clone())));
+    encode(records.iter().zip(&headers).map(|(it, headers)| NewRecord {
+        timestamp: it.timestamp,
+        key: it.key,
+        value: it.value,
+        headers,
     }))
 }
 

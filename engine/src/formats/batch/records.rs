@@ -173,6 +173,18 @@ impl<'a> Records<'a> {
         }
     }
 
+    /// Passes over records below `offset` by their lengths alone. It may stop early, but never late.
+    pub(crate) fn skip_below(&mut self, offset: Offset) {
+        let (count, mut rest) = (offset.0.saturating_sub(self.base_offset.0), self.rest);
+        while u64::from(self.index) + u64::from(self.deltas.removed) < count
+            && self.index < self.count
+            && let Some(length) = Zigzag::int(&mut rest).ok().and_then(Zigzag::size)
+            && let Some(after) = rest.get(length..)
+        {
+            (rest, self.rest, self.index) = (after, after, self.index + 1);
+        }
+    }
+
     /// Parses the next record, which must exist. Inlined, so that validation does not pay for fields that it ignores.
     #[inline(always)]
     fn advance(&mut self) -> Result<Record<'a>, BatchError> {

@@ -23,6 +23,12 @@ pub(crate) fn wall_ms() -> i64 {
         .saturating_add(wall.tv_nsec / 1_000_000)
 }
 
+/// The clock of a futex's deadline.
+pub(crate) fn futex_time() -> std::time::Duration {
+    let time = read(libc::CLOCK_MONOTONIC);
+    std::time::Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
 /// The nanoseconds of CPU time that the calling thread has used.
 #[doc(hidden)]
 #[must_use]

@@ -43,7 +43,7 @@ use thiserror::Error;
 
 #[doc(hidden)]
 pub use block_queue::BlockQueue;
-pub(crate) use clock::wall_ms;
+pub(crate) use clock::{futex_time, wall_ms};
 #[doc(hidden)]
 pub use clock::{now, thread_cpu_ns};
 pub(super) use helper::eventfd;

@@ -1,5 +1,7 @@
 //! The kinds of journal record, and their bytes in a frame's directory.
 
+use std::sync::Arc;
+
 use super::{JournalError, PLACED_BATCH_BYTES, PlacedBatch};
 use crate::formats::codec::{Put, Reader};
 use crate::formats::remote_span::RemoteSpan;
@@ -62,6 +64,11 @@ pub enum RedoRecord {
         partition: PartitionId,
         span: RemoteSpan,
     },
+    /// The value that a library keeps beside the log.
+    Value {
+        partition: PartitionId,
+        value: Arc<[u8]>,
+    },
     /// A process start.
     Start { term: Term },
     /// No fields: its frame records a `durable_lsn`, and may hold high watermarks.
@@ -80,6 +87,7 @@ const KIND_GIVE_UP: u8 = 9;
 const KIND_ACCEPT_LOSS: u8 = 10;
 const KIND_START_AT: u8 = 11;
 const KIND_REMOTE_SPAN: u8 = 12;
+const KIND_VALUE: u8 = 13;
 
 impl RedoRecord {
     /// The partition the record is about.
@@ -95,6 +103,7 @@ impl RedoRecord {
             | RedoRecord::GiveUp { partition, .. }
             | RedoRecord::Horizon { partition, .. }
             | RedoRecord::RemoteSpan { partition, .. }
+            | RedoRecord::Value { partition, .. }
             | RedoRecord::AcceptLoss { partition } => Some(*partition),
             RedoRecord::Start { .. } | RedoRecord::Mark => None,
         }
@@ -122,6 +131,7 @@ impl RedoRecord {
             RedoRecord::GiveUp { .. } | RedoRecord::Horizon { .. } => KIND_GIVE_UP,
             RedoRecord::AcceptLoss { .. } => KIND_ACCEPT_LOSS,
             RedoRecord::StartAt { .. } => KIND_START_AT,
+            RedoRecord::Value { .. } => KIND_VALUE,
         }
     }
 
@@ -137,6 +147,7 @@ impl RedoRecord {
                 RedoRecord::LogStart { .. } | RedoRecord::StartAt { .. } | RedoRecord::Start { .. } => 8,
                 RedoRecord::GiveUp { .. } | RedoRecord::Horizon { .. } => 24,
                 RedoRecord::RemoteSpan { .. } => 28 + RemoteSpan::BYTES,
+                RedoRecord::Value { value, .. } => 4 + value.len(),
                 RedoRecord::Drop { .. } | RedoRecord::AcceptLoss { .. } | RedoRecord::Mark => 0,
             }
     }
@@ -221,6 +232,10 @@ impl RedoRecord {
                 out.put_u32(RemoteSpan::BYTES as u32);
                 span.encode(out);
             }
+            RedoRecord::Value { value, .. } => {
+                out.put_u32(value.len() as u32);
+                out.extend_from_slice(value);
+            }
             RedoRecord::Drop { .. } | RedoRecord::AcceptLoss { .. } | RedoRecord::Mark => {}
         }
     }
@@ -287,6 +302,11 @@ impl RedoRecord {
                 partition,
                 offset: Offset(reader.u64()?),
             },
+            KIND_VALUE => {
+                let len = reader.u32()? as usize;
+                let value = reader.bytes(len)?.into();
+                RedoRecord::Value { partition, value }
+            }
             _ => return Some(None),
         }))
     }

@@ -173,6 +173,7 @@ fn spans_and_horizons_keep_their_stored_bytes() {
 #[test]
 fn file_header_round_trips() {
     let header = FileHeader {
+        usable_bytes: Some(1 << 19),
         node: 1,
         generation: 2,
         shard: 3,

@@ -8,10 +8,15 @@ use ringfence_tests::process::scratch;
 use super::Archive;
 use crate::Release;
 
+fn writer(release: Release, archive: &Archive) -> Command {
+    let mut command = Command::new(release.program().with_file_name("write_library"));
+    command.arg(archive.path("logs"));
+    command
+}
+
 fn store(release: Release) -> Archive {
     let archive = Archive(scratch());
-    let writer = release.program().with_file_name("write_library");
-    let status = Command::new(writer).arg(archive.path("logs")).status();
+    let status = writer(release, &archive).status();
     assert!(status.is_ok_and(|status| status.success()));
     archive
 }
@@ -54,4 +59,14 @@ fn a_library_directory_of_every_release_opens_whole() {
         let end = raft.epoch_end(LeaderEpoch(0)).wait().expect("an answer");
         assert_eq!(end, Some((LeaderEpoch(0), Offset(7))));
     }
+}
+
+#[test]
+fn release_0_6_refuses_a_directory_that_has_been_converted() {
+    let archive = Archive::open(Release::Seventh, "library", store);
+    let engine = Engine::open(archive.path("logs")).expect("it opens");
+    engine.close().expect("it closes");
+    let output = writer(Release::Seventh, &archive).output().expect("it runs");
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(error.contains("format version 4 is not 3"), "{error}");
 }

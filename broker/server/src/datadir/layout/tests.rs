@@ -16,6 +16,7 @@ impl Node {
     fn new() -> Node {
         let node = Node(TempDir::new().unwrap());
         let set = JournalSet {
+            owner: ringfence_engine::types::Owner::Broker,
             node_id: 1,
             generation: 1,
             shards: 1,

@@ -1,0 +1,108 @@
+//! Converts what release 0.6.0 kept in partitions of their own: the values, and the rest of an interrupted truncation.
+//!
+//! Each such partition is deleted last, and no other call runs meanwhile. So after a crash the conversion can be repeated.
+
+use std::sync::Arc;
+
+use super::driver::{Command, Commands};
+use super::operation::LOGS;
+use super::{Batch, EngineError, Fetched, LogHandle, Pending};
+use crate::error::ReadError;
+use crate::types::{LeaderEpoch, Offset, PartitionId, TopicId};
+
+/// Its last record is the log's value.
+pub(super) const VALUES: TopicId = TopicId(*b"ringfence-value\0");
+/// Its one batch says what the log is to hold from an offset on: a record whose key is that offset and whose value is the
+/// epoch, both in big endian, and then the records.
+pub(super) const REWRITES: TopicId = TopicId(*b"ringfence-redo\0\0");
+/// So many logs share their syncs.
+const CHUNK: usize = 1024;
+
+/// A partition of the earlier release.
+struct Old {
+    partition: LogHandle,
+    last_batch: Fetched,
+    /// `None` if its deletion was interrupted.
+    log: Option<LogHandle>,
+}
+
+pub(super) fn run(commands: &Arc<Commands>) -> Result<(), EngineError> {
+    for topic in [REWRITES, VALUES] {
+        for numbers in commands
+            .call(|reply| Command::List(topic, reply))
+            .wait()?
+            .chunks(CHUNK)
+        {
+            let found = read(commands, topic, numbers)?;
+            let converted = found.iter().map(|old| match &old.log {
+                Some(log) if topic == VALUES => move_value(&old.last_batch, log),
+                Some(log) => Pending::of(finish_rewrite(&old.last_batch, log)),
+                None => Pending::of(Ok(())),
+            });
+            wait_for_all(numbers, converted)?;
+            wait_for_all(numbers, found.iter().map(|old| old.partition.delete()))?;
+        }
+    }
+    Ok(())
+}
+
+fn read(commands: &Arc<Commands>, topic: TopicId, numbers: &[u32]) -> Result<Vec<Old>, EngineError> {
+    let ids = |topic| numbers.iter().map(move |&index| PartitionId { topic, index });
+    let logs = wait_for_all(numbers, ids(LOGS).map(|id| LogHandle::find(id, commands)))?;
+    let partitions = wait_for_all(numbers, ids(topic).map(|id| LogHandle::open(id, commands)))?;
+    let ends = wait_for_all(numbers, partitions.iter().map(LogHandle::status))?;
+    let reads = partitions
+        .iter()
+        .zip(ends)
+        .map(|(partition, status)| match topic {
+            VALUES => partition.read_one(Offset(status.end.0.saturating_sub(1))),
+            _ => partition.read(Offset(0), 1),
+        });
+    let batches = wait_for_all(numbers, reads)?;
+    let old = |((partition, last_batch), log)| Old {
+        partition,
+        last_batch,
+        log,
+    };
+    Ok(partitions.into_iter().zip(batches).zip(logs).map(old).collect())
+}
+
+fn wait_for_all<T>(numbers: &[u32], calls: impl Iterator<Item = Pending<T>>) -> Result<Vec<T>, EngineError> {
+    let results = Vec::from_iter(calls).into_iter().map(Pending::wait);
+    let named = |(result, &log): (Result<T, EngineError>, &u32)| {
+        result.map_err(|error| EngineError::Upgrade(log, Box::new(error)))
+    };
+    results.zip(numbers).map(named).collect()
+}
+
+fn move_value(saved: &Fetched, log: &LogHandle) -> Pending<()> {
+    match saved.records().next() {
+        Some(Ok(record)) => log.set_value(record.value.unwrap_or_default()),
+        other => Pending::of(other.transpose().map(drop)),
+    }
+}
+
+fn finish_rewrite(saved: &Fetched, log: &LogHandle) -> Result<(), EngineError> {
+    let records = saved.records().collect::<Result<Vec<_>, _>>()?;
+    let Some((head, records)) = records.split_first() else {
+        return Ok(());
+    };
+    let from = head.key.and_then(|it| it.try_into().ok()).map(u64::from_be_bytes);
+    let epoch = head
+        .value
+        .and_then(|it| it.try_into().ok())
+        .map(u32::from_be_bytes);
+    let (from, epoch) = from.map(Offset).zip(epoch).ok_or(ReadError::Damaged {
+        from: head.offset,
+        to: saved.next_offset(),
+    })?;
+    match from <= log.status().wait()?.end {
+        true => log.truncate(from).wait()?,
+        false => log.reset(from).wait()?,
+    }
+    log.start_epoch(LeaderEpoch(epoch)).wait()?;
+    if !records.is_empty() {
+        log.append_at(from, Batch::of_records(records)?).wait()?;
+    }
+    Ok(())
+}
