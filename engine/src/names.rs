@@ -10,6 +10,8 @@ use crate::types::{Offset, PartitionId};
 pub const JOURNAL: &str = "journal";
 /// Directory of the partitions: `logs/<topic id>-<partition>/`.
 pub const LOGS: &str = "logs";
+/// An empty directory that tells that a library has had a journal, since its small logs leave no trace in [`LOGS`].
+pub(crate) const HAS_JOURNAL: &str = "has-journal";
 /// The suffix of files and directories that await deletion.
 pub const DELETE_SUFFIX: &str = "-delete";
 /// The snapshot files of a shard, written in rotation. A crash while one is written leaves the two previous ones

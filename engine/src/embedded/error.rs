@@ -52,6 +52,8 @@ pub enum EngineError {
     OtherEngine,
     #[error("cannot convert what an earlier release has stored for log {0}: {1}")]
     Upgrade(u32, Box<EngineError>),
+    #[error("the value that an earlier release has stored for log {0} is damaged; set it again")]
+    ValueLost(u32),
     /// The operation may or may not have become durable.
     #[error("{}", explain_fence(*.0))]
     Fenced(FenceReason),

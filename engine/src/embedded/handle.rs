@@ -195,7 +195,8 @@ impl LogHandle {
         self.change(write::checked(smallvec![part], value.len(), &self.commands))
     }
 
-    /// The last value that was [set](Self::set_value).
+    /// The last value that was [set](Self::set_value). One that was damaged when its directory was converted gives
+    /// [`EngineError::ValueLost`].
     pub fn value(&self) -> Pending<Option<Vec<u8>>> {
         self.query(Query::Value)
     }

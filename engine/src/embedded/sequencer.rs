@@ -15,7 +15,7 @@ use super::operation::{Ack, Change, ChangeKind, LogIds, Query, Scope, Span};
 use super::pending::Reply;
 use super::queues::{Call, Queues};
 use super::waiter::{Waiter, wake_all};
-use super::{EngineError, EngineStats, Fetched, LogStatus};
+use super::{EngineError, EngineStats, Fetched, LogStatus, upgrade};
 use crate::canary::Canary;
 use crate::error::{AppendError, CommandError, FenceReason};
 use crate::formats::epochs::EpochOf;
@@ -292,12 +292,12 @@ impl Sequencer {
         creates: bool,
         ack: &mut Ack,
     ) -> Poll<Result<Begun, EngineError>> {
-        if !creates
-            && !self.store.has_partition(id)
-            && let Ack::Found(_, log) = ack
-        {
-            *log = None;
-            return Poll::Ready(Ok(Begun::Recorded));
+        if !self.store.has_partition(id) {
+            if !creates && let Ack::Found(_, log) = ack {
+                *log = None;
+                return Poll::Ready(Ok(Begun::Recorded));
+            }
+            ready!(self.store.await_room_for_log(now))?;
         }
         self.store.create(id, "log", self.settings.clone());
         if self.store.find(id).is_ok_and(|log| !log.epochs.is_empty()) {
@@ -388,7 +388,9 @@ impl Sequencer {
                 let value = self.store.find(id).ok().and_then(|log| log.value.as_deref());
                 // After a failed sync it may not be durable.
                 let fence = self.store.fenced().map(EngineError::from);
-                return reply.send(fence.map_or(Ok(value.map(<[u8]>::to_vec)), Err));
+                let is_lost = value.is_none() && self.store.has_partition(upgrade::value_of(id));
+                let error = fence.or(is_lost.then_some(EngineError::ValueLost(id.index)));
+                return reply.send(error.map_or(Ok(value.map(<[u8]>::to_vec)), Err));
             }
             Query::Status(scope, reply) => {
                 return reply.send(Ok(LogStatus {

@@ -490,3 +490,61 @@ fn the_values_and_an_interrupted_truncation_of_an_earlier_release_are_converted(
         }
     }
 }
+
+#[test]
+fn a_lost_journal_is_refused_although_no_log_has_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, log) = open(&dir);
+    log.append("kept").wait().unwrap();
+    engine.close().unwrap();
+    let (journal, aside) = (dir.path().join("journal"), dir.path().join("aside"));
+    std::fs::rename(&journal, &aside).unwrap();
+    let error = Engine::open_with(&dir, small()).err().unwrap().to_string();
+    assert!(error.contains("Put back"), "{error}");
+    std::fs::remove_dir_all(&journal).unwrap();
+    std::fs::rename(&aside, &journal).unwrap();
+    assert_eq!(values(&open(&dir).1), [b"kept"]);
+}
+
+#[test]
+fn a_write_with_a_log_of_another_engine_leaves_no_gap() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [(engine, log), (_other, foreign)] = dirs.each_ref().map(open);
+    let mut write = WriteBatch::new();
+    write.append(&log, batch(&["first"])).set_value(&foreign, "");
+    let (first, second) = (engine.write(write), log.append("second"));
+    assert!(matches!(first.wait(), Err(EngineError::OtherEngine)));
+    assert!(matches!(second.wait(), Err(EngineError::Cancelled(_))));
+}
+
+#[test]
+fn a_damaged_value_of_an_earlier_release_affects_only_its_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, log) = open(&dir);
+    let id = PartitionId {
+        topic: upgrade::VALUES,
+        index: 7,
+    };
+    let old = LogHandle::open(id, &engine.commands).wait().unwrap();
+    drop((log.append("record"), old.append([7; 100_000])));
+    // After a deletion, a close leaves no copy in the journal.
+    let deleted = engine.log(8).wait().unwrap();
+    drop((deleted.append("gone"), deleted.delete()));
+    engine.close().unwrap();
+    let file = dir.path().join(format!("logs/{}/{:020}.log", id.dir_name(), 0));
+    let mut bytes = std::fs::read(&file).unwrap();
+    bytes[5_000] ^= 1;
+    std::fs::write(&file, bytes).unwrap();
+    for _ in 0..2 {
+        let (_engine, log) = open(&dir);
+        assert_eq!(values(&log), [b"record"]);
+        assert!(matches!(log.value().wait(), Err(EngineError::ValueLost(7))));
+    }
+    open(&dir).1.set_value("new").wait().unwrap();
+    let (engine, log) = open(&dir);
+    assert_eq!(log.value().wait().unwrap(), Some("new".into()));
+    let left = engine
+        .commands
+        .call(|reply| driver::Command::List(upgrade::VALUES, reply));
+    assert_eq!(left.wait().unwrap(), [0; 0]);
+}

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::driver::{Command, Commands};
 use super::operation::LOGS;
-use super::{Batch, EngineError, Fetched, LogHandle, Pending};
+use super::{Batch, EngineError, Fetched, LogHandle, LogStatus, Pending};
 use crate::error::ReadError;
 use crate::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
@@ -18,12 +18,35 @@ pub(super) const REWRITES: TopicId = TopicId(*b"ringfence-redo\0\0");
 /// So many logs share their syncs.
 const CHUNK: usize = 1024;
 
+/// The partition of a log's value. It outlasts the conversion only if that value is damaged, and until the log has a new one.
+pub(super) fn value_of(log: PartitionId) -> PartitionId {
+    PartitionId { topic: VALUES, ..log }
+}
+
 /// A partition of the earlier release.
 struct Old {
     partition: LogHandle,
-    last_batch: Fetched,
+    /// `None` if it holds a value that is damaged.
+    last_batch: Option<Fetched>,
     /// `None` if its deletion was interrupted.
     log: Option<LogHandle>,
+}
+
+impl Old {
+    fn convert(&self, topic: TopicId) -> Pending<()> {
+        match self.log.as_ref().zip(self.last_batch.as_ref()) {
+            Some((log, saved)) if topic == VALUES => move_value(saved, log),
+            Some((log, saved)) => Pending::of(finish_rewrite(saved, log)),
+            None => Pending::of(Ok(())),
+        }
+    }
+
+    fn delete(&self) -> Pending<()> {
+        match (&self.log, &self.last_batch) {
+            (Some(log), None) if log.value().wait().is_err() => Pending::of(Ok(())),
+            _ => self.partition.delete(),
+        }
+    }
 }
 
 pub(super) fn run(commands: &Arc<Commands>) -> Result<(), EngineError> {
@@ -34,13 +57,8 @@ pub(super) fn run(commands: &Arc<Commands>) -> Result<(), EngineError> {
             .chunks(CHUNK)
         {
             let found = read(commands, topic, numbers)?;
-            let converted = found.iter().map(|old| match &old.log {
-                Some(log) if topic == VALUES => move_value(&old.last_batch, log),
-                Some(log) => Pending::of(finish_rewrite(&old.last_batch, log)),
-                None => Pending::of(Ok(())),
-            });
-            wait_for_all(numbers, converted)?;
-            wait_for_all(numbers, found.iter().map(|old| old.partition.delete()))?;
+            wait_for_all(numbers, found.iter().map(|old| old.convert(topic)))?;
+            wait_for_all(numbers, found.iter().map(Old::delete))?;
         }
     }
     Ok(())
@@ -51,14 +69,16 @@ fn read(commands: &Arc<Commands>, topic: TopicId, numbers: &[u32]) -> Result<Vec
     let logs = wait_for_all(numbers, ids(LOGS).map(|id| LogHandle::find(id, commands)))?;
     let partitions = wait_for_all(numbers, ids(topic).map(|id| LogHandle::open(id, commands)))?;
     let ends = wait_for_all(numbers, partitions.iter().map(LogHandle::status))?;
-    let reads = partitions
-        .iter()
-        .zip(ends)
-        .map(|(partition, status)| match topic {
-            VALUES => partition.read_one(Offset(status.end.0.saturating_sub(1))),
-            _ => partition.read(Offset(0), 1),
-        });
-    let batches = wait_for_all(numbers, reads)?;
+    let read = |(partition, status): (&LogHandle, LogStatus)| match topic {
+        VALUES => partition.read_one(Offset(status.end.0.saturating_sub(1))),
+        _ => partition.read(Offset(0), 1),
+    };
+    let reads = Vec::from_iter(partitions.iter().zip(ends).map(read));
+    let unless_damaged = |read: Pending<Fetched>| match read.wait() {
+        Err(EngineError::Read(ReadError::Damaged { .. })) if topic == VALUES => Pending::of(Ok(None)),
+        result => Pending::of(result.map(Some)),
+    };
+    let batches = wait_for_all(numbers, reads.into_iter().map(unless_damaged))?;
     let old = |((partition, last_batch), log)| Old {
         partition,
         last_batch,

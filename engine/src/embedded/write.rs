@@ -80,18 +80,18 @@ impl WriteBatch {
     }
 
     pub(super) fn submit(self, commands: &Arc<Commands>) -> Pending<Vec<Offset>> {
-        if !self.engines.iter().all(|it| Arc::ptr_eq(it, commands)) {
-            return Pending::of(Err(EngineError::OtherEngine));
-        }
         if self.parts.is_empty() {
             return Pending::of(Ok(Vec::new()));
         }
         let logs = self.parts.iter().map(|it| it.partition).collect();
         let records: usize = self.parts.iter().map(Part::records).sum();
         let size = self.parts.iter().map(Part::bytes).sum::<usize>() + records * RECORD_BYTES;
-        let kind = match records <= MAX_RECORDS {
-            true => checked(self.parts, size, commands),
-            false => ChangeKind::Refused(EngineError::TooManyChanges(MAX_RECORDS)),
+        let kind = if !self.engines.iter().all(|it| Arc::ptr_eq(it, commands)) {
+            ChangeKind::Refused(EngineError::OtherEngine)
+        } else if records > MAX_RECORDS {
+            ChangeKind::Refused(EngineError::TooManyChanges(MAX_RECORDS))
+        } else {
+            checked(self.parts, size, commands)
         };
         commands.change(logs, kind, |reply| Ack::Offsets(reply, self.appends, Vec::new()))
     }

@@ -31,10 +31,16 @@ impl Sequel {
         }
     }
 
-    /// The batches of an undamaged [small log](Log::is_small) that have records from `start` on.
+    /// Whether a [small log](Log::is_small) has nothing but whole batches. Lost ones leave zeros, which outlast their trim.
+    pub(crate) fn can_rewrite(log: &Log) -> bool {
+        let bytes = log.active().tail.copy_of(Pos(0), log.active().end());
+        batch::batches(&bytes).all(|it| it.is_ok())
+    }
+
+    /// The batches from `start` on of a log that [can be rewritten](Self::can_rewrite).
     pub(crate) fn of_small_log(log: &Log, start: Offset) -> Sequel {
         let bytes = log.active().tail.copy_of(Pos(0), log.active().end());
-        let all = batch::batches(&bytes).map(|it| it.expect("the batches of an undamaged log are whole"));
+        let all = batch::batches(&bytes).map(|it| it.expect("the trim has checked them"));
         let kept = Vec::from_iter(all.filter(|(header, _)| header.next_offset() > start));
         let base = kept.first().map_or(start, |(header, _)| header.base_offset);
         let mut table = log.epochs.clone();

@@ -422,6 +422,11 @@ impl Store {
             .into_iter()
             .for_each(|path| store.queue_removal(path, true, not_before));
         store.write_start(disk, now)?;
+        if store.cfg.owner == Owner::Library {
+            // A full disk must not fail the start, and the next one tries again.
+            let path = names::HAS_JOURNAL.to_owned();
+            disk.run(vec![DiskOp::MakeDir { path }])?;
+        }
         if report.damaged_frames > 0 {
             // The journal is damaged, so a new snapshot should replace it as soon as possible.
             store.request_checkpoint();
@@ -526,6 +531,18 @@ fn refuse_a_lost_journal(
     dir: &str,
     trouble: &str,
 ) -> Result<(), RecoverError> {
+    if cfg.owner == Owner::Library
+        && let Done::Listed(names) = files.one(".", DiskOp::List { path: ".".into() })?
+        && names.iter().any(|it| it.name == names::HAS_JOURNAL)
+    {
+        return Err(RecoverError::Damaged {
+            shard: cfg.shard.0,
+            what: format!(
+                "{dir} {trouble}, but the engine has stored its logs there. Put back what was moved or \
+                 deleted (is a disk not mounted?); to give the records up, use an empty directory"
+            ),
+        });
+    }
     let Done::Listed(names) = files.one("logs", DiskOp::List { path: "logs".into() })? else {
         return Ok(());
     };

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use super::{Files, RecoverError, journal_dir};
 use crate::config::StoreConfig;
-use crate::io::{FileClass, FileId, OpenHow};
+use crate::io::{DiskOp, FileClass, FileId, OpenHow};
 use crate::names::PACK_FILES;
 use crate::partition::damage::{Cause, Damage};
 use crate::partition::packed::{self, PackSpan};
@@ -36,6 +36,10 @@ pub(super) fn open(
             shard: cfg.shard.0,
             what: format!("{path} has {len} of its {} bytes; put it back", span.len),
         });
+    }
+    if len > span.len {
+        // The erasure does not know of the fragments that an unfinished checkpoint has left there.
+        files.one(path, DiskOp::Resize { file, len: span.len })?;
     }
     let mut segments = HashMap::new();
     for pos in (0..span.len).step_by(READ_BYTES as usize) {

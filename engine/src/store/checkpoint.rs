@@ -104,6 +104,8 @@ pub(crate) struct Checkpointer {
     last_bytes: u64,
     added_bytes: u64,
     covered_bytes: u64,
+    /// Of the disk.
+    free_bytes: Option<u64>,
     /// The last [change](Commit::end_change) that the running checkpoint may have captured.
     change_seq: u64,
     phase: Phase,
@@ -186,6 +188,7 @@ impl Checkpointer {
             last_bytes: 0,
             added_bytes: 0,
             covered_bytes: 0,
+            free_bytes: None,
             change_seq: 0,
             phase: Phase::Idle,
             body: Vec::new(),
@@ -239,6 +242,18 @@ impl Checkpointer {
     /// Whether a library can add `bytes` to the snapshots without new space for them.
     pub(super) fn has_room_for(&self, bytes: u64) -> bool {
         BLOCK as u64 + self.last_bytes + self.added_bytes + bytes <= self.preallocated_bytes()
+    }
+
+    /// Whether the disk had the space, when it was last measured, for snapshots that are larger by `bytes`.
+    pub(super) fn can_grow_by(&self, bytes: u64) -> bool {
+        let size = BLOCK as u64 + self.last_bytes + self.added_bytes + bytes;
+        let missing = self.allocated.map(|allocated| size.saturating_sub(allocated));
+        self.free_bytes
+            .is_none_or(|free| missing.iter().sum::<u64>() <= free)
+    }
+
+    pub(super) fn set_free_bytes(&mut self, bytes: Option<u64>) {
+        self.free_bytes = bytes;
     }
 
     fn is_pack_allocating(&self) -> bool {

@@ -212,7 +212,7 @@ impl Store {
             return;
         };
         self.by_id.remove(&partition);
-        if log.log_end() > log.oldest {
+        if log.log_end() > log.oldest || log.value.is_some() {
             self.note_deleted(now, None);
         }
         self.write_back.remove(Usage::of(&log));

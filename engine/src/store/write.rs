@@ -143,12 +143,16 @@ impl Store {
             (bytes, records) = (bytes + part.bytes(), records + part.records());
         }
         let is_lone_append = records == 1 && parts[0].value.is_none();
+        let mut added = 0;
         for (part, no) in parts.iter().zip(logs.iter()) {
-            self.check_part(part, *no)?;
+            added += self.check_part(part, *no)?;
             // A record behind an extent would enter a later frame than the others.
             is_ready &= is_lone_append
                 || target(&mut self.logs, *no).held.is_empty()
                 || Canary::ValueOvertakesAppends.is_on();
+        }
+        if !self.has_snapshot_room(added) {
+            return Poll::Ready(Err(AppendError::NoSpace));
         }
         ready!(self.room_for_change(now, bytes + records * RECORD_BYTES))?;
         for (part, no) in parts
@@ -165,7 +169,8 @@ impl Store {
         }
     }
 
-    fn check_part(&self, part: &Part, no: LogNo) -> Result<(), AppendError> {
+    /// Returns by how much the part's value enlarges a snapshot.
+    fn check_part(&self, part: &Part, no: LogNo) -> Result<u64, AppendError> {
         let log = self.log(no).expect("it was just found");
         if let Some(reason) = self.fenced.or(log.fenced.filter(|_| !part.appends.is_empty())) {
             return Err(AppendError::Fenced(reason));
@@ -180,11 +185,25 @@ impl Store {
             }
             log_end = log_end.plus(offsets_of(&append.batch));
         }
-        let added = part.value.as_ref().map_or(0, |value| added_by(value, log));
-        match added > 0 && self.is_disk_full() && !self.checkpoint.has_room_for(added) {
-            true => Err(AppendError::NoSpace),
-            false => Ok(()),
+        Ok(part.value.as_ref().map_or(0, |value| added_by(value, log)))
+    }
+
+    /// A checkpoint that finds no space would keep the journal from taking the trims that free some.
+    fn has_snapshot_room(&self, added: u64) -> bool {
+        added == 0
+            || self.checkpoint.has_room_for(added)
+            || (!self.is_disk_full() && self.checkpoint.can_grow_by(added))
+    }
+
+    /// Ready once a new log's first epoch would be accepted at once, so that a refused log never exists.
+    pub(crate) fn await_room_for_log(&mut self, now: Now) -> Poll<Result<(), CommandError>> {
+        if let Some(reason) = self.fenced {
+            return Poll::Ready(Err(CommandError::Fenced(reason)));
         }
+        if !self.has_snapshot_room(ENTRY_BYTES) {
+            return Poll::Ready(Err(CommandError::NoSpace));
+        }
+        self.room_for_change(now, RECORD_BYTES).map_err(as_command_error)
     }
 
     /// Returns whether the log has room for the part's batches, and otherwise has it made.
@@ -420,5 +439,5 @@ fn is_mostly_below(log: &Log, offset: Offset) -> bool {
     );
     let is_worthwhile = offset == log.log_end() || below >= above.max(SMALL_LOG_BYTES / 4);
     let is_intact = log.fenced.is_none() && !log.has_losses() && !log.epochs.bounded();
-    is_worthwhile && is_intact && log.is_small()
+    is_worthwhile && is_intact && log.is_small() && Sequel::can_rewrite(log)
 }

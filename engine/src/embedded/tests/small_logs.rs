@@ -4,7 +4,8 @@ use super::model::{Found, bytes_of};
 use super::simulated::Node;
 use super::small;
 use crate::canary::Canary;
-use crate::embedded::LogHandle;
+use crate::embedded::{LogHandle, WriteBatch, log_id};
+use crate::io::rng::Rng;
 use crate::io::sim::Crash;
 use crate::types::Offset;
 
@@ -187,4 +188,77 @@ fn a_new_journal_grows_with_its_use_and_for_a_large_batch() {
             end => return assert_eq!(end, Offset(302)),
         }
     }
+}
+
+#[test]
+fn a_log_whose_damage_is_trimmed_away_takes_further_trims() {
+    let mut node = Node::new(1, small());
+    let logs = open_all(&mut node);
+    append_to_all(&mut node, &logs, 0);
+    (0..3).for_each(|_| checkpoint(&mut node));
+    assert!(node.disk.flip_bit(PACKS[0], 4096 + 6, 0));
+    let mut node = node.crash(Crash::Power, 1);
+    assert!(damaged(&mut node, 0..1) > 0);
+    let logs = open_all(&mut node);
+    (1..40).for_each(|offset| append_to_all(&mut node, &logs, offset));
+    for start in [1, 35, 40] {
+        logs.iter().for_each(|log| node.wait(log.trim(Offset(start))));
+        assert_eq!(damaged(&mut node, start..40), 0);
+    }
+}
+
+#[test]
+fn a_close_erases_the_value_of_a_deleted_log() {
+    let mut node = Node::new(1, small());
+    let log = node.log(0);
+    node.wait(log.set_value("the number of a credit card"));
+    node.wait(log.delete());
+    checkpoint(&mut node);
+    node.close();
+    assert_eq!(node.disk.files_with("journal/1/0", b"credit card"), [""; 0]);
+}
+
+#[test]
+fn a_close_erases_what_an_unfinished_checkpoint_has_packed() {
+    let mut node = Node::new(1, small());
+    let logs = open_all(&mut node);
+    node.wait(logs[0].append("the number of a credit card"));
+    append_to_all(&mut node, &logs[1..], 0);
+    node.store().request_checkpoint();
+    let found = |node: &Node| node.disk.files_with("journal/1/0", b"credit card");
+    while !found(&node).iter().any(|it| it.ends_with("pack-a")) {
+        node.step();
+    }
+    let mut node = node.crash(Crash::Kill, 1);
+    let deletions = Vec::from_iter(open_all(&mut node).iter().map(LogHandle::delete));
+    deletions.into_iter().for_each(|it| node.wait(it));
+    node.close();
+    assert_eq!(found(&node), [""; 0]);
+}
+
+#[test]
+fn a_full_disk_takes_no_more_logs_and_values_than_its_snapshots_hold() {
+    let mut node = Node::new(1, small());
+    let logs = open_all(&mut node);
+    node.used_when_grown(&logs[0]);
+    checkpoint(&mut node);
+    node.fill_disk(0);
+    // No compression shrinks these values.
+    let mut rng = Rng::new(1);
+    for round in 1..100 {
+        let mut write = WriteBatch::new();
+        for log in &logs[round * 2..][..2] {
+            write.set_value(log, Vec::from_iter((0..50_000).map(|_| rng.below(256) as u8)));
+        }
+        let pending = node.write(write);
+        drop(node.result(pending));
+    }
+    let refused = (LOGS..100_000).find(|number| {
+        let pending = LogHandle::open(log_id(*number), &node.commands);
+        node.result(pending).is_err()
+    });
+    assert!(!node.store().has_partition(log_id(refused.unwrap())));
+    let before = node.store().stats().checkpoints;
+    checkpoint(&mut node);
+    assert!(node.store().stats().checkpoints > before);
 }

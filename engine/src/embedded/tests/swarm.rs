@@ -10,7 +10,7 @@ use std::task::Poll;
 use super::model::{Found, Id, State, Step, batch_of, bytes_of, id_of};
 use super::simulated::{Node, poll};
 use crate::canary::Canary;
-use crate::embedded::{EngineError, LogHandle, Options, Pending, WriteBatch, log_id};
+use crate::embedded::{EngineError, Fetched, LogHandle, Options, Pending, WriteBatch, log_id};
 use crate::error::{AppendError, CommandError, ReadError};
 use crate::io::FileClass;
 use crate::io::fault::{Fault, FaultKind, When};
@@ -201,7 +201,7 @@ impl Run {
                     log.ready(),
                 ));
                 let read = log.read_one(Offset(offset));
-                let ids = |read: crate::Fetched| {
+                let ids = |read: Fetched| {
                     read.records()
                         .map(|it| id_of(it.unwrap().value.unwrap()))
                         .collect()
