@@ -9,7 +9,7 @@ use super::{Fixture, values};
 
 #[test]
 fn records_that_leave_their_tail_are_cached_and_still_meet_injected_faults() {
-    let f = Fixture::with(|setup| setup.args(&ENABLED));
+    let f = Fixture::with(|setup| setup.without("log.memory.bytes").args(&ENABLED));
     let (p, mut native, mut written) = (create(&f, "read"), f.connect(), Vec::new());
     // Far more than a new broker's tails keep.
     append(&mut native, p, &mut written, 3_000).expect("the disk is fine");
