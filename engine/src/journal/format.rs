@@ -343,6 +343,14 @@ impl FrameHeader {
         Ok(header)
     }
 
+    /// Whether the bytes are those of the frame at `lsn`, even if one field of its header is damaged.
+    pub(crate) fn resembles(bytes: &[u8], incarnation: u64, lsn: Lsn) -> bool {
+        let mut reader = Reader::new(bytes);
+        let (has_magic, _version) = (reader.u32() == Some(FRAME_MAGIC), reader.u32());
+        FrameHeader::parse(&mut reader)
+            .is_some_and(|it| it.incarnation == incarnation || (has_magic && it.lsn == lsn))
+    }
+
     fn parse(reader: &mut Reader<'_>) -> Option<FrameHeader> {
         Some(FrameHeader {
             term: Term(reader.u64()?),

@@ -358,9 +358,9 @@ fn has_frames_below(
         let header = FrameHeader::decode(bytes, len - at).ok();
         header.is_some_and(|h| h.incarnation == cursor.incarnation && h.lsn.0 == cursor.first.0 + at)
     };
-    // Unless it is damaged, the first frame is enough.
+    // The first frame is enough unless its header is destroyed. After an erasure it may be the only one.
     let first = files.read(&found.path, found.file, grain, grain.min(len))?;
-    if len == 0 || is_one(&first, 0) {
+    if len == 0 || FrameHeader::resembles(&first, cursor.incarnation, cursor.first) {
         return Ok(true);
     }
     let bytes = files.read(&found.path, found.file, grain, len)?;

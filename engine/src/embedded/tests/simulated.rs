@@ -16,6 +16,7 @@ use crate::io::FileClass;
 use crate::io::fault::{Fault, FaultKind, When};
 use crate::io::mailbox::mesh;
 use crate::io::sim::{Crash, SimConfig, SimDisk};
+use crate::limits::BLOCK;
 use crate::store::{Store, upkeep};
 use crate::types::{LeaderEpoch, Now, Offset};
 
@@ -553,4 +554,20 @@ fn a_write_is_in_one_frame_and_the_canary_is_not() {
     assert!((0..20).all(is_write_atomic_in_journal));
     Canary::set(Some(Canary::ChangeSpansFrames));
     assert!(!(0..20).all(is_write_atomic_in_journal));
+}
+
+#[test]
+fn a_flipped_bit_in_the_only_frame_after_an_erasure_does_not_stop_the_start() {
+    for pos in 0..40 {
+        let mut node = Node::new(1, small());
+        let (kept, deleted) = (node.log(0), node.log(1));
+        node.wait(kept.append("kept"));
+        node.wait(deleted.append("gone"));
+        node.wait(deleted.delete());
+        node.close();
+        assert!(node.disk.flip_bit("journal/1/0/001", BLOCK as u64 + pos, 0));
+        let mut node = node.crash(Crash::Power, 1);
+        let status = node.log(0).status();
+        assert_eq!(node.wait(status).end, Offset(1));
+    }
 }
