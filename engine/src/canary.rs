@@ -158,7 +158,7 @@ pub enum Canary {
     PieceTableIsTrusted,
     /// A trimmed segment's file that was kept for reuse, and not taken, is never removed.
     SpareKeepsSpace,
-    /// Bytes from the cache are served without a check, although the kernel may have reclaimed them.
+    /// Pages of the cache are served although the kernel has reclaimed them.
     CacheIsTrusted,
     /// A start believes the host's clock, however far it is from the last run's time.
     TrustsClockAtStart,

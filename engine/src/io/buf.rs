@@ -12,6 +12,7 @@ use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::cell::Cell;
 use std::fmt;
 use std::ops::{Deref, Range};
+use std::panic::RefUnwindSafe;
 use std::ptr::NonNull;
 use std::sync::Arc;
 
@@ -25,10 +26,11 @@ pub(crate) const CACHE_LINE: usize = 64;
 /// A buffer that small slices share. Any one of them keeps all of it alive.
 const SHARED_BYTES: usize = 16 << 10;
 
-/// A block-aligned allocation from the pool, or one of less than a block from the heap.
+/// A block-aligned allocation from the pool, one of less than a block from the heap, or memory that is lent.
 struct Memory {
     start: NonNull<u8>,
     capacity: usize,
+    loan: Option<Box<dyn Send + Sync + RefUnwindSafe>>,
 }
 
 // SAFETY: `Memory` is a plain owned allocation. `AppendBuf` and `BufSlice` control access to it, and the writer's range
@@ -43,6 +45,7 @@ impl Memory {
         Memory {
             start: pool::take(capacity),
             capacity,
+            loan: None,
         }
     }
 
@@ -54,6 +57,7 @@ impl Memory {
         Memory {
             start: start.unwrap_or_else(|| handle_alloc_error(layout)),
             capacity,
+            loan: None,
         }
     }
 }
@@ -65,6 +69,7 @@ fn heap_layout(capacity: usize) -> Layout {
 impl Drop for Memory {
     fn drop(&mut self) {
         match self.capacity {
+            _ if self.loan.is_some() => {}
             // SAFETY: only `Memory::small` gives such a capacity, and it allocates with this layout.
             ..BLOCK => unsafe { dealloc(self.start.as_ptr(), heap_layout(self.capacity)) },
             _ => pool::give(self.start, self.capacity),
@@ -315,6 +320,31 @@ impl BufSlice {
             let _ = SHARED.try_with(|shared| shared.set(Some(buf)));
         }
         view
+    }
+
+    /// A view of memory that another owns. A socket may refer to its pages instead of copying them, even after the loan.
+    ///
+    /// # Safety
+    /// The `len` bytes at `start` are initialised, and do not change until `loan` is dropped.
+    pub(super) unsafe fn lent(
+        start: NonNull<u8>,
+        len: usize,
+        loan: Box<dyn Send + Sync + RefUnwindSafe>,
+    ) -> BufSlice {
+        let memory = Memory {
+            start,
+            capacity: len,
+            loan: Some(loan),
+        };
+        BufSlice {
+            memory: Some(Arc::new(memory)),
+            start: start.as_ptr(),
+            len,
+        }
+    }
+
+    pub(super) fn is_lent(&self) -> bool {
+        self.memory.as_ref().is_some_and(|it| it.loan.is_some())
     }
 
     /// The offset of the first byte within its block of memory.

@@ -1,13 +1,14 @@
 //! Keeps the bytes that leave a tail, and those that were read from a file, in the host's [idle memory](IdleMemory).
 //!
 //! Each kind has a ring of its own, in which the oldest bytes make room. So a scan of a backlog evicts no recent records.
-//! The kernel may have zeroed any byte, so readers verify them like a file's. A segment whose bytes change gets a new [`CacheKey`].
+//! Readers get views of the memory itself, and go to the file if the kernel has reclaimed a page. A segment whose bytes change gets a new [`CacheKey`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use crate::io::buf::{AppendBuf, BufSlice};
+use crate::io::buf::BufSlice;
 use crate::io::idle_memory::{IdleMemory, Write};
+use crate::partition::log::Log;
 use crate::partition::segment::{CacheKey, Segment};
 use crate::types::Pos;
 
@@ -97,7 +98,8 @@ pub(super) struct Load {
 
 impl Cache {
     pub(super) fn new(memory: Box<dyn IdleMemory>) -> Cache {
-        let (capacity, written) = (memory.capacity(), memory.capacity() / 3 * 2);
+        let capacity = memory.capacity();
+        let written = (capacity / 3 * 2).next_multiple_of(memory.page_bytes());
         Cache {
             memory,
             rings: [Ring::new(0..written), Ring::new(written..capacity)],
@@ -112,14 +114,12 @@ impl Cache {
         }
     }
 
-    pub(super) fn set_load(&mut self, load: Load) {
+    /// Call it at the end of each turn.
+    pub(super) fn end_turn(&mut self, load: Load) {
         let lasted = load.now.saturating_sub(self.load.now).min(BACKLOG_NS);
         self.backlog = (self.backlog * (BACKLOG_NS - lasted) + self.load.backlog * lasted) / BACKLOG_NS;
         self.load = load;
-    }
-
-    pub(super) fn has_producers(&self) -> bool {
-        self.load.has_producers
+        self.memory.end_loans();
     }
 
     /// Even an idle CPU takes memory bandwidth, and a hypervisor's time, from producers that saturate the drive. That pays only
@@ -166,11 +166,15 @@ impl Cache {
     }
 
     fn add(&mut self, origin: Origin, name: (CacheKey, Pos), len: usize, slices: Vec<BufSlice>) {
+        let (is_paced, room) = (
+            self.load.has_producers,
+            len.next_multiple_of(self.memory.page_bytes()),
+        );
         let ring = &mut self.rings[origin as usize];
-        if len > ring.memory.len() {
+        if room > ring.memory.len() {
             return;
         }
-        while let Some((name, old)) = ring.make_room(len) {
+        while let Some((name, old)) = ring.make_room(room) {
             if self
                 .index
                 .get(&name)
@@ -180,16 +184,17 @@ impl Cache {
                 self.bytes -= old.len as u64;
             }
         }
+        let at = ring.next;
+        ring.next += room;
+        // A slow reader's pages are left out in this lap.
+        if self.memory.is_lent(at..ring.next) {
+            return;
+        }
         (self.submitted, self.bytes) = (self.submitted + len as u64, self.bytes + len as u64);
-        let (at, ready_at) = (ring.next, self.submitted);
-        ring.next += len;
+        let ready_at = self.submitted;
         ring.pieces.push_back((name, Piece { at, len, ready_at }));
         self.index.insert(name, Piece { at, len, ready_at });
-        self.memory.write(Write {
-            at,
-            slices,
-            is_beside_producers: self.load.has_producers,
-        });
+        self.memory.write(Write { at, slices, is_paced });
     }
 
     fn covering(&self, key: CacheKey, pos: Pos) -> Option<(Pos, Piece)> {
@@ -212,25 +217,17 @@ impl Cache {
         Some(Found { key, parts: found })
     }
 
-    /// Continues to copy what was found to `to`, at most `max_bytes`. Returns whether that is complete.
-    /// Nothing may have been inserted since it was found.
-    pub(super) fn copy(&mut self, found: &Found, to: &mut AppendBuf, max_bytes: usize) -> bool {
+    /// Views of what was found, unless some of it is reclaimed. Nothing may have been inserted since it was found.
+    pub(super) fn lend(&mut self, found: &Found) -> Option<Vec<BufSlice>> {
         self.demand_until = self.load.now + DEMAND_NS;
-        let (until, mut end) = (to.len().saturating_add(max_bytes), 0);
-        for (_, part) in &found.parts {
-            end += part.len();
-            let len = end.min(until).saturating_sub(to.len());
-            if len > 0 {
-                self.memory
-                    .read(part.end - (end - to.len()), &mut to.spare()[..len]);
-                to.advance(len);
-            }
-        }
-        to.len() >= end
+        let views = found.parts.iter().map(|(_, part)| self.memory.lend(part.clone()));
+        views.collect::<Option<_>>().or_else(|| {
+            self.forget(found);
+            None
+        })
     }
 
-    /// Its bytes have failed their checks.
-    pub(super) fn forget(&mut self, found: &Found) {
+    fn forget(&mut self, found: &Found) {
         for (start, _) in &found.parts {
             self.bytes -= self
                 .index
@@ -242,13 +239,18 @@ impl Cache {
 
 #[derive(Debug)]
 pub(super) struct Found {
-    pub(super) key: CacheKey,
+    key: CacheKey,
     /// The start of each piece, and the memory of the part that is wanted.
     parts: Vec<(Pos, Range<usize>)>,
 }
 
+/// The cache, if it may take the log's tails. Those of a damaged log can have holes, which a repair fills later.
+pub(super) fn cache_for<'a>(log: &Log, cache: Option<&'a mut Cache>) -> Option<&'a mut Cache> {
+    cache.filter(|_| log.damage.is_empty())
+}
+
 /// The views of a range of the slices' bytes.
-fn part_of(slices: &[BufSlice], range: Range<usize>) -> Vec<BufSlice> {
+pub(super) fn part_of(slices: &[BufSlice], range: Range<usize>) -> Vec<BufSlice> {
     let mut end = 0;
     let part = |slice: &BufSlice| {
         let start = end;
@@ -278,14 +280,14 @@ mod tests {
 
     fn read(cache: &mut Cache, range: Range<u64>) -> Option<Vec<u8>> {
         let found = cache.find(KEY, Pos(range.start)..Pos(range.end))?;
-        let mut bytes = AppendBuf::with_capacity((range.end - range.start) as usize);
-        while !cache.copy(&found, &mut bytes, 170) {}
-        Some(bytes.to_vec())
+        let views = cache.lend(&found)?;
+        cache.end_turn(Load::default());
+        Some(views.iter().flat_map(|it| it.to_vec()).collect())
     }
 
     #[test]
     fn a_scan_evicts_nothing_that_was_written() {
-        let mut cache = Cache::new(Box::new(SimIdleMemory::new(3_000, 1, 0)));
+        let mut cache = Cache::new(Box::new(SimIdleMemory::new(3_072, 1, 0)));
         (0..5).for_each(|n| insert(&mut cache, Origin::Written, 90_000 + n * 500..90_500 + n * 500));
         (0..100).for_each(|n| insert(&mut cache, Origin::Read, n * 300..n * 300 + 400));
         assert_eq!(read(&mut cache, 90_500..92_500), Some(file(90_500..92_500)));
@@ -299,7 +301,7 @@ mod tests {
         let mut takes_after = |cache: &mut Cache, ms, backlog| {
             for _ in 0..ms {
                 now += 1_000_000;
-                cache.set_load(Load {
+                cache.end_turn(Load {
                     now,
                     backlog,
                     ..Load::default()
@@ -319,7 +321,7 @@ mod tests {
     #[test]
     fn overlapping_ranges_of_any_size_are_read_as_they_were_given() {
         let (mut rng, mut hits) = (Rng::new(1), 0);
-        let mut cache = Cache::new(Box::new(SimIdleMemory::new(6_000, 1, u64::MAX)));
+        let mut cache = Cache::new(Box::new(SimIdleMemory::new(10_240, 1, u64::MAX)));
         for _ in 0..20_000 {
             let (start, most) = (rng.below(12_000), *rng.pick(&[10, 500, 5_000]));
             let range = start..start + rng.between(1, most);

@@ -854,7 +854,7 @@ impl Store {
     pub fn turn_end(&mut self, now: Now, out: &mut Outbox) {
         self.io.advance(now.mono, self.write_back_share());
         if let Some(cache) = self.reads.cached().cache() {
-            cache.set_load(cache::Load {
+            cache.end_turn(cache::Load {
                 now: now.mono,
                 has_producers: self.io.is_contended(),
                 backlog: self.commit.backlog() + self.runs.backlog(),

@@ -94,7 +94,7 @@ enum Blocked {
     /// Another job's disk read.
     Shared,
     Search,
-    /// A turn with time for a copy from the cache.
+    /// A turn with time for a read from the cache.
     Turn,
     /// The cleaner is replacing the segment.
     Swap,

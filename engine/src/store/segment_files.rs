@@ -682,6 +682,7 @@ impl Store {
             return;
         };
         let committed = log.high_watermark;
+        let mut cache = super::cache::cache_for(log, self.reads.cached().cache());
         let sealed = log
             .segments
             .iter_mut()
@@ -689,7 +690,7 @@ impl Store {
             .filter(|it| it.state() == SegmentState::Sealed);
         for segment in sealed.take_while(|it| it.tail.is_allocated()) {
             if segment.next <= committed && time.age(segment.last_append_ms) >= IDLE_MS {
-                self.write_back.release(segment, self.reads.cached().cache());
+                self.write_back.release(segment, cache.as_deref_mut());
             }
         }
     }

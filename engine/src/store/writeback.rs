@@ -18,7 +18,7 @@ use crate::io::DiskOp;
 use crate::journal::commit::Commit;
 use crate::partition::log::Log;
 use crate::partition::segment::{FileState, Segment, SegmentState};
-use crate::store::cache::Cache;
+use crate::store::cache::{Cache, cache_for};
 use crate::types::{LogNo, Offset, Pos, staggered};
 
 /// Write-back bytes per journal byte, at the lowest and the highest urgency. Write-back keeps up with appends somewhere
@@ -242,6 +242,7 @@ impl WriteBack {
         cache: Option<&mut Cache>,
     ) {
         let (is_counted, is_cold) = (log.fenced.is_none(), log.is_catching_up);
+        let cache = cache_for(log, cache);
         let Some(segment) = log.segment_mut(base) else {
             return;
         };

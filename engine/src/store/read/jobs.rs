@@ -11,8 +11,8 @@ use smallvec::SmallVec;
 use super::ahead::ReadAhead;
 use super::cached::CachedReads;
 use super::plan::{
-    Span, copy_range, disk_bytes, memory_bytes, next_for_bytes, next_for_epochs, next_for_offset, not_found,
-    range_end, refuse, truncation_point,
+    Span, cached_bytes, copy_range, disk_bytes, memory_bytes, next_for_bytes, next_for_epochs,
+    next_for_offset, not_found, range_end, refuse, truncation_point,
 };
 use super::record::{Progress, RecordRead};
 use super::search::{Hit, Search};
@@ -453,13 +453,13 @@ impl Reads {
             let batches = Vec::new();
             return Some(Step::Finish(JobResult::Bytes(ReadBytes { batches, next })));
         }
-        let Poll::Ready(bytes) = self.cached.read(id, log, segment, range, &found) else {
+        let Poll::Ready(views) = self.cached.read(id, log, in_segment, range, &found) else {
             job.blocked = Blocked::Turn;
             return Some(Step::Idle);
         };
-        let bytes = bytes?;
+        let bytes = cached_bytes(log, &views?, request.into())?;
         (stats.memory_reads, stats.cache_reads) = (stats.memory_reads + 1, stats.cache_reads + 1);
-        Some(Step::Finish(disk_bytes(log, request, &bytes)))
+        Some(Step::Finish(JobResult::Bytes(bytes)))
     }
 
     fn read_from_disk(&mut self, id: u64, log: &mut Log, segment: Offset, from: Pos, to: Pos) -> Step {

@@ -12,6 +12,7 @@ use crate::partition::log::{Listing, Log};
 use crate::partition::old_epochs::Missing;
 use crate::partition::requests::{ReadBytes, ReadRequest};
 use crate::partition::segment::{IndexState, Segment, Tail};
+use crate::store::cache::part_of;
 use crate::store::truncate::BatchBoundary;
 use crate::types::{Offset, Pos};
 
@@ -204,7 +205,7 @@ pub(super) fn memory_bytes(log: &mut Log, segment: Offset, from: Pos, request: S
         return None;
     }
     let from = from.max(index.bookmark_for(request.offset));
-    let (range, next) = select_in_tail(log, tail, from, request)?;
+    let (range, next) = select(log, headers_in(tail, from), from, request)?;
     // Most reads at the tail lie in one chunk.
     let mut batches = Vec::with_capacity(1);
     for piece in tail.views(range.start, range.end) {
@@ -243,13 +244,41 @@ fn headers_in(tail: &Tail, mut pos: Pos) -> impl Iterator<Item = batch::BatchHea
     })
 }
 
-/// The positions of the batches that a read returns, and the offset after them.
-fn select_in_tail(log: &Log, tail: &Tail, from: Pos, request: Span) -> Option<(Range<Pos>, Offset)> {
+/// Serves a read from views that begin and end with a batch. Returns `None` if they do not lead to the requested offset.
+pub(super) fn cached_bytes(log: &Log, views: &[BufSlice], request: Span) -> Option<ReadBytes> {
+    let (mut rest, mut skip) = (views, 0);
+    let headers = std::iter::from_fn(|| {
+        while let Some(passed) = rest.first().filter(|it| it.len() <= skip) {
+            (skip, rest) = (skip - passed.len(), &rest[1..]);
+        }
+        let header = match &rest.first()?[skip..] {
+            head if head.len() >= HEADER_BYTES => batch::peek(head),
+            head => {
+                let joined = head.iter().chain(rest[1..].iter().flat_map(|it| it.iter()));
+                batch::peek(&Vec::from_iter(joined.copied().take(HEADER_BYTES)))
+            }
+        }?;
+        skip += header.size;
+        Some(header)
+    });
+    let (range, next) = select(log, headers, Pos(0), request)?;
+    let batches = part_of(views, range.start.0 as usize..range.end.0 as usize);
+    Some(ReadBytes { batches, next })
+}
+
+/// The positions of the batches that a read returns, and the offset after them. The first of the `headers` is at `from`.
+#[inline]
+fn select(
+    log: &Log,
+    headers: impl Iterator<Item = batch::BatchHeader>,
+    from: Pos,
+    request: Span,
+) -> Option<(Range<Pos>, Offset)> {
     let (limit, has_losses) = (request.limit.min(log.log_end()), log.has_losses());
     let is_lost = |base| log.damage_at(base).is_some() || !log.may_serve(base, request.offset);
     let (mut pos, mut start, mut next) = (from, None, request.offset);
     let mut reaches_limit = false;
-    for header in headers_in(tail, from) {
+    for header in headers {
         if has_losses && is_lost(header.base_offset) {
             break;
         }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use crate::limits::BLOCK;
 use crate::partition::log::Log;
 use crate::partition::segment::{Segment, Tail};
-use crate::store::cache::{Cache, Origin};
+use crate::store::cache::{Cache, Origin, cache_for};
 use crate::types::{LogNo, Offset, Pos};
 
 /// Bounds the list of written ranges, so that it cannot outgrow the data that it describes.
@@ -87,9 +87,12 @@ impl Tails {
         while (self.memory > limit || self.written.len() > MAX_RANGES)
             && let Some((no, base, end)) = self.written.pop_front()
         {
-            let log = logs[no.0 as usize].as_deref_mut();
-            if let Some(segment) = log.and_then(|log| log.segment_mut(base)) {
-                self.evict(segment, end, cache.as_deref_mut());
+            let Some(log) = logs[no.0 as usize].as_deref_mut() else {
+                continue;
+            };
+            let cache = cache_for(log, cache.as_deref_mut());
+            if let Some(segment) = log.segment_mut(base) {
+                self.evict(segment, end, cache);
             }
         }
     }

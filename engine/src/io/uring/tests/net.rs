@@ -621,3 +621,46 @@ fn two_reactors_share_a_port() {
     let (_, addr) = first.listen(loopback()).unwrap();
     assert_eq!(second.listen(addr).unwrap().1, addr);
 }
+
+#[test]
+fn lent_pages_arrive_as_they_were_although_the_cache_reuses_them() {
+    use crate::io::idle_memory::{IdleMemory, LazyPages};
+
+    let dir = TempDir::new().unwrap();
+    let mut reactor = Reactor::new(&config(&dir)).unwrap();
+    let (conn, mut client) = accept_one(&mut reactor);
+    let (mut pages, mut expected) = (LazyPages::new(32 << 20).unwrap(), Vec::new());
+    let mut send = |seed, len| {
+        let payload = pattern(seed, len);
+        pages.end_loans();
+        pages.store(&payload);
+        let mut bufs = Vec::new();
+        for start in (0..len).step_by(300_007) {
+            let lent = pages.lend(start..len.min(start + 300_007)).unwrap();
+            bufs.extend([buffer(b"header"), lent]);
+        }
+        let mut left = bufs.iter().map(|it| it.len()).sum::<usize>();
+        bufs.iter().for_each(|it| expected.extend_from_slice(it));
+        reactor.submit_net(NetOp::Send { conn, bufs });
+        while left > 0 {
+            for event in turn(&mut reactor) {
+                let Seen::Sent(_, bytes) = event else {
+                    panic!("{event:?}")
+                };
+                left -= bytes;
+            }
+        }
+    };
+    // The socket holds this, unread, while its pages are written again.
+    send(1, 60_000);
+    send(2, 10);
+    let reader = std::thread::spawn(move || {
+        let mut got = Vec::new();
+        client.read_to_end(&mut got).unwrap();
+        got
+    });
+    // More than a pipe or a socket takes.
+    send(3, 24 << 20);
+    drop(reactor);
+    assert!(reader.join().unwrap() == expected);
+}
