@@ -246,8 +246,8 @@ impl Manifest {
         }
     }
 
-    /// What a replica that knew `span` remembers of it.
-    pub(super) fn span(&self, mut span: RemoteSpan) -> RemoteSpan {
+    /// `span` with the start that it has beside this manifest. That may be lower, if it was only inherited.
+    pub(super) fn with_start(&self, mut span: RemoteSpan) -> RemoteSpan {
         let start = Offset(self.start);
         // Earlier objects may yet arrive from a copy, and must not count as deleted.
         match span.start.max(span.end) == Offset(0)
@@ -258,6 +258,12 @@ impl Manifest {
         }
         span.is_start_inherited |=
             Canary::EveryStartIsInherited.is_on() && span.start == start && self.start > 0;
+        span
+    }
+
+    /// What a replica that knew `span` remembers of it.
+    pub(super) fn span(&self, span: RemoteSpan) -> RemoteSpan {
+        let mut span = self.with_start(span);
         (span.end, span.bytes) = (Offset(self.end()), self.bytes());
         span.newest_ms = self
             .entries

@@ -430,7 +430,7 @@ impl Tier {
     pub(crate) fn start(&self, store: &Store, id: PartitionId, local_start: Offset) -> Result<Offset, Miss> {
         let recorded = store.remote_span(id).ok_or(Miss::Failed)?;
         let start = match self.manifest(id) {
-            Ok(manifest) => recorded.start.max(Offset(manifest.start)),
+            Ok(manifest) => manifest.with_start(recorded).start,
             Err(_) => self.span(store, id, local_start)?.start,
         };
         Ok(start.min(local_start))
