@@ -45,6 +45,8 @@ impl Shard {
             }),
             Message::Security(event) => {
                 if let SecurityEvent::State(state) = &*event {
+                    // At once, because the next listing reserves its memory by this.
+                    self.budgets.security.observe(state.weight());
                     self.metadata.set_security(Arc::clone(state));
                 }
                 self.with_frontend(now, out, |frontend, cx| frontend.on_security(cx, *event));

@@ -10,7 +10,6 @@ use super::reporter::Reporter;
 use super::sweeps::{Job, Sweep};
 use super::topic_sizes::TopicSizes;
 use crate::event::Outbox;
-use crate::security::SecurityState;
 use crate::{Now, PartitionId};
 
 impl Shard {
@@ -86,8 +85,6 @@ impl Shard {
         self.stats.share_sessions.set(self.shares.session_count() as u64);
         self.produces.memory().measure(&self.store);
         if self.id.0 == 0 {
-            let security = self.metadata.security().map_or(0, SecurityState::weight);
-            self.budgets.security.observe(security);
             self.budgets.topics.observe(self.metadata.topic_weight());
             self.stats.publish_budgets(&self.budgets);
             self.stats
