@@ -327,6 +327,7 @@ impl Cluster {
                 self.clients.epochs.get(&partition).copied()
             }
         };
+        let is_node_in_the_past = self.is_in_the_past(self.clients.all[at].connection.as_ref()?.node);
         let client = &mut self.clients.all[at];
         let connection = client.connection.as_ref()?;
         let cx = Context {
@@ -338,7 +339,7 @@ impl Cluster {
             now: self.now,
             plain: self.plan.plain,
             rots: self.rotting.is_some(),
-            is_node_in_the_past: self.environment.clocks.is_in_the_past(connection.node),
+            is_node_in_the_past,
             speaks_kafka: client.speaks_kafka,
             node: connection.node,
             leads: connection.leads.as_deref()?,

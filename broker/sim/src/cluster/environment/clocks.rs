@@ -48,11 +48,6 @@ impl Clocks {
         self.wrong.get(&node).map_or(0, |step| step.error_ms)
     }
 
-    /// Whether the broker cannot know that a producer's right timestamp is not in the future.
-    pub(in crate::cluster) fn is_in_the_past(&self, node: NodeId) -> bool {
-        self.in_the_past.contains(&node) && self.error_ms(node) < 0
-    }
-
     pub(super) fn correct(&mut self, now: u64) {
         self.wrong.retain(|_, step| step.until > now);
     }
@@ -78,6 +73,15 @@ pub(super) fn drill(workload: &mut impl Workload, at: PartitionId) -> Result<(),
 }
 
 impl Cluster {
+    /// Whether the broker cannot know that a producer's right timestamp is not in the future. Until most clocks have agreed,
+    /// the brokers of a new cluster go by the earliest one.
+    pub(in crate::cluster) fn is_in_the_past(&self, node: NodeId) -> bool {
+        let clocks = &self.environment.clocks;
+        let is_new = self.hosts[&node].persisted.last_time_ms.is_none();
+        (clocks.in_the_past.contains(&node) && clocks.error_ms(node) < 0)
+            || (is_new && !clocks.in_the_past.is_empty())
+    }
+
     pub(super) fn step_clock(&mut self, node: NodeId, until: u64) {
         let rng = &mut self.environment.rng;
         let error_ms = *rng.pick(&STEPS_MS) * *rng.pick(&[1, -1]);
