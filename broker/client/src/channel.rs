@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Instant;
 
-use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::io::buf::{AppendBuf, BufSlice};
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka;
@@ -30,6 +30,8 @@ pub(super) struct Channel {
     address: String,
     max_frame: usize,
     stream: Box<dyn Stream>,
+    /// Otherwise the peer is a Kafka listener.
+    is_native: bool,
     /// Of a login that expires.
     pub(super) renewal_time: Option<Instant>,
 }
@@ -103,12 +105,11 @@ impl Channel {
         }
     }
 
-    pub(super) async fn open(
+    async fn connect(
         address: &str,
-        hello: HelloRequest,
         max_frame: usize,
         credentials: &Credentials,
-    ) -> Result<(Channel, HelloResponse), ClientError> {
+    ) -> Result<Channel, ClientError> {
         let failed = |error| failed(address, &error);
         let stream: Box<dyn Stream> = match &credentials.local {
             Some((own, dialer)) if own == address => {
@@ -122,12 +123,33 @@ impl Channel {
                 Err(plain) => Box::new(plain),
             },
         };
-        let mut channel = Channel {
+        Ok(Channel {
             address: address.to_owned(),
             max_frame,
             stream,
+            is_native: true,
             renewal_time: None,
-        };
+        })
+    }
+
+    /// To a Kafka listener. It carries only [`Channel::kafka`].
+    pub(super) async fn open_kafka(
+        address: &str,
+        max_frame: usize,
+        credentials: &Credentials,
+    ) -> Result<Channel, ClientError> {
+        let mut channel = Channel::connect(address, max_frame, credentials).await?;
+        channel.is_native = false;
+        channel.log_in(credentials).await.map(|()| channel)
+    }
+
+    pub(super) async fn open(
+        address: &str,
+        hello: HelloRequest,
+        max_frame: usize,
+        credentials: &Credentials,
+    ) -> Result<(Channel, HelloResponse), ClientError> {
+        let mut channel = Channel::connect(address, max_frame, credentials).await?;
         let frame = channel
             .exchange(&Request::<Bytes>::Hello(hello).encode(1).into_vec())
             .await?;
@@ -138,15 +160,21 @@ impl Channel {
             Response::Refused(refusal) => return Err(refusal.into()),
             _ => return Err(channel.unexpected("the response does not match the request")),
         };
+        channel.log_in(credentials).await.map(|()| (channel, hello))
+    }
+
+    async fn log_in(&mut self, credentials: &Credentials) -> Result<(), ClientError> {
+        let address = self.address.clone();
+        let failed = |error| failed(&address, &error);
         let login = Box::pin(credentials.current_login()).await.map_err(failed)?;
         if let Some(mut exchange) = login.as_ref().map(LoginExchange::new) {
             let mut response = BufSlice::empty();
             while let Some(request) = exchange.next_request(&response).map_err(failed)? {
-                response = channel.kafka(request).await?;
+                response = self.kafka(request).await?;
             }
-            channel.renewal_time = exchange.renewal_time();
+            self.renewal_time = exchange.renewal_time();
         }
-        Ok((channel, hello))
+        Ok(())
     }
 
     pub(super) fn into_stream(self) -> Box<dyn Stream> {
@@ -159,11 +187,36 @@ impl Channel {
 
     /// A Kafka request and its response.
     pub(super) async fn kafka(&mut self, request: Vec<BufSlice>) -> Result<BufSlice, ClientError> {
+        if !self.is_native {
+            let address = self.address.clone();
+            return self
+                .exchange_kafka(&concat(&request))
+                .await
+                .map_err(|error| failed(&address, &error));
+        }
         let frame = self.exchange(&concat(&envelope::wrap(0, 0, request))).await?;
         match frame.header.is(Api::Envelope) && frame.tail().len() >= kafka::LENGTH {
             true => Ok(BufSlice::copy_of(&frame.tail())),
             false => Err(self.unexpected("the response is not a Kafka response")),
         }
+    }
+
+    async fn exchange_kafka(&mut self, request: &[u8]) -> io::Result<BufSlice> {
+        self.stream.write_all(request).await?;
+        self.stream.flush().await?;
+        let mut start = [0; kafka::LENGTH];
+        self.stream.read_exact(&mut start).await?;
+        let len = u32::from_be_bytes(start) as usize;
+        if len > self.max_frame {
+            return Err(io::Error::other(
+                "the response is not Kafka's; check the port and security.protocol",
+            ));
+        }
+        let mut frame = AppendBuf::with_capacity(start.len() + len);
+        frame.append(&start);
+        self.stream.read_exact(&mut frame.spare()[..len]).await?;
+        frame.advance(len);
+        Ok(frame.freeze())
     }
 
     /// Requests a partition's epoch report. The channel must be connected to the partition's shard.

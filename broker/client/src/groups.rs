@@ -359,7 +359,6 @@ impl GroupClient {
         member: Option<(&str, i32)>,
         positions: &Positions,
     ) -> Result<()> {
-        let (member, generation) = member.unwrap_or(("", -1));
         let topics = positions.iter().map(|((name, index), offset)| CommitTopic {
             name: name.clone(),
             partitions: vec![CommitPartition {
@@ -369,6 +368,16 @@ impl GroupClient {
             }],
             ..CommitTopic::default()
         });
+        self.commit_topics(group, member, &Vec::from_iter(topics)).await
+    }
+
+    pub async fn commit_topics(
+        &mut self,
+        group: &str,
+        member: Option<(&str, i32)>,
+        topics: &[CommitTopic],
+    ) -> Result<()> {
+        let (member, generation) = member.unwrap_or(("", -1));
         let verdict = |response: &OffsetCommitResponse| {
             response
                 .topics
@@ -376,7 +385,7 @@ impl GroupClient {
                 .flat_map(|topic| &topic.partitions)
                 .try_for_each(|part| check(part.error, None))
         };
-        for chunk in topics.collect::<Vec<_>>().chunks(CHUNK) {
+        for chunk in topics.chunks(CHUNK) {
             let request = OffsetCommitRequest {
                 group: group.to_owned(),
                 generation,

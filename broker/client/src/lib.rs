@@ -15,6 +15,7 @@ mod error;
 pub mod executor;
 #[doc(hidden)]
 pub mod groups;
+mod imports;
 #[doc(hidden)]
 pub mod json;
 mod login;

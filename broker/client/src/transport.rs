@@ -1,4 +1,4 @@
-//! Kafka requests to brokers' native ports, one at a time, on connections that are kept.
+//! Kafka requests to brokers' native ports or Kafka listeners, one at a time, on connections that are kept.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -17,6 +17,7 @@ pub(super) const CLIENT_ID: &str = "ringfence";
 pub struct Transport {
     credentials: Credentials,
     timeout: Duration,
+    is_native: bool,
     idle: HashMap<String, Channel>,
 }
 
@@ -25,12 +26,20 @@ impl Transport {
         Transport {
             credentials,
             timeout: TIMEOUT,
+            is_native: true,
             idle: HashMap::new(),
         }
     }
 
     pub fn with_timeout(self, timeout: Duration) -> Transport {
         Transport { timeout, ..self }
+    }
+
+    pub fn to_kafka_listeners(self) -> Transport {
+        Transport {
+            is_native: false,
+            ..self
+        }
     }
 
     pub async fn call<T: Field>(
@@ -40,7 +49,7 @@ impl Transport {
         body: &dyn Field,
     ) -> Result<T, ClientError> {
         let header = RequestHeader {
-            client: Some(CLIENT_ID.to_owned()),
+            client: header.client.or_else(|| Some(CLIENT_ID.to_owned())),
             ..header
         };
         let result = tokio::time::timeout(self.timeout, self.exchange(address, &header, body)).await;
@@ -57,6 +66,9 @@ impl Transport {
         let is_current = |it: &Channel| it.renewal_time.is_none_or(|time| Instant::now() < time);
         let mut channel = match self.idle.remove(address).filter(is_current) {
             Some(channel) => channel,
+            None if !self.is_native => {
+                Channel::open_kafka(address, MAX_RESPONSE_BYTES, &self.credentials).await?
+            }
             None => {
                 let hello = HelloRequest::of_client(None, CLIENT_ID);
                 Channel::open(address, hello, MAX_RESPONSE_BYTES, &self.credentials)

@@ -448,6 +448,16 @@ pub enum Canary {
     OwnClockOutvotesMajority,
     /// A broker that starts without a setting takes the shorter retention that remains.
     AbsenceShortensRetention,
+    /// An import is appended wherever the log ends.
+    ImportIgnoresLogEnd,
+    /// A mirror's fetches lack the epoch of the copy's last batch.
+    MirrorSendsNoEpoch,
+    /// A mirror copies the records of aborted transactions.
+    MirrorCopiesAborted,
+    /// A mirror passes a gap of a compacted topic however long it was behind.
+    MirrorMissesTombstones,
+    /// A group's offset is copied although the copy ends before it.
+    MirroredGroupPassesCopy,
 }
 
 #[cfg(feature = "canary")]

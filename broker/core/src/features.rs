@@ -13,13 +13,13 @@ pub(crate) struct FeatureLevel(u64);
 impl FeatureLevel {
     /// That of 0.6.0, the oldest release that may share a cluster with this one.
     pub(crate) const OLDEST: FeatureLevel = FeatureLevel(8);
-    /// The broker knows `remote.storage.delete.delay.ms`. An older one would discard all settings of a topic that has it.
-    pub(crate) const GRACE_SETTING: FeatureLevel = FeatureLevel(9);
+    /// The broker knows `remote.storage.delete.delay.ms`, and copies. An older one would discard all settings of such a topic.
+    pub(crate) const NEWER_SETTINGS: FeatureLevel = FeatureLevel(9);
     /// As controller, the broker knows that its predecessor may have been [deposed](crate::metadata::silence) within its lease.
     pub(crate) const EARLY_DEPOSAL: FeatureLevel = FeatureLevel(9);
     /// The successor of a coordinator loads during the handover, and reports that.
     pub(crate) const PRELOADING: FeatureLevel = FeatureLevel(9);
-    const CURRENT: FeatureLevel = FeatureLevel::GRACE_SETTING;
+    const CURRENT: FeatureLevel = FeatureLevel::NEWER_SETTINGS;
 
     pub(crate) fn of(incarnation: u64) -> FeatureLevel {
         FeatureLevel(incarnation >> RANDOM_BITS)

@@ -25,6 +25,7 @@ pub mod member;
 pub mod message;
 pub mod metadata;
 pub mod metadata_cache;
+pub mod mirror;
 pub(crate) mod peers;
 pub mod pieces;
 pub mod planner;

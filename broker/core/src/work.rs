@@ -95,6 +95,8 @@ pub(crate) enum Writer {
     Transaction(Arc<TransactionRef>),
     /// A coordinator, to its own log.
     Coordinator,
+    /// A mirror, to a copy.
+    Mirror,
     /// The transaction coordinator. The result is a [`crate::transaction::TransactionResult`].
     Marker,
 }

@@ -25,10 +25,12 @@ pub enum Subject {
     Clock,
     /// A shard that has work and makes no progress.
     Shard,
+    /// The copies of another cluster's topics.
+    Mirror,
 }
 
 impl Subject {
-    pub const ALL: [Subject; 9] = [
+    pub const ALL: [Subject; 10] = [
         Subject::Etcd,
         Subject::Drive,
         Subject::Bucket,
@@ -38,6 +40,7 @@ impl Subject {
         Subject::Recovery,
         Subject::Clock,
         Subject::Shard,
+        Subject::Mirror,
     ];
 
     pub fn label(self) -> &'static str {
@@ -51,6 +54,7 @@ impl Subject {
             Subject::Recovery => "recovery",
             Subject::Clock => "clock",
             Subject::Shard => "shard",
+            Subject::Mirror => "mirror",
         }
     }
 
@@ -66,6 +70,7 @@ impl Subject {
             Subject::Recovery => "holds back a deletion",
             Subject::Clock => "doubts its clock",
             Subject::Shard => "has a shard that makes no progress",
+            Subject::Mirror => "has a copy that is stopped or stale",
         }
     }
 }

@@ -14,6 +14,10 @@ pub(super) struct Confirmation {
 }
 
 impl Confirmation {
+    pub(super) fn is_given(&self) -> bool {
+        self.yes
+    }
+
     pub(super) fn is_needed(&self, as_json: bool) -> bool {
         !self.yes && !as_json && stdin().is_terminal() && stderr().is_terminal()
     }

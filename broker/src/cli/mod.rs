@@ -22,6 +22,7 @@ mod followers;
 mod groups;
 mod log_writer;
 mod man;
+mod mirror;
 mod names;
 mod output;
 mod pod;
@@ -103,6 +104,7 @@ enum Command {
     Epochs(epochs::Epochs),
     Elect(elect::Elect),
     Reassign(reassign::Reassign),
+    Mirror(mirror::Mirror),
     Scrub(scrub::Scrub),
     Repair(repair::Repair),
     Recovery(recovery::Recovery),
@@ -213,6 +215,7 @@ fn run(command: Command) -> Result<(), CliError> {
         Command::Epochs(epochs) => on_runtime(epochs.run()),
         Command::Elect(elect) => on_runtime(elect.run()),
         Command::Reassign(reassign) => on_runtime(reassign.run()),
+        Command::Mirror(mirror) => on_runtime(mirror.run()),
         Command::Scrub(scrub) => on_runtime(scrub.run()),
         Command::Repair(repair) => on_runtime(repair.run()),
         Command::Recovery(recovery) => on_runtime(recovery.run()),

@@ -18,6 +18,8 @@ mod dense;
 pub(crate) mod empty;
 mod encoder;
 pub(crate) mod filter;
+#[doc(hidden)]
+pub mod import;
 pub mod marker;
 pub(crate) mod pieces;
 pub(crate) mod recompress;

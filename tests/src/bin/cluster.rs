@@ -69,6 +69,9 @@ struct Args {
     #[arg(long, value_name = "SCRIPT", num_args = 0..=1, default_missing_value = "random")]
     #[arg(conflicts_with_all = ["groups", "scenario"])]
     compaction: Option<Compaction>,
+    /// Two mirrors copy a model source into one more topic
+    #[arg(long, conflicts_with_all = ["groups", "transactions", "shares", "scenario", "compaction", "tiered"])]
+    mirror: bool,
     /// Fails unless the seeds cross each threshold of the core that this mode covers
     #[arg(long)]
     require_crossings: bool,
@@ -82,6 +85,7 @@ impl Args {
     fn mode(&self) -> &'static str {
         match self.compaction {
             Some(Compaction::Random) => " --compaction",
+            None if self.mirror => " --mirror",
             None if self.shares => " --shares",
             None if self.groups => " --groups",
             None if self.transactions == Some(Transactions::Random) => " --transactions",
@@ -134,6 +138,7 @@ fn main() -> ExitCode {
                 .with_compaction(args.compaction)
                 .with_share_group(args.shares)
                 .with_tiering(args.tiered)
+                .with_mirror(args.mirror)
                 .with_sick_brokers()
                 .with_hosted_controller()
                 .with_large_hosts()

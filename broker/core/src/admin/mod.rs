@@ -38,6 +38,7 @@ use crate::metadata::validation::TopicError;
 use crate::metadata::view::Records;
 use crate::metadata::{MetadataError, MetadataStore};
 use crate::metadata_cache::NodeInfo;
+use crate::mirror::Mark;
 use crate::replica::failed::FailedReplicas;
 use crate::settings::TopicSettings;
 use crate::settings::goal::Factors;
@@ -118,6 +119,7 @@ pub struct AdminService<S> {
     problems: Vec<MetricValue>,
     held: NotableTopics<crate::health::Held>,
     thin: NotableTopics<String>,
+    copies: NotableTopics<(String, Mark)>,
     /// Deleted replicas that the controller must be told of.
     dropped: Vec<PartitionsDropped>,
     suspects: FailedReplicas,
@@ -170,6 +172,7 @@ impl<S: MetadataStore> AdminService<S> {
             problems: Vec::new(),
             held: NotableTopics::new(notable_topics::held_change),
             thin: NotableTopics::new(notable_topics::name_if_thin),
+            copies: NotableTopics::new(|topic| Some((topic.name.clone(), topic.config.mark()?))),
             dropped: Vec::new(),
             suspects: FailedReplicas::default(),
             is_verified: false,
@@ -296,6 +299,7 @@ impl<S: MetadataStore> AdminService<S> {
         }
         self.held.on_changed(&topics);
         self.thin.on_changed(&topics);
+        self.copies.on_changed(&topics);
         let token = self.open(job);
         let epoch = self.epoch;
         commands.extend(self.shards().map(|shard| {
@@ -335,6 +339,11 @@ impl<S: MetadataStore> AdminService<S> {
     /// The warnings of topics with fewer replicas than their minimum ISR, if they have changed since the last call.
     pub fn take_thin_topics(&mut self) -> Option<Vec<String>> {
         Some(notable_topics::thin_warnings(&self.thin.take_if_changed()?))
+    }
+
+    /// The topics that are copies, if any has changed since the last call.
+    pub fn take_copies(&mut self) -> Option<Vec<(String, Mark)>> {
+        self.copies.take_if_changed()
     }
 
     pub fn set_problems(&mut self, figures: Vec<MetricValue>) {
@@ -436,6 +445,8 @@ impl<S: MetadataStore> AdminService<S> {
         self.held.retain(|id| records.topic(id).is_some());
         self.thin.on_changed(&update.topics);
         self.thin.retain(|id| records.topic(id).is_some());
+        self.copies.on_changed(&update.topics);
+        self.copies.retain(|id| records.topic(id).is_some());
         if !self.is_verified && records.are_replicas_verified(self.node.node) {
             self.catalog.mark_verified()?;
             self.is_verified = true;

@@ -63,6 +63,7 @@ impl<S: MetadataStore> AdminService<S> {
             Request::Hello(_)
             | Request::Metadata(_)
             | Request::Produce(_)
+            | Request::Import(_)
             | Request::Fetch(_)
             | Request::FetchAck(_)
             | Request::EpochEnd(_)
@@ -216,6 +217,7 @@ impl<S: MetadataStore> AdminService<S> {
         tracing::info!(topic = %topic.name, id = %topic.id, "topic deleted");
         self.held.on_deleted(topic.id);
         self.thin.on_deleted(topic.id);
+        self.copies.on_deleted(topic.id);
         let indexes = Vec::from_iter(0..topic.partitions.len() as u32);
         // A failed drive or bucket may never finish. The tombstone waits for it, and the response does not.
         let awaits_files = !topic.config.needs_tiering()

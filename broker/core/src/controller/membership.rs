@@ -15,7 +15,6 @@ use super::writes::Waiter;
 use super::{ChunkId, Controller, Effect, Outbox, respond};
 use crate::features::{self, FeatureLevel};
 use crate::metadata::records::{CHUNK, PartitionRecord};
-use crate::settings::tier::GRACE;
 use crate::wire::{Heartbeat, Profile};
 use crate::{Canary, MonoTime, NodeId, PartitionId, WireError};
 
@@ -104,8 +103,10 @@ impl Controller {
     fn check_level(&self, node: NodeId, level: FeatureLevel) -> Result<(), Refusal> {
         let message = if level < FeatureLevel::OLDEST {
             features::too_old(&format!("broker {node}"))
-        } else if level < FeatureLevel::GRACE_SETTING && self.topics().any(|it| it.config.has_own_grace()) {
-            format!("the cluster uses {GRACE}, which the release on node {node} lacks; upgrade it")
+        } else if level < FeatureLevel::NEWER_SETTINGS
+            && let Some(setting) = self.topics().find_map(|it| it.config.newer_setting())
+        {
+            format!("the cluster uses {setting}, which the release on node {node} lacks; upgrade it")
         } else {
             return Ok(());
         };

@@ -19,7 +19,9 @@ use crate::metadata::assignment::{check_added, check_drives, id_on_working_drive
 use crate::metadata::records::{CHUNK, PartitionRecord, Tombstone, encode, tombstone_key, topic_key};
 use crate::metadata::topic::Topic;
 use crate::metadata::topic_memory::{TopicBudget, TopicShape};
-use crate::metadata::validation::{TopicError, authorize_deletion, check_replicas, check_stored_name};
+use crate::metadata::validation::{
+    TopicError, authorize_deletion, check_growth, check_replicas, check_stored_name,
+};
 use crate::metadata::{Transaction, Version};
 use crate::settings::TopicConfig;
 use crate::settings::goal::{Factors, MIN_ISR};
@@ -27,7 +29,8 @@ use crate::settings::held::HoldRequest;
 use crate::settings::tier::{self, TierSupport};
 use crate::{Canary, NodeId, Now, PartitionId, TopicId, WireError};
 
-const AWAITED_KEYS: [&str; 8] = [
+const AWAITED_KEYS: [&str; 9] = [
+    crate::mirror::SOURCE,
     tier::ENABLE,
     MIN_ISR,
     "durability",
@@ -248,11 +251,11 @@ impl Controller {
 
     /// Refuses a setting that a registered broker lacks: it would discard all of the topic's settings.
     fn check_features(&self, config: &TopicConfig) -> Result<()> {
-        let older = self.brokers.first_below(FeatureLevel::GRACE_SETTING);
-        match older.filter(|_| config.has_own_grace()) {
-            Some(node) => Err(Refusal::because(
+        let older = self.brokers.first_below(FeatureLevel::NEWER_SETTINGS);
+        match older.zip(config.newer_setting()) {
+            Some((node, setting)) => Err(Refusal::because(
                 WireError::InvalidConfig,
-                features::lacking(node, tier::GRACE),
+                features::lacking(node, setting),
             )),
             None => Ok(()),
         }
@@ -365,7 +368,8 @@ impl Controller {
             return Err(Refusal::because(WireError::InvalidRequest, message));
         }
         let (added, factor) = (request.total - present, stored.topic.max_replica_count());
-        check_replicas(factor, self.size())
+        check_growth(&stored.topic, request.total)
+            .and_then(|()| check_replicas(factor, self.size()))
             .and_then(|()| check_added(&request.assignment, added, factor, &self.assignable()))
             .and_then(|()| {
                 check_drives(

@@ -112,7 +112,7 @@ impl Metering {
                 self.accounting
                     .account(cx.now.mono, cx.metadata, account, (caller, software.as_bytes()));
             account.on_request(cx.now.mono, bytes);
-            if call.api == Api::Produce {
+            if matches!(call.api, Api::Produce | Api::Import) {
                 account.charge(cx.now.mono, Resource::ProducedBytes, bytes as u64);
             }
             self.enforce(cx, listener, call.conn);

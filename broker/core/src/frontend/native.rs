@@ -6,7 +6,7 @@ mod transactions;
 use std::collections::BTreeSet;
 
 use ringfence_protocol::native::{
-    Ack, FLAG_RESPONSE, FetchRequest, Frame, FrameError, Isolation, MetadataRequest, MetadataResponse,
+    Ack, Acks, FLAG_RESPONSE, FetchRequest, Frame, FrameError, Isolation, MetadataRequest, MetadataResponse,
     READS_SPARSE_BATCHES, Refusal, Request, Response, Scope, Setting, TopicInfo,
 };
 
@@ -21,6 +21,8 @@ use crate::wire::replication::MAX_BATCHED_READS;
 use crate::work::Writer;
 use crate::{BufSlice, WireError};
 
+/// An import is appended in one turn.
+const MAX_IMPORTED: usize = 4096;
 const NOT_A_BROKER: &str = "the replica id does not match this connection's Hello";
 const JOINING: &str = "this broker is still joining its cluster; retry, or use another broker";
 const NOT_FOR_REPAIR: &str = "a repair fetch must come from a broker and name 1 to 256 partitions";
@@ -58,6 +60,15 @@ pub(super) fn dispatch(
         Request::Session(_) => return Err(Refusal::of(WireError::NotController)),
         Request::Produce(request) => Operation::Produce(Produce {
             writer: Writer::Client,
+            acks: request.acks,
+            timeout_ms: request.timeout_ms,
+            batches: numbered(request.batches),
+        }),
+        Request::Import(request) if request.acks != Acks::All || request.batches.len() > MAX_IMPORTED => {
+            return Err(invalid("an import needs acks=all, and has at most 4096 batches"));
+        }
+        Request::Import(request) => Operation::Produce(Produce {
+            writer: Writer::Mirror,
             acks: request.acks,
             timeout_ms: request.timeout_ms,
             batches: numbered(request.batches),

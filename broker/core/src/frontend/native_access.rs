@@ -6,6 +6,7 @@ use ringfence_protocol::native::{Inspection, Refusal, Request, Response, Scope, 
 
 use super::native::response::insert_failed;
 use crate::metadata_cache::MetadataCache;
+use crate::mirror::is_mark_key;
 use crate::security::Access;
 use crate::{BufSlice, PartitionId, TopicId, WireError};
 
@@ -86,6 +87,11 @@ impl Screen {
             Request::Produce(request) => {
                 screen.items(cache, Write, &mut request.batches, |item| item.partition);
             }
+            // Its records are not validated, and it chooses their offsets.
+            Request::Import(request) => {
+                require_cluster(access, Alter)?;
+                screen.items(cache, Write, &mut request.batches, |item| item.partition);
+            }
             Request::Fetch(request) => {
                 screen.items(cache, Read, &mut request.partitions, |item| item.partition);
                 request.max_wait_ms *= u32::from(screen.denied.is_empty());
@@ -96,19 +102,25 @@ impl Screen {
             Request::DescribeProducers(items) => screen.items(cache, Read, items, |item| *item),
             Request::InitProducer if access.may_get_producer_id() => {}
             Request::InitProducer => return Err(denial(access, Write, "a topic")),
-            // A restore chooses the topic's id, and so its files and objects.
+            // A restore chooses the topic's id, and so its files and objects. A copy takes imports.
             Request::CreateTopic(topic)
                 if topic
                     .settings
                     .iter()
-                    .any(|it| it.key == crate::settings::tier::STATE) =>
+                    .any(|it| it.key == crate::settings::tier::STATE || is_mark_key(&it.key)) =>
             {
                 require_cluster(access, Alter)?;
             }
             Request::CreateTopic(topic) if access.may_create(&topic.name) => {}
             Request::CreateTopic(_) => return Err(denial(access, Create, "the topic")),
             Request::DeleteTopic(topic) => require_delete(access, cache, &topic.name, topic.id)?,
-            Request::AlterTopic(topic) => require_topic(access, AlterConfigs, &topic.name)?,
+            Request::AlterTopic(topic) => {
+                require_topic(access, AlterConfigs, &topic.name)?;
+                let mut keys = topic.set.iter().map(|it| &it.key).chain(&topic.unset);
+                if keys.any(|it| is_mark_key(it)) {
+                    require_cluster(access, Alter)?;
+                }
+            }
             Request::DescribeTopic(topic) => require_topic(access, Describe, &topic.name)?,
             Request::AddPartitions(topic) => require_topic(access, Alter, &topic.name)?,
             Request::Inspect(request) if request.inspection == Inspection::Tell => {

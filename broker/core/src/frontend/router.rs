@@ -353,7 +353,7 @@ impl Router {
             Writer::Client if is_owner => WorkKind::Produce { acks, batches },
             writer => WorkKind::ProduceAs {
                 // An owner has no time to spare for another.
-                inspections: if is_owner {
+                inspections: if is_owner || matches!(writer, Writer::Mirror) {
                     Inspections::default()
                 } else {
                     inspect(&batches, metadata)

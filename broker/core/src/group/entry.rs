@@ -392,6 +392,8 @@ impl State {
             }
             (GroupRequest::Commit(commit), membership) => {
                 match membership {
+                    // The members may be reading other topics.
+                    Classic(_) | Consumer(_) if super::offsets::is_from_mirror(&commit) => {}
                     Classic(group) => group.admit_commit(cx, &commit)?,
                     Consumer(group) => group.admit_commit(client, &commit)?,
                     Share(_) => return Err(IS_SHARE),

@@ -21,6 +21,7 @@ use super::records::{Key, OffsetValue, RECORD_OVERHEAD, Value};
 use super::weight;
 use crate::coordinator::Producer;
 use crate::metadata_cache::MetadataCache;
+use crate::mirror::{COPIED_OFFSET, FINAL_OFFSET};
 use crate::{GroupError, TopicId};
 
 /// Upper bound of an offset's key and value, without their strings.
@@ -200,6 +201,13 @@ impl Offsets {
         existed || was_pending
     }
 
+    /// Whether the partition has an offset that no mirror has copied.
+    fn is_committed_here(&self, name: &str, id: TopicId, index: i32) -> bool {
+        let value = self.committed.get(name).and_then(|it| it.get(&index));
+        value.is_some_and(|it| it.leader_epoch != COPIED_OFFSET && it.topic_id.is_none_or(|it| it == id))
+            || self.pending.contains_key(&(name.to_owned(), index))
+    }
+
     /// All offsets of a commit go into one batch.
     pub(super) fn commit(
         &mut self,
@@ -224,9 +232,27 @@ impl Offsets {
         let mut records = Vec::new();
         for topic in request.topics {
             for part in topic.partitions {
+                let leader_epoch = match part.leader_epoch {
+                    COPIED_OFFSET
+                        if !cx
+                            .env
+                            .metadata
+                            .topic(topic.id)
+                            .is_some_and(|it| it.settings.is_copy) =>
+                    {
+                        continue;
+                    }
+                    COPIED_OFFSET | FINAL_OFFSET
+                        if self.is_committed_here(&topic.name, topic.id, part.index) =>
+                    {
+                        continue;
+                    }
+                    COPIED_OFFSET | FINAL_OFFSET => COPIED_OFFSET,
+                    epoch => epoch.max(-1),
+                };
                 let value = OffsetValue {
                     offset: part.offset,
-                    leader_epoch: part.leader_epoch.max(-1),
+                    leader_epoch,
                     metadata: part.metadata.unwrap_or_default(),
                     commit_ms,
                     expire_ms,
@@ -402,6 +428,11 @@ impl Offsets {
     }
 }
 
+pub(super) fn is_from_mirror(commit: &OffsetCommitRequest) -> bool {
+    let mut parts = commit.topics.iter().flat_map(|it| &it.partitions).peekable();
+    parts.peek().is_some() && parts.all(|it| matches!(it.leader_epoch, COPIED_OFFSET | FINAL_OFFSET))
+}
+
 fn committed(index: i32, value: Option<&OffsetValue>) -> CommittedPartition {
     match value {
         None => CommittedPartition {
@@ -411,7 +442,7 @@ fn committed(index: i32, value: Option<&OffsetValue>) -> CommittedPartition {
         Some(value) => CommittedPartition {
             index,
             offset: value.offset,
-            leader_epoch: value.leader_epoch,
+            leader_epoch: value.leader_epoch.max(-1),
             metadata: Some(value.metadata.clone()),
             error: 0,
         },

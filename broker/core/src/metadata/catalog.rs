@@ -11,14 +11,16 @@ use ringfence_protocol::native::AddPartitions;
 use super::assignment::{Assignable, check_added};
 use super::records::{
     BOOT, BootRecord, CHUNK, CLEAN_SHUTDOWN, CLUSTER, CleanShutdownRecord, FOLLOWED, FollowedRecord,
-    GRACE_SETTING_FORMAT, PRODUCER_IDS, PartitionChunk, PartitionRecord, ProducerIdRecord, THROTTLE,
+    NEWER_SETTINGS_FORMAT, PRODUCER_IDS, PartitionChunk, PartitionRecord, ProducerIdRecord, THROTTLE,
     TOMBSTONES, TOPICS, TOPICS_FORMAT, ThrottleRecord, Tombstone, TopicRecord, decode, encode, fetch,
     partitions_key, partitions_prefix, raise_cluster_format, tombstone_key, topic_id, topic_key,
 };
 use super::shutdown::{LastShutdown, StoppedLogs};
 use super::topic::Topic;
 use super::topic_memory::{TopicBudget, TopicShape, TopicTotal};
-use super::validation::{TopicError, TopicLimits, authorize_deletion, check_replicas, check_stored_name};
+use super::validation::{
+    TopicError, TopicLimits, authorize_deletion, check_growth, check_replicas, check_stored_name,
+};
 use super::{Commit, MetadataError, MetadataStore, Transaction, Version};
 use crate::settings::held::HoldRequest;
 use crate::settings::min_isr::MinIsrDefault;
@@ -332,6 +334,7 @@ impl<S: MetadataStore> Catalog<S> {
             });
         }
         let mut topic = self.assemble(name, record.clone())?;
+        check_growth(&topic, total)?;
         let added = total - record.partitions;
         check_added(
             &request.assignment,
@@ -445,8 +448,8 @@ impl<S: MetadataStore> Catalog<S> {
 
     /// Keeps the releases that would misread a topic with these settings from opening this directory.
     pub(crate) fn note_settings(&mut self, config: &TopicConfig) -> Result<(), MetadataError> {
-        let format = if config.has_own_grace() {
-            GRACE_SETTING_FORMAT
+        let format = if config.newer_setting().is_some() {
+            NEWER_SETTINGS_FORMAT
         } else {
             TOPICS_FORMAT
         };
@@ -602,7 +605,7 @@ mod tests {
         catalog.create(new("orders", 1, 1), 5, false).unwrap();
         for (setting, format) in [
             ((crate::settings::RECORD_LIMIT, "1000"), TOPICS_FORMAT),
-            ((crate::settings::tier::GRACE, "0"), GRACE_SETTING_FORMAT),
+            ((crate::settings::tier::GRACE, "0"), NEWER_SETTINGS_FORMAT),
         ] {
             catalog.alter("orders", [setting], []).unwrap();
             let stored = catalog.store.read(CLUSTER).unwrap().unwrap();

@@ -436,8 +436,8 @@ const FORMAT: u32 = 1;
 const UPGRADED_FORMAT: u32 = 2;
 /// That of the `cluster` record in a directory with topics. Formats 2 to 5 marked single features, and read the same.
 pub(crate) const TOPICS_FORMAT: u32 = 6;
-/// The same once a topic has `remote.storage.delete.delay.ms`, for which 0.6.0 would discard all its settings.
-pub(crate) const GRACE_SETTING_FORMAT: u32 = 7;
+/// The same once a topic is a copy or has `remote.storage.delete.delay.ms`, for which 0.6.0 would discard all its settings.
+pub(crate) const NEWER_SETTINGS_FORMAT: u32 = 7;
 
 /// The bytes of a record.
 #[must_use]
@@ -476,7 +476,7 @@ pub fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, Metadat
     // Two passes, because a flattened field is first buffered as a tree, which doubles a new controller's load time.
     let label: Label = serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;
     let latest = match key {
-        CLUSTER => GRACE_SETTING_FORMAT,
+        CLUSTER => NEWER_SETTINGS_FORMAT,
         _ if key.starts_with(PARTITIONS) || key.starts_with(BROKERS) => UPGRADED_FORMAT,
         _ => FORMAT,
     };

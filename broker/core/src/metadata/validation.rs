@@ -109,6 +109,14 @@ pub(crate) fn authorize_deletion(topic: &Topic) -> Result<(), TopicError> {
     }
 }
 
+/// A copy grows only as far as its mirror has seen the source grow.
+pub(crate) fn check_growth(topic: &Topic, total: u32) -> Result<(), TopicError> {
+    match topic.config.mark().is_some_and(|it| it.source.partitions < total) {
+        true => Err(TopicError::IsCopy(topic.name.clone())),
+        false => Ok(()),
+    }
+}
+
 /// Why a topic command was refused; nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum TopicError {
@@ -148,6 +156,10 @@ pub enum TopicError {
     NoDeletion,
     #[error("topic '{0}' is protected: set its deletion.protection to false first")]
     Protected(String),
+    #[error(
+        "topic '{0}' is a read-only copy; add partitions at its source, or make it writable with `ringfence mirror promote`"
+    )]
+    IsCopy(String),
     /// Another writer changed the same records concurrently.
     #[error("the topic was changed concurrently; retry")]
     Conflict,
@@ -160,7 +172,7 @@ impl TopicError {
     #[must_use]
     pub(crate) fn refusal(&self) -> Refusal {
         let kind = match self {
-            TopicError::Name(_) => WireError::InvalidTopic,
+            TopicError::Name(_) | TopicError::IsCopy(_) => WireError::InvalidTopic,
             TopicError::Config(_) | TopicError::MessageBytes { .. } => WireError::InvalidConfig,
             TopicError::Exists(_) => WireError::TopicAlreadyExists,
             TopicError::Unknown(_) => WireError::UnknownTopicOrPartition,

@@ -290,7 +290,7 @@ impl<'a> Describer<'a> {
             values.entry(key.name).or_insert_with(|| key.default.to_owned());
         }
         values.remove(super::share::SHARE_VERSION);
-        values.remove(super::tier::STATE);
+        values.retain(|key, _| *key != super::tier::STATE && !crate::mirror::is_mark_key(key));
         let described = values.into_iter().map(|(name, value)| {
             let inherited = config
                 .inherited()

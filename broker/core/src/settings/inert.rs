@@ -2,10 +2,11 @@
 
 use ringfence_protocol::connection::security::list;
 
-use self::Allowed::{Boolean, Double, Int, IntFrom, LongFrom, Only, Replicas, Text, TierState};
+use self::Allowed::{Boolean, Double, Int, IntFrom, LongFrom, Mark, Only, Replicas, Text, TierState};
 use super::key::ValueType;
 use super::parse::{UNLIMITED, truth};
 use super::tier;
+use crate::mirror;
 
 /// Kafka's reassignment tool sets it beside the replication throttle.
 pub(crate) const LOG_DIRS_THROTTLE: &str = "replica.alter.log.dirs.io.max.bytes.per.second";
@@ -22,6 +23,8 @@ pub(super) enum Allowed {
     Text,
     Replicas,
     TierState,
+    /// One of the settings of a copy, by its name.
+    Mark(&'static str),
     /// Any other value would promise a feature that does not exist.
     Only(ValueType, &'static str),
 }
@@ -68,6 +71,8 @@ pub(super) const INERT_KEYS: &[InertKey] = &[
     key("errors.deadletterqueue.group.enable", "false", Only(ValueType::Boolean, "false")),
     // Not Kafka's. Only brokers set them.
     key(tier::STATE, "", TierState),
+    key(mirror::SOURCE, "", Mark(mirror::SOURCE)),
+    key(mirror::PROGRESS, "", Mark(mirror::PROGRESS)),
     key(super::share::SHARE_VERSION, "1", Only(ValueType::Int, "1")),
 ];
 
@@ -161,7 +166,7 @@ impl Allowed {
             Double => ValueType::Double,
             Boolean => ValueType::Boolean,
             Replicas => ValueType::List,
-            Text | TierState => ValueType::Text,
+            Text | TierState | Mark(_) => ValueType::Text,
             Only(value_type, _) => value_type,
         }
     }
@@ -192,6 +197,10 @@ impl Allowed {
             TierState => (
                 tier::TierState::parse(value).map(|_| value.to_owned()),
                 "no value, because only brokers set it".to_owned(),
+            ),
+            Mark(key) => (
+                mirror::Mark::is_valid(key, value).then(|| value.to_owned()),
+                "no value, because only `ringfence mirror` sets it".to_owned(),
             ),
             Only(_, only) => (
                 value.eq_ignore_ascii_case(only).then(|| only.to_owned()),

@@ -67,6 +67,6 @@ impl Comparison {
 fn fingerprint(read: &ReadBytes) -> Fingerprint {
     headers(&read.batches)
         .next()
-        .filter(|it| it.count > 0)
+        .filter(|it| !it.is_given_up())
         .map(|it| (it.base_offset, it.crc))
 }

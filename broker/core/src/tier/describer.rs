@@ -239,7 +239,7 @@ pub(super) fn describe(topic: &Topic) -> Descriptor {
     let own = topic
         .config
         .overrides()
-        .filter(|(key, _)| *key != STATE)
+        .filter(|(key, _)| *key != STATE && !crate::mirror::is_mark_key(key))
         .map(|(key, value)| (key, value.to_owned()));
     let stand_ins = topic.config.tier_state().stand_ins;
     let defaults = Limits::such_that(|key| !topic.config.is_chosen(key) || stand_ins.has(key));

@@ -37,6 +37,12 @@ pub fn all() -> impl Iterator<Item = (&'static str, i16)> {
     NAMES.split_whitespace().zip(-1..)
 }
 
+/// The name of a code, or its number.
+pub fn name(code: i16) -> String {
+    let known = all().find(|(_, known)| *known == code);
+    known.map_or_else(|| format!("Kafka error {code}"), |(name, _)| name.to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use kafka_protocol::ResponseError;

@@ -148,6 +148,8 @@ apis! {
         DeleteRecords = 9, 1..=1;
         /// Idempotent producers that partitions know.
         DescribeProducers = 10, 1..=1;
+        /// Appends batches of another cluster to a topic's copy, at their own offsets. It has the layouts of Produce.
+        Import = 11, 1..=1;
         /// Creates a topic.
         CreateTopic = 16, 1..=1;
         /// Deletes a topic.

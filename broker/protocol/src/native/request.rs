@@ -34,6 +34,8 @@ pub enum Request<B> {
     DeleteRecords(Vec<RecordDeletion>),
     /// The idempotent producers of these partitions.
     DescribeProducers(Vec<PartitionId>),
+    /// A partition's batches follow each other. They are taken only if the first begins at the log end.
+    Import(ProduceRequest<B>),
     /// See [`CreateTopic`].
     CreateTopic(CreateTopic),
     /// See [`DeleteTopic`].
@@ -87,6 +89,7 @@ impl<B: Records> Request<B> {
             Request::InitProducer => Api::InitProducer,
             Request::DeleteRecords(_) => Api::DeleteRecords,
             Request::DescribeProducers(_) => Api::DescribeProducers,
+            Request::Import(_) => Api::Import,
             Request::CreateTopic(_) => Api::CreateTopic,
             Request::DeleteTopic(_) => Api::DeleteTopic,
             Request::AlterTopic(_) => Api::AlterTopic,
@@ -112,7 +115,7 @@ impl<B: Records> Request<B> {
     #[must_use]
     pub fn encode(&self, correlation: u64) -> Encoded<B> {
         let tail: Vec<B> = match self {
-            Request::Produce(produce) => produce
+            Request::Produce(produce) | Request::Import(produce) => produce
                 .batches
                 .iter()
                 .map(|batch| batch.records.clone())
@@ -128,7 +131,7 @@ impl<B: Records> Request<B> {
         match self {
             Request::Hello(request) => request.put(out),
             Request::Metadata(request) => request.put(out),
-            Request::Produce(request) => request.put(out),
+            Request::Produce(request) | Request::Import(request) => request.put(out),
             Request::Fetch(request) => request.put(out),
             Request::FetchAck(request) => request.put(out),
             Request::EpochEnd(items) => items.put(out),
@@ -161,13 +164,14 @@ impl<B: Records> Request<B> {
     pub fn decode(api: Api, frame: &Frame<B>) -> Result<Request<B>, DecodeError> {
         let mut input = Reader::new(frame.head());
         let tail = frame.tail();
-        if api != Api::Produce && !tail.is_empty() {
+        if !matches!(api, Api::Produce | Api::Import) && !tail.is_empty() {
             return Err(DecodeError::Trailing(tail.len()));
         }
         let request = match api {
             Api::Hello => Request::Hello(Wire::take(&mut input)?),
             Api::Metadata => Request::Metadata(Wire::take(&mut input)?),
             Api::Produce => Request::Produce(ProduceRequest::take(&mut input, &tail)?),
+            Api::Import => Request::Import(ProduceRequest::take(&mut input, &tail)?),
             Api::Fetch => Request::Fetch(Wire::take(&mut input)?),
             Api::FetchAck => Request::FetchAck(Wire::take(&mut input)?),
             Api::EpochEnd => Request::EpochEnd(Wire::take(&mut input)?),

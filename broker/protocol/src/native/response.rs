@@ -191,7 +191,7 @@ impl<B: Records> Response<B> {
         Ok(match api {
             Api::Hello => Response::Hello(Wire::take(input)?),
             Api::Metadata => Response::Metadata(Wire::take(input)?),
-            Api::Produce => Response::Produce(Wire::take(input)?),
+            Api::Produce | Api::Import => Response::Produce(Wire::take(input)?),
             Api::Fetch => Response::Fetch(FetchResponse::take(input, tail)?),
             Api::FetchAck => Response::FetchAck,
             Api::EpochEnd => Response::EpochEnd(Wire::take(input)?),

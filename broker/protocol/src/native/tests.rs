@@ -129,6 +129,7 @@ fn sample_request(api: Api, from: &mut Entropy<'_>) -> Request<&'static [u8]> {
         Api::Hello => Request::Hello(Sample::sample(from)),
         Api::Metadata => Request::Metadata(Sample::sample(from)),
         Api::Produce => Request::Produce(sample_produce(from)),
+        Api::Import => Request::Import(sample_produce(from)),
         Api::Fetch => Request::Fetch(Sample::sample(from)),
         Api::FetchAck => Request::FetchAck(Sample::sample(from)),
         Api::EpochEnd => Request::EpochEnd(Sample::sample(from)),
@@ -165,7 +166,7 @@ fn sample_response(api: Api, from: &mut Entropy<'_>) -> Response<&'static [u8]> 
     match api {
         Api::Hello => Response::Hello(Sample::sample(from)),
         Api::Metadata => Response::Metadata(Sample::sample(from)),
-        Api::Produce => Response::Produce(Sample::sample(from)),
+        Api::Produce | Api::Import => Response::Produce(Sample::sample(from)),
         Api::Fetch => Response::Fetch(sample_fetched(from)),
         Api::FetchAck => Response::FetchAck,
         Api::EpochEnd => Response::EpochEnd(Sample::sample(from)),

@@ -15,11 +15,12 @@ use thiserror::Error;
 use super::cluster::Cluster;
 use super::topic_records::Order;
 use super::{
-    API_PREFIX, brokers, groups, health, operations, records, topic_records, topics, traffic, transactions,
+    API_PREFIX, brokers, groups, health, mirror, operations, records, topic_records, topics, traffic,
+    transactions,
 };
 
 const ROUTES: &str = "health, brokers, traffic, topics, topic, throughput, epochs, records, topic-records, \
-                      groups, group, transactions, operations";
+                      groups, group, transactions, mirror, operations";
 
 pub(crate) struct ApiRequest {
     /// The path after [`API_PREFIX`].
@@ -157,7 +158,7 @@ pub(super) async fn respond(cluster: &Cluster, request: &ApiRequest) -> Result<V
         ))
     };
     match request.route.as_str() {
-        "health" | "brokers" | "traffic" | "operations" if !access.cluster(AclOperation::Describe) => {
+        "health" | "brokers" | "traffic" | "mirror" | "operations" if !access.cluster(AclOperation::Describe) => {
             Err(forbidden(access, "Describe on the cluster"))
         }
         "health" => Ok(health::get(cluster, request).await),
@@ -183,6 +184,7 @@ pub(super) async fn respond(cluster: &Cluster, request: &ApiRequest) -> Result<V
         "records" => records::get(cluster, partition(AclOperation::Read)?, &query).await,
         "topic-records" => topic_records::get(cluster, topic(AclOperation::Read)?, &query).await,
         "transactions" => transactions::list(cluster, access, &query).await,
+        "mirror" => mirror::list(cluster, access, &query).await,
         "groups" => groups::list(cluster, access, &query).await,
         "group" => match required(query.id.as_ref(), "id")? {
             id if access.check(AclOperation::Describe, ResourceType::Group, id) => {

@@ -21,6 +21,7 @@ pub(crate) fn asset(path: &str) -> Option<(&'static str, &'static str)> {
         "health.js" => (JAVASCRIPT, include_str!("assets/health.js")),
         "icon.svg" => (SVG, include_str!("assets/icon.svg")),
         "main.js" => (JAVASCRIPT, include_str!("assets/main.js")),
+        "mirror.js" => (JAVASCRIPT, include_str!("assets/mirror.js")),
         "operations.js" => (JAVASCRIPT, include_str!("assets/operations.js")),
         "partition.js" => (JAVASCRIPT, include_str!("assets/partition.js")),
         "payload.js" => (JAVASCRIPT, include_str!("assets/payload.js")),

@@ -9,6 +9,7 @@ mod brokers;
 mod cluster;
 mod groups;
 mod health;
+mod mirror;
 mod operations;
 mod records;
 mod topic_records;

@@ -700,6 +700,9 @@ impl Control {
         if let Some(warnings) = self.admin_service.take_thin_topics() {
             self.health.problems.set_thin_topics(warnings);
         }
+        if let Some(copies) = self.admin_service.take_copies() {
+            self.health.problems.set_copies(copies);
+        }
     }
 
     fn on_reloaded(&mut self, is_taken: bool) {

@@ -9,6 +9,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 use ringfence_core::clock::{self, AGREEMENT_MS};
 use ringfence_core::health::Held;
+use ringfence_core::mirror::{self, Mark};
 use ringfence_core::settings::{Config, durability};
 use ringfence_core::space::{DiskSpace, UNREADABLE};
 use ringfence_core::stats::{Kind, ShardStats};
@@ -33,6 +34,7 @@ pub(crate) struct Problems {
     gateway: Arc<Gateway>,
     unmet_durability: Mutex<Vec<String>>,
     thin_topics: Mutex<Vec<String>>,
+    copies: Mutex<Vec<(String, Mark)>>,
     held_topics: Mutex<Vec<Held>>,
     held_defaults: Mutex<Option<Held>>,
 }
@@ -51,6 +53,7 @@ impl Problems {
             gateway,
             unmet_durability: Mutex::default(),
             thin_topics: Mutex::default(),
+            copies: Mutex::default(),
             held_topics: Mutex::default(),
             held_defaults: Mutex::default(),
         }
@@ -66,6 +69,10 @@ impl Problems {
 
     pub(crate) fn set_thin_topics(&self, warnings: Vec<String>) {
         *lock(&self.thin_topics) = warnings;
+    }
+
+    pub(crate) fn set_copies(&self, copies: Vec<(String, Mark)>) {
+        *lock(&self.copies) = copies;
     }
 
     pub(crate) fn set_held_topics(&self, held: Vec<Held>) {
@@ -149,6 +156,7 @@ impl Problems {
             Subject::Recovery => Held::problems(&self.held()),
             Subject::Clock => each(Impact::Warning, self.clock_step().as_slice()),
             Subject::Shard => each(Impact::Unready, &self.without_progress()),
+            Subject::Mirror => mirror::problems(&lock(&self.copies), now().wall_ms),
         }
     }
 

@@ -405,7 +405,10 @@ impl Cluster {
             .enumerate()
             .filter_map(|(at, client)| Some((at, client.connection.as_mut()?)));
         let Some((at, connection)) = connections.find(|(_, connection)| connection.wire == wire) else {
-            self.load_inboxes.on_arrival(self.now, (wire, bytes));
+            match self.plan.has_mirror {
+                true => self.mirror_arrivals.push((wire, bytes)),
+                false => self.load_inboxes.on_arrival(self.now, (wire, bytes)),
+            }
             return Ok(());
         };
         let Some(bytes) = bytes else {

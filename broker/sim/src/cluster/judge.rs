@@ -453,6 +453,12 @@ impl Cluster {
     /// Cuts the power of all nodes, then checks that the replicas of each partition are identical and hold every record
     /// that was acknowledged or read.
     pub(super) fn compare_logs(&mut self) -> Result<(), Violation> {
+        let logs = self.final_logs()?;
+        self.compare_final(&logs)
+    }
+
+    /// Cuts the power, and reads every replica.
+    pub(super) fn final_logs(&mut self) -> Result<BTreeMap<PartitionId, Vec<(NodeId, Log)>>, Violation> {
         let nodes: Vec<NodeId> = self.hosts.keys().copied().collect();
         nodes.iter().for_each(|node| self.crash(*node, Crash::Power));
         let mut logs: BTreeMap<PartitionId, Vec<(NodeId, Log)>> = BTreeMap::new();
@@ -478,7 +484,14 @@ impl Cluster {
                 }
             }
         }
-        for (id, copies) in &logs {
+        Ok(logs)
+    }
+
+    pub(super) fn compare_final(
+        &mut self,
+        logs: &BTreeMap<PartitionId, Vec<(NodeId, Log)>>,
+    ) -> Result<(), Violation> {
+        for (id, copies) in logs {
             self.summary.retired += self.compare(*id, copies, u64::MAX)?;
         }
         Ok(())
@@ -569,7 +582,7 @@ fn complete_replicas(record: &PartitionRecord) -> Vec<NodeId> {
 }
 
 /// Returns the suffix of a log that begins with the batch containing `start`.
-fn from_offset(log: &[u8], start: u64) -> &[u8] {
+pub(super) fn from_offset(log: &[u8], start: u64) -> &[u8] {
     let below = ringfence_engine::formats::batch::batches(log)
         .map_while(Result::ok)
         .take_while(|(header, _)| header.next_offset().0 <= start);

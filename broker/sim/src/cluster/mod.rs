@@ -30,6 +30,7 @@ mod late_moves;
 mod load;
 mod lost_frame;
 mod mailbox;
+mod mirror;
 mod moved_back;
 mod network;
 mod operations;
@@ -235,6 +236,7 @@ struct Cluster {
     clients: Clients,
     group_arrivals: Vec<network::Arrival>,
     load_inboxes: load::Inboxes,
+    mirror_arrivals: Vec<network::Arrival>,
     invariants: Invariants,
     judge: Judge,
     summary: Summary,
@@ -258,6 +260,8 @@ pub fn run(plan: Plan) -> Result<Summary, Violation> {
         groups::GroupRun::run(&mut cluster)?;
     } else if let Some(compaction) = plan.compaction {
         cluster.run_compaction(compaction)?;
+    } else if plan.has_mirror {
+        mirror::run(&mut cluster)?;
     } else {
         cluster.run_replication()?;
     }
@@ -380,6 +384,7 @@ impl Cluster {
             clients: Clients::new(rng.fork(), &partitions, 0, plan),
             group_arrivals: Vec::new(),
             load_inboxes: load::Inboxes::default(),
+            mirror_arrivals: Vec::new(),
             invariants: Invariants::new(plan),
             judge: Judge::new(plan.scenario.is_some(), compaction::Keyed::new(plan)),
             summary: Summary::default(),

@@ -48,6 +48,7 @@ pub struct Plan {
     is_wide: bool,
     pub(super) has_share_group: bool,
     has_tiering: bool,
+    pub(super) has_mirror: bool,
     pub(super) variants: &'static [&'static str],
 }
 
@@ -78,6 +79,7 @@ impl Plan {
             is_wide: false,
             has_share_group: false,
             has_tiering: false,
+            has_mirror: false,
             variants: &[],
         }
     }
@@ -120,6 +122,14 @@ impl Plan {
         if is_on {
             (self.has_share_group, self.groups, self.transactions) = (true, true, Some(Transactions::Random));
         }
+        self
+    }
+
+    /// Has two mirrors copy a model source into one more topic.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_mirror(mut self, is_on: bool) -> Plan {
+        self.has_mirror = is_on;
         self
     }
 

@@ -40,8 +40,8 @@ pub(super) fn examine(
         Subject::Durability => unmet_durability(config),
         Subject::Recovery => Vec::from_iter(file.and_then(|_| lost_defaults(config))),
         Subject::Clock => Vec::from_iter(clock(config)),
-        // Only a running broker has shards.
-        Subject::Shard => Vec::new(),
+        // Only a running broker has shards, and knows its topics.
+        Subject::Shard | Subject::Mirror => Vec::new(),
     };
     Subject::ALL.into_iter().flat_map(check).collect()
 }

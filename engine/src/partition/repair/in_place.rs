@@ -182,7 +182,7 @@ impl Log {
         for item in batch::batches(bytes) {
             last = item.ok()?.0;
             // The source may have given the range up, and then serves an empty batch for it.
-            if last.count == 0 {
+            if last.is_given_up() {
                 return None;
             }
         }

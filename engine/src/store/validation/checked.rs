@@ -48,6 +48,22 @@ impl<'a> Checked<'a> {
         })
     }
 
+    /// A batch of another cluster's log, which keeps its offsets and timestamp, and gets the request's epoch.
+    ///
+    /// # Errors
+    /// It is damaged, or was not made by [`batch::import`].
+    #[doc(hidden)]
+    pub fn imported(request: &'a AppendRequest) -> Result<Checked<'a>, BatchError> {
+        let header = BatchHeader {
+            leader_epoch: Some(request.epoch),
+            ..batch::import::validate(&request.batch)?
+        };
+        Ok(Checked {
+            is_copy: true,
+            ..Checked::new(request, header)
+        })
+    }
+
     /// Spares the append the checks of [`crate::store::Store::check_append_at`]. The store must not have changed since they passed.
     #[inline]
     pub fn skip_target_check(&mut self) {

@@ -23,6 +23,7 @@ use crate::frontend::native_access::{DENIED, denial, require_cluster, require_to
 use crate::frontend::operation::Operation;
 use crate::metadata::topic::Topic;
 use crate::metadata::validation::TopicError;
+use crate::mirror::is_mark_key;
 use crate::security::broker_settings::SettingsChange;
 use crate::security::group_settings::GroupChange;
 use crate::settings::describe::{Described, Describer, ValueType, topic_value_type};
@@ -236,6 +237,8 @@ impl Handler<'_> {
         }
         check_name(name)?;
         parse_settings(&change.set)?;
+        // A tool that replaces all settings must not promote a copy.
+        change.unset.retain(|key| !is_mark_key(key));
         let topic = topic.ok_or_else(|| Refusal::of(WireError::UnknownTopicOrPartition))?;
         if is_internal_topic(name) {
             let described = self.topic_settings(topic);
@@ -475,10 +478,10 @@ fn replacement_changes(
 }
 
 pub(super) fn parse_settings(settings: &[Setting]) -> Result<TopicConfig, Refusal> {
-    if settings.iter().any(|it| it.key == STATE) {
+    if let Some(Setting { key, .. }) = settings.iter().find(|it| it.key == STATE || is_mark_key(&it.key)) {
         return Err(Refusal::because(
             WireError::InvalidConfig,
-            format!("only brokers set {STATE}; leave it out"),
+            format!("only brokers set {key}; leave it out"),
         ));
     }
     TopicConfig::new(settings.iter().map(|setting| (&*setting.key, &*setting.value)))

@@ -182,6 +182,12 @@ impl Handler<'_> {
                 true => Err(WireError::TopicAuthorizationFailed),
                 false => self.authorized_topic(right, &topic.name, TopicId::default()),
             };
+            // A marker would take an offset of the source.
+            let known = known.and_then(|it| {
+                (!it.settings.is_copy)
+                    .then_some(it)
+                    .ok_or(WireError::InvalidTopic)
+            });
             for index in &topic.partitions {
                 let found = known.and_then(|known| partition(known, *index));
                 errors.push(found.map(|at| partitions.insert(at)).err().filter(|_| !is_denied));

@@ -7,6 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use thiserror::Error;
 
 use super::{Inheritance, Inherited, TopicKey, TopicSettings, ValueSource};
+use crate::mirror::{Mark, SOURCE, is_mark_key};
 use crate::settings::goal::{MIN_ISR, ReplicaGoal};
 use crate::settings::held::HeldChange;
 use crate::settings::inert::InertKey;
@@ -26,6 +27,8 @@ pub enum TopicConfigError {
     },
     #[error("'{0}' is set twice")]
     Twice(String),
+    #[error("the topic is not that copy; only `ringfence mirror run` makes one, under a name that is free")]
+    NotThisCopy,
 }
 
 /// A topic can also be refused by the broker's budget for topics.
@@ -142,6 +145,9 @@ impl TopicConfig {
             self.end_stand_in(key)?;
         }
         for (key, value) in set {
+            if is_mark_key(key) && !self.mark().is_some_and(|it| it.admits(key, value)) {
+                return Err(TopicConfigError::NotThisCopy);
+            }
             self.set(key, value)?;
             self.release(key);
             self.end_stand_in(key)?;
@@ -163,6 +169,17 @@ impl TopicConfig {
 
     pub fn is_chosen(&self, key: &str) -> bool {
         self.overrides.contains_key(key)
+    }
+
+    /// Present if the topic is a copy.
+    pub fn mark(&self) -> Option<Mark> {
+        Mark::of(self.overrides())
+    }
+
+    /// A setting for which 0.6.0 would discard all others.
+    pub(crate) fn newer_setting(&self) -> Option<&'static str> {
+        let grace = self.has_own_grace().then_some(crate::settings::tier::GRACE);
+        grace.or(self.is_chosen(SOURCE).then_some(SOURCE))
     }
 
     /// Whether this is the offsets topic, and may hold the records of share groups.
@@ -228,6 +245,7 @@ impl TopicConfig {
             }
         }
         settings.has_chosen_retention |= self.is_chosen("retention.ms");
+        settings.is_copy = self.is_chosen(SOURCE);
         settings
     }
 
@@ -240,7 +258,7 @@ impl TopicConfig {
                 all.insert(key, value.to_owned());
             }
         }
-        all.remove(crate::settings::tier::STATE);
+        all.retain(|key, _| *key != crate::settings::tier::STATE && !is_mark_key(key));
         all
     }
 

@@ -66,6 +66,8 @@ pub struct TopicSettings {
     /// Otherwise `retention_ms` is the built-in one, and a record's age counts from its append.
     pub has_chosen_retention: bool,
     pub tier: TierOptions,
+    /// Only a [mirror](crate::mirror) writes the topic.
+    pub is_copy: bool,
 }
 
 impl Default for TopicSettings {
@@ -88,6 +90,7 @@ impl TopicSettings {
             timestamp_bounds: (0, 0),
             durability: Durability::Sync,
             protected: false,
+            is_copy: false,
             unclean: false,
             cleanup_policy: Cleanup::DELETE,
             compression: Compression::default(),

@@ -469,6 +469,10 @@ impl ForkCheck {
         if own.is_given_up() || other.is_given_up() {
             return false;
         }
+        // An import can be sparse or empty from the start.
+        if own == other {
+            return false;
+        }
         // Only committed records are compacted, and within its epoch a leader's high watermark never falls.
         if is_rewritten(own, other)
             && own.leader_epoch == self.leader_epoch
@@ -590,6 +594,15 @@ mod tests {
     fn whole_batches_are_compared_by_their_crc() {
         assert!(!check(10, 1, &probe(2, 50)).conflicts(&batch(2, 7), &batch(2, 7)));
         assert!(check(10, 1, &probe(2, 12)).conflicts(&batch(2, 7), &batch(2, 8)));
+    }
+
+    #[test]
+    fn an_imported_batch_that_is_sparse_or_empty_on_both_sides_is_no_fork() {
+        for count in [0, 1] {
+            let uncommitted = check(10, 1, &probe(1, 10));
+            assert!(!uncommitted.conflicts(&batch(count, 7), &batch(count, 7)));
+            assert!(uncommitted.conflicts(&batch(count, 7), &batch(2, 8)));
+        }
     }
 
     #[test]

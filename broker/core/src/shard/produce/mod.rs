@@ -7,6 +7,7 @@
 //! Invariant: a batch that is in the log is acknowledged only by [`Produces::release`], or at once with acks=0, and fails
 //! only with an [`InDoubt`].
 
+mod import;
 mod memory;
 mod parked;
 mod purgatory;
@@ -14,6 +15,7 @@ mod queue;
 mod refusal;
 
 use std::collections::VecDeque;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -42,6 +44,7 @@ use crate::work::{Inspections, ProduceResult, Writer};
 use crate::{
     BufSlice, Canary, GroupError, LeaderEpoch, MonoTime, Now, Offset, PartitionId, TopicId, WireError,
 };
+use import::Run;
 pub(super) use memory::ProducerMemory;
 pub(super) use parked::Parked;
 use purgatory::Purgatory;
@@ -112,6 +115,8 @@ pub(super) struct Intake {
     rules: Option<(TopicId, Rules)>,
     /// Its batch has already waited for a change of leader.
     was_parked: bool,
+    /// Of an import, and shared by the slices in which it is taken.
+    run: Option<Rc<Run>>,
 }
 
 impl Intake {
@@ -131,6 +136,7 @@ impl Intake {
             acks: self.acks,
             rules: None,
             was_parked: true,
+            run: None,
         }
     }
 }
@@ -221,6 +227,7 @@ impl Produces {
     #[inline(always)]
     pub(super) fn begin(&mut self, task: ProduceTask, batches: Batches, inspections: Inspections) -> Intake {
         Intake {
+            run: matches!(task.writer, Writer::Mirror).then(|| Rc::new(Run::of(&batches))),
             inspections,
             writer: task.writer.clone(),
             acks: task.acks,
@@ -314,10 +321,16 @@ impl Produces {
             begins_anywhere: producer
                 .is_some_and(|it| self.unknown_producers.may_start_at(cx.now.instant(), at, it))
                 && !intake.writer.starts_at_zero(),
-            is_awaited: true,
+            is_awaited: !intake.run.as_ref().is_some_and(|it| it.is_backlog()),
         };
         let progress = match intake.writer {
+            Writer::Mirror => {
+                let run = intake.run.get_or_insert_with(Rc::default);
+                let checked = run.check(cx, state, &request)?;
+                self.append(cx, state, &append, &checked)?
+            }
             Writer::Coordinator | Writer::Marker if is_transactional(&request.batch) => {
+                import::refuse_copy(cx, at)?;
                 let checked = Checked::from_coordinator(&request)
                     .map_err(|error| refusal::by_store(cx, at, &error.into()))?;
                 self.append(cx, state, &append, &checked)?
@@ -358,6 +371,7 @@ impl Produces {
         let rules = match &mut intake.rules {
             Some((topic, rules)) if *topic == at.topic => rules,
             other => {
+                import::refuse_copy(cx, at)?;
                 &other
                     .insert((at.topic, self.rules(cx, at.topic, &intake.writer)))
                     .1

@@ -72,6 +72,7 @@ impl IntakeQueue {
             inspections: inspections.take(count).collect(),
             writer: intake.writer.clone(),
             rules: None,
+            run: intake.run.clone(),
             ..*intake
         };
         intake.part = intake.part.plus(slice.batches.len() as u32);

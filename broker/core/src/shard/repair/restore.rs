@@ -570,7 +570,7 @@ fn usable(records: &[BufSlice], damage: &RepairableRange, or_given_up: bool) -> 
     let within = batch::batches(&bytes)
         .map_while(Result::ok)
         .take_while(|(header, _)| header.next_offset().0 <= damage.offsets.end)
-        .take_while(|(header, _)| header.count > 0 || or_given_up);
+        .take_while(|(header, _)| !header.is_given_up() || or_given_up);
     let len = within.map(|(_, batch)| batch.len()).sum();
     bytes.truncate(len);
     bytes

@@ -89,6 +89,18 @@ fn request(api: Api) -> Request<&'static [u8]> {
             names: vec![name],
             ids: vec![TOPIC],
         }),
+        Api::Import => Request::Import(ProduceRequest {
+            acks: Acks::All,
+            timeout_ms: 10_000,
+            batches: vec![
+                ProduceBatch {
+                    partition: AT,
+                    epoch: None,
+                    records: BATCH,
+                };
+                2
+            ],
+        }),
         Api::Produce => Request::Produce(ProduceRequest {
             acks: Acks::All,
             timeout_ms: 30_000,
@@ -336,7 +348,7 @@ fn response(api: Api) -> Response<&'static [u8]> {
                 partitions: vec![partition()],
             }],
         }),
-        Api::Produce => Response::Produce(ProduceResponse {
+        Api::Produce | Api::Import => Response::Produce(ProduceResponse {
             partitions: vec![ProducedPartition {
                 partition: AT,
                 error: None,

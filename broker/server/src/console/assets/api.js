@@ -39,6 +39,8 @@
  * @typedef {{id: string, state: string, type: string, lag: Maybe, topics: {topic: string, lag: Maybe}[]}} Group
  * @typedef {{id: string, state: string, producer_id: string, producer_epoch: number, age_ms: Maybe, timeout_ms: number,
  *   partition_count: number, partitions: PartitionId[]}} Transaction
+ * @typedef {{name: string, partitions: number, source: string, complete_ago_ms: Maybe, is_stale: boolean,
+ *   stopped: {partitions: string, cause: string, advice: string}[]}} Copy
  */
 
 /**
@@ -62,6 +64,7 @@
  *   members: {id: string, client: string, host: string, partitions: number}[],
  *   partitions: (PartitionId & Queue & {committed: Maybe, end: Maybe, lag: Maybe, member: string | null})[]}} group
  * @property {{total: number, transactions: Transaction[], errors: string[]}} transactions
+ * @property {{total: number, copies: Copy[]}} mirror
  * @property {{damage: (PartitionId & {broker: number, from: number, to: number, since_ms: Maybe, given_up: boolean,
  *     cause: string})[],
  *   faults: {broker: number, id: number, rule: string, fired: number}[],

@@ -6,6 +6,7 @@ import { find, h, morph } from './dom.js';
 import { time } from './format.js';
 import { groupPage, groupsPage } from './groups.js';
 import { healthPage } from './health.js';
+import { mirrorPage } from './mirror.js';
 import { operationsPage } from './operations.js';
 import { partitionPage, recordsPage } from './partition.js';
 import { changed, current, href } from './route.js';
@@ -32,6 +33,7 @@ const PAGES = new Map([
   ['groups', [groupsPage, 'groups']],
   ['group', [groupPage, 'groups']],
   ['transactions', [transactionsPage, 'transactions']],
+  ['mirror', [mirrorPage, 'mirror']],
   ['operations', [operationsPage, 'operations']],
 ]);
 

@@ -1,0 +1,348 @@
+//! Copies one partition. Its driver fetches at [`Copier::position`], and meanwhile carries out one [`Step`] at a time.
+//!
+//! A failed step discards all that was fetched after it, and the copier reads the copy's end again.
+
+use std::collections::VecDeque;
+
+use ringfence_engine::formats::batch::BatchHeader;
+use ringfence_engine::formats::batch::import::{Origin, push_fillers};
+use ringfence_protocol::kafka::error_names;
+use ringfence_protocol::kafka::records::PartitionFetched;
+
+use super::{Position, Progress, Stop, convert};
+use crate::{Canary, LeaderEpoch, Offset, WireError};
+
+const RETRY_MS: i64 = 200;
+/// A stop that is not final is checked again after this long.
+const RECHECK_MS: i64 = 3_000;
+/// The source's end is unknown if it has not been heard of for this long.
+const SILENCE_MS: i64 = 15_000;
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Rules {
+    /// The copy's log start follows the source's.
+    pub follows_deletes: bool,
+    /// `delete.retention.ms` of a compacted source.
+    pub tombstone_ms: Option<i64>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Read the copy's bounds and last batch, for [`Outcome::Loaded`].
+    Load,
+    /// Read the source's bounds, for [`Outcome::Bounds`].
+    FindBounds,
+    Import(Vec<u8>),
+    /// Delete the copy's records below this offset.
+    Trim(Offset),
+}
+
+#[derive(Debug)]
+pub enum Outcome {
+    Loaded {
+        start: Offset,
+        end: Offset,
+        last: Option<BatchHeader>,
+    },
+    Bounds {
+        start: Offset,
+        end: Offset,
+    },
+    Done,
+    Failed,
+    /// By this cluster, for a cause that needs an operator.
+    Refused(String),
+}
+
+#[derive(Debug)]
+pub struct Copier {
+    rules: Rules,
+    /// After all that is fetched. `None` until the copy is loaded.
+    position: Option<Position>,
+    /// The copy's log start once the steps are done, and its acknowledged end.
+    start: Offset,
+    copied: Offset,
+    /// Each with the copy's end after it.
+    steps: VecDeque<(Step, Offset)>,
+    running: Option<Offset>,
+    queued_bytes: usize,
+    is_out_of_range: bool,
+    /// It takes effect once the steps are done. If one fails, another process may have copied other records.
+    pending_stop: Option<(Stop, String)>,
+    stop: Option<(Stop, String)>,
+    resume_ms: i64,
+    has_failed: bool,
+    /// The copy is complete as of this time once it reaches this offset.
+    goal: Option<(i64, Offset)>,
+    /// See [`Progress::since_ms`].
+    since_ms: i64,
+    has_caught_up: bool,
+    has_advanced: bool,
+    /// The source's high watermark, and when it was asked for.
+    source_end: Option<(i64, Offset)>,
+}
+
+impl Copier {
+    pub fn new(index: u32, progress: &Progress, rules: Rules) -> Copier {
+        let mut stopped = progress.stopped.iter();
+        let stopped = stopped.find(|it| it.stop.is_final() && it.covers(index));
+        Copier {
+            rules,
+            position: None,
+            start: Offset(0),
+            copied: Offset(0),
+            steps: VecDeque::new(),
+            running: None,
+            queued_bytes: 0,
+            is_out_of_range: false,
+            pending_stop: None,
+            stop: stopped.map(|it| (it.stop, String::new())),
+            resume_ms: 0,
+            has_failed: false,
+            goal: None,
+            since_ms: progress.since_ms,
+            has_caught_up: index < progress.caught_up,
+            has_advanced: false,
+            source_end: None,
+        }
+    }
+
+    pub fn set_rules(&mut self, rules: Rules) {
+        self.rules = rules;
+    }
+
+    /// With its details, if there are any.
+    pub fn stop(&self) -> Option<(Stop, &str)> {
+        self.stop.as_ref().map(|(stop, detail)| (*stop, &**detail))
+    }
+
+    pub fn since_ms(&self) -> i64 {
+        self.since_ms
+    }
+
+    pub fn has_caught_up(&self) -> bool {
+        self.has_caught_up
+    }
+
+    /// Whether it has copied anything, or found the copy complete. Until then a stop of an earlier process may still hold.
+    pub fn has_advanced(&self) -> bool {
+        self.has_advanced
+    }
+
+    /// The bytes that are fetched and wait for their import.
+    pub fn queued_bytes(&self) -> usize {
+        self.queued_bytes
+    }
+
+    /// Whether a large fetch would probably be wasted.
+    pub fn is_in_trouble(&self) -> bool {
+        self.has_failed || self.stop.is_some()
+    }
+
+    /// The offsets that the source has beyond the copy, if that is known.
+    pub fn lag(&self, now_ms: i64) -> Option<u64> {
+        let (_, end) = self.source_end.filter(|(ms, _)| now_ms - ms < SILENCE_MS)?;
+        self.stop.is_none().then(|| end.0.saturating_sub(self.copied.0))
+    }
+
+    /// Where to fetch, unless that has to wait.
+    pub fn position(&self, now_ms: i64) -> Option<Position> {
+        let waits = self.is_out_of_range || self.pending_stop.is_some() || now_ms < self.resume_ms;
+        self.position.filter(|_| !waits).map(|it| Position {
+            epoch: it.epoch.filter(|_| !Canary::MirrorSendsNoEpoch.is_on()),
+            ..it
+        })
+    }
+
+    pub fn next_step(&mut self, now_ms: i64) -> Option<Step> {
+        if self.running.is_some() {
+            return None;
+        }
+        let is_final = self.stop.as_ref().is_some_and(|(stop, _)| stop.is_final());
+        let loads = self.position.is_none() && !is_final && self.resume_ms <= now_ms;
+        let (step, end) = (self.steps.pop_front()).or(loads.then_some((Step::Load, self.copied)))?;
+        if let Step::Import(run) = &step {
+            self.queued_bytes -= run.len();
+        }
+        self.running = Some(end);
+        Some(step)
+    }
+
+    pub fn on_step(&mut self, now_ms: i64, outcome: Outcome) {
+        let end = self.running.take().expect("a step is running");
+        match outcome {
+            Outcome::Loaded { start, end, last } => self.on_loaded(start, end, last),
+            Outcome::Bounds { start, end } => self.on_bounds(now_ms, start, end),
+            Outcome::Done => {
+                self.copied = end;
+                self.advance();
+            }
+            Outcome::Failed => self.unload(now_ms + RETRY_MS),
+            Outcome::Refused(cause) => {
+                self.unload(now_ms + RECHECK_MS);
+                self.stop = Some((Stop::Refused, cause));
+            }
+        }
+        self.settle(now_ms);
+    }
+
+    /// The copy was seen to end here. After an unclean election that is earlier than it was, and the source refills it.
+    pub fn on_copy_end(&mut self, end: Offset) {
+        if end < self.copied && self.is_idle() {
+            self.unload(0);
+        }
+    }
+
+    /// Takes the response to a fetch at `at`, which was sent at `asked_ms` to the source's leader of `epoch`.
+    /// Returns whether that leader may have changed.
+    pub fn on_fetched(
+        &mut self,
+        (asked_ms, now_ms): (i64, i64),
+        (at, epoch): (Position, LeaderEpoch),
+        fetched: &PartitionFetched,
+    ) -> bool {
+        if self.position(now_ms) != Some(at) {
+            return false;
+        }
+        let has_moved = WireError::from_code(fetched.error).is_some_and(is_about_leader);
+        let divergence = fetched.diverging.as_ref().filter(|it| it.end >= 0);
+        match (fetched.error, divergence) {
+            _ if has_moved => self.resume_ms = now_ms + RETRY_MS,
+            _ if at.epoch > Some(epoch) => self.pending_stop = Some((Stop::OlderSource, String::new())),
+            (0, Some(it)) => self.diverge(format!("they differ from offset {} on at the latest", it.end)),
+            (0, None) => self.on_records((asked_ms, now_ms), at, fetched),
+            (code, _) if code == WireError::OffsetOutOfRange.code() => {
+                self.is_out_of_range = true;
+                self.steps.push_back((Step::FindBounds, at.offset));
+            }
+            (code, _) => {
+                let detail = format!("offset {}: {}", at.offset, error_names::name(code));
+                self.pending_stop = Some((Stop::Unreadable, detail));
+            }
+        }
+        self.settle(now_ms);
+        has_moved
+    }
+
+    fn on_records(&mut self, (asked_ms, now_ms): (i64, i64), at: Position, fetched: &PartitionFetched) {
+        let offset = |number: i64| Offset(number.max(0).cast_unsigned());
+        let (source_start, converted) = (offset(fetched.log_start), convert(at, fetched));
+        if converted.was_split && at.epoch.is_none() && source_start < at.offset {
+            return self.diverge(format!(
+                "the source has no batch that begins at offset {}",
+                at.offset
+            ));
+        }
+        if self.start == at.offset {
+            // No tombstone can concern a copy without records.
+            self.since_ms = asked_ms;
+        }
+        if converted.has_gaps
+            && self
+                .rules
+                .tombstone_ms
+                .is_some_and(|it| now_ms - self.since_ms > it)
+            && self.start < at.offset
+            && !Canary::MirrorMissesTombstones.is_on()
+        {
+            self.pending_stop = Some((Stop::MissedTombstones, String::new()));
+            return;
+        }
+        self.source_end = Some((asked_ms, offset(fetched.high_watermark)));
+        self.goal.get_or_insert((asked_ms, offset(fetched.last_stable)));
+        converted.runs.into_iter().for_each(|run| self.import(run));
+        self.position = Some(converted.end);
+        if self.rules.follows_deletes && self.start < source_start {
+            self.trim(source_start.min(converted.end.offset));
+        }
+        let detail = |error| format!("offset {}: {error}", converted.end.offset);
+        self.pending_stop = converted.error.map(|it| (Stop::Unreadable, detail(it)));
+    }
+
+    fn on_loaded(&mut self, start: Offset, end: Offset, last: Option<BatchHeader>) {
+        (self.start, self.copied) = (start, end);
+        let origin = last.as_ref().map(Origin::of);
+        let epoch = match origin {
+            Some(Origin::Epoch(epoch)) => epoch,
+            Some(Origin::BelowStart) | None => None,
+        };
+        self.position = Some(Position { offset: end, epoch });
+        if origin == Some(Origin::BelowStart) {
+            self.trim(end);
+        }
+    }
+
+    fn on_bounds(&mut self, now_ms: i64, start: Offset, end: Offset) {
+        self.is_out_of_range = false;
+        let next = self.copied;
+        if next > end {
+            self.diverge(format!("the source ends at offset {end}, and the copy at {next}"));
+        } else if next >= start {
+            // Another leader has answered.
+            self.resume_ms = now_ms + RETRY_MS;
+        } else if self.has_caught_up && !self.rules.follows_deletes {
+            let detail = format!("offsets {next} to {}", start.0 - 1);
+            self.pending_stop = Some((Stop::MissedRecords, detail));
+        } else {
+            // If the process ends between the two steps, the next one finds these fillers last.
+            let mut fillers = Vec::new();
+            push_fillers(next..start, Origin::BelowStart, &mut fillers);
+            self.import(fillers);
+            self.position = Some(Position {
+                offset: start,
+                epoch: None,
+            });
+            self.trim(start);
+        }
+    }
+
+    fn import(&mut self, run: Vec<u8>) {
+        let batches = ringfence_engine::formats::batch::batches(&run).flatten();
+        let end = batches.last().expect("a run has a batch").0.next_offset();
+        self.queued_bytes += run.len();
+        self.steps.push_back((Step::Import(run), end));
+    }
+
+    fn trim(&mut self, start: Offset) {
+        let end = self.position.expect("the copy is loaded").offset;
+        self.start = start;
+        self.steps.push_back((Step::Trim(start), end));
+    }
+
+    fn advance(&mut self) {
+        (self.has_advanced, self.has_failed, self.stop) = (true, false, None);
+    }
+
+    fn diverge(&mut self, detail: String) {
+        self.pending_stop = Some((Stop::Diverged, detail));
+    }
+
+    fn unload(&mut self, resume_ms: i64) {
+        self.steps.clear();
+        (self.position, self.pending_stop, self.goal) = (None, None, None);
+        (self.queued_bytes, self.is_out_of_range) = (0, false);
+        (self.resume_ms, self.has_failed) = (resume_ms, true);
+    }
+
+    fn is_idle(&self) -> bool {
+        self.steps.is_empty() && self.running.is_none()
+    }
+
+    fn settle(&mut self, now_ms: i64) {
+        if let Some((asked_ms, _)) = self.goal.take_if(|(_, end)| *end <= self.copied) {
+            (self.since_ms, self.has_caught_up) = (asked_ms, true);
+            self.advance();
+        }
+        if self.is_idle()
+            && let Some(stop) = self.pending_stop.take()
+        {
+            self.unload(now_ms + RECHECK_MS);
+            self.stop = Some(stop);
+        }
+    }
+}
+
+/// Whether new metadata of the source may cure the error.
+fn is_about_leader(error: WireError) -> bool {
+    error.retriable() && error != WireError::CorruptMessage
+}

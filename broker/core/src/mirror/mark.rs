@@ -1,0 +1,188 @@
+//! The two hidden settings that make a topic a copy. They are set when it is created, and a promotion removes them.
+
+use std::collections::BTreeMap;
+
+use ringfence_protocol::health::{Impact, Problem, Subject};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::Stop;
+
+pub const SOURCE: &str = "mirror.source";
+pub const PROGRESS: &str = "mirror.progress";
+
+/// So that all kinds of stops fit into one setting.
+const MAX_RUNS: usize = 5;
+const MAX_NAMED: usize = 10;
+
+pub fn is_mark_key(key: &str) -> bool {
+    key == SOURCE || key == PROGRESS
+}
+
+/// What a topic is a copy of.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Source {
+    pub cluster: String,
+    /// Its id there.
+    pub topic: String,
+    /// Tells this copy from an earlier one of the same topic.
+    pub created_ms: i64,
+    /// For the commands that are given no address.
+    pub bootstrap: String,
+    /// Checksums of its brokers' addresses. A clone of the cluster has the same ids, but none of these.
+    pub brokers: Vec<u32>,
+    /// The copy may grow to so many.
+    pub partitions: u32,
+    /// The source's values of the [followed settings](super::settings), when they were last seen.
+    pub settings: Vec<String>,
+}
+
+/// What the mirror last reported.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// That of [`Source`].
+    pub created_ms: i64,
+    /// The copy has all that the source had at this time, or its first records were copied after it.
+    pub since_ms: i64,
+    /// So many partitions have caught up at some time.
+    pub caught_up: u32,
+    /// From then on the copy counts as stale.
+    pub due_ms: i64,
+    pub stopped: Vec<Stopped>,
+}
+
+/// The partitions that have stopped for one reason.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stopped {
+    pub stop: Stop,
+    pub count: u32,
+    /// Their first and last indexes. If there are many runs, the last one includes other partitions.
+    runs: Vec<(u32, u32)>,
+}
+
+impl Stopped {
+    /// `stops` are in the order of their partitions.
+    pub fn of(stops: impl IntoIterator<Item = (u32, Stop)>) -> Vec<Stopped> {
+        let mut all = BTreeMap::new();
+        for (index, stop) in stops {
+            let (count, runs) = (0, Vec::new());
+            let stopped = all.entry(stop).or_insert(Stopped { stop, count, runs });
+            stopped.count += 1;
+            let is_full = stopped.runs.len() == MAX_RUNS;
+            match stopped.runs.last_mut() {
+                Some((_, last)) if *last + 1 == index || is_full => *last = index,
+                _ => stopped.runs.push((index, index)),
+            }
+        }
+        all.into_values().collect()
+    }
+
+    pub fn covers(&self, index: u32) -> bool {
+        self.runs
+            .iter()
+            .any(|(first, last)| (*first..=*last).contains(&index))
+    }
+
+    /// Such as `partitions 0-3, 7`.
+    pub fn partitions(&self) -> String {
+        let run = |&(first, last): &(u32, u32)| match first == last {
+            true => first.to_string(),
+            false => format!("{first}-{last}"),
+        };
+        let runs = Vec::from_iter(self.runs.iter().map(run)).join(", ");
+        match self.count {
+            1 => format!("partition {runs}"),
+            count if count == self.runs.iter().map(|(a, b)| b - a + 1).sum::<u32>() => {
+                format!("partitions {runs}")
+            }
+            count => format!("{count} of the partitions {runs}"),
+        }
+    }
+
+    pub fn describe(&self, topic: &str) -> String {
+        let (partitions, cause, advice) = (self.partitions(), self.stop.cause(), self.stop.advice());
+        format!("copying has stopped for {partitions} of topic '{topic}', because {cause}; {advice}")
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Mark {
+    pub source: Source,
+    pub progress: Progress,
+}
+
+impl Mark {
+    /// That of a topic with these settings of its own, if it is a copy.
+    pub fn of<'a>(settings: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Mark> {
+        let own = BTreeMap::from_iter(settings.filter(|(key, _)| is_mark_key(key)));
+        Some(Mark {
+            source: parse(own.get(SOURCE)?)?,
+            progress: own.get(PROGRESS).and_then(|it| parse(it)).unwrap_or_default(),
+        })
+    }
+
+    pub fn source_setting(&self) -> (String, String) {
+        (SOURCE.to_owned(), encode(&self.source))
+    }
+
+    pub fn progress_setting(&self) -> (String, String) {
+        (PROGRESS.to_owned(), encode(&self.progress))
+    }
+
+    /// When the copy was last known to be complete.
+    pub fn complete_ms(&self) -> Option<i64> {
+        (self.progress.caught_up > 0).then_some(self.progress.since_ms)
+    }
+
+    pub fn is_stale(&self, now_ms: i64) -> bool {
+        now_ms > self.progress.due_ms
+    }
+
+    pub(crate) fn is_valid(key: &str, value: &str) -> bool {
+        match key {
+            SOURCE => parse::<Source>(value).is_some(),
+            _ => parse::<Progress>(value).is_some(),
+        }
+    }
+
+    /// Whether the setting belongs to this very copy. A mirror may not know yet that it was promoted, or replaced.
+    pub(crate) fn admits(&self, key: &str, value: &str) -> bool {
+        let identity = |it: &Source| (it.cluster.clone(), it.topic.clone(), it.created_ms);
+        match key {
+            SOURCE => parse(value).is_some_and(|it| identity(&it) == identity(&self.source)),
+            _ => parse(value).is_some_and(|it: Progress| it.created_ms == self.source.created_ms),
+        }
+    }
+}
+
+fn parse<T: DeserializeOwned>(text: &str) -> Option<T> {
+    serde_json::from_str(text).ok()
+}
+
+fn encode(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("it has only numbers, strings and lists")
+}
+
+/// What health says of these copies, each with its name. It needs no running mirror.
+pub fn problems(copies: &[(String, Mark)], now_ms: i64) -> Vec<Problem> {
+    let stopped = copies.iter().flat_map(|(name, mark)| {
+        let stopped = mark.progress.stopped.iter();
+        stopped.map(move |it| it.describe(name))
+    });
+    let mut causes = Vec::from_iter(stopped.take(MAX_NAMED));
+    let mut stale = copies.iter().filter(|(_, mark)| mark.is_stale(now_ms));
+    if let Some((name, _)) = stale.next() {
+        let which = match stale.count() {
+            0 => format!("the copy '{name}' has"),
+            more => format!("the copy '{name}' and {more} more have"),
+        };
+        causes.push(format!(
+            "{which} not been complete for minutes; check that `ringfence mirror run` is running, and see `ringfence mirror status`"
+        ));
+    }
+    Vec::from_iter(
+        causes
+            .iter()
+            .map(|it| Problem::new(Subject::Mirror, Impact::Warning, it)),
+    )
+}

@@ -1,0 +1,39 @@
+//! Copies of another cluster's topics that keep their offsets: what brokers know of one, and the copier of a partition.
+//!
+//! Invariants:
+//! 1. Every copied record has the source's offset, timestamp, key, value and headers. None is aborted or undecided.
+//! 2. Only `Import` writes a copy, and it writes nothing else.
+//! 3. The log is the only record of how far a copy has come. A crashed or duplicate process is harmless.
+//! 4. The mirror never cuts a tail, hides a hole, or writes to the source. What it cannot copy stops that partition.
+//! 5. No producer id or leader epoch of the source takes effect here.
+//! 6. Once a promotion returns, every live broker refuses imports.
+
+mod convert;
+mod copier;
+mod mark;
+pub mod settings;
+mod stop;
+#[cfg(test)]
+mod tests;
+
+pub use convert::{Converted, Position, convert};
+pub use copier::{Copier, Outcome, Rules, Step};
+pub use mark::{Mark, PROGRESS, Progress, SOURCE, Source, Stopped, is_mark_key, problems};
+pub use stop::Stop;
+
+use crate::{Canary, Offset};
+
+/// In place of a commit's leader epoch, these say that a mirror copies the offset. It then never replaces one that was
+/// committed here, and it is read without an epoch.
+///
+/// The first applies only while the topic is a copy, so that a late one cannot undo the second, which a promotion sends.
+pub const COPIED_OFFSET: i32 = i32::MIN + 1;
+pub const FINAL_OFFSET: i32 = i32::MIN + 2;
+
+/// The offset of a source's group in a copy that ends at `end`. Beyond that it would skip records after a promotion.
+pub fn cap(offset: i64, end: Offset) -> i64 {
+    match Canary::MirroredGroupPassesCopy.is_on() {
+        true => offset,
+        false => offset.min(end.0.cast_signed()),
+    }
+}

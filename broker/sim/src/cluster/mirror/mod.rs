@@ -1,0 +1,343 @@
+//! Two mirrors copy a model source into one more topic, while they, the source, the brokers and the disks fail.
+
+mod checks;
+mod process;
+mod source;
+
+use ringfence_core::mirror::{Copier, Mark, PROGRESS, Progress, Rules, SOURCE, Stop, Stopped, cap};
+use ringfence_engine::formats::batch::import::{Origin, push_fillers};
+use ringfence_engine::formats::batch::{BatchBuilder, NewRecord};
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::io::rng::Rng;
+use ringfence_engine::types::{Offset, PartitionId, TopicId};
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::{AlterTopic, Request, Response};
+
+use super::judge::from_offset;
+use super::{CONVERGENCE_NS, Cluster, MS, SECOND, load, sickness};
+use crate::Violation;
+use process::{Call, Process, batches_of};
+use source::{Source, TOMBSTONE_MS};
+
+const TOPIC: TopicId = TopicId([230; 16]);
+const NAME: &str = "the-copy";
+const STEP_NS: u64 = 10 * MS;
+const MIRRORS: usize = 2;
+
+/// What the source of a partition does beside its writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Habit {
+    Compacts,
+    Trims,
+    /// It trims, and its copy follows that.
+    Purges,
+    Truncates,
+}
+
+struct Partition {
+    at: PartitionId,
+    habit: Habit,
+    source: Source,
+    /// What the mirrors last reported.
+    progress: Progress,
+    processes: Vec<Process>,
+    /// The source's start when a mirror could last follow it.
+    may_start_at: u64,
+}
+
+impl Partition {
+    fn new(index: u32, rng: &mut Rng) -> Partition {
+        let habit = *rng.pick(&[
+            Habit::Compacts,
+            Habit::Compacts,
+            Habit::Trims,
+            Habit::Purges,
+            Habit::Truncates,
+        ]);
+        let source = Source::new(*rng.pick(&[0, 0, 1_000, 5 << 30]));
+        let mut partition = Partition {
+            at: PartitionId { topic: TOPIC, index },
+            habit,
+            may_start_at: source.start,
+            source,
+            progress: Progress::default(),
+            processes: Vec::new(),
+        };
+        (0..rng.below(100)).for_each(|_| partition.source.write(rng));
+        partition.processes = Vec::from_iter((0..MIRRORS).map(|_| partition.start(0)));
+        partition
+    }
+
+    fn start(&self, at: u64) -> Process {
+        let rules = Rules {
+            follows_deletes: self.habit == Habit::Purges,
+            tombstone_ms: (self.habit == Habit::Compacts).then_some(TOMBSTONE_MS),
+        };
+        Process::new(self.at, Copier::new(0, &self.progress, rules), at)
+    }
+
+    fn act(&mut self, now: u64, rng: &mut Rng) {
+        match (rng.below(1_000), self.habit) {
+            (0..250, _) => self.source.write(rng),
+            (250..255, _) => self.source.elect(),
+            (255..275, Habit::Compacts) => self.source.compact((now / MS).cast_signed()),
+            (255, Habit::Trims) | (255..265, Habit::Purges) => self.source.trim(rng),
+            (255, Habit::Truncates) => self.source.truncate(rng),
+            (300..310, _) => self.report(rng.index(MIRRORS)),
+            _ => {}
+        }
+    }
+
+    fn report(&mut self, mirror: usize) {
+        let copier = &self.processes[mirror].copier;
+        let stop = copier
+            .stop()
+            .map(|(stop, _)| (0, stop))
+            .filter(|(_, it)| it.is_final());
+        self.progress.since_ms = copier.since_ms();
+        self.progress.caught_up |= u32::from(copier.has_caught_up());
+        self.progress.stopped.extend(Stopped::of(stop));
+    }
+
+    fn stops(&self) -> Vec<Option<Stop>> {
+        Vec::from_iter(
+            self.processes
+                .iter()
+                .map(|it| it.copier.stop().map(|(stop, _)| stop)),
+        )
+    }
+}
+
+struct Run {
+    rng: Rng,
+    partitions: Vec<Partition>,
+    /// A producer that tries to write to the copy.
+    intruder: Option<Call>,
+}
+
+pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
+    let mut rng = Rng::new(cluster.plan.seed ^ 0x0031_770b);
+    let partitions = Vec::from_iter((0..3).map(|index| Partition::new(index, &mut rng)));
+    let mut run = Run {
+        rng,
+        partitions,
+        intruder: None,
+    };
+    for _ in 0..cluster.plan.faults {
+        cluster.rng.next_fault();
+        sickness::act(cluster);
+        cluster.inject_random_fault();
+        run.inject_fault(cluster);
+        let pause = cluster.rng.between(1, 800) * MS;
+        (0..pause / STEP_NS).try_for_each(|_| run.step(cluster, true))?;
+    }
+    cluster.heal();
+    run.finish(cluster)?;
+    let mut logs = cluster.final_logs()?;
+    for partition in &run.partitions {
+        let (at, stops) = (partition.at, partition.stops());
+        let copies = logs.remove(&at).unwrap_or_default();
+        let start = copies
+            .iter()
+            .map(|(_, log)| log.start)
+            .max()
+            .ok_or_else(|| Violation(format!("{at} has no replica")))?;
+        for (node, log) in &copies {
+            let is_same = from_offset(&log.batches, start) == from_offset(&copies[0].1.batches, start);
+            checks::check(&partition.source, log, &stops, partition.may_start_at)
+                .and(
+                    is_same
+                        .then_some(())
+                        .ok_or_else(|| "the replicas of the copy differ".to_owned()),
+                )
+                .map_err(|what| {
+                    Violation(format!(
+                        "{at}, whose source {:?}, on node {node}: {what}",
+                        partition.habit
+                    ))
+                })?;
+        }
+        cluster.count(match stops[0] {
+            None => "copy complete",
+            Some(Stop::Diverged) => "copy diverged",
+            Some(Stop::MissedRecords) => "copy missed records",
+            Some(_) => "copy missed tombstones",
+        });
+    }
+    cluster.compare_final(&logs)
+}
+
+fn plain_batch() -> Vec<u8> {
+    let mut builder = BatchBuilder::new();
+    builder.push(NewRecord::default()).expect("it is small");
+    builder.finish().expect("it has a record")
+}
+
+impl Run {
+    /// Restarts or freezes one mirror, or both.
+    fn inject_fault(&mut self, cluster: &mut Cluster) {
+        let (kind, first) = (self.rng.below(8), self.rng.index(MIRRORS));
+        let mirrors = if self.rng.odds(1, 3) {
+            0..MIRRORS
+        } else {
+            first..first + 1
+        };
+        let until = cluster.now + self.rng.between(0, 4_000) * MS;
+        for (partition, mirror) in
+            (0..self.partitions.len()).flat_map(|it| mirrors.clone().map(move |mirror| (it, mirror)))
+        {
+            let partition = &mut self.partitions[partition];
+            match kind {
+                0 => {
+                    let next = partition.start(until);
+                    std::mem::replace(&mut partition.processes[mirror], next).kill(cluster);
+                }
+                1 => partition.processes[mirror].frozen_until = until,
+                _ => return,
+            }
+        }
+        cluster.count(if kind == 0 {
+            "mirror killed"
+        } else {
+            "mirror frozen"
+        });
+    }
+
+    fn step(&mut self, cluster: &mut Cluster, is_source_active: bool) -> Result<(), Violation> {
+        let first = self.partitions[0].at;
+        if cluster.record(first).is_none() && self.rng.odds(1, 10) {
+            let (key, mark) = Mark::default().source_setting();
+            let settings = [
+                (&*key, &*mark),
+                ("retention.ms", "-1"),
+                ("segment.bytes", "20000"),
+            ];
+            load::administer(
+                cluster,
+                Request::CreateTopic(load::topic(NAME, self.partitions.len() as u32, &settings)),
+                TOPIC,
+            );
+        }
+        cluster.run_for(STEP_NS)?;
+        let arrivals = std::mem::take(&mut cluster.mirror_arrivals);
+        for partition in &mut self.partitions {
+            if is_source_active {
+                partition.act(cluster.now, &mut self.rng);
+            }
+            for process in &mut partition.processes {
+                if partition.habit == Habit::Purges || !process.copier.has_caught_up() {
+                    partition.may_start_at = partition.source.start;
+                }
+                process.drive(cluster, &partition.source, &arrivals, &mut self.rng)?;
+            }
+            check_group(cluster, partition)?;
+        }
+        match self.intruder.as_mut().map(|it| it.poll(cluster, &arrivals)) {
+            Some(Some(Some(Response::Produce(it)))) if it.partitions[0].error.is_none() => {
+                return Err(Violation("a producer has written to the copy".to_owned()));
+            }
+            Some(Some(_)) => self.intruder = None,
+            None if is_source_active && self.rng.odds(1, 30) => {
+                self.intruder = Call::begin(
+                    cluster,
+                    first,
+                    Request::Produce(batches_of(first, &plain_batch())),
+                );
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Lets the copies catch up or stop, and then promotes them.
+    fn finish(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
+        self.partitions
+            .iter_mut()
+            .for_each(|it| it.source.end_transactions());
+        let (quiet_ms, deadline) = ((cluster.now / MS).cast_signed(), cluster.now + 2 * CONVERGENCE_NS);
+        let has_ended = |it: &Process| {
+            it.copier
+                .stop()
+                .is_some_and(|(stop, _)| stop.is_final() || stop == Stop::MissedRecords)
+                || (it.copier.since_ms() > quiet_ms && it.copier.lag(it.copier.since_ms()) == Some(0))
+        };
+        // Long enough for a stop that no longer holds to be checked again.
+        let earliest = cluster.now + 8 * SECOND;
+        while cluster.now < earliest
+            || self.intruder.is_some()
+            || !self.partitions.iter().flat_map(|it| &it.processes).all(has_ended)
+        {
+            if cluster.now > deadline + cluster.sickness.max_probation() {
+                let copiers = Vec::from_iter(
+                    self.partitions
+                        .iter()
+                        .flat_map(|it| &it.processes)
+                        .filter(|it| !has_ended(it))
+                        .map(|it| &it.copier),
+                );
+                return Err(Violation(format!(
+                    "a copy neither catches up nor stops: {copiers:?}"
+                )));
+            }
+            self.step(cluster, false)?;
+        }
+        cluster.converge()?;
+        self.promote(cluster)?;
+        cluster.converge()
+    }
+
+    fn promote(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
+        let request = AlterTopic {
+            name: NAME.to_owned(),
+            set: Vec::new(),
+            unset: vec![SOURCE.to_owned(), PROGRESS.to_owned()],
+        };
+        let (at, mut filler) = (self.partitions[0].at, Vec::new());
+        push_fillers(
+            Offset(1 << 50)..Offset(1 << 50).plus(1),
+            Origin::Epoch(None),
+            &mut filler,
+        );
+        for _ in 0..20 {
+            load::administer(cluster, Request::AlterTopic(request.clone()), TOPIC);
+            cluster.run_for(500 * MS)?;
+            if error_of(cluster, at, Request::Import(batches_of(at, &filler)))?
+                == Some(WireError::InvalidTopic)
+            {
+                return Ok(());
+            }
+        }
+        Err(Violation("a promoted topic does not refuse imports".to_owned()))
+    }
+}
+
+fn error_of(
+    cluster: &mut Cluster,
+    at: PartitionId,
+    request: Request<BufSlice>,
+) -> Result<Option<WireError>, Violation> {
+    let Some(mut call) = Call::begin(cluster, at, request) else {
+        return Ok(None);
+    };
+    loop {
+        cluster.run_for(STEP_NS)?;
+        let arrivals = std::mem::take(&mut cluster.mirror_arrivals);
+        match call.poll(cluster, &arrivals) {
+            Some(Some(Response::Produce(response))) => return Ok(response.partitions[0].error),
+            Some(_) => return Ok(None),
+            None => {}
+        }
+    }
+}
+
+/// A group that has read all of the source gets no offset beyond what the copy's leader has committed.
+fn check_group(cluster: &mut Cluster, partition: &Partition) -> Result<(), Violation> {
+    let leader = cluster.record(partition.at).and_then(|it| it.leader);
+    let Some(view) = leader.and_then(|it| cluster.process(it)?.view(partition.at)) else {
+        return Ok(());
+    };
+    match cap(partition.source.end.cast_signed(), view.high_watermark).cast_unsigned() > view.log_end.0 {
+        true => Err(Violation(format!("{}: a group passes the copy", partition.at))),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,125 @@
+//! The copies that a cluster has, and how each relates to what its source has now.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ringfence_client::{Client, ClientError, PartitionId, TopicId};
+use ringfence_core::mirror::{Mark, SOURCE, Stop, Stopped};
+use ringfence_protocol::kafka::metadata::MetadataTopic;
+use ringfence_protocol::native::TopicInfo;
+
+use super::Selection;
+use super::site::{Layout, SiteError};
+
+/// So that they fit a setting.
+const MAX_BROKERS: usize = 24;
+
+/// A topic that is a copy.
+#[derive(Debug, Clone)]
+pub(super) struct TopicCopy {
+    pub(super) name: String,
+    pub(super) id: TopicId,
+    pub(super) partitions: u32,
+    pub(super) mark: Mark,
+    /// Its own ones.
+    pub(super) settings: BTreeMap<String, String>,
+}
+
+/// The selected topics of the cluster that has the copies.
+pub(super) struct Inventory {
+    pub(super) cluster: String,
+    /// By name.
+    pub(super) copies: Vec<TopicCopy>,
+    pub(super) writable: BTreeSet<String>,
+}
+
+impl Inventory {
+    pub(super) async fn read(
+        client: &Client,
+        is_selected: impl Fn(&str) -> bool,
+    ) -> Result<Inventory, ClientError> {
+        let is_copy =
+            |topic: &TopicInfo| is_selected(&topic.name) && topic.settings.iter().any(|it| it.key == SOURCE);
+        let all = client.all_topics(is_copy).await?;
+        let (mut copies, mut writable) = (Vec::new(), BTreeSet::new());
+        for topic in all.topics.into_iter().filter(|it| is_selected(&it.name)) {
+            let settings = BTreeMap::from_iter(topic.settings.into_iter().map(|it| (it.key, it.value)));
+            match Mark::of(settings.iter().map(|(key, value)| (&**key, &**value))) {
+                Some(mark) => copies.push(TopicCopy {
+                    name: topic.name,
+                    id: topic.id,
+                    partitions: topic.partitions.len() as u32,
+                    mark,
+                    settings,
+                }),
+                None => _ = writable.insert(topic.name),
+            }
+        }
+        Ok(Inventory {
+            cluster: all.cluster.to_string(),
+            copies,
+            writable,
+        })
+    }
+
+    /// The selected topics of the source that have no counterpart here.
+    pub(super) fn missing<'a>(&self, source: &'a Layout, selection: &Selection) -> Vec<&'a String> {
+        let copies = BTreeSet::from_iter(self.copies.iter().map(|it| &it.name));
+        let selected = source.topics.keys().filter(|it| selection.has(it));
+        selected
+            .filter(|it| !copies.contains(it) && !self.writable.contains(*it))
+            .collect()
+    }
+}
+
+pub(super) fn broker_sums(source: &Layout) -> Vec<u32> {
+    let addresses = source.brokers.values().take(MAX_BROKERS);
+    addresses.map(|it| crc32fast::hash(it.as_bytes())).collect()
+}
+
+impl TopicCopy {
+    pub(super) fn partition(&self, index: u32) -> PartitionId {
+        PartitionId {
+            topic: self.id,
+            index,
+        }
+    }
+
+    /// Fails unless this is the very cluster that it was copied from.
+    pub(super) fn check_source(&self, source: &Layout, has_moved: bool) -> Result<(), SiteError> {
+        let (name, known) = (&self.name, &self.mark.source);
+        let is_known = |address: &String| known.brokers.contains(&crc32fast::hash(address.as_bytes()));
+        if known.cluster != source.cluster {
+            Err(SiteError(format!(
+                "'{name}' is a copy from cluster {} at {}, not from cluster {}; check --source and --topics",
+                known.cluster, known.bootstrap, source.cluster
+            )))
+        } else if has_moved || source.brokers.values().any(is_known) {
+            Ok(())
+        } else {
+            Err(SiteError(format!(
+                "the source has none of the brokers' addresses that '{name}' was copied from, so it may be a clone; \
+                 if the cluster has moved, start `ringfence mirror run` once with --source-moved"
+            )))
+        }
+    }
+
+    pub(super) fn original<'a>(&self, source: &'a Layout) -> Result<&'a MetadataTopic, Stop> {
+        match source.topics.get(&self.name) {
+            Some(topic) if topic.id.to_string() == self.mark.source.topic => Ok(topic),
+            Some(_) => Err(Stop::Recreated),
+            None => Err(Stop::Deleted),
+        }
+    }
+
+    pub(super) fn stopped_whole(&self, stop: Stop) -> Vec<Stopped> {
+        Stopped::of((0..self.partitions).map(|index| (index, stop)))
+    }
+
+    /// What the mirror has reported, unless the source shows more.
+    pub(super) fn stopped(&self, source: Option<&Layout>) -> Vec<Stopped> {
+        match source.map(|it| self.original(it)) {
+            Some(Err(stop)) => self.stopped_whole(stop),
+            _ => self.mark.progress.stopped.clone(),
+        }
+    }
+}

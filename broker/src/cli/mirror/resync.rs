@@ -1,0 +1,216 @@
+//! `ringfence mirror resync`: deletes what keeps a stopped copy from continuing. The running mirror then copies again.
+//!
+//! A log cannot move back. So only a partition that has missed records restarts alone, and any other stop takes the whole topic.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use ringfence_client::Offset;
+use ringfence_client::groups::Positions;
+use ringfence_core::mirror::{Stop, Stopped};
+use ringfence_engine::formats::batch::import::{Origin, push_fillers};
+use serde_json::json;
+
+use super::copies::{Inventory, TopicCopy};
+use super::site::Bound;
+use super::{SourceArgs, Target, some_of};
+use crate::cli::Remote;
+use crate::cli::confirmation::{Confirmation, ask};
+use crate::cli::output::{self, CliError, Done};
+
+/// Copy a stopped partition or topic again. Shows first which records of the copy that deletes
+#[derive(Debug, Args)]
+pub(super) struct Resync {
+    topic: String,
+    /// Only this partition; repeatable. Default: all that have stopped
+    #[arg(long, value_name = "N")]
+    partition: Vec<u32>,
+    /// Only show what would be deleted
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
+    source: SourceArgs,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+/// The starts and ends of a topic's partitions.
+struct Spans(BTreeMap<u32, (i64, i64)>);
+
+impl Spans {
+    fn of(starts: &Positions, ends: &Positions) -> Spans {
+        Spans(
+            starts
+                .iter()
+                .filter_map(|(at, start)| Some((at.1.cast_unsigned(), (*start, *ends.get(at)?))))
+                .collect(),
+        )
+    }
+}
+
+impl Resync {
+    pub(super) async fn run(self) -> Result<(), CliError> {
+        let (target, name) = (Target::connect(&self.remote).await?, &self.topic);
+        let copy = Inventory::read(&target.client, |it| it == name)
+            .await?
+            .copies
+            .pop();
+        let copy = copy.ok_or_else(|| {
+            CliError::failed(format!(
+                "'{name}' is no copy; `ringfence mirror status` lists them"
+            ))
+        })?;
+        let source = self.source.site_of(&copy);
+        let (layout, own_layout) = (source.layout().await?, target.site.layout().await?);
+        copy.check_source(&layout, false)?;
+        let there = |bound| source.bounds(&layout, [name].into_iter(), bound);
+        let here = |bound| target.site.bounds(&own_layout, [name].into_iter(), bound);
+        let there = Spans::of(&there(Bound::Start).await, &there(Bound::End).await);
+        let here = Spans::of(&here(Bound::Start).await, &here(Bound::End).await);
+        let stopped = self.selected_stops(&copy, copy.stopped(Some(&layout)))?;
+        if here.0.len() as u32 != copy.partitions || there.0.len() != layout.topics[name].partitions.len() {
+            return Err(CliError::failed(
+                "a partition's leader does not answer, so nothing was changed; retry",
+            ));
+        }
+        match stopped.iter().find(|it| it.stop != Stop::MissedRecords) {
+            Some(stopped) => {
+                self.replace_topic(&target, &copy, stopped.stop, (&here, &there))
+                    .await
+            }
+            None => self.skip_missed(&target, &copy, (&here, &there)).await,
+        }
+    }
+
+    fn is_selected(&self, index: u32) -> bool {
+        self.partition.is_empty() || self.partition.contains(&index)
+    }
+
+    /// Those that this command can end; at least one.
+    fn selected_stops(&self, copy: &TopicCopy, mut stopped: Vec<Stopped>) -> Result<Vec<Stopped>, CliError> {
+        stopped.retain(|it| (0..copy.partitions).any(|index| self.is_selected(index) && it.covers(index)));
+        let is_curable = |it: &Stopped| !matches!(it.stop, Stop::Deleted | Stop::Unreadable | Stop::Refused);
+        match stopped.into_iter().partition::<Vec<_>, _>(is_curable) {
+            (curable, _) if !curable.is_empty() => Ok(curable),
+            (_, others) if !others.is_empty() => Err(CliError::failed(format!(
+                "copying again would not help: {}",
+                others[0].describe(&copy.name)
+            ))),
+            _ => Err(CliError::failed(format!(
+                "no selected partition of '{}' has stopped; see `ringfence mirror status`",
+                copy.name
+            ))),
+        }
+    }
+
+    /// Returns whether to go on.
+    fn confirm(&self, preview: String) -> Result<bool, CliError> {
+        if self.dry_run {
+            let object = json!({"topic": self.topic, "preview": preview});
+            return Done {
+                text: preview,
+                object,
+            }
+            .print(self.remote.json)
+            .map(|()| false);
+        }
+        eprintln!("{}", output::escaped(preview.as_bytes()));
+        match self.confirmation.is_needed(self.remote.json) {
+            true => ask("Delete them?"),
+            false if self.confirmation.is_given() => Ok(()),
+            false => Err(CliError::failed(
+                "nothing was changed; pass --yes to delete these records",
+            )),
+        }
+        .map(|()| true)
+    }
+
+    fn done(&self) -> Result<(), CliError> {
+        let text = format!("`ringfence mirror run` copies '{}' again", self.topic);
+        let object = json!({"topic": self.topic, "resynced": true});
+        Done { text, object }.print(self.remote.json)
+    }
+
+    async fn replace_topic(
+        &self,
+        target: &Target,
+        copy: &TopicCopy,
+        stop: Stop,
+        (here, there): (&Spans, &Spans),
+    ) -> Result<(), CliError> {
+        let (name, cause) = (&copy.name, stop.cause());
+        let offsets: i64 = here.0.values().map(|(start, end)| end - start).sum();
+        let older = here
+            .0
+            .iter()
+            .filter_map(|(index, (start, end))| Some((there.0.get(index)?.0.min(*end) - start).max(0)));
+        let lost = match stop {
+            Stop::Recreated => "The source has none of them".to_owned(),
+            _ => format!(
+                "{} of them lie below the source's log start, and cannot be copied again",
+                older.sum::<i64>()
+            ),
+        };
+        let preview = format!(
+            "'{name}' has stopped, because {cause}.\nThis deletes the whole copy with its groups' offsets: {} partition(s) with {offsets} offset(s). {lost}.",
+            copy.partitions
+        );
+        if !self.partition.is_empty() && (0..copy.partitions).any(|it| !self.is_selected(it)) {
+            return Err(CliError::failed(format!(
+                "{preview}\nA partition cannot be copied again alone after this stop; leave out --partition"
+            )));
+        }
+        if !self.confirm(preview)? {
+            return Ok(());
+        }
+        // The question may have waited for a long time.
+        let current = Inventory::read(&target.client, |it| it == name)
+            .await?
+            .copies
+            .pop();
+        current.filter(|it| it.id == copy.id).ok_or_else(|| {
+            CliError::failed(format!("'{name}' is no longer that copy; nothing was changed"))
+        })?;
+        target.client.delete_topic_with_id(name, copy.id).await?;
+        self.done()
+    }
+
+    async fn skip_missed(
+        &self,
+        target: &Target,
+        copy: &TopicCopy,
+        (here, there): (&Spans, &Spans),
+    ) -> Result<(), CliError> {
+        let missed = here.0.iter().filter(|(index, _)| self.is_selected(**index));
+        let missed = Vec::from_iter(missed.filter_map(|(index, span)| {
+            Some((*index, *span, there.0.get(index)?.0)).filter(|it| it.2 > span.1)
+        }));
+        if missed.is_empty() {
+            return self.done();
+        }
+        let each = missed.iter().map(|(index, (start, end), to)| {
+            format!(
+                "partition {index} loses {} offset(s) and continues at {to}",
+                end - start
+            )
+        });
+        let preview = format!(
+            "The source of '{}' has deleted records before they were copied. So that no reader passes the hole, {}.",
+            copy.name,
+            some_of(each)
+        );
+        if !self.confirm(preview)? {
+            return Ok(());
+        }
+        for (index, (_, end), to) in missed {
+            let (mut fillers, to) = (Vec::new(), Offset(to.cast_unsigned()));
+            // The import fails unless the topic is still a copy with this end. If the deletion does not follow, the mirror does it.
+            push_fillers(Offset(end.cast_unsigned())..to, Origin::BelowStart, &mut fillers);
+            target.client.import(copy.partition(index), fillers).await?;
+            target.client.delete_records(copy.partition(index), to).await?;
+        }
+        self.done()
+    }
+}

@@ -1,0 +1,340 @@
+//! `ringfence mirror run`: starts the mirror's tasks, or lists what it would do.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use futures_util::future::join_all;
+use regex_lite::Regex;
+use ringfence_client::Offset;
+use ringfence_client::executor::spawn_local;
+use ringfence_core::mirror::COPIED_OFFSET;
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::access::{self, AccessFollower};
+use super::copies::Inventory;
+use super::fetcher::Fetcher;
+use super::offsets::{Committer, GroupOffsets};
+use super::partition::Shared;
+use super::site::{self, Bound, Layout, SiteError};
+use super::topics::{Topics, new_copy};
+use super::{COMMAND_TIMEOUT, Selection, SourceArgs, Target, metrics, whole_name};
+use crate::cli::output::{self, CliError, Table};
+use crate::cli::{Remote, key_value};
+
+/// A large fetch may cross a slow link.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(20);
+const REVIEW_PAUSE: Duration = Duration::from_secs(1);
+const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
+const ACCESS_PAUSE: Duration = Duration::from_secs(5);
+const LONGEST_PAUSE: Duration = Duration::from_secs(15);
+/// All offsets are committed again this often, so that those of a group that rests do not expire here.
+const RENEWAL: Duration = Duration::from_secs(3600);
+
+/// Create read-only copies of the source's topics, and keep them and the groups' offsets up to date
+#[derive(Debug, Args)]
+pub(super) struct Run {
+    #[command(flatten)]
+    source: SourceArgs,
+    #[command(flatten)]
+    choices: Choices,
+    /// Also follow the source's ACLs and quotas
+    #[arg(long)]
+    access: bool,
+    /// Serve /metrics at this address
+    #[arg(long, value_name = "IP:PORT")]
+    metrics_listen: Option<SocketAddr>,
+    /// List what would be copied, and what would prevent it
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(super) struct Choices {
+    #[command(flatten)]
+    pub(super) selection: Selection,
+    /// In topics whose whole name matches, delete what the source deletes; repeatable
+    #[arg(long, value_name = "REGEX", value_parser = whole_name)]
+    pub(super) follow_deletes: Vec<Regex>,
+    /// Replicas of new copies. Default: that of this cluster
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(super) replication_factor: Option<u16>,
+    /// A setting of new copies, in place of the source's; repeatable
+    #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
+    pub(super) config: Vec<(String, String)>,
+    /// Accept a source whose brokers all have other addresses than before
+    #[arg(long)]
+    pub(super) source_moved: bool,
+}
+
+impl Run {
+    pub(super) async fn run(self) -> Result<(), CliError> {
+        let missing =
+            || CliError::Usage("name the source's Kafka listeners with --source HOST:PORT".to_owned());
+        let bootstrap = self.source.source.as_ref().ok_or_else(missing)?;
+        let probe = self.source.site(bootstrap, COMMAND_TIMEOUT);
+        probe.check_version().await?;
+        let (layout, target) = (probe.layout().await?, Target::connect(&self.remote).await?);
+        let inventory = Inventory::read(&target.client, |it| self.choices.selection.has(it)).await?;
+        if layout.cluster == inventory.cluster {
+            return Err(CliError::failed(
+                "--source and --bootstrap name the same cluster; --bootstrap is the one that gets the copies",
+            ));
+        }
+        let shared = Rc::new(Shared::new(self.source.site(bootstrap, SOURCE_TIMEOUT), target));
+        match self.dry_run {
+            true => self.preview(&shared, &layout, &inventory).await,
+            false => self.copy(shared, &layout).await,
+        }
+    }
+
+    async fn copy(self, shared: Rc<Shared>, layout: &Layout) -> Result<(), CliError> {
+        let failed = |what: String| move |error| CliError::failed(format!("cannot {what}: {error}"));
+        let watch = |kind| signal(kind).map_err(failed("wait for signals".to_owned()));
+        let (mut interrupt, mut terminate) =
+            (watch(SignalKind::interrupt())?, watch(SignalKind::terminate())?);
+        let mut tasks = vec![
+            spawn_local(follow_topics(Rc::clone(&shared), self.choices.clone())),
+            spawn_local(follow_groups(Rc::clone(&shared))),
+            spawn_local(metrics::show_progress(Rc::clone(&shared))),
+        ];
+        if let Some(address) = self.metrics_listen {
+            let listener = TcpListener::bind(address)
+                .await
+                .map_err(failed(format!("use --metrics-listen {address}")))?;
+            tasks.push(spawn_local(metrics::serve(listener, Rc::clone(&shared))));
+        }
+        tasks.extend(
+            self.access
+                .then(|| spawn_local(follow_access(Rc::clone(&shared)))),
+        );
+        let selected = layout
+            .topics
+            .keys()
+            .filter(|it| self.choices.selection.has(it))
+            .count();
+        shared.log.tell(&format!(
+            "{selected} of the {} topic(s) of cluster {} are selected",
+            layout.topics.len(),
+            layout.cluster
+        ));
+        // A copy's log is its only state, so the process may end at any time. So it does if any task panics.
+        let report = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            report(panic);
+            std::process::exit(70);
+        }));
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+            _ = join_all(tasks) => {}
+        }
+        Ok(())
+    }
+
+    async fn preview(&self, shared: &Shared, layout: &Layout, inventory: &Inventory) -> Result<(), CliError> {
+        let (source, names) = (
+            &shared.source,
+            Vec::from_iter(layout.topics.keys().filter(|it| self.choices.selection.has(it))),
+        );
+        if names.is_empty() {
+            return Err(CliError::failed(format!(
+                "none of the source's {} topic(s) is selected; check --topics, and that its user may describe them",
+                layout.topics.len()
+            )));
+        }
+        let settings = source.settings(&names).await?;
+        let bounds = |bound| source.bounds(layout, names.iter().copied(), bound);
+        let (starts, ends) = (bounds(Bound::Start).await, bounds(Bound::End).await);
+        let (mut table, mut rows, mut obstacles) = (
+            Table::new(&["TOPIC", "PARTITIONS", "OFFSETS", "WOULD"]),
+            Vec::new(),
+            0,
+        );
+        for (name, settings) in settings {
+            let original = &layout.topics[&name];
+            let span = |at| Some(ends.get(&at)? - starts.get(&at)?);
+            let offsets: Option<i64> = original
+                .partitions
+                .iter()
+                .map(|it| span((name.clone(), it.index)))
+                .sum();
+            let verdict = match (inventory.copies.iter().find(|it| it.name == name), settings) {
+                _ if inventory.writable.contains(&name) => {
+                    Err("a writable topic has that name here; delete it, or --exclude it".to_owned())
+                }
+                (_, Err(error)) => Err(error.0),
+                (Some(copy), _) => match (
+                    copy.check_source(layout, self.choices.source_moved),
+                    copy.stopped(Some(layout)).first(),
+                ) {
+                    (Err(error), _) => Err(error.0),
+                    (_, Some(stopped)) => Err(stopped.describe(&name)),
+                    _ => Ok("continue"),
+                },
+                (None, Ok(settings)) => {
+                    let topic = new_copy((shared, &self.choices), layout, original, &settings);
+                    shared
+                        .target
+                        .client
+                        .check_topic(topic)
+                        .await
+                        .map(|()| "create")
+                        .map_err(|it| it.to_string())
+                }
+            };
+            obstacles += usize::from(verdict.is_err());
+            let (count, would) = (
+                original.partitions.len(),
+                verdict
+                    .clone()
+                    .map_or_else(|it| format!("not copy: {it}"), str::to_owned),
+            );
+            rows.push(json!({"topic": name, "partitions": count, "offsets": offsets, "action": verdict.as_ref().ok(), "obstacle": verdict.as_ref().err()}));
+            table.row(vec![
+                name,
+                count.to_string(),
+                offsets.map_or("unknown".to_owned(), |it| it.to_string()),
+                would,
+            ]);
+        }
+        let groups = GroupOffsets::read(source, layout, &names.into_iter().cloned().collect()).await;
+        let notes = [
+            Vec::from_iter(groups.error),
+            access::differences(source, &shared.target.site).await,
+        ]
+        .concat();
+        match self.remote.json {
+            true => output::json(
+                &json!({"topics": rows, "groups": Vec::from_iter(groups.groups.keys()), "notes": notes}),
+            )?,
+            false => output::line(
+                &[
+                    vec![format!(
+                        "{}{} group(s) have offsets in them",
+                        table.text(),
+                        groups.groups.len()
+                    )],
+                    notes,
+                ]
+                .concat()
+                .join("\n"),
+            )?,
+        }
+        match obstacles {
+            0 => Ok(()),
+            count => Err(CliError::failed(format!(
+                "{count} topic(s) would not be copied, for the reasons above"
+            ))),
+        }
+    }
+}
+
+/// At least `least`, and so long that a large cluster spends only a tenth of the time on this work.
+fn pause_after(began: Instant, least: Duration) -> Duration {
+    (began.elapsed() * 9).clamp(least, LONGEST_PAUSE)
+}
+
+async fn follow_topics(shared: Rc<Shared>, choices: Choices) {
+    let (mut topics, mut fetchers) = (Topics::new(Rc::clone(&shared), choices), BTreeSet::new());
+    loop {
+        let began = Instant::now();
+        shared.log.note("topics", topics.review().await);
+        let pause = pause_after(began, REVIEW_PAUSE);
+        for node in shared
+            .layout
+            .borrow()
+            .brokers
+            .keys()
+            .filter(|it| fetchers.insert(**it))
+        {
+            spawn_local(Fetcher::run(Rc::clone(&shared), *node));
+        }
+        tokio::time::sleep(SHORTEST_PAUSE).await;
+        _ = tokio::time::timeout(pause, shared.outdated.notified()).await;
+    }
+}
+
+async fn follow_access(shared: Rc<Shared>) {
+    let mut follower = AccessFollower::default();
+    loop {
+        let began = Instant::now();
+        shared.log.note(
+            "ACLs and quotas",
+            follower.follow(&shared.source, &shared.target.site).await,
+        );
+        tokio::time::sleep(pause_after(began, ACCESS_PAUSE)).await;
+    }
+}
+
+async fn follow_groups(shared: Rc<Shared>) {
+    let (mut committer, mut renewed) = (None, None::<Instant>);
+    loop {
+        let (began, renews) = (Instant::now(), renewed.is_none_or(|it| it.elapsed() >= RENEWAL));
+        let has_topics = !shared.partitions.borrow().is_empty();
+        if has_topics {
+            match shared.log.note(
+                "group offsets",
+                copy_offsets(&shared, &mut committer, renews).await,
+            ) {
+                Some(()) if renews => renewed = Some(began),
+                Some(()) => {}
+                None => committer = None,
+            }
+        } else {
+            shared.log.forget("group offsets");
+        }
+        tokio::time::sleep(pause_after(began, REVIEW_PAUSE)).await;
+    }
+}
+
+async fn copy_offsets(shared: &Shared, committer: &mut Option<Committer>, renews: bool) -> site::Result<()> {
+    let (target, names) = (
+        &shared.target.site,
+        BTreeSet::from_iter(shared.partitions.borrow().keys().cloned()),
+    );
+    let there = Rc::clone(&shared.layout.borrow());
+    let here = target.layout().await?;
+    let wanted = GroupOffsets::read(&shared.source, &there, &names).await;
+    // Offsets go by name. They are a copy's only if its source had that name both before and after they were read.
+    let after = shared.source.layout().await?;
+    let mut ends = target.bounds(&here, names.iter(), Bound::End).await;
+    ends.retain(|(name, index), end| {
+        let partitions = shared.partitions.borrow();
+        let Some(it) = partitions
+            .get(name)
+            .and_then(|it| it.get(*index as usize))
+            .map(|it| &it.partition)
+        else {
+            return false;
+        };
+        it.copier.borrow_mut().on_copy_end(Offset(end.cast_unsigned()));
+        it.has_steps.notify_one();
+        // At a stop, the source's offsets may stand for other records.
+        let is_diverged = it
+            .copier
+            .borrow()
+            .stop()
+            .is_some_and(|(stop, _)| stop.may_reuse_offsets());
+        !is_diverged
+            && after
+                .topics
+                .get(name)
+                .is_some_and(|topic| topic.id == it.source_id)
+    });
+    let present = match renews {
+        true => GroupOffsets::default(),
+        false => GroupOffsets::read(target, &here, &names).await,
+    };
+    let committer = committer.get_or_insert_with(|| Committer::new(target));
+    committer
+        .commit(&wanted.lacking(&ends, &present), COPIED_OFFSET)
+        .await?;
+    wanted.error.map_or(Ok(()), |it| Err(SiteError(it)))
+}

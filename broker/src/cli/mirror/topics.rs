@@ -1,0 +1,340 @@
+//! Creates the copies, keeps them in step with their sources' partitions and settings, and reports their progress.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt, stream};
+use ringfence_client::{ClientError, LeaderEpoch, NewTopic};
+use ringfence_core::mirror::settings::SourceSettings;
+use ringfence_core::mirror::{Copier, Mark, Progress, Rules, Source, Stop, Stopped};
+use ringfence_protocol::kafka::metadata::MetadataTopic;
+use tokio::sync::Notify;
+
+use super::copies::{Inventory, TopicCopy, broker_sums};
+use super::matches;
+use super::partition::{Partition, Running, Shared};
+use super::run::Choices;
+use super::site::{self, Layout, SiteError};
+use crate::cli::wall_clock_ms;
+
+const SETTINGS_AGE: Duration = Duration::from_secs(5);
+/// Each report is a write to the metadata, so many copies report more seldom.
+const REPORT_MS: i64 = 30_000;
+const REPORT_MS_PER_COPY: i64 = 100;
+/// A copy is stale after so many reports' time.
+const REPORTS_UNTIL_STALE: i64 = 4;
+const MAX_BOOTSTRAP_BYTES: usize = 260;
+const CHANGES_AT_ONCE: usize = 16;
+
+/// The topic that will hold the copy of `original`.
+pub(super) fn new_copy(
+    (shared, choices): (&Shared, &Choices),
+    layout: &Layout,
+    original: &MetadataTopic,
+    settings: &SourceSettings,
+) -> NewTopic {
+    let (created_ms, partitions) = (wall_clock_ms(), original.partitions.len() as u32);
+    let mark = Mark {
+        source: Source {
+            cluster: layout.cluster.clone(),
+            topic: original.id.to_string(),
+            created_ms,
+            bootstrap: bootstrap(shared),
+            brokers: broker_sums(layout),
+            partitions,
+            settings: settings.values(),
+        },
+        progress: Progress {
+            created_ms,
+            since_ms: created_ms,
+            due_ms: created_ms + REPORTS_UNTIL_STALE * REPORT_MS,
+            ..Progress::default()
+        },
+    };
+    let mut all = settings.all();
+    all.extend(
+        choices
+            .config
+            .iter()
+            .cloned()
+            .chain([mark.source_setting(), mark.progress_setting()]),
+    );
+    NewTopic {
+        name: original.name.clone().unwrap_or_default(),
+        partitions,
+        replication_factor: choices.replication_factor.unwrap_or(0),
+        assignment: Vec::new(),
+        settings: all.into_iter().collect(),
+    }
+}
+
+/// As many of the source's addresses as fit a setting.
+fn bootstrap(shared: &Shared) -> String {
+    let mut bytes = 0;
+    let fitting = shared.source.bootstrap().iter().take_while(|it| {
+        bytes += it.len() + 1;
+        bytes <= MAX_BOOTSTRAP_BYTES
+    });
+    Vec::from_iter(fitting.cloned()).join(",")
+}
+
+pub(super) struct Topics {
+    shared: Rc<Shared>,
+    choices: Choices,
+    settings: BTreeMap<String, site::Result<SourceSettings>>,
+    settings_read: Instant,
+    /// The names that the last review has dealt with.
+    known: BTreeSet<String>,
+}
+
+impl Topics {
+    pub(super) fn new(shared: Rc<Shared>, choices: Choices) -> Topics {
+        Topics {
+            shared,
+            choices,
+            settings: BTreeMap::new(),
+            settings_read: Instant::now(),
+            known: BTreeSet::new(),
+        }
+    }
+
+    pub(super) async fn review(&mut self) -> site::Result<()> {
+        let (shared, selection) = (Rc::clone(&self.shared), self.choices.selection.clone());
+        let inventory = Inventory::read(&shared.target.client, |it| selection.has(it)).await?;
+        // Before the source is asked, which may be gone when a copy is promoted.
+        self.end_former_copies(&inventory);
+        let layout = Rc::new(shared.source.layout().await?);
+        if layout.cluster == inventory.cluster {
+            return Err(SiteError(
+                "--source and --bootstrap name the same cluster".to_owned(),
+            ));
+        }
+        shared.layout.replace(Rc::clone(&layout));
+        let selected = Vec::from_iter(layout.topics.keys().filter(|it| selection.has(it)));
+        self.read_settings(&selected).await?;
+
+        for name in selected
+            .iter()
+            .filter(|it| inventory.writable.contains(**it) && !self.known.contains(**it))
+        {
+            shared.log.tell(&format!(
+                "'{name}' is not copied, because a writable topic has that name here"
+            ));
+        }
+        let (this, layout, count) = (&*self, &*layout, inventory.copies.len() as i64);
+        let missing = inventory.missing(layout, &selection);
+        let created = stream::iter(missing).for_each_concurrent(CHANGES_AT_ONCE, async |name| {
+            this.shared
+                .log
+                .note(&format!("topic {name}"), this.create(layout, name).await);
+        });
+        created.await;
+        let followed = stream::iter(&inventory.copies).for_each_concurrent(CHANGES_AT_ONCE, async |copy| {
+            this.shared.log.note(
+                &format!("topic {}", copy.name),
+                this.follow(layout, copy, count).await,
+            );
+        });
+        followed.await;
+
+        let known = selected
+            .into_iter()
+            .chain(inventory.copies.iter().map(|it| &it.name));
+        let before = std::mem::replace(&mut self.known, known.cloned().collect());
+        before
+            .difference(&self.known)
+            .for_each(|name| shared.log.forget(&format!("topic {name}")));
+        Ok(())
+    }
+
+    fn end_former_copies(&self, inventory: &Inventory) {
+        let ids = BTreeSet::from_iter(inventory.copies.iter().map(|it| it.id));
+        self.shared.partitions.borrow_mut().retain(|name, running| {
+            let stays = running
+                .first()
+                .is_some_and(|it| ids.contains(&it.partition.copy.topic));
+            if !stays {
+                let fate = if inventory.writable.contains(name) {
+                    "promoted"
+                } else {
+                    "deleted"
+                };
+                self.shared.log.forget(&format!("topic {name}"));
+                self.shared.log.tell(&format!("the copy '{name}' was {fate}"));
+            }
+            stays
+        });
+    }
+
+    async fn read_settings(&mut self, selected: &[&String]) -> site::Result<()> {
+        if self.settings_read.elapsed() >= SETTINGS_AGE
+            || selected.iter().any(|it| !self.settings.contains_key(*it))
+        {
+            self.settings = self.shared.source.settings(selected).await?;
+            self.settings_read = Instant::now();
+        }
+        Ok(())
+    }
+
+    fn settings_of(&self, name: &str) -> site::Result<&SourceSettings> {
+        let found = self
+            .settings
+            .get(name)
+            .map(|it| it.as_ref().map_err(Clone::clone));
+        found.unwrap_or_else(|| Err(SiteError("the source does not describe its settings".to_owned())))
+    }
+
+    async fn create(&self, layout: &Layout, name: &String) -> site::Result<()> {
+        let (shared, original) = (&*self.shared, &layout.topics[name]);
+        shared.source.check(original.error, "the topic")?;
+        // Those from the last review may be of an earlier topic with that name.
+        let settings = shared.source.settings(&[name]).await?.remove(name);
+        let settings = settings.unwrap_or_else(|| self.settings_of(name).cloned())?;
+        let topic = new_copy((shared, &self.choices), layout, original, &settings);
+        shared.target.client.create_topic(topic).await?;
+        shared.log.tell(&format!(
+            "created the copy '{name}' with {} partition(s)",
+            original.partitions.len()
+        ));
+        shared.outdated.notify_one();
+        Ok(())
+    }
+
+    async fn follow(&self, layout: &Layout, copy: &TopicCopy, copies: i64) -> site::Result<()> {
+        let standing = copy
+            .check_source(layout, self.choices.source_moved)
+            .map(|()| copy.original(layout));
+        let Ok(Ok(original)) = standing else {
+            self.shared.partitions.borrow_mut().remove(&copy.name);
+            return self
+                .stop_whole(copy, standing?.err().unwrap_or(Stop::Deleted))
+                .await;
+        };
+        let settings = self.settings_of(&copy.name)?;
+        self.run_partitions(copy, original, settings);
+        let (client, partitions) = (&self.shared.target.client, original.partitions.len() as u32);
+        let mut mark = Mark {
+            source: Source {
+                bootstrap: bootstrap(&self.shared),
+                partitions: partitions.max(copy.partitions),
+                settings: settings.values(),
+                ..copy.mark.source.clone()
+            },
+            progress: self.progress(copy, REPORT_MS.max(copies * REPORT_MS_PER_COPY)),
+        };
+        // A broker that is down for a while is no reason to write.
+        if broker_sums(layout)
+            .iter()
+            .any(|it| !mark.source.brokers.contains(it))
+        {
+            mark.source.brokers = broker_sums(layout);
+        }
+        let mut set = Vec::from_iter((mark.progress != copy.mark.progress).then(|| mark.progress_setting()));
+        let reported = self.alter(copy, std::mem::take(&mut set)).await;
+        if mark.source != copy.mark.source {
+            set = settings.changes(&copy.mark.source.settings, &copy.settings);
+            set.retain(|(key, _)| self.choices.config.iter().all(|(chosen, _)| chosen != key));
+            set.push(mark.source_setting());
+        }
+        self.alter(copy, set).await?;
+        if partitions > copy.partitions {
+            client.add_partitions(&copy.name, partitions).await?;
+            self.shared.outdated.notify_one();
+        }
+        Ok(reported?)
+    }
+
+    async fn alter(&self, copy: &TopicCopy, set: Vec<(String, String)>) -> Result<(), ClientError> {
+        match set.is_empty() {
+            true => Ok(()),
+            false => {
+                self.shared
+                    .target
+                    .client
+                    .alter_topic(&copy.name, set, Vec::new())
+                    .await
+            }
+        }
+    }
+
+    async fn stop_whole(&self, copy: &TopicCopy, stop: Stop) -> site::Result<()> {
+        let mut mark = copy.mark.clone();
+        mark.progress.stopped.retain(|it| it.stop.is_final());
+        mark.progress.stopped.extend(copy.stopped_whole(stop));
+        self.alter(
+            copy,
+            Vec::from_iter((mark != copy.mark).then(|| mark.progress_setting())),
+        )
+        .await?;
+        Err(SiteError(format!(
+            "it has stopped, because {}; {}",
+            stop.cause(),
+            stop.advice()
+        )))
+    }
+
+    fn run_partitions(&self, copy: &TopicCopy, original: &MetadataTopic, settings: &SourceSettings) {
+        let rules = Rules {
+            follows_deletes: matches(&self.choices.follow_deletes, &copy.name),
+            tombstone_ms: settings.tombstone_ms(),
+        };
+        let mut all = self.shared.partitions.borrow_mut();
+        let running = all.entry(copy.name.clone()).or_default();
+        for index in running.len() as u32..copy.partitions {
+            let partition = Partition {
+                topic: copy.name.clone(),
+                source_id: original.id,
+                copy: copy.partition(index),
+                leader: Cell::new(None),
+                copier: RefCell::new(Copier::new(index, &copy.mark.progress, rules)),
+                has_steps: Notify::new(),
+            };
+            running.push(Running::start(&self.shared, partition));
+        }
+        for (running, part) in running.iter().zip(&original.partitions) {
+            let epoch = u32::try_from(part.leader_epoch).ok().map(LeaderEpoch);
+            running.partition.leader.set(epoch.map(|it| (part.leader, it)));
+            running.partition.copier.borrow_mut().set_rules(rules);
+        }
+    }
+
+    /// What the copy shall say of itself. That is the same as before until it is worth a write.
+    fn progress(&self, copy: &TopicCopy, report_ms: i64) -> Progress {
+        let (all, old) = (self.shared.partitions.borrow(), &copy.mark.progress);
+        let copiers = Vec::from_iter(all[&copy.name].iter().map(|it| it.partition.copier.borrow()));
+        let stop_of = |(index, copier): (u32, &std::cell::Ref<'_, Copier>)| {
+            // An earlier report stands until this process knows better.
+            let is_open = |it: &&Stopped| it.stop.is_final() || !copier.has_advanced();
+            let reported = old.stopped.iter().filter(is_open).find(|it| it.covers(index));
+            Some((
+                index,
+                copier.stop().map(|it| it.0).or(reported.map(|it| it.stop))?,
+            ))
+        };
+        let stopped = Stopped::of((0..).zip(&copiers).filter_map(stop_of));
+        let going = || {
+            copiers
+                .iter()
+                .filter(|it| !it.stop().is_some_and(|(stop, _)| stop.is_final()))
+        };
+        let since_ms = going().map(|it| it.since_ms()).min().unwrap_or(old.since_ms);
+        let caught_up = if going().all(|it| it.has_caught_up()) {
+            copiers.len() as u32
+        } else {
+            old.caught_up
+        };
+        let is_same = (&stopped, caught_up) == (&old.stopped, old.caught_up);
+        match is_same && since_ms < old.since_ms + report_ms {
+            true => old.clone(),
+            false => Progress {
+                created_ms: copy.mark.source.created_ms,
+                since_ms,
+                caught_up,
+                due_ms: since_ms + REPORTS_UNTIL_STALE * report_ms,
+                stopped,
+            },
+        }
+    }
+}
