@@ -7,6 +7,7 @@ import socket
 import subprocess
 import tempfile
 from pathlib import Path
+from string import Template
 
 import seccomp
 import yaml
@@ -65,20 +66,26 @@ def round_trip(name, program, config, work, env):
             broker.wait()
 
 
-def check_tree(name, prefix, unit):
+def check_tree(name, prefix):
     wanted = ["bin/ringfence-bench", "share/man/man1/ringfence-serve.1*", "share/bash-completion/completions/ringfence"]
+    wanted += ["share/man/man1/ringfence-mirror-run.1*"]
     wanted += ["share/ringfence/monitoring/alerts.yml", "share/ringfence/monitoring/dashboard.json"]
     wanted += ["share/doc/ringfence/docs/troubleshooting.md", "share/doc/ringfence/docs/reference/alerts.md"]
     check(f"{name}: has its files", all(any(prefix.glob(path)) for path in wanted))
     check(f"{name}: is stripped", ".debug_line" not in run("readelf", "-S", prefix / "bin/ringfence"))
-    unit.write_text(unit.read_text().replace("/usr/local/", "/usr/").replace("/usr/", f"{prefix}/"))
-    complaints = run("systemd-analyze", "verify", "--man=no", unit, stderr=subprocess.STDOUT)
-    check(f"{name}: systemd accepts the unit", "ringfence" not in complaints)
+    for unit in (prefix / "lib/systemd/system" / it for it in ("ringfence.service", "ringfence-mirror.service")):
+        unit.write_text(unit.read_text().replace("/usr/local/", "/usr/").replace("/usr/", f"{prefix}/"))
+        complaints = run("systemd-analyze", "verify", "--man=no", unit, stderr=subprocess.STDOUT)
+        check(f"{name}: systemd accepts {unit.name}", "ringfence" not in complaints)
+
+
+def assignments(text):
+    return dict(line.split("=", 1) for line in text.splitlines() if "=" in line and not line.startswith("#"))
 
 
 def check_restarts(program, work):
     """Runs the unit's command with faults that need an operator, and with some that may pass."""
-    unit = dict(line.split("=", 1) for line in Path("packaging/ringfence.service").read_text().splitlines() if "=" in line)
+    unit = assignments(Path("packaging/ringfence.service").read_text())
     check("unit: a boot does not wait for it, and a shutdown does", (unit["DefaultDependencies"], unit["Before"]) == ("no", "shutdown.target"))
     check("unit: no path means another than outside it", "PrivateTmp" not in unit and unit["ProtectHome"] == "read-only")
     config = work / "wrong.properties"
@@ -98,6 +105,28 @@ def check_restarts(program, work):
             check(f"unit: {'restarts' if restarts else 'stops'} with {setting}", cause in done.stderr and str(done.returncode) in statuses)
 
 
+def check_mirror(program, settings):
+    """Runs the mirror's command with the settings as shipped, and with their examples and a source that is down."""
+    unit = assignments(Path("packaging/ringfence-mirror.service").read_text())
+    gives_up = unit["Restart"] != "always" or unit["StartLimitIntervalSec"] != "0" or "RestartPreventExitStatus" in unit
+    check("mirror: systemd never gives up on it", not gives_up)
+    defaults = assignments(unit["Environment"]) | assignments(settings)
+    check("mirror: its metrics are for this host", defaults["MIRROR_METRICS_LISTEN"].startswith("127.0.0.1:"))
+    examples = assignments(settings.replace("\n#", "\n"))
+    usage = run(program, "mirror", "run", "--help", env={})
+    check("mirror: each example is a variable that is read", all(f" {it}=]" in usage or it in unit["ExecStart"] for it in examples))
+    # A port that is bound but does not listen refuses connections.
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{closed.getsockname()[1]}"
+        down = {"RINGFENCE_MIRROR_SOURCE": address, "MIRROR_FLAGS": examples["MIRROR_FLAGS"]}
+        for name, variables, cause, status in [("without a source", {}, "--source", 2), ("while its source is down", down, address, 1)]:
+            env = defaults | {"RINGFENCE_BOOTSTRAP": address, "MIRROR_FLAGS": ""} | variables
+            _, *arguments = Template(unit["ExecStart"]).substitute(env).split()
+            done = subprocess.run([program, *arguments], check=False, text=True, capture_output=True, timeout=300, env=env)
+            check(f"mirror: says why it exits {name}", cause in done.stderr and done.returncode == status)
+
+
 def container_environment():
     lines = Path("Dockerfile").read_text().splitlines()
     env = dict(line[4:].split("=", 1) for line in lines if line.startswith("ENV "))
@@ -112,14 +141,19 @@ with tempfile.TemporaryDirectory() as folder:
     run("dpkg-deb", "--extract", *Path("target/dist").glob("*.deb"), work / "deb")
     run("tar", "-xf", *Path("target/dist").glob("*.tar.gz"), "-C", work)
     (tar,) = work.glob("ringfence-*")
-    check_tree("deb", work / "deb/usr", *work.glob("deb/**/ringfence.service"))
-    check_tree("tar", tar, *tar.glob("**/ringfence.service"))
+    check_tree("deb", work / "deb/usr")
+    check_tree("tar", tar)
     config = work / "deb/etc/ringfence/ringfence.toml"
     check("deb: only the broker's group can read the configuration", config.stat().st_mode & 0o777 == 0o640)
     if USER:
         # What postinst does.
         os.chown(config, 0, USER["group"])
     check_restarts(tar / "bin/ringfence", work)
+    kept = run("dpkg-deb", "--info", *Path("target/dist").glob("*.deb"), "conffiles").split()
+    check("deb: an upgrade keeps the settings", kept == ["/etc/ringfence/ringfence.toml", "/etc/ringfence/mirror.env"])
+    settings = (work / "deb/etc/ringfence/mirror.env").read_text()
+    check("tar: has the mirror's settings", (tar / "share/ringfence/mirror.env").read_text() == settings)
+    check_mirror(tar / "bin/ringfence", settings)
     round_trip("deb", work / "deb/usr/bin/ringfence", config, work, {})
     round_trip("tar", tar / "bin/ringfence", tar / "share/ringfence/ringfence.toml", work, container_environment())
 print(f"test result: ok. {len(passed)} passed; 0 failed;")
