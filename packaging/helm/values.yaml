@@ -24,7 +24,7 @@ onePerNode: true
 nodeSelector: {}
 tolerations: []
 podAnnotations: {}
-# These two apply to the brokers and to the chart's etcd.
+# These two apply to the brokers, the mirror and the chart's etcd.
 podLabels: {}
 priorityClassName: ""
 
@@ -56,6 +56,27 @@ external:
   sourceRanges: []
   # Allows the listener although clients need neither a login nor a certificate.
   allowAnonymous: false
+
+# A pod that runs `ringfence mirror run`, which copies another cluster's topics into this one.
+# It reads its Secrets when it starts: after a change, use `kubectl rollout restart`. Its /metrics has no TLS or login.
+mirror:
+  enabled: false
+  # Required with it: HOST:PORT of the source's Kafka listeners, separated by commas.
+  source: ""
+  # Regular expressions for whole topic names. If empty, all topics are copied.
+  topics: []
+  # Further arguments, such as --access or --exclude=scratch.*.
+  extraArgs: []
+  # A Secret whose client.properties has the source's settings for TLS and SASL. Its keys are files in /secrets/source.
+  sourceSecret: ""
+  # The same for this cluster, in /secrets/target; required if clients need a login or a certificate.
+  # The CA of tls.secret is /secrets/tls/ca.pem.
+  targetSecret: ""
+  resources:
+    requests: { cpu: 500m, memory: 512Mi }
+  nodeSelector: {}
+  tolerations: []
+  podAnnotations: {}
 
 # For the Prometheus Operator.
 serviceMonitor:

@@ -1,4 +1,4 @@
-{{/* What brokers and etcd members share. A list argument is the root context and the component. */}}
+{{/* What the chart's pods share. A list argument is the root context and the component. */}}
 
 {{- define "ringfence.domain" -}}
 {{ .Release.Name }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}

@@ -34,10 +34,10 @@
 {{- if and $monitor.enabled .Values.tls.sasl (not $monitor.loginSecret) }}
   {{- fail "with tls.sasl, Prometheus must log in; set serviceMonitor.loginSecret" }}
 {{- end }}
+{{- $needsCertificate := and .Values.tls.secret (eq (get .Values.config "ssl.client.auth") "required") }}
 {{- if $external.type }}
   {{- $host := $external.host | default "" }}
   {{- $map := get .Values.config "listener.security.protocol.map" }}
-  {{- $needsCertificate := and .Values.tls.secret (eq (get .Values.config "ssl.client.auth") "required") }}
   {{- if not (regexMatch "^[-A-Za-z0-9.]*$" (replace "$(RINGFENCE_NODE_ID)" "0" $host)) }}
     {{- fail (printf "external.host: %q is not a host name; leave out the scheme and the port" $host) }}
   {{- else if and (ne $external.type "NodePort") (not (contains "$(RINGFENCE_NODE_ID)" $host)) }}
@@ -48,6 +48,14 @@
     {{- fail "config: your listener.security.protocol.map replaces the chart's; add the listener EXTERNAL to it" }}
   {{- else if not (or .Values.tls.sasl $needsCertificate $external.allowAnonymous) }}
     {{- fail "anyone who reaches the external listener could use it; set tls.secret and tls.sasl, or external.allowAnonymous" }}
+  {{- end }}
+{{- end }}
+
+{{- if (.Values.mirror).enabled }}
+  {{- if not (regexMatch "^[^/,]+:[0-9]+(,[^/,]+:[0-9]+)*$" (.Values.mirror.source | default "")) }}
+    {{- fail "set mirror.source to HOST:PORT of the source's Kafka listeners, without a scheme and separated by commas" }}
+  {{- else if and (or .Values.tls.sasl $needsCertificate) (not .Values.mirror.targetSecret) }}
+    {{- fail "the mirror needs a login or a certificate for this cluster; set mirror.targetSecret to a Secret with its client.properties" }}
   {{- end }}
 {{- end }}
 
