@@ -456,3 +456,91 @@ tests:
         exp_samples:
           - { labels: '{alertname="RingfenceBrokerProblem", job="a", instance="1", subject="token_keys"}', value: 1 }
           - { labels: '{alertname="RingfenceBucketFailing", job="a", instance="3"}', value: 1 }
+
+  - name: mirrors are down and not taken for brokers, one only restarts, and a cluster has a mirror's name
+    interval: 1m
+    input_series:
+      - { series: 'up{job="ringfence-mirror", instance="1"}', values: 0x20 }
+      - { series: 'up{job="ringfence-mirror", instance="2"}', values: 1x12 0 0 0 1x4 }
+      - { series: 'ringfence_mirror_errors{job="m", instance="3"}', values: 0 0 stale }
+      - { series: 'up{job="m", instance="3"}', values: 1 1 0x18 }
+      - { series: 'ringfence_build_info{job="ringfence-mirrored", instance="4"}', values: 1 1 stale }
+      - { series: 'up{job="ringfence-mirrored", instance="4"}', values: 1 1 0x18 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 3m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="RingfenceMirrorDown", job="ringfence-mirror", instance="1"}', value: 1 }
+          - { labels: '{alertname="RingfenceMirrorDown", job="m", instance="3"}', value: 1 }
+          - { labels: '{alertname="RingfenceBrokerDown", job="ringfence-mirrored", instance="4"}', value: 1 }
+
+  - name: a partition of a copy stops, which also makes its lag unknown
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_mirror_lag_seconds{job="m", instance="1", topic="t"}', values: 0+60x40 }
+      - { series: 'ringfence_mirror_lag_records{job="m", instance="1", topic="t"}', values: 0 stale }
+      - { series: 'ringfence_mirror_stopped_partitions{job="m", instance="1", topic="t"}', values: 0 1x39 }
+      - { series: 'ringfence_mirror_lag_seconds{job="m", instance="1", topic="u"}', values: 0x40 }
+      - { series: 'ringfence_mirror_lag_records{job="m", instance="1", topic="u"}', values: 0x40 }
+      - { series: 'ringfence_mirror_stopped_partitions{job="m", instance="1", topic="u"}', values: 0x28 1 0x10 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 2m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="RingfenceMirrorStopped", job="m", topic="t"}', value: 1 }
+
+  - name: copies fall behind or stay behind, while others catch up slowly or keep up
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_mirror_lag_seconds{job="m", instance="1", topic="growing"}', values: 0+60x40 }
+      - { series: 'ringfence_mirror_lag_records{job="m", instance="1", topic="growing"}', values: 0+1000x40 }
+      - { series: 'ringfence_mirror_stopped_partitions{job="m", instance="1", topic="growing"}', values: 0x40 }
+      - { series: 'ringfence_mirror_lag_seconds{job="m", instance="1", topic="stuck"}', values: 0+60x40 }
+      - { series: 'ringfence_mirror_lag_records{job="m", instance="1", topic="stuck"}', values: 5x40 }
+      - { series: 'ringfence_mirror_stopped_partitions{job="m", instance="1", topic="stuck"}', values: 0x40 }
+      - { series: 'ringfence_mirror_lag_seconds{job="m", instance="1", topic="patchy"}', values: 0+60x40 }
+      - { series: 'ringfence_mirror_lag_records{job="m", instance="1", topic="patchy"}', values: 5x15 stale _ 5x22 }
+      - { series: 'ringfence_mirror_stopped_partitions{job="m", instance="1", topic="patchy"}', values: 0x40 }
+      - { series: 'ringfence_mirror_lag_seconds{job="m", instance="1", topic="first"}', values: 0+60x40 }
+      - { series: 'ringfence_mirror_lag_records{job="m", instance="1", topic="first"}', values: 1000000-500x40 }
+      - { series: 'ringfence_mirror_stopped_partitions{job="m", instance="1", topic="first"}', values: 0x40 }
+      - { series: 'ringfence_mirror_lag_seconds{job="m", instance="1", topic="busy"}', values: 2x40 }
+      - { series: 'ringfence_mirror_lag_records{job="m", instance="1", topic="busy"}', values: 50000x40 }
+      - { series: 'ringfence_mirror_stopped_partitions{job="m", instance="1", topic="busy"}', values: 0x40 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 20m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="RingfenceMirrorBehind", job="m", topic="growing"}', value: 1 }
+          - { labels: '{alertname="RingfenceMirrorBehind", job="m", topic="stuck"}', value: 1 }
+          - { labels: '{alertname="RingfenceMirrorBehind", job="m", topic="patchy"}', value: 1 }
+
+  - name: a source falls silent, reported once for all its topics
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_mirror_lag_seconds{job="m", instance="1", topic="t"}', values: 0+60x40 }
+      - { series: 'ringfence_mirror_lag_records{job="m", instance="1", topic="t"}', values: 0 stale }
+      - { series: 'ringfence_mirror_stopped_partitions{job="m", instance="1", topic="t"}', values: 0x40 }
+      - { series: 'ringfence_mirror_lag_seconds{job="m", instance="1", topic="u"}', values: 0+60x40 }
+      - { series: 'ringfence_mirror_stopped_partitions{job="m", instance="1", topic="u"}', values: 0x40 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 4m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="RingfenceMirrorLagUnknown", job="m"}', value: 1 }
+
+  - name: the errors of one mirror last, and those of another pass
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_mirror_errors{job="m", instance="1"}', values: 2x20 }
+      - { series: 'ringfence_mirror_errors{job="m", instance="2"}', values: 1x7 0 1x11 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="RingfenceMirrorErrors", job="m", instance="1"}', value: 1 }

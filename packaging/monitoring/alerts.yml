@@ -6,7 +6,7 @@ groups:
       # A job with another name is recognized by the metrics that it had in the last day.
       - alert: RingfenceBrokerDown
         expr: |
-          up{job=~"ringfence.*"} == 0
+          up{job=~"ringfence.*", job!~"ringfence-mirror.*"} == 0
           or (up == 0 and on (job) last_over_time(ringfence_build_info[1d]))
         for: 2m
         labels:
@@ -331,3 +331,66 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} keeps refusing requests because a memory budget is used up'
           runbook_url: docs/reference/alerts.md#ringfencebudgetrefusing
+
+  # Scrape `ringfence mirror run` in a job of its own, whose name starts with ringfence-mirror.
+  - name: ringfence-mirror
+    rules:
+      # A job with another name is recognized by its metrics, and so is a cluster whose job has such a name.
+      - alert: RingfenceMirrorDown
+        expr: |
+          (
+            up{job=~"ringfence-mirror.*"} == 0
+            or (up == 0 and on (job) last_over_time(ringfence_mirror_errors[1d]))
+          ) unless on (job) last_over_time(ringfence_build_info[1d])
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Mirror {{ $labels.instance }} cannot be scraped'
+          runbook_url: docs/reference/alerts.md#ringfencemirrordown
+
+      - alert: RingfenceMirrorStopped
+        expr: max by (job, topic) (ringfence_mirror_stopped_partitions) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.job }} no longer copies {{ $value }} partitions of {{ $labels.topic }}'
+          runbook_url: docs/reference/alerts.md#ringfencemirrorstopped
+
+      # Silent while the copy catches up, which the first time may take days. The averages smooth out bursts.
+      # A lag that has been unknown for 5 minutes is left to the next rule.
+      - alert: RingfenceMirrorBehind
+        expr: |
+          max by (job, topic) (ringfence_mirror_lag_seconds) > 300
+          and on (job, topic) last_over_time(ringfence_mirror_lag_records[5m])
+          unless max by (job, topic) (avg_over_time(ringfence_mirror_lag_records[10m]))
+            < 0.999 * max by (job, topic) (avg_over_time(ringfence_mirror_lag_records[10m] offset 10m))
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The copy of {{ $labels.topic }} by {{ $labels.job }} has been incomplete for {{ $value | humanizeDuration }}, and is not catching up'
+          runbook_url: docs/reference/alerts.md#ringfencemirrorbehind
+
+      # A stopped partition has no lag either. One alert per job, because a silent source affects all topics.
+      - alert: RingfenceMirrorLagUnknown
+        expr: |
+          count by (job) (
+            ringfence_mirror_stopped_partitions == 0 unless ringfence_mirror_lag_records
+          )
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.job }} cannot tell how far {{ $value }} copies are behind their source'
+          runbook_url: docs/reference/alerts.md#ringfencemirrorlagunknown
+
+      - alert: RingfenceMirrorErrors
+        expr: ringfence_mirror_errors > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $value }} topics, brokers or tasks of mirror {{ $labels.instance }} keep failing; its log names them'
+          runbook_url: docs/reference/alerts.md#ringfencemirrorerrors

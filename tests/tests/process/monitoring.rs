@@ -28,6 +28,9 @@ const OPTIONAL_METRICS: [&str; 2] = [
     "ringfence_tls_certificate_expiry_timestamp_seconds",
 ];
 
+/// Of the metrics that `ringfence mirror run` exports, and no broker.
+const MIRROR_PREFIX: &str = "ringfence_mirror_";
+
 fn path(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file)
 }
@@ -267,6 +270,19 @@ fn every_alert_passes_its_unit_tests() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&report));
 }
 
+/// The cluster below has no mirror, so these names are looked up in its source.
+#[test]
+fn alerts_name_only_metrics_that_the_mirror_registers() {
+    let rules = read("packaging/monitoring/alerts.yml");
+    let source = read("broker/src/cli/mirror/metrics.rs");
+    assert!(source.contains(r#"with_prefix("ringfence_mirror")"#));
+    assert!(rules.contains(MIRROR_PREFIX));
+    let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    for name in words.filter_map(|word| word.strip_prefix(MIRROR_PREFIX)) {
+        assert!(source.contains(&format!("\"{name}\",")), "no metric {name}");
+    }
+}
+
 #[test]
 fn every_query_finds_data_in_a_real_cluster() {
     let test = "every_query_finds_data_in_a_real_cluster";
@@ -312,6 +328,7 @@ fn every_query_finds_data_in_a_real_cluster() {
     let mut queries = dashboard_queries(&prometheus);
     queries.extend(rule_metrics(&prometheus));
     queries.retain(|query| query != "ringfence_broker_slow");
+    queries.retain(|query| !query.starts_with(MIRROR_PREFIX));
     queries.extend(jmx_selectors());
     wait_for_all(|| {
         send_traffic(&cluster, partition);
