@@ -138,6 +138,33 @@ async function shareGroup(tab) {
   assert.match(await tab.text(), /In flight.*Redelivered.*Reached limit.*Lag.*11.*22.*33.*44.*55/is);
 }
 
+/** @param {Tab} tab */
+async function stoppedCopy(tab) {
+  const copy = { partitions: 3, source: 'kafka-1:9092', complete_ago_ms: 600_000, is_stale: true, stopped: [] };
+  const stop = { partitions: 'partitions 0-1', cause: 'the source has <b>lost</b> records', advice: 'copy it again with `ringfence mirror resync`' };
+  /** @type {import('./assets/api.js').Copy[]} */
+  const copies = [
+    { ...copy, name: 'orders', stopped: [stop] },
+    { ...copy, name: 'clicks' },
+    { ...copy, name: 'archive', complete_ago_ms: null, is_stale: false },
+    { ...copy, name: 'users', complete_ago_ms: 120_000, is_stale: false },
+  ];
+  await respond(tab, 200, { total: copies.length, copies });
+  await tab.visit('mirror');
+  assert.deepEqual(await tab.rows(''), [
+    ['orders', 'stopped', '3', '10 min ago', 'kafka-1:9092'],
+    ['clicks', 'stale', '3', '10 min ago', 'kafka-1:9092'],
+    ['archive', 'catching up', '3', 'never', 'kafka-1:9092'],
+    ['users', 'copying', '3', '2 min ago', 'kafka-1:9092'],
+  ]);
+  assert.match(await tab.text('main .notice.critical'), /orders: partitions 0-1 stopped\s+the source has <b>lost<\/b> records; copy it again/);
+  assert.equal(await tab.text('main .notice code'), 'ringfence mirror resync');
+  await tab.screenshot('mirror');
+  await tab.page.setViewportSize(PHONE);
+  await tab.assertFits();
+  await tab.page.setViewportSize(DESKTOP);
+}
+
 /** @param {import('./check.js').Suite} suite */
 export async function constructed({ tab, check }) {
   await check('constructed: a short tail and empty epochs are visible on a long log', async () => {
@@ -149,6 +176,7 @@ export async function constructed({ tab, check }) {
   await check('constructed: damage and reassignments are listed', () => damageAndMoves(tab));
   await check('constructed: the balancer shows its progress', () => balancer(tab));
   await check('constructed: a share group shows its counts', () => shareGroup(tab));
+  await check('constructed: a stopped copy shows its cause and the next step', () => stoppedCopy(tab));
   await check('constructed: a search at its limit can be continued', () => pausedSearch(tab));
   await check('constructed: 401, 403 and 503 are explained', () => errors(tab));
   await check('constructed: data is marked stale while the broker is unreachable', () => staleData(tab));

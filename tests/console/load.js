@@ -19,6 +19,7 @@ const PAGES = [
   ['records', 'records', { topic: 'wide', partition: '0' }],
   ['groups', 'groups', {}],
   ['group', 'group', { id: 'readers' }],
+  ['mirror', 'mirror', {}],
   ['operations', 'operations', {}],
 ];
 

@@ -155,6 +155,16 @@ async function faults({ tab, controller }) {
 }
 
 /** @param {Suite} suite */
+async function noCopies({ tab }) {
+  await tab.visit('topics');
+  await tab.page.locator('header nav').getByRole('link', { name: 'Mirror' }).click();
+  await eventually(async () => assert.match(await tab.text(), /No topic is a copy/));
+  assert.equal(await tab.text('header nav [aria-current]'), 'Mirror');
+  await tab.visit('mirror?filter=orders');
+  assert.match(await tab.text(), /No copy matches the filter/);
+}
+
+/** @param {Suite} suite */
 async function themes({ tab: { page } }) {
   const isDark = () => page.evaluate(() => Number(getComputedStyle(document.body).backgroundColor.match(/\d+/)) < 128);
   assert.equal(await isDark(), false);
@@ -173,7 +183,8 @@ async function themes({ tab: { page } }) {
 async function phone({ tab }) {
   await tab.page.setViewportSize(PHONE);
   for (const route of ['', 'brokers', 'topics', `topic?name=${LONG_NAME}`, `partition?topic=${LONG_NAME}&partition=0`,
-    'records?topic=hostile&partition=0', 'topic-records?name=hostile', 'traffic', 'groups', `group?id=${encodeURIComponent(GROUP)}`, 'operations']) {
+    'records?topic=hostile&partition=0', 'topic-records?name=hostile', 'traffic', 'groups', `group?id=${encodeURIComponent(GROUP)}`,
+    'mirror', 'operations']) {
     await tab.visit(route);
     await tab.assertFits();
     await tab.screenshot(`phone-${route.split('?')[0] || 'health'}`);
@@ -200,6 +211,7 @@ export async function pages(suite) {
     'a refresh keeps selection, input and open records': refresh,
     'groups show their lag, and hostile ids stay text': groups,
     'operations list an active fault': faults,
+    'the mirror tab says that there is no copy': noCopies,
     'the theme follows the system and the toggle': themes,
     'every page fits a phone': phone,
     'a drained broker is labelled': drained,
