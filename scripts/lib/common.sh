@@ -254,7 +254,7 @@ cluster_port() {
 # test_cluster DIRECTORY [OPTION]... -- [ARGUMENT]...: three brokers, each with two owners and a connection shard.
 test_cluster() {
     # Nobody cuts the power here, and a slow disk shall not make etcd late.
-    ETCD_UNSAFE_NO_FSYNC=true RINGFENCE_PROFILE=dev scripts/cluster --dir "$1" up 3 --pretend-cores 3 "${@:2}" \
+    ETCD_UNSAFE_NO_FSYNC=true RINGFENCE_PROFILE=${test_profile:-dev} scripts/cluster --dir "$1" up 3 --pretend-cores 3 "${@:2}" \
         --set shard.owners.per.drive=2
 }
 

@@ -105,7 +105,7 @@ simulate_clusters() {
 first_seeds() {
     local mode status=0
     simulate_storage 1 "$first_sim_seeds" || status=$?
-    for mode in '' --groups --transactions --shares --compaction --tiered; do
+    for mode in '' --groups --transactions --shares --compaction --tiered --mirror; do
         simulate_clusters 1 "$first_cluster_seeds" 12 ${mode:+"$mode"} || status=$?
     done
     return "$status"
@@ -161,6 +161,7 @@ perform() {
     groups | transactions | compaction) other_seeds "$mode_seeds" "--$1" ;;
     shares) other_seeds $((mode_seeds / 2)) --shares ;;
     tiered) other_seeds $((mode_seeds / 4)) --tiered && simulate_clusters 1 8 12 --tiered --transactions ;;
+    mirror) other_seeds $((mode_seeds / 5)) --mirror ;;
     flips) build dev flips && target/debug/flips --every 997 --jobs 2 ;;
     models) models ;;
     canaries) cargo_test --test '*canaries' -- --show-output ;;

@@ -62,6 +62,16 @@ final class Checks {
         }
     }
 
+    /** The error with which a request fails. */
+    static String refusal(Callable<?> request) throws Exception {
+        try {
+            request.call();
+        } catch (ExecutionException error) {
+            return error.getCause().toString();
+        }
+        throw new AssertionError("the request was not refused");
+    }
+
     static void require(boolean condition, String otherwise) {
         if (!condition) {
             throw new AssertionError(otherwise);

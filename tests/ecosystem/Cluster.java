@@ -1,18 +1,74 @@
+import java.io.Reader;
 import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
+import java.util.Properties;
+import java.util.stream.Collectors;
+import java.util.stream.IntStream;
 import org.apache.kafka.clients.admin.TopicDescription;
 import org.apache.kafka.common.ElectionType;
 import org.apache.kafka.common.TopicPartitionInfo;
 
 /** The three brokers that scripts/cluster runs. */
-final class Cluster {
+final class Cluster implements Source {
     final Topics topics;
     private final String directory;
+    private final int port;
+    /** The superuser's client settings, which exist if the cluster is secured. */
+    private final Path admin;
     private int killed;
 
-    Cluster(String bootstrap, String directory) {
-        this.topics = new Topics(bootstrap);
+    Cluster(String directory) throws Exception {
         this.directory = directory;
+        port = Integer.parseInt((String) load(Path.of(directory, "settings")).get("port"));
+        admin = Path.of(directory, "security/admin.properties");
+        topics = new Topics(addresses(3), Files.exists(admin) ? load(admin) : Map.of());
+    }
+
+    private static Map<String, Object> load(Path file) throws Exception {
+        Properties properties = new Properties();
+        try (Reader reader = Files.newBufferedReader(file)) {
+            properties.load(reader);
+        }
+        Map<String, Object> all = new HashMap<>();
+        properties.forEach((key, value) -> all.put((String) key, value));
+        return all;
+    }
+
+    private String addresses(int listener) {
+        return IntStream.rangeClosed(1, 3).mapToObj(id -> "127.0.0.1:" + (port + 10 * id + listener)).collect(Collectors.joining(","));
+    }
+
+    /** A `ringfence` command for this cluster. */
+    List<String> words(String... arguments) {
+        List<String> words = new ArrayList<>(List.of(Ecosystem.property("program")));
+        words.addAll(List.of(arguments));
+        words.addAll(List.of("--bootstrap", addresses(0)));
+        words.addAll(login("--command-config"));
+        return words;
+    }
+
+    private List<String> login(String option) {
+        return Files.exists(admin) ? List.of(option, admin.toString()) : List.of();
+    }
+
+    @Override
+    public List<String> login() {
+        return login("--source-config");
+    }
+
+    @Override
+    public Topics topics() {
+        return topics;
+    }
+
+    @Override
+    public void control(String command, int broker) throws Exception {
+        finish(start(command, broker));
     }
 
     /** Repeats `load` before, while and after the leader of the topic's first partition gets SIGKILL. */
@@ -28,7 +84,7 @@ final class Cluster {
     private void killUnder(int broker, String topic, Checks.Assertion load) throws Exception {
         killed = broker;
         load.run();
-        Process kill = control("kill");
+        Process kill = start("kill", killed);
         do {
             load.run();
             Thread.sleep(20);
@@ -45,7 +101,7 @@ final class Cluster {
 
     /** Starts the killed broker and makes it lead again, so that later checks read from the replica that was away. */
     String restartKilled() throws Exception {
-        finish(control("resume"));
+        control("resume", killed);
         Checks.eventually(() -> {
             Topics.result(topics.admin.electLeaders(ElectionType.PREFERRED, null).partitions());
             for (TopicDescription topic : Topics.result(topics.admin.describeTopics(topics.names()).allTopicNames()).values()) {
@@ -63,8 +119,8 @@ final class Cluster {
         return Topics.result(topics.admin.describeTopics(List.of(topic)).allTopicNames()).get(topic).partitions();
     }
 
-    private Process control(String command) throws Exception {
-        return new ProcessBuilder("scripts/cluster", "--dir", directory, command, String.valueOf(killed))
+    private Process start(String command, int broker) throws Exception {
+        return new ProcessBuilder("scripts/cluster", "--dir", directory, command, String.valueOf(broker))
                 .redirectErrorStream(true).start();
     }
 

@@ -10,13 +10,21 @@ final class Ecosystem {
                 () -> ProcessHandle.current().children().forEach(ProcessHandle::destroyForcibly)));
         Checks checks = new Checks(arguments[0]);
         try {
-            Cluster cluster = new Cluster(property("bootstrap"), property("cluster"));
+            Cluster cluster = new Cluster(property("cluster"));
             Path work = Path.of(property("work"));
             switch (arguments[0]) {
                 case "streams" -> new StreamsStage(cluster, work).run(checks);
                 case "connect" -> new ConnectStage(cluster, work).run(checks);
-                case "mirror" -> new MirrorStage(new Topics(property("kafka")), cluster, work).run(checks);
-                case "mirror-back" -> new MirrorBackStage(new Topics(property("kafka")), cluster, work).run(checks);
+                case "mirror" -> new MirrorStage(source(1, work), cluster).run(checks);
+                case "mirror-faults" -> {
+                    Source source = source(3, work);
+                    new MirrorFaultStage(source, cluster).run(checks);
+                    new PromotionStage(source, cluster).run(checks);
+                }
+                case "mirror-clients" -> checks.check("readers", () -> MirrorStage.readWithOtherClients(cluster));
+                case "mirror-back" -> new MirrorBackStage(source(1, work), cluster, work).run(checks);
+                case "mirror-maker" -> new MirrorMakerStage(source(1, work).topics(), cluster, work).run(checks);
+                case "mirror-speed" -> new MirrorSpeedStage(cluster, work).run(checks);
                 default -> throw new IllegalArgumentException("there is no stage " + arguments[0]);
             }
         } catch (Exception | AssertionError error) {
@@ -24,6 +32,12 @@ final class Ecosystem {
             System.exit(1);
         }
         System.exit(0);
+    }
+
+    /** The secured Ringfence cluster if the script has started one, and otherwise a Kafka with so many brokers. */
+    private static Source source(int brokers, Path work) throws Exception {
+        String directory = property("source");
+        return directory.isEmpty() ? new KafkaBrokers(brokers, work, Jvm.ownOptions()) : new Cluster(directory);
     }
 
     static String property(String name) {

@@ -12,15 +12,33 @@ final class Jvm {
     private final Process process;
 
     Jvm(String name, String mainClass, Properties settings, Path work) throws Exception {
+        this(name, mainClass, settings, work, ownOptions());
+    }
+
+    Jvm(String name, String mainClass, Properties settings, Path work, List<String> options) throws Exception {
         Path file = work.resolve(name + ".properties");
         try (Writer writer = Files.newBufferedWriter(file)) {
             settings.store(writer, null);
         }
-        List<String> command = new ArrayList<>(List.of(Path.of(System.getProperty("java.home"), "bin", "java").toString()));
-        command.addAll(ManagementFactory.getRuntimeMXBean().getInputArguments());
-        command.addAll(List.of("-cp", System.getProperty("java.class.path"), mainClass, file.toString()));
+        List<String> command = command(options, System.getProperty("java.class.path"), mainClass, file.toString());
         log = Path.of(Ecosystem.property("logs"), name + ".log");
         process = new ProcessBuilder(command).redirectErrorStream(true).redirectOutput(log.toFile()).start();
+    }
+
+    static List<String> ownOptions() {
+        return ManagementFactory.getRuntimeMXBean().getInputArguments();
+    }
+
+    static List<String> command(List<String> options, String classPath, String... arguments) {
+        List<String> command = new ArrayList<>(List.of(Path.of(System.getProperty("java.home"), "bin", "java").toString()));
+        command.addAll(options);
+        command.addAll(List.of("-cp", classPath));
+        command.addAll(List.of(arguments));
+        return command;
+    }
+
+    ProcessHandle handle() {
+        return process.toHandle();
     }
 
     /** Ends a wait for a program that is gone. */

@@ -1,198 +1,187 @@
-import java.nio.charset.StandardCharsets;
-import java.nio.file.Path;
-import java.util.ArrayList;
-import java.util.Comparator;
-import java.util.HashMap;
+import java.lang.reflect.Field;
 import java.util.List;
 import java.util.Map;
-import java.util.Set;
-import java.util.TreeMap;
-import java.util.stream.IntStream;
-import org.apache.kafka.clients.admin.AlterConfigOp;
-import org.apache.kafka.clients.admin.ConfigEntry;
-import org.apache.kafka.clients.admin.RecordsToDelete;
-import org.apache.kafka.clients.consumer.ConsumerRecord;
+import java.util.Optional;
+import org.apache.kafka.clients.consumer.OffsetAndMetadata;
+import org.apache.kafka.clients.producer.KafkaProducer;
+import org.apache.kafka.clients.producer.Producer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.TopicPartition;
-import org.apache.kafka.common.config.ConfigResource;
+import org.apache.kafka.common.quota.ClientQuotaAlteration;
+import org.apache.kafka.common.quota.ClientQuotaEntity;
+import org.apache.kafka.common.quota.ClientQuotaFilter;
+import org.apache.kafka.common.utils.ProducerIdAndEpoch;
 
-/** The migration of docs/migrating.md, from a real Kafka, with the settings on that page. */
+/** The move of docs/migrating.md, with transactions, producer ids and leader epochs that must not take effect in the copy. */
 final class MirrorStage {
-    private static final String PLAIN = "orders";
-    private static final String COMPACTED = "customers";
-    /** Groups on the plain topic: one has read everything at the cut-over, the other stops early. */
-    private static final String CURRENT = "billing";
-    private static final String LAGGING = "audit";
-    private static final String ON_COMPACTED = "crm";
-
-    private final Topics kafka;
+    private final Source source;
     private final Cluster cluster;
-    private final Topics ringfence;
-    private final Path work;
-    private Jvm mirrorMaker;
-    private int sent;
-    private int readByLagging;
+    private final Topics there;
+    private final Topics here;
 
-    MirrorStage(Topics kafka, Cluster cluster, Path work) {
-        this.kafka = kafka;
+    MirrorStage(Source source, Cluster cluster) {
+        this.source = source;
         this.cluster = cluster;
-        this.ringfence = cluster.topics;
-        this.work = work;
+        this.there = source.topics();
+        this.here = cluster.topics;
     }
 
     void run(Checks checks) throws Exception {
-        checks.check("source", this::source);
-        checks.check("records", this::records);
-        checks.check("topic-settings", this::topicSettings);
-        checks.check("broker-killed", this::brokerKilled);
-        checks.check("copy-cleaned", this::copyCleaned);
-        checks.check("broker-returns", () -> cluster.restartKilled() + "; " + awaitCopy());
-        checks.check("group-offsets", this::groupOffsets);
+        checks.check("transactions", this::transactions);
+        checks.check("open-transaction", this::openTransaction);
+        checks.check("colliding-producers", this::collidingProducers);
         checks.check("cut-over", this::cutOver);
-        checks.check("rollback", this::rollback);
+        checks.check("quotas", this::quotas);
     }
 
-    /** Deletes and compacts records in Kafka, so that offsets differ between the clusters. */
-    private String source() throws Exception {
-        set(new ConfigResource(ConfigResource.Type.BROKER, ""), "log.cleaner.backoff.ms", "200");
-        kafka.create(PLAIN, 3, Map.of("retention.ms", "86400000", "max.message.bytes", "500000"));
-        Map<String, String> compacted = new HashMap<>(Ecosystem.eagerCleaning());
-        compacted.putAll(Map.of("cleanup.policy", "compact", "delete.retention.ms", "3600000", "message.timestamp.type", "LogAppendTime"));
-        kafka.create(COMPACTED, 2, compacted);
-        send(kafka, "key", 1500);
-        Map<TopicPartition, RecordsToDelete> deletions = new HashMap<>();
-        kafka.partitions(PLAIN).forEach(partition -> deletions.put(partition, RecordsToDelete.beforeOffset(100)));
-        kafka.admin.deleteRecords(deletions).all().get();
-        String removed = kafka.awaitCompaction(() -> send(kafka, "filler", 10), COMPACTED);
-        kafka.consume(CURRENT, PLAIN, "earliest");
-        kafka.consume(LAGGING, PLAIN, "earliest");
-        kafka.consume(ON_COMPACTED, COMPACTED, "earliest");
-        readByLagging = sent;
-        return "Kafka " + removed;
+    private Producer<String, String> transactional(Topics to, String id, String codec) {
+        Producer<String, String> producer = to.producer(Map.of("transactional.id", id, "compression.type", codec,
+                "transaction.timeout.ms", 600_000));
+        producer.initTransactions();
+        return producer;
     }
 
-    private String records() throws Exception {
-        mirrorMaker = new Jvm("mirror-maker", "org.apache.kafka.connect.mirror.MirrorMaker", Recipe.read(1, kafka, ringfence), work);
-        String copied = awaitCopy();
-        Checks.eventually(() -> ringfence.requireCaughtUp(LAGGING, PLAIN));
-        return copied;
-    }
-
-    private String topicSettings() throws Exception {
-        for (String topic : List.of(PLAIN, COMPACTED)) {
-            Checks.equal(ringfence.partitions(topic), kafka.partitions(topic), "the partitions");
-            for (String name : List.of("cleanup.policy", "max.message.bytes", "delete.retention.ms", "segment.ms")) {
-                Checks.equal(ringfence.setting(topic, name), kafka.setting(topic, name), name + " of " + topic);
+    private String transactions() throws Exception {
+        String topic = "interleaved";
+        there.create(topic, 2, Map.of());
+        try (Producer<String, String> one = transactional(there, "one", "gzip"); Producer<String, String> two = transactional(there, "two", "none")) {
+            for (int round = 0; round < 4; round++) {
+                one.beginTransaction();
+                two.beginTransaction();
+                for (int part = 0; part < 2; part++) {
+                    Topics.send(one, there.numbered(topic, 2, 10));
+                    there.write(topic, 6);
+                    Topics.send(two, there.numbered(topic, 2, 10));
+                }
+                (round % 2 == 0 ? one : two).commitTransaction();
+                (round % 2 == 0 ? two : one).abortTransaction();
             }
         }
-        Checks.equal(ringfence.setting(PLAIN, "retention.ms"), "86400000", "the copied retention.ms");
-        set(new ConfigResource(ConfigResource.Type.TOPIC, PLAIN), "retention.ms", "172800000");
-        Checks.eventually(() -> Checks.equal(ringfence.setting(PLAIN, "retention.ms"), "172800000", "the changed retention.ms"));
-        // The manual warns of these two.
-        Checks.equal(kafka.setting(COMPACTED, "retention.ms"), "-1", "the retention.ms from Kafka's server.properties");
-        Checks.equal(ringfence.setting(COMPACTED, "retention.ms"), "604800000", "a retention.ms that is not copied");
-        Checks.equal(ringfence.setting(COMPACTED, "message.timestamp.type"), "CreateTime", "an excluded setting");
-        return "overrides and a later change are copied, broker defaults are not";
-    }
-
-    private String brokerKilled() throws Exception {
-        cluster.killLeaderUnder(PLAIN, () -> send(kafka, "key", 60));
-        return awaitCopy();
-    }
-
-    private String copyCleaned() throws Exception {
-        String removed = ringfence.awaitCompaction(() -> send(kafka, "filler", 10), COMPACTED);
-        awaitCopy();
-        return removed;
-    }
-
-    private String groupOffsets() throws Exception {
-        kafka.consume(CURRENT, PLAIN, "none");
-        kafka.consume(ON_COMPACTED, COMPACTED, "none");
-        Checks.eventually(() -> {
-            mirrorMaker.requireAlive();
-            ringfence.requireCaughtUp(CURRENT, PLAIN);
-            ringfence.requireCaughtUp(ON_COMPACTED, COMPACTED);
-        });
-        for (String topic : List.of(PLAIN, COMPACTED)) {
-            Checks.require(ringfence.written(topic) < kafka.written(topic), "the offsets of " + topic + " needed no translation");
+        // The last markers follow the end of the abort.
+        Checks.eventually(() -> Checks.equal(there.written(topic), 4L * (2 * 26 + 4), "the source's offsets"));
+        try (Mirror mirror = new Mirror(source, cluster, topic).start()) {
+            String copied = mirror.awaitCopy(topic);
+            Checks.equal(here.readCommitted(topic).size(), 4 * 2 * 16, "the committed records");
+            refuseWriters(topic);
+            return copied + ", and no producer or transaction can write to the copy";
         }
-        return "translated " + sorted(kafka.ends(PLAIN)) + " to " + sorted(ringfence.ends(PLAIN));
+    }
+
+    /** Reads the copy that an earlier stage has made of interleaved transactions. */
+    static String readWithOtherClients(Cluster cluster) throws Exception {
+        var records = cluster.topics.read("interleaved");
+        String last = String.valueOf(records.get(records.size() - 1).offset());
+        List<String> expected = records.stream().map(it -> "1000000:0 %d %d %s %s".formatted(it.partition(), it.offset(), it.key(), it.value())).sorted().toList();
+        List<String> clients = List.of("kcat", "confluent-kafka", "franz-go", "kafka-python", "kafkajs");
+        for (String client : clients) {
+            String broker = cluster.topics.bootstrap.split(",")[0];
+            Command read = Command.run("tests/clients/cleaned/read.sh", client, broker, "interleaved", "2", last, "1000000:0").require(0);
+            Checks.equal(read.text().lines().filter(it -> it.startsWith("1000000:0 ")).sorted().toList(), expected, "what " + client + " read");
+        }
+        return String.join(", ", clients) + " read the same " + expected.size() + " records";
+    }
+
+    private void refuseWriters(String topic) throws Exception {
+        Map<TopicPartition, Long> ends = here.ends(topic);
+        try (Producer<String, String> local = transactional(here, "local", "none"); Producer<String, String> plain = here.producer(Map.of())) {
+            local.beginTransaction();
+            for (Producer<String, String> producer : List.of(plain, local)) {
+                String refusal = Checks.refusal(() -> producer.send(new ProducerRecord<>(topic, 0, "k", "v")).get());
+                Checks.require(refusal.contains("InvalidTopic"), "a write to the copy got: " + refusal);
+            }
+            local.abortTransaction();
+        }
+        Checks.equal(here.ends(topic), ends, "the ends of the copy");
+    }
+
+    private String openTransaction() throws Exception {
+        String topic = "undecided";
+        there.create(topic, 2, Map.of());
+        there.write(topic, 10);
+        try (Mirror mirror = new Mirror(source, cluster, topic).start(); Producer<String, String> open = transactional(there, "open", "zstd")) {
+            mirror.awaitCopy(topic);
+            open.beginTransaction();
+            Topics.send(open, there.numbered(topic, 2, 4));
+            mirror.command("promote").require(1, "open transactions", "undecided/0 from offset 5", "undecided/1 from offset 5");
+            mirror.command("promote", "--force", "--yes").require(0, "lacks 4 offset(s)");
+            here.write(topic, 2);
+            Checks.equal(here.readCommitted(topic).size(), 12, "the records of the promoted topic");
+            open.abortTransaction();
+        }
+        return "promote names it, and after --force no reader hangs";
+    }
+
+    private String collidingProducers() throws Exception {
+        String topic = "collision";
+        there.create(topic, 1, Map.of());
+        try (Producer<String, String> original = there.producer(Map.of()); Producer<String, String> local = here.producer(Map.of());
+                Mirror mirror = new Mirror(source, cluster, topic).start()) {
+            Topics.send(original, there.numbered(topic, 1, 1));
+            mirror.awaitCopy(topic);
+            mirror.command("promote").require(0, "promoted");
+            ProducerIdAndEpoch id = identity(original, null);
+            identity(local, id);
+            Topics.send(local, here.numbered(topic, 1, 1));
+            Checks.equal(here.read(topic).size(), 2, "the records after a second write of sequence 0");
+            TopicPartition partition = new TopicPartition(topic, 0);
+            var known = here.admin.describeProducers(List.of(partition)).partitionResult(partition).get().activeProducers();
+            Checks.equal(known.stream().map(it -> it.producerId()).toList(), List.of(id.producerId), "the copy's producers");
+            return "producer " + id.producerId + " writes sequence 0 in both clusters, and both records are stored";
+        }
+    }
+
+    /** Returns the producer's id, and replaces it unless `replacement` is null. No API lets two clusters issue the same one. */
+    private static ProducerIdAndEpoch identity(Producer<String, String> producer, ProducerIdAndEpoch replacement) throws Exception {
+        Field holder = KafkaProducer.class.getDeclaredField("transactionManager");
+        holder.setAccessible(true);
+        Object manager = holder.get(producer);
+        Field id = manager.getClass().getDeclaredField("producerIdAndEpoch");
+        id.setAccessible(true);
+        Checks.eventually(() -> Checks.require(((ProducerIdAndEpoch) id.get(manager)).isValid(), "the producer has no id"));
+        ProducerIdAndEpoch own = (ProducerIdAndEpoch) id.get(manager);
+        id.set(manager, replacement == null ? own : replacement);
+        return own;
     }
 
     private String cutOver() throws Exception {
-        mirrorMaker.stop();
-        int first = sent;
-        send(ringfence, "moved", 40);
-        Checks.equal(numbers(ringfence.consume(CURRENT, PLAIN, "none")), range(first, sent), "what " + CURRENT + " read");
-        Checks.equal(numbers(ringfence.consume(ON_COMPACTED, COMPACTED, "none")), range(first, sent), "what " + ON_COMPACTED + " read");
-        Checks.equal(numbers(ringfence.consume(LAGGING, PLAIN, "none")), range(readByLagging, sent), "what " + LAGGING + " read");
-        sent = first;
-        return "three groups resumed on Ringfence, and neither skipped nor repeated a record";
-    }
-
-    private String rollback() throws Exception {
-        Checks.equal(kafka.names(), Set.of(PLAIN, COMPACTED), "the topics of Kafka");
-        Checks.equal(numbers(kafka.consume(LAGGING, PLAIN, "none")), range(readByLagging, sent), "what " + LAGGING + " read");
-        return "Kafka has no new topic, and a group resumes there where it left";
-    }
-
-    /** Sends numbered records to both topics. They share 50 keys; every seventh of the compacted topic is a tombstone. */
-    private void send(Topics to, String keyPrefix, int count) throws Exception {
-        List<ProducerRecord<String, String>> records = new ArrayList<>();
-        for (int number : range(sent, sent + count)) {
-            String key = keyPrefix + number % 50;
-            String value = "value " + number;
-            records.add(new ProducerRecord<>(PLAIN, number % 3, key, value));
-            records.add(new ProducerRecord<>(COMPACTED, number % 2, key, number % 7 == 0 ? null : value));
-            records.subList(records.size() - 2, records.size())
-                    .forEach(record -> record.headers().add("number", String.valueOf(number).getBytes(StandardCharsets.UTF_8)));
+        String topic = "orders";
+        there.create(topic, 3, Map.of("max.message.bytes", "1150000", "message.timestamp.type", "LogAppendTime"));
+        there.write(topic, 600);
+        there.deleteBefore(topic, 50);
+        there.consume("billing", topic, "earliest");
+        Map<TopicPartition, OffsetAndMetadata> early = Topics.each(there.partitions(topic), new OffsetAndMetadata(120, Optional.of(50), "note"));
+        there.admin.alterConsumerGroupOffsets("audit", early).all().get();
+        try (Mirror mirror = new Mirror(source, cluster, topic).start(); Producer<String, String> large = there.producer(Map.of("max.request.size", 2_000_000))) {
+            mirror.awaitCopy(topic);
+            large.send(new ProducerRecord<>(topic, 0, "large", "x".repeat(1_100_000))).get();
+            cluster.killLeaderUnder(topic, () -> there.write(topic, 30));
+            mirror.kill();
+            there.write(topic, 30);
+            mirror.start();
+            cluster.restartKilled();
+            there.set(topic, "max.message.bytes", "1160000");
+            Checks.eventually(() -> Checks.equal(here.setting(topic, "max.message.bytes"), "1160000", "a changed setting"));
+            Checks.equal(here.setting(topic, "retention.ms"), "-1", "the source's default retention.ms");
+            String copied = mirror.awaitCopy(topic);
+            there.consume("billing", topic, "none");
+            mirror.command("status").require(0, "complete");
+            mirror.command("promote").require(0, "promoted");
+            here.write(topic, 30);
+            Checks.equal(here.consume("billing", topic, "none").size(), 30, "the records that billing read");
+            Checks.equal(Mirror.describe(here.consume("audit", topic, "none")),
+                    Mirror.describe(here.read(topic).stream().filter(it -> it.offset() >= 120).toList()), "what audit read");
+            return copied + " after a broker and the mirror were killed; two groups resumed exactly, one from leader epoch 50";
         }
-        to.send(records);
-        sent += count;
     }
 
-    /** Waits until the plain topic is the same record by record, and the compacted one has the same latest record of each key. */
-    private String awaitCopy() throws Exception {
-        List<String> plain = kafka.read(PLAIN).stream().map(MirrorStage::describe).toList();
-        Map<String, String> latest = latest(kafka);
-        Checks.eventually(() -> {
-            mirrorMaker.requireAlive();
-            Checks.equal(ringfence.read(PLAIN).stream().map(MirrorStage::describe).toList(), plain, "the copy of " + PLAIN);
-            Checks.equal(latest(ringfence), latest, "the copy of " + COMPACTED);
-        });
-        return plain.size() + " records and the latest of " + latest.size() + " keys are equal";
-    }
-
-    private static Map<String, String> latest(Topics topics) throws Exception {
-        Map<String, String> latest = new TreeMap<>();
-        topics.read(COMPACTED).forEach(record -> latest.put(record.key(), describe(record)));
-        return latest;
-    }
-
-    /** All that a copy must keep. */
-    private static String describe(ConsumerRecord<String, String> record) {
-        return record.partition() + "/" + record.key() + "/" + record.value() + "/" + record.timestamp() + "/" + number(record);
-    }
-
-    private static int number(ConsumerRecord<String, String> record) {
-        return Integer.parseInt(new String(record.headers().lastHeader("number").value(), StandardCharsets.UTF_8));
-    }
-
-    private static List<Integer> numbers(List<ConsumerRecord<String, String>> records) {
-        return records.stream().map(MirrorStage::number).sorted().toList();
-    }
-
-    private static List<Integer> range(int from, int to) {
-        return IntStream.range(from, to).boxed().toList();
-    }
-
-    private static List<Long> sorted(Map<TopicPartition, Long> offsets) {
-        return offsets.keySet().stream().sorted(Comparator.comparing(TopicPartition::partition)).map(offsets::get).toList();
-    }
-
-    private void set(ConfigResource resource, String name, String value) throws Exception {
-        AlterConfigOp change = new AlterConfigOp(new ConfigEntry(name, value), AlterConfigOp.OpType.SET);
-        kafka.admin.incrementalAlterConfigs(Map.of(resource, List.of(change))).all().get();
+    private String quotas() throws Exception {
+        ClientQuotaEntity entity = new ClientQuotaEntity(Map.of(ClientQuotaEntity.CLIENT_ID, "reports"));
+        there.admin.alterClientQuotas(List.of(new ClientQuotaAlteration(entity, List.of(new ClientQuotaAlteration.Op("consumer_byte_rate", 5e6))))).all().get();
+        try (Mirror mirror = new Mirror(source, cluster, "interleaved").start("--access")) {
+            Checks.eventually(() -> Checks.equal(here.admin.describeClientQuotas(ClientQuotaFilter.all()).entities().get(),
+                    Map.of(entity, Map.of("consumer_byte_rate", 5e6)), "the quotas"));
+            mirror.awaitStatus(0, "complete");
+        }
+        return "--access copies a quota";
     }
 }

@@ -1,6 +1,7 @@
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.Collection;
 import java.util.HashMap;
 import java.util.HashSet;
 import java.util.List;
@@ -8,9 +9,13 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
+import java.util.stream.Collectors;
 import org.apache.kafka.clients.admin.Admin;
+import org.apache.kafka.clients.admin.AlterConfigOp;
 import org.apache.kafka.clients.admin.Config;
+import org.apache.kafka.clients.admin.ConfigEntry;
 import org.apache.kafka.clients.admin.NewTopic;
+import org.apache.kafka.clients.admin.RecordsToDelete;
 import org.apache.kafka.clients.consumer.Consumer;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
@@ -33,13 +38,30 @@ final class Topics {
     final Admin admin;
     private final Producer<String, String> producer;
     private final Consumer<String, String> reader;
+    private final Map<String, Object> connection;
+    private int numbered;
 
     Topics(String bootstrap) {
+        this(bootstrap, Map.of());
+    }
+
+    Topics(String bootstrap, Map<String, Object> login) {
         this.bootstrap = bootstrap;
-        Map<String, Object> settings = Map.of("bootstrap.servers", bootstrap);
-        admin = Admin.create(settings);
-        producer = new KafkaProducer<>(settings, new StringSerializer(), new StringSerializer());
+        connection = new HashMap<>(login);
+        connection.put("bootstrap.servers", bootstrap);
+        admin = Admin.create(connection);
+        producer = producer(Map.of());
         reader = consumer(Map.of());
+    }
+
+    Producer<String, String> producer(Map<String, Object> more) {
+        Map<String, Object> settings = new HashMap<>(more);
+        settings.putAll(connection);
+        return new KafkaProducer<>(settings, new StringSerializer(), new StringSerializer());
+    }
+
+    static <T> Map<TopicPartition, T> each(Collection<TopicPartition> partitions, T value) {
+        return partitions.stream().collect(Collectors.toMap(it -> it, it -> value));
     }
 
     /** The result of an admin request. A retriable error fails only this attempt of {@link Checks#eventually}. */
@@ -56,7 +78,8 @@ final class Topics {
 
     private Consumer<String, String> consumer(Map<String, Object> more) {
         Map<String, Object> settings = new HashMap<>(more);
-        settings.putAll(Map.of("bootstrap.servers", bootstrap, "enable.auto.commit", false, "fetch.max.wait.ms", 50,
+        settings.putAll(connection);
+        settings.putAll(Map.of("enable.auto.commit", false, "fetch.max.wait.ms", 50,
                 "allow.auto.create.topics", false, "key.deserializer.encoding", BYTES, "value.deserializer.encoding", BYTES,
                 "key.deserializer", StringDeserializer.class, "value.deserializer", StringDeserializer.class));
         return new KafkaConsumer<>(settings);
@@ -86,9 +109,55 @@ final class Topics {
 
     /** Returns once all are acknowledged. */
     void send(List<ProducerRecord<String, String>> records) throws Exception {
+        send(producer, records);
+    }
+
+    static void send(Producer<String, String> producer, List<ProducerRecord<String, String>> records) throws Exception {
         for (Future<RecordMetadata> response : records.stream().map(producer::send).toList()) {
             response.get();
         }
+    }
+
+    /** Records that differ from all earlier ones. They have a header, share 50 keys, and take the partitions in turn. */
+    List<ProducerRecord<String, String>> numbered(String topic, int partitions, int count) {
+        List<ProducerRecord<String, String>> records = new ArrayList<>();
+        for (int at = 0; at < count; at++, numbered++) {
+            records.add(new ProducerRecord<>(topic, at % partitions, "key" + numbered % 50, bootstrap + " " + numbered));
+            records.get(at).headers().add("number", new byte[] {(byte) numbered});
+        }
+        return records;
+    }
+
+    void write(String topic, int count) throws Exception {
+        send(numbered(topic, partitions(topic).size(), count));
+    }
+
+    void set(String topic, String name, String value) throws Exception {
+        AlterConfigOp change = new AlterConfigOp(new ConfigEntry(name, value), AlterConfigOp.OpType.SET);
+        admin.incrementalAlterConfigs(Map.of(new ConfigResource(ConfigResource.Type.TOPIC, topic), List.of(change))).all().get();
+        Checks.eventually(() -> Checks.equal(setting(topic, name), value, name));
+    }
+
+    void delete(String topic) throws Exception {
+        admin.deleteTopics(List.of(topic)).all().get();
+    }
+
+    void deleteBefore(String topic, long offset) throws Exception {
+        deleteBefore(partitions(topic), offset);
+    }
+
+    void deleteBefore(List<TopicPartition> partitions, long offset) throws Exception {
+        admin.deleteRecords(each(partitions, RecordsToDelete.beforeOffset(offset))).all().get();
+    }
+
+    /** Asserts who leads the first partition, and that at least so many replicas are in sync. */
+    void requireLeader(String topic, int broker, int inSync) throws Exception {
+        var first = result(admin.describeTopics(List.of(topic)).allTopicNames()).get(topic).partitions().get(0);
+        Checks.require(first.leader() != null && first.leader().id() == broker && first.isr().size() >= inSync, topic + " has " + first);
+    }
+
+    void awaitLeader(String topic, int broker, int inSync) throws Exception {
+        Checks.eventually(() -> requireLeader(topic, broker, inSync));
     }
 
     Map<TopicPartition, Long> ends(String topic) throws Exception {

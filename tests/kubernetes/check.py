@@ -20,6 +20,8 @@ OTHER_VALUES = "--set=volumes.count=2,volumes.storageClass=nvme,onePerNode=false
 NODE_PORTS = "--set=external.type=NodePort,external.allowAnonymous=true"
 BALANCERS = "--set=external.type=LoadBalancer,external.allowAnonymous=true,external.host=b$(RINGFENCE_NODE_ID).test,external.port=443"
 MONITOR = "--set=serviceMonitor.enabled=true,serviceMonitor.loginSecret=login,tls.secret=tls,tls.clusterName=a,tls.sasl=true,etcd.allowPlaintext=true"
+MIRROR = "--set=mirror.enabled=true,mirror.source=kafka:9092"
+MIRROR_LOGINS = "--set=mirror.sourceSecret=theirs,mirror.targetSecret=ours"
 BAD_VALUES = {
     "image=": "image is not set",
     "etcd.image=": "there is no etcd",
@@ -45,6 +47,11 @@ BAD_VALUES = {
     r"external.type=NodePort,config.listener\.security\.protocol\.map=KAFKA:SSL": "add the listener",
     "external.type=LoadBalancer,external.host=kafka": "a name of its own",
     "serviceMonitor.enabled=true,tls.secret=tls,tls.sasl=true": "loginSecret",
+    "mirror.enabled=true": "set mirror.source",
+    "mirror.enabled=true,mirror.source=SSL://kafka:9092": "without a scheme",
+    "mirror.topic=a": "topic",
+    "mirror.enabled=true,mirror.source=kafka:9092,tls.secret=tls,tls.sasl=true": "mirror.targetSecret",
+    r"mirror.enabled=true,mirror.source=kafka:9092,tls.secret=tls,config.ssl\.client\.auth=required": "mirror.targetSecret",
 }
 passed = []
 
@@ -64,16 +71,17 @@ def refusal(action, *arguments, **options):
 
 
 def lint(work):
-    for values in ([IMAGES], [IMAGES, OTHER_VALUES], [IMAGES, BALANCERS, MONITOR]):
+    for values in ([IMAGES], [IMAGES, OTHER_VALUES], [IMAGES, BALANCERS, MONITOR], [IMAGES, MONITOR, MIRROR, MIRROR_LOGINS]):
         check("helm lint passes", " 0 chart(s) failed" in helm(work, "lint", "--strict", CHART, *values))
     check("each volume is a log directory", "/data/0,/data/1\n" in helm(work, "template", CHART, IMAGES, OTHER_VALUES))
     for value, cause in BAD_VALUES.items():
         check(f"{value} is refused", cause in refusal(helm, work, "template", CHART, IMAGES, "--set", value))
     check_manifests(work)
+    check_mirror(work)
 
 
 def check_manifests(work):
-    older = "--set=external=null,serviceMonitor=null,podLabels=null,priorityClassName=null,replaceClaims=null"
+    older = "--set=external=null,serviceMonitor=null,podLabels=null,priorityClassName=null,replaceClaims=null,mirror=null"
     check("the values of chart 0.1 suffice", render(work, IMAGES, older) == render(work, IMAGES))
     manifests = render(work, IMAGES, NODE_PORTS, MONITOR, "--set=podLabels.team=a,priorityClassName=high")
     for name in ("rf", "rf-etcd"):
@@ -89,6 +97,32 @@ def check_manifests(work):
     variables = manifests["StatefulSet", "rf"]["spec"]["template"]["spec"]["containers"][0]["env"]
     check("a trusted link to etcd reaches the brokers", {"name": "RINGFENCE_ETCD_PLAINTEXT_ALLOWED", "value": "true"} in variables)
     check("outside clients must log in too", "EXTERNAL:SASL_SSL" in manifests["ConfigMap", "rf"]["data"]["ringfence.toml"])
+
+
+def check_mirror(work):
+    base = [IMAGES, NODE_PORTS, MONITOR, MIRROR_LOGINS]
+    others, manifests = render(work, *base), render(work, *base, MIRROR)
+    check("a mirror changes nothing else", all(manifests[key] == it for key, it in others.items()))
+    labels = manifests["Deployment", "rf-mirror"]["spec"]["template"]["metadata"]["labels"].items()
+    selectors = {key: it["spec"]["selector"] for key, it in manifests.items() if "selector" in it.get("spec", {})}
+    selecting = {key for key, it in selectors.items() if it.get("matchLabels", it).items() <= labels}
+    check("only its own objects select the mirror", selecting == {(kind, "rf-mirror") for kind in ("Deployment", "Service", "ServiceMonitor")})
+    job = manifests["ServiceMonitor", "rf-mirror"]["spec"]["endpoints"][0]["relabelings"][0]["replacement"]
+    check("the alerts recognize the mirror's job", job.startswith("ringfence-mirror"))
+    for mode, values, files in [
+        ("plaintext", [], []),
+        ("TLS", [OTHER_VALUES], ["/config"]),
+        ("logins", [MONITOR, MIRROR_LOGINS], ["/secrets/source", "/secrets/target"]),
+    ]:
+        pod = render(work, IMAGES, MIRROR, "--set=mirror.topics={a.*},mirror.extraArgs={--access}", *values)["Deployment", "rf-mirror"]["spec"]["template"]["spec"]
+        (container,) = pod["containers"]
+        volumes = {it["name"]: it for it in pod.get("volumes", [])}
+        mounts = {it["mountPath"]: volumes[it["name"]] for it in container.get("volumeMounts", [])}
+        named = [it["value"].removesuffix("/client.properties") for it in container["env"] if it["name"].endswith("_CONFIG")]
+        check(f"{mode}: the mirror has its arguments", container["command"][-2:] == ["--topics=a.*", "--access"])
+        check(f"{mode}: the mirror has its client properties", named == files and set(files) <= set(mounts))
+        if values:
+            check(f"{mode}: the mirror has no broker's key", [it["key"] for it in mounts["/secrets/tls"]["secret"]["items"]] == ["ca.pem"])
 
 
 def single_pod(work):
@@ -195,7 +229,7 @@ def run_releases(work, names):
     with ExitStack() as cleanup:
         api = ControlPlane(work, cleanup)
         create_nodes(api)
-        for name, values in {"defaults": [IMAGES], "variants": [IMAGES, OTHER_VALUES, NODE_PORTS], "balancers": [IMAGES, BALANCERS]}.items():
+        for name, values in {"defaults": [IMAGES], "variants": [IMAGES, OTHER_VALUES, NODE_PORTS, MIRROR], "balancers": [IMAGES, BALANCERS]}.items():
             check(f"the API server accepts the {name}", "STATUS: deployed" in helm(work, "install", name, CHART, *values))
         for name in names:
             operate(Release(api, name))

@@ -49,6 +49,7 @@ const BROKER_CORE: Layers = Layers {
     parent: &[],
     order: &[
         "canary",
+        "mirror",
         "settings",
         "table",
         "tuning",

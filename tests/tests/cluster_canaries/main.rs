@@ -7,6 +7,7 @@
 mod compaction;
 mod coordinators;
 mod disks;
+mod mirroring;
 mod operations;
 mod recovery;
 mod replication;

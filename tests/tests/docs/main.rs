@@ -3,7 +3,6 @@
 //! `UPDATE_DOCS=1 cargo test -p ringfence-tests --test docs` regenerates the tables.
 
 mod links;
-mod migrating;
 mod names;
 mod reference;
 mod rust;

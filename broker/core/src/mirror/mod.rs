@@ -11,7 +11,6 @@
 mod convert;
 mod copier;
 mod mark;
-pub mod settings;
 mod stop;
 #[cfg(test)]
 mod tests;

@@ -7,9 +7,9 @@ use ringfence_protocol::kafka::records::PartitionFetched;
 use ringfence_protocol::kafka::wire::Records;
 use ringfence_protocol::native::MAX_STRING;
 
-use super::settings::{SourceSettings, tighter};
 use super::*;
 use crate::settings::TopicConfig;
+use crate::settings::mirrored::{SourceSettings, tighter};
 use crate::{BufSlice, LeaderEpoch};
 
 const EPOCH: LeaderEpoch = LeaderEpoch(4);

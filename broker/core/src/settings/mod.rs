@@ -35,6 +35,7 @@ pub mod live;
 pub mod log_levels;
 pub mod memory;
 pub(crate) mod min_isr;
+pub mod mirrored;
 pub mod oauth;
 mod parse;
 pub mod principal_rules;

@@ -34,15 +34,13 @@ pub(super) struct GroupOffsets {
 
 impl GroupOffsets {
     pub(super) async fn read(site: &Site, layout: &Layout, topics: &BTreeSet<String>) -> GroupOffsets {
+        let parts = layout
+            .brokers
+            .values()
+            .map(|it| GroupOffsets::read_at(site, it, topics));
+        let (parts, sees_all) = tokio::join!(join_all(parts), site.check_sees_all_groups());
         let mut all = GroupOffsets::default();
-        for part in join_all(
-            layout
-                .brokers
-                .values()
-                .map(|it| GroupOffsets::read_at(site, it, topics)),
-        )
-        .await
-        {
+        for part in parts.into_iter().chain(sees_all.err().map(Err)) {
             let part = part.unwrap_or_else(|SiteError(error)| GroupOffsets {
                 error: Some(error),
                 ..GroupOffsets::default()

@@ -128,7 +128,7 @@ impl Run {
         let report = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             report(panic);
-            std::process::exit(70);
+            std::process::exit(71);
         }));
         tokio::select! {
             _ = interrupt.recv() => {}

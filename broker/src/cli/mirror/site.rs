@@ -9,9 +9,10 @@ use futures_util::future::join_all;
 use ringfence_client::groups::{GroupClient, Positions, address};
 use ringfence_client::transport::Transport;
 use ringfence_client::{ClientConfig, ClientError, Credentials};
-use ringfence_core::mirror::settings::SourceSettings;
+use ringfence_core::settings::mirrored::SourceSettings;
 use ringfence_protocol::kafka::metadata::{
-    ApiVersionsRequest, ApiVersionsResponse, MetadataRequest, MetadataResponse, MetadataTopic,
+    ApiVersionsRequest, ApiVersionsResponse, DescribeClusterRequest, DescribeClusterResponse,
+    MetadataRequest, MetadataResponse, MetadataTopic,
 };
 use ringfence_protocol::kafka::offsets::{
     ListOffsetsRequest, ListOffsetsResponse, PartitionTime, TopicTimes,
@@ -204,6 +205,25 @@ impl Site {
             false => Err(SiteError(
                 "the source is older than Kafka 3.1; upgrade it, or copy with MirrorMaker 2".to_owned(),
             )),
+        }
+    }
+
+    /// Without this right, the source would leave groups out of its list and report no error.
+    pub(super) async fn check_sees_all_groups(&self) -> Result<()> {
+        const DESCRIBE: i32 = 1 << 8;
+        if !self.is_source {
+            return Ok(());
+        }
+        let request = DescribeClusterRequest {
+            operations: true,
+            ..DescribeClusterRequest::default()
+        };
+        let response: DescribeClusterResponse = self.call_any((Api::DescribeCluster, 0), &request).await?;
+        match response.operations & DESCRIBE {
+            0 => Err(SiteError(
+                "the source may hide groups from this user; allow it Describe on the cluster".to_owned(),
+            )),
+            _ => Ok(()),
         }
     }
 

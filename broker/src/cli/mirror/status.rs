@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use clap::Args;
 use ringfence_client::groups::Positions;
-use ringfence_core::mirror::{Stopped, settings};
+use ringfence_core::mirror::Stopped;
+use ringfence_core::settings::mirrored;
 use serde_json::{Value, json};
 
 use super::copies::{Inventory, TopicCopy};
@@ -111,7 +112,7 @@ impl Row<'_> {
 /// Says so if the source deletes more than the copy does.
 pub(super) fn tighter_note(copy: &TopicCopy) -> Option<String> {
     let tighter =
-        Some(settings::tighter(&copy.mark.source.settings, &copy.settings)).filter(|it| !it.is_empty())?;
+        Some(mirrored::tighter(&copy.mark.source.settings, &copy.settings)).filter(|it| !it.is_empty())?;
     Some(format!(
         "'{}' keeps more than its source, which has {}; to follow that, use `ringfence topics alter`",
         copy.name,

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
 use ringfence_client::{ClientError, LeaderEpoch, NewTopic};
-use ringfence_core::mirror::settings::SourceSettings;
 use ringfence_core::mirror::{Copier, Mark, Progress, Rules, Source, Stop, Stopped};
+use ringfence_core::settings::mirrored::SourceSettings;
 use ringfence_protocol::kafka::metadata::MetadataTopic;
 use tokio::sync::Notify;
 

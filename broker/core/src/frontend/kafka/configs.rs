@@ -481,7 +481,7 @@ pub(super) fn parse_settings(settings: &[Setting]) -> Result<TopicConfig, Refusa
     if let Some(Setting { key, .. }) = settings.iter().find(|it| it.key == STATE || is_mark_key(&it.key)) {
         return Err(Refusal::because(
             WireError::InvalidConfig,
-            format!("only brokers set {key}; leave it out"),
+            format!("only Ringfence itself sets {key}; leave it out"),
         ));
     }
     TopicConfig::new(settings.iter().map(|setting| (&*setting.key, &*setting.value)))

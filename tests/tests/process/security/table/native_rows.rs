@@ -38,7 +38,14 @@ fn records(partition: PartitionId) -> Vec<Row<NativeRequest>> {
         partition,
         before: Some(Offset(0)),
     };
+    let Request::Produce(batch) = produce(partition, &plain(&[b"v"]), Acks::All) else {
+        unreachable!("it is a produce request");
+    };
     vec![
+        Row::new(Request::Import(batch))
+            .needs(Write, Topic(TOPIC))
+            .needs(Alter, Cluster)
+            .then("InvalidTopic"),
         Row::new(produce(partition, &plain(&[b"v"]), Acks::All)).needs(Write, Topic(TOPIC)),
         Row::new(fetch(From::offset(partition, 0))).needs(Read, Topic(TOPIC)),
         Row::new(Request::EpochEnd(vec![epoch])).needs(Describe, Topic(TOPIC)),

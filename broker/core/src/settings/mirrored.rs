@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::settings::TopicConfig;
+use super::TopicConfig;
 
 /// Which change of a setting deletes more.
 #[derive(Clone, Copy)]
@@ -13,7 +13,7 @@ enum Tightens {
     Never,
 }
 
-/// A [`Source`](super::Source) stores their values in this order, so new ones go last.
+/// A [`Source`](crate::mirror::Source) stores their values in this order, so new ones go last.
 const FOLLOWED: [(&str, Tightens); 14] = [
     ("retention.ms", Tightens::Lower),
     ("retention.bytes", Tightens::Lower),

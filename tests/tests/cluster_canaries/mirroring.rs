@@ -1,0 +1,35 @@
+//! Bugs of a mirror, and of the broker that takes its imports.
+
+use ringfence_core::canary::Canary;
+use ringfence_tests::cluster::Bug;
+
+use crate::{RECORDS, assert_mode_catches};
+
+fn assert_caught(canary: Canary, symptom: &str) {
+    assert_mode_catches(Bug::Broker(canary), RECORDS.with_mirror(true), symptom);
+}
+
+#[test]
+fn an_import_that_does_not_continue_the_log_is_caught() {
+    assert_caught(Canary::ImportIgnoresLogEnd, "the copy");
+}
+
+#[test]
+fn a_copy_that_misses_a_truncation_is_caught() {
+    assert_caught(Canary::MirrorSendsNoEpoch, "before and after a truncation");
+}
+
+#[test]
+fn an_aborted_record_in_a_copy_is_caught() {
+    assert_caught(Canary::MirrorCopiesAborted, "a record that is Aborted");
+}
+
+#[test]
+fn a_missed_tombstone_is_caught() {
+    assert_caught(Canary::MirrorMissesTombstones, "missed a tombstone");
+}
+
+#[test]
+fn a_group_beyond_its_copy_is_caught() {
+    assert_caught(Canary::MirroredGroupPassesCopy, "a group passes the copy");
+}
