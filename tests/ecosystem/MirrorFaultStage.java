@@ -7,8 +7,11 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
+import java.util.stream.Collectors;
 import org.apache.kafka.clients.admin.NewPartitionReassignment;
 import org.apache.kafka.clients.admin.NewTopic;
+import org.apache.kafka.clients.consumer.ConsumerRecord;
+import org.apache.kafka.clients.producer.Producer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.ElectionType;
 import org.apache.kafka.common.TopicPartition;
@@ -31,6 +34,7 @@ final class MirrorFaultStage {
 
     void run(Checks checks) throws Exception {
         checks.check("compaction", this::compaction);
+        checks.check("copy-cleaned", this::copyCleaned);
         checks.check("missed-tombstone", this::missedTombstone);
         checks.check("re-creation", this::reCreation);
         checks.check("deletions", this::deletions);
@@ -71,6 +75,38 @@ final class MirrorFaultStage {
             cluster.restartKilled();
             return "the source " + removed + "; " + mirror.awaitCopy(topic) + " after a change of leader";
         }
+    }
+
+    /** Only the copy is compacted, with the markers and fillers that it has for transactions. */
+    private String copyCleaned() throws Exception {
+        String topic = "cleaned";
+        there.create(topic, 1, Ecosystem.eagerCleaning());
+        String[] options = {"--config", "cleanup.policy=compact", "--config", "delete.retention.ms=0"};
+        try (Mirror mirror = mirror(topic).start(options); Producer<String, String> producer = there.producer(Map.of("transactional.id", topic))) {
+            producer.initTransactions();
+            for (int round = 0; round < 10; round++) {
+                producer.beginTransaction();
+                Topics.send(producer, there.numbered(topic, 1, 40));
+                if (round % 3 == 0) {
+                    producer.abortTransaction();
+                } else {
+                    producer.commitTransaction();
+                }
+            }
+            Checks.eventually(() -> Checks.equal(here.written(topic), 410L, "the end of the copy"));
+            String removed = here.awaitCompaction(() -> there.write(topic, 1), topic);
+            mirror.kill();
+            there.write(topic, 1);
+            mirror.start(options);
+            Checks.eventually(() -> Checks.equal(here.ends(topic), there.ends(topic), "the ends of the copy"));
+            Checks.equal(latest(here.read(topic)), latest(there.readCommitted(topic)), "the latest records");
+            mirror.command("verify").require(0);
+            return "the copy " + removed + ", and continues after a restart";
+        }
+    }
+
+    private static Map<String, Long> latest(List<ConsumerRecord<String, String>> records) {
+        return records.stream().collect(Collectors.toMap(ConsumerRecord::key, ConsumerRecord::offset, Math::max));
     }
 
     private String missedTombstone() throws Exception {

@@ -72,7 +72,7 @@ final class MirrorStage {
         var records = cluster.topics.read("interleaved");
         String last = String.valueOf(records.get(records.size() - 1).offset());
         List<String> expected = records.stream().map(it -> "1000000:0 %d %d %s %s".formatted(it.partition(), it.offset(), it.key(), it.value())).sorted().toList();
-        List<String> clients = List.of("kcat", "confluent-kafka", "franz-go", "kafka-python", "kafkajs");
+        List<String> clients = List.of("kcat", "confluent", "franz-go", "kafka-python", "kafkajs");
         for (String client : clients) {
             String broker = cluster.topics.bootstrap.split(",")[0];
             Command read = Command.run("tests/clients/cleaned/read.sh", client, broker, "interleaved", "2", last, "1000000:0").require(0);

@@ -104,3 +104,22 @@ pub(super) fn check(
         false => Ok(()),
     }
 }
+
+/// Two replicas have the same batches. One that began anew inside a filler has only the rest of that.
+pub(super) fn compare(one: &[u8], other: &[u8]) -> Result<(), String> {
+    let [mut one, mut other] = [one, other].map(|log| {
+        let mut batches = batch::batches(log).flatten().peekable();
+        batches.next_if(|(header, _)| header.count == 0);
+        batches
+    });
+    loop {
+        match (one.next(), other.next()) {
+            (None, None) => return Ok(()),
+            (Some((_, one)), Some((_, other))) if one == other => {}
+            (one, other) => {
+                let headers = [one, other].map(|it| it.map(|(header, _)| header));
+                return Err(format!("the replicas of the copy differ: {headers:?}"));
+            }
+        }
+    }
+}

@@ -143,13 +143,12 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
             .max()
             .ok_or_else(|| Violation(format!("{at} has no replica")))?;
         for (node, log) in &copies {
-            let is_same = from_offset(&log.batches, start) == from_offset(&copies[0].1.batches, start);
+            let (own, first) = (
+                from_offset(&log.batches, start),
+                from_offset(&copies[0].1.batches, start),
+            );
             checks::check(&partition.source, log, &stops, partition.may_start_at)
-                .and(
-                    is_same
-                        .then_some(())
-                        .ok_or_else(|| "the replicas of the copy differ".to_owned()),
-                )
+                .and(checks::compare(own, first))
                 .map_err(|what| {
                     Violation(format!(
                         "{at}, whose source {:?}, on node {node}: {what}",
