@@ -129,7 +129,10 @@ final class Topics {
     }
 
     void write(String topic, int count) throws Exception {
-        send(numbered(topic, partitions(topic).size(), count));
+        List<TopicPartition> partitions = new ArrayList<>();
+        // The broker that answers may not know a new topic yet.
+        Checks.eventually(() -> partitions.addAll(partitions(topic)));
+        send(numbered(topic, partitions.size(), count));
     }
 
     void set(String topic, String name, String value) throws Exception {
