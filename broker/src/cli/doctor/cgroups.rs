@@ -31,7 +31,8 @@ const V1_IO_LIMITS: [&str; 4] = [
 ];
 const SYSTEMD_IO_LIMITS: &str = "IOReadBandwidthMax= IOWriteBandwidthMax= IOReadIOPSMax= IOWriteIOPSMax=";
 
-pub(super) fn examine(host: &Host, devices: &[Device]) -> Vec<Finding> {
+/// Without `shards`, the broker may run one on each CPU.
+pub(super) fn examine(host: &Host, devices: &[Device], shards: Option<usize>) -> Vec<Finding> {
     let file = host.process_file("cgroup");
     let Some(membership) = host.read(&file) else {
         return [CPU, CPUSET, MEMORY, IO]
@@ -59,14 +60,14 @@ pub(super) fn examine(host: &Host, devices: &[Device]) -> Vec<Finding> {
         run(CPU, "cpu", &|groups| {
             groups
                 .iter()
-                .filter_map(|group| quota(host, group, cpus.len()))
+                .filter_map(|group| quota(host, group, cpus.len(), shards))
                 .collect()
         }),
         run(CPUSET, "cpuset", &|groups| Vec::from_iter(cpuset(host, groups))),
         run(MEMORY, "memory", &|groups| {
             groups
                 .iter()
-                .flat_map(|group| memory(host, group, cpus.len()))
+                .flat_map(|group| memory(host, group, shards.unwrap_or(cpus.len())))
                 .collect()
         }),
         run(IO, "blkio", &|groups| {
@@ -102,7 +103,7 @@ fn lift(check: Check, found: &str, file: &Path, value: &str, properties: Option<
     check.warn(format!("{}: {found}{note}", file.display()), command)
 }
 
-fn quota(host: &Host, group: &Path, cpus: usize) -> Option<Finding> {
+fn quota(host: &Host, group: &Path, cpus: usize, shards: Option<usize>) -> Option<Finding> {
     let (v2, v1) = (group.join("cpu.max"), group.join("cpu.cfs_quota_us"));
     let (file, unlimited) = if host.exists(&v2) {
         (v2, "max")
@@ -125,7 +126,9 @@ fn quota(host: &Host, group: &Path, cpus: usize) -> Option<Finding> {
         "a quota of {:.2} CPUs for {cpus} usable CPUs",
         quota as f64 / period as f64
     );
-    if quota / period >= cpus as u64 {
+    // The threads beside the shards need some time too.
+    let busy = shards.map_or(cpus, |it| cpus.min(it + 1));
+    if quota / period >= busy as u64 {
         return Some(CPU.ok(format!("{}: {found}", file.display())));
     }
     let found = format!(

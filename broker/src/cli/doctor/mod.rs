@@ -36,7 +36,7 @@ use ringfence_server::protection::ProtectionGate;
 use ringfence_server::runtime::{check_sizes, examine_host, needed_descriptors};
 use ringfence_server::sizing::{Machine, default_shards};
 use ringfence_server::tls::Certificates;
-use tuning::Directory;
+use tuning::{Chosen, Directory};
 
 /// Files and connections that a broker of ordinary size has open.
 const DESCRIPTORS: u64 = 65_536;
@@ -154,8 +154,9 @@ impl Doctor {
             .filter(|_| self.config.is_some() && probed.len() == dirs.len())
             .and_then(|config| checked(&mut findings, || check_sizes(config, machine, &probed)));
         let needs = Needs {
-            descriptors: DESCRIPTORS.max(config.map_or(0, needed_descriptors)),
+            descriptors: config.map_or(DESCRIPTORS, descriptors),
         };
+        let chosen = config.map(|it| Chosen::of(it, shards)).unwrap_or_default();
         let shards = shards.unwrap_or(default_shards(machine));
         findings.extend(examine_host(first, needs, shards, settings.io_driver));
         process.apply_limits(&mut findings, needs, shards);
@@ -181,10 +182,8 @@ impl Doctor {
         );
         findings.extend(examine_drives(config, &dirs, settings.metadata_dir.as_deref()));
         let tuned = probed.iter().flat_map(|dir| file_systems(dir)).chain(journal);
-        findings.extend(tuning::examine(
-            host,
-            &Vec::from_iter(tuned.filter_map(|dir| Directory::at(&dir))),
-        ));
+        let tuned = Vec::from_iter(tuned.filter_map(|dir| Directory::at(&dir)));
+        findings.extend(tuning::examine(host, &tuned, chosen));
         findings
     }
 
@@ -217,6 +216,14 @@ impl Doctor {
         let refusal = home.and_then(|home| ProtectionGate::open(&home, config).err());
         let refusal = refusal.map(|it| Finding::fail("security", it, ""));
         refusal.or(summary).into_iter().chain(exposures).collect()
+    }
+}
+
+/// With its own `max.connections`, a broker needs only what its start asks for.
+fn descriptors(config: &Config) -> u64 {
+    match config.given.contains_key("max.connections") {
+        true => needed_descriptors(config),
+        false => DESCRIPTORS.max(needed_descriptors(config)),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use ringfence_core::settings::{Config, Cores};
 use ringfence_engine::io::probe::Finding;
 use rustix::fs::{major, minor};
 
@@ -32,8 +33,32 @@ impl Directory {
     }
 }
 
+/// The settings that overrule what the broker would take from its host.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Chosen {
+    /// `None` if the broker may use every CPU.
+    pub(super) shards: Option<usize>,
+    pub(super) send_bytes: Option<usize>,
+    pub(super) receive_bytes: Option<usize>,
+    pub(super) replica_receive_bytes: Option<usize>,
+}
+
+impl Chosen {
+    /// `shards` is the number that a start would choose, if that is known.
+    pub(super) fn of(config: &Config, shards: Option<u16>) -> Chosen {
+        Chosen {
+            shards: shards
+                .filter(|_| !matches!(config.cores, Cores::All))
+                .map(usize::from),
+            send_bytes: config.socket_send_bytes,
+            receive_bytes: config.socket_receive_bytes,
+            replica_receive_bytes: config.replica_receive_bytes,
+        }
+    }
+}
+
 /// A mount or device that several of `directories` share is reported once.
-pub(super) fn examine(host: &Host, directories: &[Directory]) -> Vec<Finding> {
+pub(super) fn examine(host: &Host, directories: &[Directory], chosen: Chosen) -> Vec<Finding> {
     let (mut findings, mut mounts, mut devices) = (Vec::new(), Vec::new(), Vec::new());
     for Directory { path, device } in directories {
         match Mount::of(host, path, device.as_deref()) {
@@ -67,10 +92,10 @@ pub(super) fn examine(host: &Host, directories: &[Directory]) -> Vec<Finding> {
         findings.extend(interrupts::completions(host, device));
     }
     findings.extend(interrupts::network(host));
-    findings.extend(tcp::examine(host));
+    findings.extend(tcp::examine(host, chosen));
     findings.extend(cpus::governors(host));
     let drives: Vec<_> = devices.iter().filter(|device| device.is_drive).collect();
     findings.extend(cpus::numa(host, &drives));
-    findings.extend(cgroups::examine(host, &devices));
+    findings.extend(cgroups::examine(host, &devices, chosen.shards));
     findings
 }

@@ -5,6 +5,7 @@ mod tree;
 use ringfence_engine::io::probe::Finding;
 
 use super::host::{format_ids, parse_ids};
+use super::tuning::Chosen;
 use tree::{SERVICE, Tree};
 
 fn fixes(findings: &[Finding]) -> Vec<&str> {
@@ -388,4 +389,58 @@ fn cpu_lists_round_trip_and_garbage_is_refused() {
     for garbage in ["", "x", "3-1", "0-4000000000"] {
         assert_eq!(parse_ids(garbage), None, "{garbage}");
     }
+}
+
+#[test]
+fn fixed_socket_buffers_are_judged_by_the_limits_that_bound_them() {
+    let tree = Tree::tuned();
+    tree.files(
+        "/proc/sys/net",
+        &[
+            ("ipv4/tcp_wmem", "4096\t16384\t4194304"),
+            ("core/wmem_max", "212992"),
+            ("core/rmem_max", "212992"),
+        ],
+    );
+    let chosen = Chosen {
+        shards: None,
+        send_bytes: Some(102_400),
+        receive_bytes: Some(1 << 20),
+        replica_receive_bytes: Some(1 << 24),
+    };
+    let findings = tree.examine_with(&["/data"], None, chosen);
+    assert!(found(&findings, "TCP")[1].starts_with("socket.send.buffer.bytes fixes the buffer at 100 KiB"));
+    let fix = "echo 16777216 | sudo tee /proc/sys/net/core/rmem_max";
+    assert_eq!(fixes(&findings), [fix, fix]);
+    tree.apply(fix);
+    assert!(fixes(&tree.examine_with(&["/data"], None, chosen)).is_empty());
+}
+
+#[test]
+fn cgroup_limits_are_judged_by_the_chosen_shards() {
+    let tree = Tree::tuned();
+    tree.write("/proc/self/cgroup", "0::/system.slice/ringfence.service");
+    tree.files(
+        SERVICE,
+        &[("cpu.max", "300000 100000"), ("memory.max", "536870912")],
+    );
+    let warnings = |shards| {
+        let chosen = Chosen {
+            shards,
+            ..Chosen::default()
+        };
+        fixes(&tree.examine_with(&["/data"], None, chosen)).len()
+    };
+    assert_eq!([None, Some(3), Some(2)].map(warnings), [2, 2, 0]);
+}
+
+#[test]
+fn few_connections_need_few_descriptors() {
+    let mut config = super::Config::default();
+    assert!(super::descriptors(&config) >= super::DESCRIPTORS);
+    config.limits.max_connections = 100;
+    config
+        .given
+        .insert("max.connections".to_owned(), "100".to_owned());
+    assert_eq!(super::descriptors(&config), super::needed_descriptors(&config));
 }

@@ -10,7 +10,7 @@ use std::time::SystemTime;
 use ringfence_engine::io::probe::{Finding, Verdict};
 
 use super::super::host::Host;
-use super::super::tuning::{self, Directory};
+use super::super::tuning::{self, Chosen, Directory};
 
 pub(super) const SERVICE: &str = "/sys/fs/cgroup/system.slice/ringfence.service";
 
@@ -156,8 +156,12 @@ impl Tree {
         self.examine_process(dirs, None)
     }
 
-    /// Also checks what holds for every tree: it is unchanged, nothing fails, and exactly the warnings have a command.
     pub(super) fn examine_process(&self, dirs: &[&str], pid: Option<u32>) -> Vec<Finding> {
+        self.examine_with(dirs, pid, Chosen::default())
+    }
+
+    /// Also checks what holds for every tree: it is unchanged, nothing fails, and exactly the warnings have a command.
+    pub(super) fn examine_with(&self, dirs: &[&str], pid: Option<u32>, chosen: Chosen) -> Vec<Finding> {
         let root = self.0.path().canonicalize().unwrap();
         let dirs: Vec<_> = dirs
             .iter()
@@ -167,7 +171,7 @@ impl Tree {
             })
             .collect();
         let before = snapshot(&root);
-        let findings = tuning::examine(&Host::new(&root, pid), &dirs);
+        let findings = tuning::examine(&Host::new(&root, pid), &dirs, chosen);
         assert_eq!(snapshot(&root), before);
         for finding in &findings {
             let expected = if finding.fix.is_empty() {
