@@ -31,7 +31,9 @@ pub enum ClientError {
     #[error("{}: {message}", refusal_name(*error, message))]
     Refused { error: WireError, message: String },
     /// The topic does not exist.
-    #[error("topic '{0}' does not exist; `ringfence topics create {0}` creates it")]
+    #[error(
+        "topic '{0}' does not exist; `ringfence topics create {0}` creates it, but if it was a tiered topic, try `ringfence topics restore {0}` first"
+    )]
     UnknownTopic(String),
     /// The partition does not exist.
     #[error("topic '{topic}' has no partition {partition}; it has {count}, numbered from 0")]

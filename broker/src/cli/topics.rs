@@ -22,7 +22,7 @@ use super::confirmation::Confirmation;
 use super::damage::{self, Named};
 use super::names::{TopicNames, for_each};
 use super::output::{CliError, Done, Table, line, or_dash};
-use super::preview::{Endpoint, Preview, Resource, confirm_deletion, source};
+use super::preview::{Endpoint, Preview, Resource, confirm_deletion, source, way_back};
 use super::{Remote, deletions, key_value, output};
 use ringfence_server::partition_state::ids;
 
@@ -499,7 +499,7 @@ fn print_tier(usage: Usage) -> Result<(), CliError> {
     if usage.pending_deletion_bytes > 0 {
         let pending = indicatif::HumanBytes(usage.pending_deletion_bytes);
         line(&format!(
-            "{pending} of deleted records stay in the bucket until their grace period ends"
+            "{pending} of deleted records stay in the bucket until their grace period ends; `ringfence topics restore TOPIC --as NAME` copies them into a new topic"
         ))?;
     }
     match usage.failing_partitions {
@@ -582,11 +582,17 @@ impl Delete {
         if self.confirmation.is_needed(self.remote.json) {
             confirm_deletion(client, name).await?;
         }
+        let note = way_back(client, name).await;
         match client.delete_topic(name).await {
-            Ok(()) => Ok(Done {
-                text: format!("deleted topic {name}"),
-                object: json!({"name": name, "deleted": true}),
-            }),
+            Ok(()) => {
+                if let Some(note) = note {
+                    eprintln!("note: {note}");
+                }
+                Ok(Done {
+                    text: format!("deleted topic {name}"),
+                    object: json!({"name": name, "deleted": true}),
+                })
+            }
             Err(error) if error.wire() != Some(WireError::UnknownTopicOrPartition) => Err(error.into()),
             Err(_) => self.unknown(name),
         }

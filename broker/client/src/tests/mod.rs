@@ -351,6 +351,11 @@ fn unknown_topics_and_dead_addresses_are_named() {
         let client = Client::connect(config(&broker)).await.unwrap();
         let error = client.topic("nothing").await.unwrap_err();
         assert_eq!(error, ClientError::UnknownTopic("nothing".to_owned()));
+        assert!(
+            error
+                .to_string()
+                .contains("`ringfence topics restore nothing` first")
+        );
         broker.kill();
         let error = Client::connect(config(&broker)).await.err().unwrap();
         assert!(matches!(error, ClientError::Connect { .. }), "{error}");

@@ -92,6 +92,19 @@ pub(super) fn grace_note(grace_ms: u64) -> String {
     }
 }
 
+/// How a topic can be brought back after its deletion. `None` if it cannot, or if its settings cannot be read.
+pub(super) async fn way_back(client: &Client, name: &str) -> Option<String> {
+    let described = tokio::time::timeout(NOTES_TIMEOUT, client.describe_topic(name)).await;
+    let topic = described.ok()?.ok()?;
+    let grace = &topic.settings.iter().find(|it| it.key == tier::GRACE)?.value;
+    (has_flag(&topic, tier::ENABLE) && grace != "0").then(|| {
+        format!(
+            "the bucket keeps the uploaded records for {}; until then, `ringfence topics restore {name}` can bring the topic back, and needs --as once another has its name",
+            units::readable(tier::GRACE, grace)
+        )
+    })
+}
+
 /// Shows what a topic holds and asks, unless it is empty or the brokers will refuse to delete it.
 pub(super) async fn confirm_deletion(client: &Client, name: &str) -> Result<(), CliError> {
     let report = match client.describe_topic(name).await {

@@ -255,7 +255,7 @@ impl Restore {
         );
         if cx.target.has_name(name) {
             return Err(CliError::failed(
-                "this cluster has another topic of that name; stop its clients and delete it first, or choose a name with --as",
+                "this cluster has another topic of that name; keep both with --as NAME, or, if its records are not needed, stop its clients and delete it first",
             ));
         }
         // A restore gives it the same id.

@@ -129,8 +129,13 @@ fn kafkas_delay_for_files_does_not_shorten_the_grace_period() {
     f.broker.run("topics alter t --config file.delete.delay.ms=0", "");
     let described = json(&f.broker, "topics describe t");
     assert_eq!(described["settings"][GRACE]["value"], "86400000");
-    f.broker.run("topics delete t", "");
+    let deleted = f.broker.cli(&["topics", "delete", "t"], b"");
+    assert!(
+        deleted.code == 0 && deleted.stderr.contains("`ringfence topics restore t`"),
+        "{deleted:?}"
+    );
     await_pending(&f.broker, 20);
+    assert_refused(&f.broker, "consume t", "`ringfence topics restore t` first");
     f.broker.run(&command("restore t --execute", bucket.path()), "");
     assert_continues(&f.broker, 0, 20);
 }
