@@ -10,7 +10,9 @@ use ringfence_core::settings::forecast::{Edit, meaning};
 use ringfence_core::settings::held::{CONFIRM, DISCARD, HeldChange};
 use ringfence_core::settings::{agreement, tier, units};
 use ringfence_engine::types::TopicId;
+use ringfence_protocol::kafka::topics::SettingDescribed;
 use ringfence_protocol::native::held::HeldDefaults;
+use ringfence_protocol::origin::Origin;
 use serde_json::json;
 
 use super::Remote;
@@ -49,7 +51,7 @@ impl Recovery {
         let client = self.remote.connect().await?;
         let (endpoint, all) = (Endpoint::any(&client).await?, self.find(&client).await?);
         let (mut text, mut object) = (
-            table(&all),
+            table(&endpoint, &all).await,
             json!({"held": all.iter().map(to_json).collect::<Vec<_>>()}),
         );
         if all.is_empty() {
@@ -93,9 +95,15 @@ impl Recovery {
             .iter()
             .find(|name| !found.values().any(|it| has_name(it, name)))
         {
-            return Err(CliError::failed(format!(
-                "no change of topic '{name}' is held back; `ringfence recovery` lists those that are"
-            )));
+            let has_defaults = found.keys().any(|it| matches!(it, Target::Broker(_)));
+            return Err(CliError::failed(match has_defaults {
+                true => format!(
+                    "topic '{name}' has no held change of its own, but a change of the brokers' defaults is held back; run this without names to decide for all topics that follow them, or give this one its own value with `ringfence topics alter`"
+                ),
+                false => format!(
+                    "no change of topic '{name}' is held back; `ringfence recovery` lists those that are"
+                ),
+            }));
         }
         let is_chosen =
             |held: &Held| self.topics.is_empty() || self.topics.iter().any(|name| has_name(held, name));
@@ -121,13 +129,69 @@ fn shown(change: &HeldChange) -> impl Iterator<Item = (&String, &Option<String>)
     change.settings.iter().filter(|(key, _)| *key != tier::STATE)
 }
 
-fn table(all: &[Held]) -> String {
+/// The settings that apply now. None if they cannot be read, which must not prevent a decision.
+async fn present(endpoint: &Endpoint, target: &Target) -> Vec<SettingDescribed> {
+    let read = async {
+        match target {
+            Target::Topic { name, .. } => endpoint
+                .describe(&[Resource::Topic(name)], None)
+                .await
+                .ok()?
+                .pop(),
+            Target::Broker(node) => endpoint
+                .of_broker(node.0)
+                .ok()?
+                .describe_broker(node.0)
+                .await
+                .ok(),
+        }
+    };
+    tokio::time::timeout(BROKER_TIMEOUT, read)
+        .await
+        .ok()
+        .flatten()
+        .unwrap_or_default()
+}
+
+/// A setting with its present value and the held one. Without a `value`, it would return to its default.
+fn transition(target: &Target, key: &str, value: Option<&str>, present: &[SettingDescribed]) -> String {
+    let setting = present.iter().find(|it| it.name == key);
+    let inherited = setting.and_then(|setting| {
+        let mut others = setting
+            .synonyms
+            .iter()
+            .filter(|it| it.source != Origin::Topic as i8);
+        others.find_map(|it| Some(format!("{}={}", it.name, it.value.as_ref()?)))
+    });
+    let readable = |value: &str| units::readable(key, value);
+    let default = match target {
+        Target::Topic { .. } => inherited,
+        Target::Broker(_) => agreement::rule(meaning(key)).map(|rule| readable(rule.built_in())),
+    };
+    // A broker may have the value only in other units, such as hours.
+    let in_other_units = || {
+        let same = present.iter().filter(|it| meaning(&it.name) == meaning(key));
+        let given = same.filter_map(|it| Some((&it.name, it.value.as_ref()?)));
+        let (name, value) = given.min_by_key(|(name, _)| name.ends_with("hours"))?;
+        Some(format!("{name}={value}"))
+    };
+    let now = setting
+        .and_then(|it| it.value.as_deref())
+        .map(readable)
+        .or_else(in_other_units);
+    let new = match (value, default) {
+        (Some(value), _) => readable(value),
+        (None, Some(default)) => format!("the default, {default}"),
+        (None, None) => "the default".to_owned(),
+    };
+    format!("{key}: {} -> {new}", now.as_deref().unwrap_or("unknown"))
+}
+
+async fn table(endpoint: &Endpoint, all: &[Held]) -> String {
     let mut table = Table::new(&["OF", "HELD BACK", "COMES FROM"]);
     for Held { target, change } in all {
-        let settings = shown(change).map(|(key, value)| match value {
-            Some(value) => format!("{key}={}", units::readable(key, value)),
-            None => format!("the default of {key}"),
-        });
+        let now = present(endpoint, target).await;
+        let settings = shown(change).map(|(key, value)| transition(target, key, value.as_deref(), &now));
         let deletions = [
             change.deletes_topic.then_some("the topic's deletion"),
             change

@@ -193,3 +193,15 @@ fn tables_align_text_left_and_numbers_right() {
     table.row(vec!["longer".to_owned(), "-".to_owned()]);
     assert_eq!(table.text(), "NAME    COUNT\na           5\nlonger      -\n");
 }
+
+#[test]
+fn a_purge_promises_no_default_for_its_topics() {
+    let help = Cli::try_parse_from(["ringfence", "topics", "purge", "--help"])
+        .err()
+        .unwrap()
+        .to_string();
+    assert!(
+        help.contains("The deleted topics;") && !help.contains("[default: all]"),
+        "{help}"
+    );
+}

@@ -111,7 +111,14 @@ fn a_forgotten_flag_deletes_nothing_until_that_is_confirmed() {
         b"",
     );
     assert!(String::from_utf8_lossy(&doctor.stdout).contains(LONG[1]));
-    assert!(broker.run("recovery", "").contains("Up to 1 records"));
+    let shown = broker.run("recovery", "");
+    assert!(shown.contains("Up to 1 records"));
+    assert!(shown.contains("log.retention.hours=900000 -> 1 day"), "{shown}");
+    crate::assert_refused(
+        &broker,
+        "recovery t --discard",
+        "the brokers' defaults is held back",
+    );
 
     broker.run("recovery --confirm", "");
     wait_deleted(&broker);

@@ -196,6 +196,11 @@ impl Archive {
                 let (name, address) = (&topic.descriptor.name, topic.address());
                 format!("the deleted topic {name} is left out; while it has objects, {address} names it")
             }));
+            if !is_wanted && names.contains(&topic.descriptor.name) {
+                report
+                    .namesakes
+                    .push((topic.descriptor.name.clone(), topic.address()));
+            }
             is_wanted
         });
         Ok(topics)

@@ -124,7 +124,10 @@ impl Restore {
                     .await?,
             )?;
         }
-        let report = self.restore_all(context(self.execute), &topics, report).await?;
+        let mut report = self.restore_all(context(self.execute), &topics, report).await?;
+        if self.execute {
+            report.refuse_namesakes();
+        }
         let footer = match (self.copy_name.is_some(), self.execute) {
             (false, false) => &[NOT_RESTORED, UNCHANGED][..],
             (false, true) => &[NOT_RESTORED, UNDO],

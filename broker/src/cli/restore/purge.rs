@@ -12,6 +12,7 @@ use crate::cli::output::{self, CliError, Table, line};
 
 /// Delete the objects of a deleted tiered topic now, instead of after their grace period
 #[derive(Debug, Args)]
+#[command(mut_arg("names", |arg| arg.help("The deleted topics; name at least one")))]
 #[command(after_help = "Examples:
   ringfence topics purge orders --broker-config /etc/ringfence/ringfence.toml --execute
 

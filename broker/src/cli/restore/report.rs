@@ -187,6 +187,9 @@ pub(super) struct Report {
     /// Those of the warnings that are about what another cluster has uploaded or deleted.
     #[serde(skip)]
     of_other_cluster: Vec<String>,
+    /// The name and address of each deleted topic that was named, but is left out because another has its name.
+    #[serde(skip)]
+    pub(super) namesakes: Vec<(String, String)>,
 }
 
 impl Report {
@@ -194,6 +197,21 @@ impl Report {
         Report {
             cluster: Some(target.id().to_string()),
             ..Report::default()
+        }
+    }
+
+    /// Where the named topic needed no restore, its deleted namesake was probably meant.
+    pub(super) fn refuse_namesakes(&mut self) {
+        for (name, address) in &self.namesakes {
+            if self
+                .topics
+                .iter()
+                .any(|it| it.name == *name && it.state == "present")
+            {
+                self.problems.push(format!(
+                    "{name}: nothing was restored, because this name belongs to an existing topic; to copy the deleted one, run this with `{address} --as NAME` instead of the name"
+                ));
+            }
         }
     }
 

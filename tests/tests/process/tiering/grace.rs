@@ -226,3 +226,28 @@ fn a_restore_asks_before_records_are_deleted_or_given_up() {
     let undo = command("restore --execute --discard-uploads", bucket.path());
     assert_asks(&old.broker, &undo, "has uploaded offsets 20 to");
 }
+
+#[test]
+fn a_restore_beside_a_tiered_namesake_fails_and_names_the_way() {
+    let bucket = scratch();
+    let (f, _) = filled(bucket.path(), 20, with_default_grace);
+    let id = json(&f.broker, "topics describe t")["id"].take();
+    let id = id.as_str().expect("an id");
+    f.broker.run("topics delete t", "");
+    await_pending(&f.broker, 20);
+    f.broker
+        .run(&format!("topics create t --partitions 1 {TIERED}"), "");
+    let mut client = kafka(&f.broker);
+    produce(&mut client, 0..10);
+    await_local_start(&mut client, 1);
+    assert_refused(
+        &f.broker,
+        &command("restore t --execute", bucket.path()),
+        "nothing was restored",
+    );
+    f.broker.run(
+        &command(&format!("restore {id} --as u --execute"), bucket.path()),
+        "",
+    );
+    assert_eq!(lines(&f.broker, "u"), 20);
+}
