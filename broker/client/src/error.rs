@@ -59,7 +59,7 @@ pub enum ClientError {
         cause: String,
     },
     /// Retries continued until the deadline.
-    #[error("gave up after {} s: {last}", waited.as_secs_f32())]
+    #[error("gave up after {:.1} s: {last}", waited.as_secs_f32())]
     GaveUp {
         waited: Duration,
         last: Box<ClientError>,

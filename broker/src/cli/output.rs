@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind, IsTerminal, Write};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use ringfence_client::ClientError;
+use ringfence_engine::types::TopicId;
 use serde::Serialize;
 
 /// One long name, which a client may choose, does not widen all rows.
@@ -38,6 +39,16 @@ impl CliError {
         CliError::Failed(format!(
             "topic '{name}' does not exist; `ringfence topics list` shows those that do"
         ))
+    }
+
+    /// Calls a topic's partitions by its name; the client knows only its id. Paths keep the id.
+    pub(super) fn naming(self, id: TopicId, name: &str) -> CliError {
+        match self {
+            CliError::Failed(message) => {
+                CliError::Failed(message.replace(&format!("partition {id}-"), &format!("partition {name}-")))
+            }
+            other => other,
+        }
     }
 
     pub(super) fn failed(message: impl Into<String>) -> CliError {
@@ -209,6 +220,14 @@ pub(super) fn or_dash<T: ToString>(value: Option<T>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_partition_is_called_by_the_name_of_its_topic() {
+        let topic = TopicId([7; 16]);
+        let partition = ringfence_engine::types::PartitionId { topic, index: 3 };
+        let error = CliError::from(ClientError::NoLeader(partition)).naming(topic, "orders");
+        assert!(matches!(error, CliError::Failed(it) if it.starts_with("partition orders-3 has no leader")));
+    }
 
     #[test]
     fn a_terminal_gets_text_and_no_controls() {

@@ -449,3 +449,9 @@ fn metadata_is_refreshed_until_a_dead_leader_is_replaced() {
     });
     assert_eq!(new.model.lock().unwrap().values(0), ["after"]);
 }
+
+#[test]
+fn the_time_until_giving_up_is_rounded() {
+    let error = ClientError::Closed.gave_up(Duration::from_micros(1_289_197));
+    assert!(error.to_string().starts_with("gave up after 1.3 s: "), "{error}");
+}

@@ -140,6 +140,13 @@ impl Consume {
         self.check_range()?;
         let client = self.remote.connect().await?;
         let topic = client.topic(self.topic.as_str()).await?;
+        let (id, name) = (topic.id, topic.name.clone());
+        self.read(client, topic)
+            .await
+            .map_err(|error| error.naming(id, &name))
+    }
+
+    async fn read(self, client: Client, topic: Topic) -> Result<(), CliError> {
         let mut printer = Printer {
             out: BufWriter::new(super::output::stdout()),
             json: self.prints_json(),

@@ -175,10 +175,7 @@ impl Dump {
             let found = collect(path)
                 .map_err(|error| CliError::failed(format!("cannot read {}: {error}", path.display())))?;
             if found.is_empty() {
-                return Err(CliError::failed(format!(
-                    "{} is not a file type that dump knows; `ringfence dump --help` lists them",
-                    path.display()
-                )));
+                return Err(CliError::failed(nothing_to_dump(path)));
             }
             report.files_of(path, found)?;
         }
@@ -196,6 +193,16 @@ impl Dump {
             ))),
         }
     }
+}
+
+fn nothing_to_dump(path: &Path) -> String {
+    let cause = match path.is_dir() {
+        true => {
+            "is a directory without any of a broker's files; name one of log.dirs, or a directory below it"
+        }
+        false => "is not a file type that dump knows; `ringfence dump --help` lists them",
+    };
+    format!("{} {cause}", path.display())
 }
 
 /// The partition that a file belongs to: by its directory's name, or by `partition.meta` where that was renamed.

@@ -306,3 +306,10 @@ fn a_partly_removed_partition_is_verified_only_if_it_is_named() {
     assert_eq!(problems(root.path()), 0);
     assert!(problems(&deleted) > 0 && problems(&deleted.join(INDEX)) > 0);
 }
+
+#[test]
+fn an_empty_directory_is_no_unknown_file_type() {
+    let root = tempfile::tempdir().unwrap();
+    assert!(nothing_to_dump(root.path()).contains("is a directory without"));
+    assert!(nothing_to_dump(&root.path().join("notes.txt")).contains("is not a file type"));
+}

@@ -47,6 +47,7 @@ impl Produce {
         )
         .await?
         .compressing(self.compression as u16);
+        let id = topic.id;
         let mut job = Job::new(&self, &producer, topic, rules);
         let began = Instant::now();
         let work = async {
@@ -66,6 +67,7 @@ impl Produce {
                 "{cause}; {} record(s) were written",
                 summary.acknowledged
             ))
+            .naming(id, self.topic.as_str())
         })
     }
 
