@@ -138,6 +138,15 @@ async function shareGroup(tab) {
   assert.match(await tab.text(), /In flight.*Redelivered.*Reached limit.*Lag.*11.*22.*33.*44.*55/is);
 }
 
+const UNCOMMITTED = { topic: 'orders', partition: 1, committed: null, end: 250, lag: 250, member: null };
+
+/** @param {Tab} tab */
+async function withoutCommit(tab) {
+  await respond(tab, 200, { state: 'Empty', protocol: 'classic', total: 1, members: [], partitions: [UNCOMMITTED] });
+  await tab.visit('group?id=billing');
+  assert.deepEqual(await tab.rows('Offsets and lag'), [['orders/1', '–', 'none', '250', '250']]);
+}
+
 /** @param {Tab} tab */
 async function stoppedCopy(tab) {
   const copy = { partitions: 3, source: 'kafka-1:9092', complete_ago_ms: 600_000, is_stale: true, stopped: [] };
@@ -176,6 +185,7 @@ export async function constructed({ tab, check }) {
   await check('constructed: damage and reassignments are listed', () => damageAndMoves(tab));
   await check('constructed: the balancer shows its progress', () => balancer(tab));
   await check('constructed: a share group shows its counts', () => shareGroup(tab));
+  await check('constructed: a partition without a commit shows its lag', () => withoutCommit(tab));
   await check('constructed: a stopped copy shows its cause and the next step', () => stoppedCopy(tab));
   await check('constructed: a search at its limit can be continued', () => pausedSearch(tab));
   await check('constructed: 401, 403 and 503 are explained', () => errors(tab));

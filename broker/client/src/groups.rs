@@ -1,5 +1,6 @@
 //! Consumer groups and transactions for the command line and the lag metrics. Only Kafka's protocol has them.
 
+mod lag;
 mod shares;
 mod stored;
 mod transactions;
@@ -29,6 +30,7 @@ use ringfence_protocol::native::{Isolation, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST
 
 use super::ClientError;
 use super::transport::Transport;
+pub use lag::total_lag;
 pub use shares::{Deliveries, QueueState, SHARE};
 pub use stored::StoredPartition;
 pub use transactions::{Listing, ONGOING, only_open};
@@ -130,7 +132,13 @@ impl LogBounds {
 
     /// The offsets from `position` on that have not been deleted.
     pub fn lag(&self, at: &TopicPartition, position: i64) -> Option<i64> {
-        Some(self.end(at)?.saturating_sub(position.max(self.start(at))).max(0))
+        let start = *self.starts.get(at)?;
+        Some(self.end(at)?.saturating_sub(position.max(start)).max(0))
+    }
+
+    /// A group's lag. Without a committed offset, no record is known to have been read.
+    pub fn unread(&self, at: &TopicPartition, committed: &Positions) -> Option<i64> {
+        self.lag(at, committed.get(at).copied().unwrap_or(0))
     }
 }
 
@@ -188,39 +196,6 @@ impl GroupClient {
             verdict(&response).map(|()| response)
         })
         .await
-    }
-
-    /// The groups that this client's brokers coordinate, by name.
-    pub async fn lags(&mut self) -> Result<Vec<GroupLag>> {
-        let mut groups = self.all_committed().await?;
-        groups.sort_by(|(a, _), (b, _)| a.group.cmp(&b.group));
-        let logs = self
-            .log_bounds(
-                groups
-                    .iter()
-                    .flat_map(|(_, committed)| committed.keys())
-                    .collect(),
-            )
-            .await?;
-        let mut lags = Vec::new();
-        for (group, committed) in groups {
-            if group.group_type == SHARE {
-                lags.push(self.share_lag(group).await?);
-                continue;
-            }
-            let mut topics = BTreeMap::new();
-            for (at, offset) in committed {
-                let lag = logs.lag(&at, offset);
-                let total = topics.entry(at.0).or_insert(Some(0i64));
-                *total = total.zip(lag).map(|(total, lag)| total.saturating_add(lag));
-            }
-            lags.push(GroupLag {
-                group,
-                topics,
-                deliveries: BTreeMap::new(),
-            });
-        }
-        Ok(lags)
     }
 
     /// The offsets of all groups that this client's brokers coordinate.

@@ -129,6 +129,24 @@ fn deleted_records_are_no_lag() {
 }
 
 #[test]
+fn partitions_without_a_committed_offset_count_in_full() {
+    let f = five_records();
+    let broker = &f.broker;
+    broker.run("groups reset-offsets g --topic t --to 4 --execute", "");
+    broker.run("topics add-partitions t --partitions 2", "");
+    broker.run("produce t --partition 1", "x\ny\n");
+    assert_eq!(json(broker, &["groups", "list"])[0]["lag"], 3);
+    let described = json(broker, &["groups", "describe", "g"]);
+    let shown: Value = serde_json::from_str(&broker.admin("/api/v1/group?id=g")).expect("JSON");
+    for (group, offset) in [(&described, "offset"), (&shown, "committed")] {
+        assert_eq!(group["partitions"][1]["lag"], 2, "{group}");
+        assert!(group["partitions"][1][offset].is_null(), "{group}");
+    }
+    let line = "group_lag_records{group=\"g\",topic=\"t\"} 3\n";
+    wait_until("the metric", || broker.admin("/metrics").contains(line));
+}
+
+#[test]
 fn clients_cannot_change_the_offsets_topic() {
     let f = five_records();
     run(&f.broker, &["topics", "create", OFFSETS], 1);

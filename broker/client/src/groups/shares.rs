@@ -190,12 +190,7 @@ impl GroupClient {
 
     pub(super) async fn share_lag(&mut self, group: ListedGroup) -> Result<GroupLag> {
         let (mut topics, mut deliveries) = (BTreeMap::new(), BTreeMap::<_, Deliveries>::new());
-        for queue in self
-            .queues(&group.group)
-            .await?
-            .into_iter()
-            .filter(|it| it.offset.is_some())
-        {
+        for queue in self.queues(&group.group).await? {
             let lag = topics.entry(queue.topic.clone()).or_insert(Some(0));
             *lag = lag.zip(queue.lag).map(|(total, own)| total + own);
             let total = deliveries.entry(queue.topic).or_default();

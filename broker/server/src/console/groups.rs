@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_client::groups::{Description, GroupClient, GroupLag, Member, SHARE, TopicPartition};
+use ringfence_client::groups::{
+    Description, GroupClient, GroupLag, Member, SHARE, TopicPartition, total_lag,
+};
 use ringfence_core::security::Access;
 use ringfence_protocol::acl::{AclOperation, ResourceType};
 use serde_json::{Value, json};
@@ -37,7 +39,7 @@ fn summary(listed: &GroupLag, access: &Access) -> Value {
         "id": listed.group.group,
         "state": listed.group.state,
         "type": listed.group.group_type,
-        "lag": topics().try_fold(0i64, |total, (_, lag)| Some(total.saturating_add((*lag)?))),
+        "lag": total_lag(topics().map(|(_, lag)| *lag)),
         "topics": topics().map(|(topic, lag)| json!({"topic": topic, "lag": lag})).collect::<Vec<_>>(),
     })
 }
@@ -61,53 +63,48 @@ pub(super) async fn get(
     }
     let mut client = cluster.snapshot().await?.group_client();
     let description = client.describe(id).await?;
-    let (total, partitions) = match description.protocol {
-        SHARE => queues(&mut client, access, id, query).await?,
-        _ => offsets(&mut client, access, (id, &description), query).await?,
+    let partitions = match description.protocol {
+        SHARE => queues(&mut client, access, id).await?,
+        _ => offsets(&mut client, access, id, &description).await?,
     };
+    let page: Vec<&Value> = query.page(&partitions)?.collect();
     let member = |member: &Member| json!({"id": member.id, "client": member.client, "host": member.host, "partitions": member.partitions.len()});
     Ok(json!({
         "id": id,
         "state": description.state,
         "protocol": description.protocol,
         "members": description.members.iter().map(member).collect::<Vec<_>>(),
-        "total": total,
-        "partitions": partitions,
+        "total": partitions.len(),
+        "partitions": page,
     }))
 }
 
-/// The number of a share group's partitions, and one page of them.
-async fn queues(
-    client: &mut GroupClient,
-    access: &Access,
-    id: &str,
-    query: &Query,
-) -> Result<(usize, Vec<Value>), ApiError> {
+/// The partitions of a share group.
+async fn queues(client: &mut GroupClient, access: &Access, id: &str) -> Result<Vec<Value>, ApiError> {
     let mut queues = client.queues(id).await?;
     queues.retain(|it| access.sees(&it.topic));
-    Ok((queues.len(), query.page(&queues)?.map(|it| json!(it)).collect()))
+    Ok(queues.iter().map(|it| json!(it)).collect())
 }
 
-/// The same for a consumer group.
+/// All partitions of a consumer group's topics.
 async fn offsets(
     client: &mut GroupClient,
     access: &Access,
-    (id, description): (&str, &Description),
-    query: &Query,
-) -> Result<(usize, Vec<Value>), ApiError> {
+    id: &str,
+    description: &Description,
+) -> Result<Vec<Value>, ApiError> {
     let committed = client.committed(id).await?;
-    let mut owners: BTreeMap<&TopicPartition, Option<&str>> = committed.keys().map(|at| (at, None)).collect();
+    let mut owners: BTreeMap<&TopicPartition, &str> = BTreeMap::new();
     for member in &description.members {
-        owners.extend(member.partitions.iter().map(|at| (at, Some(member.id.as_str()))));
+        owners.extend(member.partitions.iter().map(|at| (at, member.id.as_str())));
     }
-    let partitions: Vec<_> = owners.into_iter().filter(|(at, _)| access.sees(&at.0)).collect();
-    let logs = client
-        .log_bounds(query.page(&partitions)?.map(|(at, _)| *at).collect())
-        .await?;
-    let page = query.page(&partitions)?.map(|(at, member)| {
-        let (committed, end) = (committed.get(*at), logs.end(at));
-        let lag = committed.and_then(|committed| logs.lag(at, *committed));
-        json!({"topic": at.0, "partition": at.1, "committed": committed, "end": end, "lag": lag, "member": member})
+    let known = committed.keys().chain(owners.keys().copied());
+    let visible = known.filter(|at| access.sees(&at.0)).cloned().collect();
+    let partitions = client.whole_topics(visible).await?;
+    let logs = client.log_bounds(partitions.iter().collect()).await?;
+    let rows = partitions.iter().map(|at| {
+        let (end, lag, member) = (logs.end(at), logs.unread(at, &committed), owners.get(at));
+        json!({"topic": at.0, "partition": at.1, "committed": committed.get(at), "end": end, "lag": lag, "member": member})
     });
-    Ok((partitions.len(), page.collect()))
+    Ok(rows.collect())
 }

@@ -75,7 +75,8 @@ fn measure(mut client: GroupClient) -> io::Result<Vec<GroupLag>> {
 
 impl Collector for GroupLags {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let help = "Records of a topic behind a group's committed offsets, by group and topic, on the group's coordinator";
+        let help =
+            "Retained records that a group has not committed, by group and topic, on the group's coordinator";
         let mut family = encoder.encode_descriptor("group_lag_records", help, None, MetricType::Gauge)?;
         let mut state = self.state();
         state.scraped_at = Some(Instant::now());

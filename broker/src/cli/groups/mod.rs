@@ -4,11 +4,11 @@ mod config;
 mod delete_offsets;
 mod reset;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use ringfence_client::Client;
-use ringfence_client::groups::{Description, GroupClient, GroupClientError, SHARE, TopicPartition};
+use ringfence_client::groups::{Description, GroupClient, GroupClientError, SHARE, total_lag};
 use ringfence_core::text::joined;
 use serde_json::{Value, json};
 
@@ -152,7 +152,7 @@ async fn list(groups: &mut GroupClient, as_json: bool) -> Result<(), CliError> {
     let mut table = Table::new(&["GROUP", "PROTOCOL", "STATE", "LAG", "TOPICS"]);
     let mut objects = Vec::new();
     for listed in groups.lags().await? {
-        let (group, total) = (listed.group, listed.topics.values().copied().sum::<Option<i64>>());
+        let (group, total) = (listed.group, total_lag(listed.topics.values().copied()));
         objects.push(json!({"group": group.group, "protocol": group.group_type, "state": group.state, "lag": total, "topics": listed.topics}));
         let topics = joined(&listed.topics.keys().collect::<Vec<_>>());
         table.row(vec![
@@ -206,13 +206,14 @@ async fn offsets(
         .iter()
         .flat_map(|member| member.partitions.iter().map(move |at| (at, member)))
         .collect();
-    let partitions: BTreeSet<&TopicPartition> = committed.keys().chain(owners.keys().copied()).collect();
-    let logs = groups.log_bounds(partitions.iter().copied().collect()).await?;
+    let known = committed.keys().chain(owners.keys().copied());
+    let partitions = groups.whole_topics(known.cloned().collect()).await?;
+    let logs = groups.log_bounds(partitions.iter().collect()).await?;
     let mut table = Table::new(&["TOPIC", "PARTITION", "OFFSET", "END", "LAG", "MEMBER", "HOST"]);
     let mut objects = Vec::new();
-    for at @ (topic, index) in partitions {
+    for at @ (topic, index) in &partitions {
         let (offset, end) = (committed.get(at), logs.end(at));
-        let lag = offset.and_then(|offset| logs.lag(at, *offset));
+        let lag = logs.unread(at, &committed);
         let (member, host) = owners.get(at).map(|member| (&*member.id, &member.host)).unzip();
         objects.push(json!({"topic": topic, "partition": index, "offset": offset, "end": end, "lag": lag, "member": member}));
         table.row(vec![

@@ -62,7 +62,7 @@ export async function groupPage(route, signal) {
       protocol === 'share' ? queues(partitions) : table(partitions, (row) => `${row.topic}/${row.partition}`, 'No committed offsets.', [
         ['Partition', (row) => partitionLink(row), 'name'],
         ['Member', (row) => row.member ?? UNKNOWN, 'name'],
-        ['Committed', (row) => count(row.committed), 'number'],
+        ['Committed', (row) => (row.committed === null ? 'none' : count(row.committed)), 'number'],
         ['End', (row) => count(row.end), 'number'],
         ['Lag', (row) => [count(row.lag), h('progress', { max, value: row.lag ?? 0, 'aria-hidden': 'true' })], 'number'],
       ]),
