@@ -148,6 +148,31 @@ async function withoutCommit(tab) {
 }
 
 /** @param {Tab} tab */
+async function missingGroups(tab) {
+  await respond(tab, 200, { total: 0, groups: [], errors: ['broker 3 does not respond'] });
+  await tab.visit('groups');
+  assert.match(await tab.text(), /at least 0.*may be incomplete\s+broker 3 does not respond/s);
+  assert.doesNotMatch(await tab.text(), /No consumer groups/);
+}
+
+/** @param {Tab} tab */
+async function frozenBroker(tab) {
+  await tab.page.unrouteAll();
+  await tab.visit('');
+  let thaw = () => {};
+  const frozen = new Promise((resolve) => { thaw = () => resolve(null); });
+  await tab.page.route('**/api/v1/**', (route) => frozen.then(() => route.continue()));
+  try {
+    await tab.until('stale');
+    assert.match(await tab.text('#error'), /still waiting.*stale/s);
+  } finally {
+    thaw();
+    await tab.page.unrouteAll({ behavior: 'wait' });
+  }
+  await tab.until('live');
+}
+
+/** @param {Tab} tab */
 async function stoppedCopy(tab) {
   const copy = { partitions: 3, source: 'kafka-1:9092', complete_ago_ms: 600_000, is_stale: true, stopped: [] };
   const stop = { partitions: 'partitions 0-1', cause: 'the source has <b>lost</b> records', advice: 'copy it again with `ringfence mirror resync`' };
@@ -186,6 +211,8 @@ export async function constructed({ tab, check }) {
   await check('constructed: the balancer shows its progress', () => balancer(tab));
   await check('constructed: a share group shows its counts', () => shareGroup(tab));
   await check('constructed: a partition without a commit shows its lag', () => withoutCommit(tab));
+  await check('constructed: a partial list of groups says so', () => missingGroups(tab));
+  await check('constructed: the page of a frozen broker is not live', () => frozenBroker(tab));
   await check('constructed: a stopped copy shows its cause and the next step', () => stoppedCopy(tab));
   await check('constructed: a search at its limit can be continued', () => pausedSearch(tab));
   await check('constructed: 401, 403 and 503 are explained', () => errors(tab));

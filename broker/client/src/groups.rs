@@ -30,13 +30,13 @@ use ringfence_protocol::native::{Isolation, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST
 
 use super::ClientError;
 use super::transport::Transport;
-pub use lag::total_lag;
+pub use lag::{ClusterLags, total_lag};
 pub use shares::{Deliveries, QueueState, SHARE};
 pub use stored::StoredPartition;
 pub use transactions::{Listing, ONGOING, only_open};
 
 /// How long to retry while a coordinator moves or loads.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+pub const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Items of one OffsetFetch or OffsetCommit, well within the broker's limits.
 const CHUNK: usize = 100;
@@ -160,12 +160,23 @@ pub struct Member {
 pub struct GroupClient {
     brokers: Vec<String>,
     transport: Transport,
+    silent: BTreeSet<i32>,
 }
 
 impl GroupClient {
     /// `brokers` are native addresses.
     pub fn new(brokers: Vec<String>, transport: Transport) -> GroupClient {
-        GroupClient { brokers, transport }
+        GroupClient {
+            brokers,
+            transport,
+            silent: BTreeSet::new(),
+        }
+    }
+
+    /// Listings and log bounds do not wait for these nodes.
+    #[must_use]
+    pub fn without(self, silent: BTreeSet<i32>) -> GroupClient {
+        GroupClient { silent, ..self }
     }
 
     async fn call_any<T: Field>(&mut self, header: RequestHeader, body: &dyn Field) -> Result<T> {
@@ -264,15 +275,7 @@ impl GroupClient {
 
     /// Creates no topic.
     async fn metadata(&mut self, names: impl IntoIterator<Item = &str>) -> Result<MetadataResponse> {
-        let topics = BTreeSet::from_iter(names).into_iter().map(|name| TopicNamed {
-            name: Some(name.to_owned()),
-            ..TopicNamed::default()
-        });
-        let request = MetadataRequest {
-            topics: Some(topics.collect()),
-            create_missing: false,
-            ..MetadataRequest::default()
-        };
+        let request = metadata_request(names);
         retry(async || self.call_any(Api::Metadata.header(9), &request).await).await
     }
 
@@ -285,6 +288,9 @@ impl GroupClient {
         let metadata = self.metadata(partitions.map(|(topic, _)| topic.as_str())).await?;
         let mut found = Positions::new();
         for broker in &metadata.brokers {
+            if self.silent.contains(&broker.node) {
+                continue;
+            }
             let topics = metadata.topics.iter().map(|topic| {
                 let led = topic.partitions.iter().filter(|part| part.leader == broker.node);
                 let partitions = led.map(|part| PartitionTime {
@@ -498,6 +504,18 @@ fn flatten(topics: impl Iterator<Item = (String, Vec<i32>)>) -> Vec<TopicPartiti
     topics
         .flat_map(|(name, partitions)| std::iter::repeat(name).zip(partitions))
         .collect()
+}
+
+fn metadata_request<'a>(names: impl IntoIterator<Item = &'a str>) -> MetadataRequest {
+    let topics = BTreeSet::from_iter(names).into_iter().map(|name| TopicNamed {
+        name: Some(name.to_owned()),
+        ..TopicNamed::default()
+    });
+    MetadataRequest {
+        topics: Some(topics.collect()),
+        create_missing: false,
+        ..MetadataRequest::default()
+    }
 }
 
 fn fetch_all<'a>(groups: impl IntoIterator<Item = &'a str>) -> OffsetFetchRequest {

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use ringfence_client::broker_state::metric;
-use ringfence_client::groups::{GroupClient, GroupLag, Listing, Positions, address};
+use ringfence_client::groups::{ClusterLags, GroupClient, Listing, Positions, address};
 use ringfence_client::{Client, ClientConfig, ClusterView};
 use ringfence_engine::io::uring::now;
 use ringfence_engine::types::{ShardId, TopicId};
@@ -27,6 +27,8 @@ const MIN_AGE: Duration = Duration::from_secs(1);
 const AGE_PER_PARTITION: Duration = Duration::from_micros(1000);
 /// The same for consumer groups.
 const AGE_PER_GROUP: Duration = Duration::from_millis(10);
+/// How long the list of groups waits for coordinators that move or load.
+const COORDINATOR_PATIENCE: Duration = Duration::from_secs(1);
 const AGE_PER_TRANSACTION: Duration = Duration::from_millis(1);
 const MAX_TRANSACTIONS_PER_BROKER: usize = 5000;
 /// How long a page waits for a broker without which it can still be shown.
@@ -132,7 +134,8 @@ impl Snapshot {
     }
 
     pub(super) fn group_client(&self) -> GroupClient {
-        GroupClient::new(self.addresses(), self.client.transport())
+        let silent = self.look.silent.iter().map(|node| node.0.cast_signed());
+        GroupClient::new(self.addresses(), self.client.transport()).without(silent.collect())
     }
 
     fn impatient_client(&self) -> GroupClient {
@@ -190,7 +193,7 @@ impl<T> Cached<T> {
 pub(super) struct Cluster {
     broker: OwnBroker,
     snapshot: Cached<Snapshot>,
-    groups: Cached<Vec<GroupLag>>,
+    groups: Cached<ClusterLags>,
     transactions: Cached<Listing<DescribedTransaction>>,
     /// One for each [`Sort`].
     traffic: [Cached<TrafficReport>; 3],
@@ -261,11 +264,12 @@ impl Cluster {
         self.balance.get(load).await
     }
 
-    pub(super) async fn groups(&self) -> Result<Rc<Vec<GroupLag>>, ApiError> {
-        let load = async |_: Option<&Vec<GroupLag>>| {
-            let groups = self.snapshot().await?.group_client().lags().await?;
-            let age = AGE_PER_GROUP.mul_f64(groups.len() as f64);
-            Ok((groups, age))
+    pub(super) async fn groups(&self) -> Result<Rc<ClusterLags>, ApiError> {
+        let load = async |_: Option<&ClusterLags>| {
+            let mut client = self.snapshot().await?.group_client();
+            let lags = client.cluster_lags(COORDINATOR_PATIENCE).await?;
+            let age = AGE_PER_GROUP.mul_f64(lags.groups.len() as f64);
+            Ok((lags, age))
         };
         self.groups.get(load).await
     }

@@ -23,6 +23,7 @@ pub(super) async fn list(cluster: &Cluster, access: &Access, query: &Query) -> R
             .is_none_or(|wanted| access.sees(wanted) && listed.topics.contains_key(wanted))
     };
     let groups: Vec<&GroupLag> = all
+        .groups
         .iter()
         .filter(|listed| is_listed(&listed.group.group) && reads_topic(listed))
         .collect();
@@ -30,7 +31,7 @@ pub(super) async fn list(cluster: &Cluster, access: &Access, query: &Query) -> R
         .page(&groups)?
         .map(|listed| summary(listed, access))
         .collect();
-    Ok(json!({"total": groups.len(), "groups": page}))
+    Ok(json!({"total": groups.len(), "groups": page, "errors": all.errors}))
 }
 
 fn summary(listed: &GroupLag, access: &Access) -> Value {
@@ -51,12 +52,14 @@ pub(super) async fn get(
     query: &Query,
 ) -> Result<Value, ApiError> {
     // Looking for the coordinator of an unknown group could create the offsets topic.
-    if cluster
-        .groups()
-        .await?
-        .iter()
-        .all(|listed| listed.group.group != id)
-    {
+    let all = cluster.groups().await?;
+    if all.groups.iter().all(|listed| listed.group.group != id) {
+        if !all.errors.is_empty() {
+            return Err(ApiError::Unavailable(format!(
+                "cannot tell whether group '{id}' exists: {}",
+                all.errors.join("; ")
+            )));
+        }
         return Err(ApiError::NotFound(format!(
             "group '{id}' does not exist; the list of groups shows those that do"
         )));

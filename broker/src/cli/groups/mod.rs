@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use ringfence_client::Client;
-use ringfence_client::groups::{Description, GroupClient, GroupClientError, SHARE, total_lag};
+use ringfence_client::groups::{Description, GroupClient, GroupClientError, RETRY_TIMEOUT, SHARE, total_lag};
 use ringfence_core::text::joined;
 use serde_json::{Value, json};
 
@@ -151,7 +151,8 @@ async fn delete(groups: &mut GroupClient, group: &str) -> Result<Done, CliError>
 async fn list(groups: &mut GroupClient, as_json: bool) -> Result<(), CliError> {
     let mut table = Table::new(&["GROUP", "PROTOCOL", "STATE", "LAG", "TOPICS"]);
     let mut objects = Vec::new();
-    for listed in groups.lags().await? {
+    let all = groups.cluster_lags(RETRY_TIMEOUT).await?;
+    for listed in all.groups {
         let (group, total) = (listed.group, total_lag(listed.topics.values().copied()));
         objects.push(json!({"group": group.group, "protocol": group.group_type, "state": group.state, "lag": total, "topics": listed.topics}));
         let topics = joined(&listed.topics.keys().collect::<Vec<_>>());
@@ -164,9 +165,16 @@ async fn list(groups: &mut GroupClient, as_json: bool) -> Result<(), CliError> {
         ]);
     }
     if as_json {
-        output::json(&objects)
+        output::json(&objects)?;
     } else {
-        table.print()
+        table.print()?;
+    }
+    match all.errors.is_empty() {
+        true => Ok(()),
+        false => Err(CliError::failed(format!(
+            "the list may be incomplete: {}",
+            all.errors.join("; ")
+        ))),
     }
 }
 

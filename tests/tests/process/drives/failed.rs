@@ -70,6 +70,17 @@ fn check_listings(broker: &Broker) {
             .count()
             == 1
     });
+    let console = |route: &str| {
+        let path = format!("/api/v1/{route}");
+        ringfence_harness::http::get(broker.setup.admin, &path, broker.setup.identity()).expect("a response")
+    };
+    wait_until("the console says that groups are missing", || {
+        let (status, body) = console("groups");
+        status == 200 && body.contains(r#""total":1"#) && body.contains("no coordinator has listed")
+    });
+    for group in ["a", "b"] {
+        assert_ne!(console(&format!("group?id={group}")).0, 404, "{group}");
+    }
 }
 
 fn check_reports(broker: &Broker, lost: i32) {

@@ -59,7 +59,7 @@
  *     pending_deletion_bytes: number, grace_ms: number | null} | null}} topic
  * @property {Epochs} epochs
  * @property {{log_start: number, high_watermark: number, next: number, records: LogRecord[]}} records
- * @property {{total: number, groups: Group[]}} groups
+ * @property {{total: number, groups: Group[], errors: string[]}} groups
  * @property {{state: string, protocol: string, total: number,
  *   members: {id: string, client: string, host: string, partitions: number}[],
  *   partitions: (PartitionId & Queue & {committed: Maybe, end: Maybe, lag: Maybe, member: string | null})[]}} group

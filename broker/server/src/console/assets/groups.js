@@ -4,7 +4,7 @@ import { get } from './api.js';
 import { h } from './dom.js';
 import { UNKNOWN, count } from './format.js';
 import { href } from './route.js';
-import { badge, card, filter, heading, pager, paging, partitionLink, stats, table, topicLink } from './widgets.js';
+import { badge, card, filter, heading, incomplete, pager, paging, partitionLink, stats, table, topicLink } from './widgets.js';
 
 const TOPICS_SHOWN = 5;
 
@@ -23,11 +23,14 @@ function topics(group) {
 
 /** @type {import('./route.js').Page} */
 export async function groupsPage(route, signal) {
-  const { total, groups } = await get('groups', { filter: route.query.filter ?? null, ...paging(route) }, signal);
+  const { total, groups, errors } = await get('groups', { filter: route.query.filter ?? null, ...paging(route) }, signal);
+  const isPartial = errors.length > 0;
+  const none = isPartial ? 'None among the groups that could be listed.' : route.query.filter ? 'No group matches the filter.' : 'No consumer groups.';
   return [
-    heading('Consumer groups', [], badge('plain', count(total)), filter(route, 'Filter groups')),
+    heading('Consumer groups', [], badge('plain', `${isPartial ? 'at least ' : ''}${count(total)}`), filter(route, 'Filter groups')),
+    incomplete(errors),
     h('section', { class: 'card' },
-      table(groups, (group) => group.id, route.query.filter ? 'No group matches the filter.' : 'No consumer groups.', [
+      table(groups, (group) => group.id, none, [
         ['Group', ({ id }) => h('a', { href: href('group', { id }) }, id), 'name'],
         ['State', (group) => stateBadge(group.state)],
         ['Protocol', (group) => group.type],

@@ -18,6 +18,8 @@ import { transactionsPage } from './transactions.js';
 import { empty, notice, prose } from './widgets.js';
 
 const REFRESH_MS = 2000;
+/** A running broker responds within 4 s, if only with an error. */
+const OVERDUE_MS = 5000;
 const DEBOUNCE_MS = 150;
 
 /** Each page, and the tab that it belongs to. @type {Map<string, [import('./route.js').Page, string]>} */
@@ -72,6 +74,9 @@ function schedule(delay) {
 async function refresh() {
   const { signal } = (request = new AbortController());
   const route = current();
+  const overdue = window.setTimeout(() => {
+    if (!signal.aborted && loadedAt !== null) showError(new ApiError(0, `No response for ${OVERDUE_MS / 1000} s; still waiting.`));
+  }, OVERDUE_MS);
   try {
     const [page] = PAGES.get(route.page) ?? [];
     if (!page) throw new ApiError(404, `There is no page "${route.page}"; choose one above.`);
@@ -88,6 +93,8 @@ async function refresh() {
     showError(error);
     // Another attempt would open the browser's sign-in dialog again and again.
     if (error instanceof ApiError && error.status === 401) return;
+  } finally {
+    clearTimeout(overdue);
   }
   if (!document.hidden) schedule(REFRESH_MS);
 }

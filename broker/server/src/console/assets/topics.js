@@ -54,8 +54,8 @@ async function throughput(topic, signal) {
 
 /** @param {string} topic @param {AbortSignal} signal */
 async function consumers(topic, signal) {
-  const { total, groups } = await get('groups', { topic }, signal);
-  return [table(groups, (group) => group.id, 'No group is known to read this topic.', [
+  const { total, groups, errors } = await get('groups', { topic }, signal);
+  return [incomplete(errors), table(groups, (group) => group.id, 'No group is known to read this topic.', [
     ['Group', ({ id }) => h('a', { href: href('group', { id }) }, id), 'name'],
     ['State', (group) => stateBadge(group.state)],
     ['Lag', (group) => count(group.topics.find((read) => read.topic === topic)?.lag ?? null), 'number'],
