@@ -133,7 +133,7 @@ async function behindPrefix(tab) {
 /** @param {Tab} tab */
 async function shareGroup(tab) {
   const queue = { topic: 'jobs', partition: 0, offset: 11, in_flight: 22, redelivered: 33, reached_delivery_limit: 44, lag: 55 };
-  await respond(tab, 200, { state: 'Stable', protocol: 'share', total: 1, members: [], partitions: [queue] });
+  await respond(tab, 200, { state: 'Stable', protocol: 'share', lag: 55, total: 1, members: [], partitions: [queue] });
   await tab.visit('group?id=workers');
   assert.match(await tab.text(), /In flight.*Redelivered.*Reached limit.*Lag.*11.*22.*33.*44.*55/is);
 }
@@ -142,9 +142,23 @@ const UNCOMMITTED = { topic: 'orders', partition: 1, committed: null, end: 250, 
 
 /** @param {Tab} tab */
 async function withoutCommit(tab) {
-  await respond(tab, 200, { state: 'Empty', protocol: 'classic', total: 1, members: [], partitions: [UNCOMMITTED] });
+  await respond(tab, 200, { state: 'Empty', protocol: 'classic', lag: 250, total: 1, members: [], partitions: [UNCOMMITTED] });
   await tab.visit('group?id=billing');
   assert.deepEqual(await tab.rows('Offsets and lag'), [['orders/1', '–', 'none', '250', '250']]);
+}
+
+/** @param {Tab} tab */
+async function lagOnPhone(tab) {
+  const groups = [{ id: 'billing', state: 'Empty', type: 'classic', lag: 250, topics: [{ topic: 'orders', lag: 250 }] }];
+  await respond(tab, 200, { groups, errors: [], state: 'Empty', protocol: 'classic', lag: 1250, total: 1, members: [], partitions: [UNCOMMITTED] });
+  await tab.page.setViewportSize(PHONE);
+  for (const route of ['groups', 'group?id=billing']) {
+    await tab.visit(route);
+    const box = await tab.page.locator('main td:last-child').boundingBox();
+    assert.ok(box && box.x >= 0 && box.x + box.width <= PHONE.width, `the lag is off the screen in ${route}`);
+  }
+  assert.match(await tab.text('.stats'), /Total lag\s+1,250/);
+  await tab.page.setViewportSize(DESKTOP);
 }
 
 /** @param {Tab} tab */
@@ -213,6 +227,7 @@ export async function constructed({ tab, check }) {
   await check('constructed: a partition without a commit shows its lag', () => withoutCommit(tab));
   await check('constructed: a partial list of groups says so', () => missingGroups(tab));
   await check('constructed: the page of a frozen broker is not live', () => frozenBroker(tab));
+  await check('constructed: a phone shows the lag and its total', () => lagOnPhone(tab));
   await check('constructed: a stopped copy shows its cause and the next step', () => stoppedCopy(tab));
   await check('constructed: a search at its limit can be continued', () => pausedSearch(tab));
   await check('constructed: 401, 403 and 503 are explained', () => errors(tab));

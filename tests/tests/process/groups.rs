@@ -139,6 +139,7 @@ fn partitions_without_a_committed_offset_count_in_full() {
     let described = json(broker, &["groups", "describe", "g"]);
     let shown: Value = serde_json::from_str(&broker.admin("/api/v1/group?id=g")).expect("JSON");
     for (group, offset) in [(&described, "offset"), (&shown, "committed")] {
+        assert_eq!(group["lag"], 3, "{group}");
         assert_eq!(group["partitions"][1]["lag"], 2, "{group}");
         assert!(group["partitions"][1][offset].is_null(), "{group}");
     }

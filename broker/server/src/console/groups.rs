@@ -77,6 +77,7 @@ pub(super) async fn get(
         "state": description.state,
         "protocol": description.protocol,
         "members": description.members.iter().map(member).collect::<Vec<_>>(),
+        "lag": total_lag(partitions.iter().map(|it| it["lag"].as_i64())),
         "total": partitions.len(),
         "partitions": page,
     }))

@@ -243,6 +243,7 @@ async fn describe(groups: &mut GroupClient, group: &str) -> Result<Done, CliErro
         SHARE => queues(groups, group).await?,
         _ => offsets(groups, group, &described).await?,
     };
+    let lag = total_lag(objects.iter().map(|it| it["lag"].as_i64()));
     let (protocol, state) = (described.protocol, &described.state);
     let members = described
         .members
@@ -250,11 +251,12 @@ async fn describe(groups: &mut GroupClient, group: &str) -> Result<Done, CliErro
         .map(|member| json!({"id": member.id, "client": member.client, "host": member.host}));
     Ok(Done {
         text: format!(
-            "{}: {state}, {protocol} protocol, {} member(s)\n\n{}",
+            "{}: {state}, {protocol} protocol, {} member(s), lag {}\n\n{}",
             printable(group),
             members.len(),
+            or_dash(lag),
             table.text().trim_end()
         ),
-        object: json!({"group": group, "protocol": protocol, "state": state, "members": Vec::from_iter(members), "partitions": objects}),
+        object: json!({"group": group, "protocol": protocol, "state": state, "lag": lag, "members": Vec::from_iter(members), "partitions": objects}),
     })
 }

@@ -60,7 +60,7 @@
  * @property {Epochs} epochs
  * @property {{log_start: number, high_watermark: number, next: number, records: LogRecord[]}} records
  * @property {{total: number, groups: Group[], errors: string[]}} groups
- * @property {{state: string, protocol: string, total: number,
+ * @property {{state: string, protocol: string, total: number, lag: Maybe,
  *   members: {id: string, client: string, host: string, partitions: number}[],
  *   partitions: (PartitionId & Queue & {committed: Maybe, end: Maybe, lag: Maybe, member: string | null})[]}} group
  * @property {{total: number, transactions: Transaction[], errors: string[]}} transactions

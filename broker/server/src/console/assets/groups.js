@@ -29,7 +29,7 @@ export async function groupsPage(route, signal) {
   return [
     heading('Consumer groups', [], badge('plain', `${isPartial ? 'at least ' : ''}${count(total)}`), filter(route, 'Filter groups')),
     incomplete(errors),
-    h('section', { class: 'card' },
+    h('section', { class: 'card', 'data-key': 'Groups' },
       table(groups, (group) => group.id, none, [
         ['Group', ({ id }) => h('a', { href: href('group', { id }) }, id), 'name'],
         ['State', (group) => stateBadge(group.state)],
@@ -56,11 +56,11 @@ function queues(partitions) {
 /** @type {import('./route.js').Page} */
 export async function groupPage(route, signal) {
   const id = route.query.id ?? '';
-  const { state, protocol, members, partitions, total } = await get('group', { id, ...paging(route) }, signal);
+  const { state, protocol, members, partitions, total, lag } = await get('group', { id, ...paging(route) }, signal);
   const max = Math.max(1, ...partitions.map((row) => row.lag ?? 0));
   return [
     heading(id, [['Consumer groups', href('groups')]], stateBadge(state)),
-    stats([['Protocol', protocol || UNKNOWN], ['Members', count(members.length)], ['Partitions', count(total)]]),
+    stats([['Protocol', protocol || UNKNOWN], ['Members', count(members.length)], ['Partitions', count(total)], ['Total lag', count(lag)]]),
     card('Offsets and lag',
       protocol === 'share' ? queues(partitions) : table(partitions, (row) => `${row.topic}/${row.partition}`, 'No committed offsets.', [
         ['Partition', (row) => partitionLink(row), 'name'],
