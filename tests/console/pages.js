@@ -67,6 +67,7 @@ async function topics({ tab }) {
   const { page } = tab;
   await tab.visit('topics');
   await tab.screenshot('topics');
+  assert.match(await tab.text('thead'), /Replicas\s+Offsets\s+Size/i);
   await page.getByLabel('Filter topics').pressSequentially('wid');
   await eventually(async () => assert.deepEqual((await tab.rows('')).map((row) => row.slice(0, 3)), [['wide', 'ok', '130']]));
   assert.equal(await page.evaluate(() => document.activeElement?.getAttribute('name')), 'filter');

@@ -321,9 +321,15 @@ fn truncation_event(broker: u32, truncation: &Truncation, committed_lost: Loss) 
         bytes,
         ..
     } = *truncation;
+    // Like the console's other ranges, it includes its end.
+    let what = match from.saturating_sub(to) {
+        0 => format!("its log at offset {to}"),
+        1 => format!("offset {to}"),
+        _ => format!("offsets {to} to {}", from - 1),
+    };
     Event {
         time_ms,
-        text: format!("Broker {broker} truncated offsets {to}..{from} of epoch {epoch}"),
+        text: format!("Broker {broker} truncated {what} of epoch {epoch}"),
         cause: Some(truncation_cause(truncation)),
         detail: Detail::Truncation {
             broker,

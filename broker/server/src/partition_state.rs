@@ -81,6 +81,16 @@ pub fn state(standing: &PartitionStatus, live: &BTreeSet<NodeId>) -> State {
     }
 }
 
+/// The `worst` state of a partition, and the milder ones that it hides but that are counted too.
+pub fn conditions(worst: State, standing: &PartitionStatus) -> Vec<State> {
+    let without = out_of_sync(standing);
+    let hidden = [(!without.is_empty()).then_some(State::UnderReplicated { without })];
+    let rank = worst.rank();
+    let mut all = vec![worst];
+    all.extend(hidden.into_iter().flatten().filter(|it| it.rank() > rank));
+    all
+}
+
 fn awaited(standing: &PartitionStatus, live: &BTreeSet<NodeId>) -> Vec<NodeId> {
     let candidates = [standing.isr.as_slice(), &standing.eligible].concat();
     let missing = awaited_replicas(&candidates, &standing.replicas, |node| live.contains(&node));
@@ -200,6 +210,18 @@ mod tests {
             let shown = state(&offline, &nodes(live).into_iter().collect()).to_string();
             assert_eq!(shown, format!("offline, waits for {awaited}"));
         }
+    }
+
+    fn ranks(standing: &PartitionStatus) -> Vec<u8> {
+        let all = conditions(state(standing, &BTreeSet::new()), standing);
+        all.iter().map(State::rank).collect()
+    }
+
+    #[test]
+    fn an_offline_partition_counts_as_under_replicated_too() {
+        assert_eq!(ranks(&standing(None, &[1, 2], &[1])), [0, 3]);
+        assert_eq!(ranks(&standing(Some(1), &[1, 2], &[1])), [3]);
+        assert_eq!(ranks(&standing(Some(1), &[1, 2], &[1, 2])), [6]);
     }
 
     #[test]

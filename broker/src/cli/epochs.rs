@@ -23,7 +23,7 @@ const LABEL_WIDTH: usize = 12;
   ringfence epochs events --partition 3
   ringfence epochs events --partition 3 --json | jq .verdict
 
-Ranges exclude their end. Brokers remember events until they restart.")]
+JSON ranges exclude their end. Brokers remember events until they restart.")]
 pub(super) struct Epochs {
     /// The topic
     topic: String,

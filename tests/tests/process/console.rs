@@ -370,7 +370,7 @@ fn an_unclean_election_is_shown_with_what_it_lost() {
     let timeline = get(cluster.node(second), route);
     assert_ne!(timeline["verdict"]["committed_lost"], "no", "{timeline}");
     let text = run(cluster.node(first), "epochs orders --partition 0", b"");
-    let truncation = format!("Broker {first} truncated offsets 10..15");
+    let truncation = format!("Broker {first} truncated offsets 10 to 14");
     for words in [
         &truncation,
         "uncleanly",

@@ -77,7 +77,7 @@ fn only_a_complete_history_of_clean_elections_clears_a_truncation() {
             both(false),
             Some(tail(100, Diverged)),
             Loss::No,
-            "Broker 1 truncated offsets 100..120",
+            "Broker 1 truncated offsets 100 to 119",
         ),
         (
             both(true),

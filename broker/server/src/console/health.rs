@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::api::ApiRequest;
 use super::cluster::{Cluster, Snapshot};
-use crate::partition_state::{State, observed_state};
+use crate::partition_state::{State, conditions, observed_state};
 
 const MAX_EXAMPLES: usize = 10;
 /// The threshold of the alert for slow syncs.
@@ -199,12 +199,10 @@ fn of_broker(snapshot: &Snapshot, node: NodeId, found: BrokerProblem) -> Option<
 
 /// One problem per kind of state.
 fn of_partitions(snapshot: &Snapshot, access: &Access) -> Vec<Problem> {
-    let states = snapshot.partitions().map(|(topic, standing)| {
-        (
-            observed_state(standing, &snapshot.look.live, &snapshot.look.silent),
-            topic,
-            standing.partition.index,
-        )
+    let states = snapshot.partitions().flat_map(|(topic, standing)| {
+        let worst = observed_state(standing, &snapshot.look.live, &snapshot.look.silent);
+        let all = conditions(worst, standing).into_iter();
+        all.map(move |state| (state, topic, standing.partition.index))
     });
     let mut unhealthy: Vec<_> = states
         .filter(|(state, ..)| Severity::of(state) != Severity::Ok)

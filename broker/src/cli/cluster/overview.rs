@@ -9,7 +9,7 @@ use ringfence_protocol::topic_name::is_internal_topic;
 use super::text::{self, Row};
 use crate::cli::followers;
 use crate::cli::output::Table;
-use ringfence_server::partition_state::State;
+use ringfence_server::partition_state::{State, conditions};
 
 /// Of unhealthy partitions and healthy topics together.
 const MAX_ROWS: usize = 12;
@@ -50,8 +50,10 @@ fn problems(look: &ClusterView, rows: &[Row<'_>]) -> String {
             lines += &format!("broker {node}: behind its leaders\n");
         }
     }
-    for alike in rows.chunk_by(|a, b| a.0.rank() == b.0.rank()) {
-        let what = match alike[0].0 {
+    let mut states = Vec::from_iter(rows.iter().flat_map(|row| conditions(row.0.clone(), row.2)));
+    states.sort_by_key(State::rank);
+    for alike in states.chunk_by(|a, b| a.rank() == b.rank()) {
+        let what = match alike[0] {
             State::Offline { .. } => "are offline",
             State::LeaderUnresponsive(_) => "have a leader that does not respond",
             State::Fenced(_) => "refuse writes",

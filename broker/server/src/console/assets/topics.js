@@ -20,7 +20,7 @@ export async function topicsPage(route, signal) {
         ['State', (topic) => (topic.unhealthy > 0 ? badge('warning', `${count(topic.unhealthy)} unhealthy`) : badge('ok', 'ok'))],
         ['Partitions', (topic) => count(topic.partitions), 'number'],
         ['Replicas', (topic) => count(topic.replicas), 'number'],
-        ['Records', (topic) => count(topic.records), 'number'],
+        ['Offsets', (topic) => count(topic.records), 'number'],
         ['Size', (topic) => bytes(topic.bytes), 'number'],
       ]),
       pager(route, total)),
