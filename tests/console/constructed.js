@@ -23,7 +23,7 @@ function log(bounds, uncommitted = 0) {
 /** @param {number[]} bounds @returns {Epochs} */
 function history(bounds) {
   return {
-    leader: 2, leader_epoch: bounds.length - 1, isr: [2],
+    leader: 2, leader_epoch: bounds.length - 1, isr: [2], forgotten_epoch: null,
     verdict: { committed_lost: 'yes', text: 'An unclean election removed 20 committed records from broker 1.' },
     replicas: [
       { broker: 1, role: 'out of sync', error: null, log: log(bounds.slice(0, -1)) },
@@ -92,6 +92,13 @@ async function damageAndMoves(tab) {
   assert.deepEqual(await tab.rows('Damaged ranges'), [['orders/4', '1', '5–8', 'damaged', '1970-01-01 00:00:00.000', 'bad checksum']]);
   assert.deepEqual(await tab.rows('Reassignments'), [['orders/4', '1, 2, 4', '4', '1']]);
   assert.match(await tab.text(), /may be incomplete\s+broker 3 is down/);
+}
+
+/** @param {Tab} tab */
+async function forgottenElection(tab) {
+  await respond(tab, 200, { ...history([0, 5, 9]), events: [], forgotten_epoch: 2, verdict: { committed_lost: 'no', text: '' } });
+  await tab.visit('partition?topic=constructed&partition=0');
+  assert.match(await tab.text('#verdict .notice.info'), /since epoch 2 began; earlier history is forgotten/);
 }
 
 /** @param {Tab} tab */
@@ -221,6 +228,7 @@ export async function constructed({ tab, check }) {
   });
   await check('constructed: 200 epochs stay legible', () =>
     staysLegible(tab, 'flapping', [0, ...Array.from({ length: 200 }, (_, epoch) => BIG + 10 * epoch)]));
+  await check('constructed: a forgotten election is not shown as harmless', () => forgottenElection(tab));
   await check('constructed: damage and reassignments are listed', () => damageAndMoves(tab));
   await check('constructed: the balancer shows its progress', () => balancer(tab));
   await check('constructed: a share group shows its counts', () => shareGroup(tab));

@@ -70,6 +70,8 @@ pub struct Timeline {
     pub leader_epoch: u32,
     pub isr: Vec<u32>,
     pub verdict: Verdict,
+    /// The newest epoch whose election no running broker remembers. Losses up to that election are unknown.
+    pub forgotten_epoch: Option<u32>,
     pub replicas: Vec<Replica>,
     /// Oldest first.
     pub events: Vec<Event>,
@@ -114,13 +116,21 @@ impl Timeline {
         let worst = findings
             .into_iter()
             .max_by_key(|(time_ms, verdict)| (verdict.committed_lost, *time_ms));
+        let mut verdict = worst.map_or_else(|| nothing_recorded(&replicas), |(_, verdict)| verdict);
+        let forgotten_epoch = history.forgotten(info.leader_epoch.0);
+        verdict.text.extend(forgotten_epoch.map(|epoch| {
+            format!(
+                " Losses up to the election of epoch {epoch} are unknown: no running broker remembers it."
+            )
+        }));
         Timeline {
             topic: topic.to_owned(),
             partition: info.index,
             leader: info.leader.map(|node| node.0),
             leader_epoch: info.leader_epoch.0,
             isr: info.isr.iter().map(|node| node.0).collect(),
-            verdict: worst.map_or_else(|| nothing_recorded(&replicas), |(_, verdict)| verdict),
+            verdict,
+            forgotten_epoch,
             replicas,
             events,
         }
@@ -151,6 +161,17 @@ impl<'a> History<'a> {
             .filter(|change| change.unclean && change.is_election() && change.after.leader.is_some())
     }
 
+    fn is_recorded(&self, epoch: u32) -> bool {
+        self.0
+            .values()
+            .any(|change| change.is_election() && change.after.leader_epoch == epoch)
+    }
+
+    /// Nothing can have been lost before epoch 2, because the partition began empty.
+    fn forgotten(&self, leader_epoch: u32) -> Option<u32> {
+        (2..=leader_epoch).rfind(|epoch| !self.is_recorded(*epoch))
+    }
+
     /// A clean election keeps every committed record, so a tail is uncommitted if all elections since it was written were clean.
     fn judge(&self, truncation: &Truncation) -> (Loss, String) {
         let Truncation {
@@ -160,11 +181,6 @@ impl<'a> History<'a> {
             ..
         } = *truncation;
         let since = truncation.epoch.saturating_add(1)..=truncation.leader_epoch;
-        let is_recorded = |epoch| {
-            self.0
-                .values()
-                .any(|change| change.is_election() && change.after.leader_epoch == epoch)
-        };
         let unclean = self
             .unclean()
             .find(|change| since.contains(&change.after.leader_epoch));
@@ -179,7 +195,7 @@ impl<'a> History<'a> {
                 Loss::Possibly,
                 format!("They may have been committed: the election of epoch {} was unclean.", change.after.leader_epoch),
             ),
-            _ if since.clone().all(is_recorded) => (
+            _ if since.clone().all(|epoch| self.is_recorded(epoch)) => (
                 Loss::No,
                 "Nothing committed was lost: they were above the high watermark and every election since was clean. \
                  Only producers with acks=1 can have had them acknowledged."

@@ -84,7 +84,10 @@ pub fn state(standing: &PartitionStatus, live: &BTreeSet<NodeId>) -> State {
 /// The `worst` state of a partition, and the milder ones that it hides but that are counted too.
 pub fn conditions(worst: State, standing: &PartitionStatus) -> Vec<State> {
     let without = out_of_sync(standing);
-    let hidden = [(!without.is_empty()).then_some(State::UnderReplicated { without })];
+    let hidden = [
+        (!without.is_empty()).then_some(State::UnderReplicated { without }),
+        standing.unclean.then_some(State::Unclean),
+    ];
     let rank = worst.rank();
     let mut all = vec![worst];
     all.extend(hidden.into_iter().flatten().filter(|it| it.rank() > rank));
@@ -222,6 +225,15 @@ mod tests {
         assert_eq!(ranks(&standing(None, &[1, 2], &[1])), [0, 3]);
         assert_eq!(ranks(&standing(Some(1), &[1, 2], &[1])), [3]);
         assert_eq!(ranks(&standing(Some(1), &[1, 2], &[1, 2])), [6]);
+    }
+
+    #[test]
+    fn a_missing_replica_hides_no_unclean_election() {
+        let unclean = PartitionStatus {
+            unclean: true,
+            ..standing(Some(1), &[1, 2], &[1])
+        };
+        assert_eq!(ranks(&unclean), [3, 5]);
     }
 
     #[test]

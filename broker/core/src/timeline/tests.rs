@@ -110,6 +110,19 @@ fn only_a_complete_history_of_clean_elections_clears_a_truncation() {
 }
 
 #[test]
+fn the_verdict_says_since_when_it_knows() {
+    for (remembered, forgotten) in [(vec![], Some(3)), (vec![3], Some(2)), (vec![2, 3], None)] {
+        let changes = remembered.into_iter().map(|epoch| election(epoch, false));
+        let merged = timeline(changes.collect(), Vec::new());
+        assert_eq!(merged.forgotten_epoch, forgotten);
+        assert_eq!(
+            merged.verdict.text.contains("Losses up to the election"),
+            forgotten.is_some()
+        );
+    }
+}
+
+#[test]
 fn a_change_is_listed_once_with_the_controllers_cause() {
     let decided = Change {
         cause: Some("broker 1 was down".to_owned()),

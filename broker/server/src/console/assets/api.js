@@ -32,7 +32,7 @@
  * @typedef {Happening & {kind: 'truncation', broker: number, from: number, to: number, epoch: Maybe,
  *   committed_lost: Lost}} Truncation
  * @typedef {{leader: Maybe, leader_epoch: number, isr: number[], verdict: {committed_lost: Lost, text: string},
- *   replicas: Replica[], events: (Change | Truncation)[]}} Epochs
+ *   forgotten_epoch: Maybe, replicas: Replica[], events: (Change | Truncation)[]}} Epochs
  * @typedef {{encoding: 'utf-8' | 'base64', data: string, bytes: number, truncated: boolean}} Payload
  * @typedef {{offset: number, timestamp_ms: Maybe, key: Payload | null, value: Payload | null,
  *   headers: {key: Payload, value: Payload | null}[], visibility: 'visible' | 'aborted' | 'pending' | null}} LogRecord

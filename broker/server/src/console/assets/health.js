@@ -19,7 +19,7 @@ export async function healthPage(_route, signal) {
     heading('Health', [], badge(status, problems.length > 0 ? plural(problems.length, 'problem') : 'healthy')),
     h('section', { id: 'problems', 'aria-label': 'Problems', 'aria-live': 'polite' }, problems.length > 0
       ? problems.map(describe)
-      : notice('ok', 'No problems', h('p', {}, 'Every partition has a leader and a full ISR.'))),
+      : notice('ok', 'No problems', h('p', {}, 'Every partition has a leader and a full ISR. Past losses are not listed here; see a partition\'s epoch timeline.'))),
     stats([
       ['Live brokers', h('a', { href: href('brokers') }, count(counts?.brokers ?? null))],
       ['Topics', h('a', { href: href('topics') }, count(counts?.topics ?? null))],

@@ -19,6 +19,12 @@ const VERDICTS = /** @type {const} */ ({
 const INSET = 34;
 const EPOCHS_LISTED = 6;
 
+/** @param {Epochs} data @returns {readonly [import('./widgets.js').Tone, string]} */
+function verdict({ verdict: { committed_lost: lost }, forgotten_epoch: forgotten }) {
+  if (lost !== 'no' || forgotten === null) return VERDICTS[lost];
+  return ['info', `No loss is known since epoch ${forgotten} began; earlier history is forgotten`];
+}
+
 /** @param {Id} id @param {string} page @param {...import('./dom.js').Child} beside */
 function header(id, page, ...beside) {
   return heading(`Partition ${id.partition}`, [['Topics', href('topics')], [id.topic, href('topic', { name: id.topic })]],
@@ -35,7 +41,7 @@ function kind(event) {
 /** @param {Epochs} data */
 function events(data) {
   return card('Events, newest first', table([...data.events].reverse(), (event) => `${event.time_ms} ${event.text}`,
-    'No recent elections, ISR changes or truncations.', [
+    'No running broker remembers an election, ISR change or truncation.', [
       ['Time (UTC)', (event) => time(event.time_ms), 'tight'],
       ['Kind', kind, 'tight'],
       ['Event', (event) => event.text, 'name'],
@@ -73,7 +79,7 @@ function idOf({ query }) {
 /** @type {import('./route.js').Page} */
 export async function partitionPage(route, signal) {
   const data = await get('epochs', idOf(route), signal);
-  const [tone, title] = VERDICTS[data.verdict.committed_lost];
+  const [tone, title] = verdict(data);
   return [
     header(idOf(route), route.page,
       data.leader === null ? badge('critical', 'no leader') : badge('plain', `leader ${data.leader}`),
