@@ -210,10 +210,11 @@ fn of_partitions(snapshot: &Snapshot, access: &Access) -> Vec<Problem> {
     // Take the examples from as many topics as possible, user topics first.
     unhealthy.sort_by_key(|(state, topic, index)| (state.rank(), *index, topic.starts_with("__"), *topic));
     let kinds = unhealthy.chunk_by(|a, b| a.0.rank() == b.0.rank()).map(|kind| {
-        let (what, detail) = explain(&kind[0].0);
         let visible = kind.iter().filter(|(_, topic, _)| access.sees(topic));
         let mut examples = Vec::from_iter(visible.take(MAX_EXAMPLES));
         examples.sort_by_key(|(_, topic, index)| (topic.starts_with("__"), *topic, *index));
+        // The detail is about the first partition that the reader sees.
+        let (what, detail) = explain(examples.first().map_or(&kind[0].0, |it| &it.0));
         Problem {
             partitions: examples
                 .iter()
@@ -249,11 +250,27 @@ fn of_moves(snapshot: &Snapshot, access: &Access) -> Option<Problem> {
     })
 }
 
+fn why_offline(wait_for: &[NodeId], cause: &str) -> String {
+    let noun = match wait_for {
+        [] => {
+            return "No replica of the first is known to be complete; see `ringfence elect --type unclean`."
+                .to_owned();
+        }
+        [_] => "broker",
+        _ => "brokers",
+    };
+    let colon = if cause.is_empty() { "" } else { ": " };
+    format!("The first waits for {noun} {}{colon}{cause}.", joined(wait_for))
+}
+
 fn explain(state: &State) -> (&'static str, String) {
     match state {
-        State::Offline { .. } => (
+        State::Offline { wait_for, cause } => (
             "offline",
-            format!("Nothing can be read or written there. The first is {state}."),
+            format!(
+                "Nothing can be read or written there. {}",
+                why_offline(wait_for, cause)
+            ),
         ),
         State::LeaderUnresponsive(leader) => (
             "with an unresponsive leader",
@@ -363,4 +380,19 @@ fn of_metrics(snapshot: &Snapshot) -> impl Iterator<Item = Problem> {
             let total: u64 = snapshot.nonzero(name).map(|(_, value)| value).sum();
             (total > 0).then(|| problem(severity, format!("{} {what}", count(total, noun)), detail))
         })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_offline_partition_is_explained_in_a_sentence() {
+        assert_eq!(why_offline(&[NodeId(2)], ""), "The first waits for broker 2.");
+        assert_eq!(
+            why_offline(&[NodeId(2), NodeId(3)], "a write failed"),
+            "The first waits for brokers 2,3: a write failed."
+        );
+        assert!(why_offline(&[], "").contains("--type unclean"));
+    }
 }
