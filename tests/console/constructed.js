@@ -6,6 +6,7 @@ import { DESKTOP, PHONE } from './browser.js';
 /** @typedef {import('./browser.js').Tab} Tab @typedef {import('./assets/api.js').Epochs} Epochs */
 
 const BIG = 50_000_000;
+const TOPIC = { name: 't', partitions: 3, replicas: 2, records: 7, bytes: 70, unhealthy: 0, offline: 0, severity: 'ok' };
 
 /** @param {Tab} tab @param {number} status @param {unknown} json */
 async function respond({ page }, status, json) {
@@ -99,6 +100,15 @@ async function forgottenElection(tab) {
   await respond(tab, 200, { ...history([0, 5, 9]), events: [], forgotten_epoch: 2, verdict: { committed_lost: 'no', text: '' } });
   await tab.visit('partition?topic=constructed&partition=0');
   assert.match(await tab.text('#verdict .notice.info'), /since epoch 2 began; earlier history is forgotten/);
+}
+
+/** @param {Tab} tab */
+async function offlineTopic(tab) {
+  const topics = [{ ...TOPIC, records: null, bytes: null, unhealthy: 3, offline: 1, severity: 'critical' }];
+  await respond(tab, 200, { total: 1, topics, errors: [] });
+  await tab.visit('topics');
+  assert.deepEqual(await tab.rows(''), [['t', '1 offline, 2 unhealthy', '3', '2', 'unknown', 'unknown']]);
+  assert.equal(await tab.page.locator('tbody .badge.critical').count(), 1);
 }
 
 /** @param {Tab} tab */
@@ -229,6 +239,7 @@ export async function constructed({ tab, check }) {
   await check('constructed: 200 epochs stay legible', () =>
     staysLegible(tab, 'flapping', [0, ...Array.from({ length: 200 }, (_, epoch) => BIG + 10 * epoch)]));
   await check('constructed: a forgotten election is not shown as harmless', () => forgottenElection(tab));
+  await check('constructed: an offline topic has no size', () => offlineTopic(tab));
   await check('constructed: damage and reassignments are listed', () => damageAndMoves(tab));
   await check('constructed: the balancer shows its progress', () => balancer(tab));
   await check('constructed: a share group shows its counts', () => shareGroup(tab));

@@ -3,8 +3,11 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use ringfence_client::ClusterView;
 use ringfence_core::metadata::records::awaited_replicas;
 use ringfence_core::text::joined;
+use ringfence_core::tier::Usage;
+use ringfence_engine::types::TopicId;
 use ringfence_protocol::native::{NodeId, PartitionStatus};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -122,6 +125,17 @@ pub fn is_moving(standing: &PartitionStatus) -> bool {
     !standing.adding.is_empty() || !standing.removing.is_empty()
 }
 
+/// The leader's report of its replica; `None` without a leader that responded.
+pub fn leader_report<'a>(look: &'a ClusterView, standing: &PartitionStatus) -> Option<&'a PartitionStatus> {
+    look.replica(standing.partition, standing.leader?)
+}
+
+/// The size of one copy of a topic, given that of its leaders' replicas. Records that the bucket has too count once.
+pub fn with_bucket(look: &ClusterView, topic: TopicId, local_bytes: u64) -> u64 {
+    let tier = Usage::of(&look.info, topic);
+    local_bytes.max(tier.map_or(0, |it| it.remote_bytes + it.upload_lag_bytes))
+}
+
 pub fn ids(nodes: &[NodeId]) -> Vec<u32> {
     nodes.iter().map(|node| node.0).collect()
 }
@@ -156,7 +170,7 @@ impl fmt::Display for State {
 
 #[cfg(test)]
 mod tests {
-    use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
+    use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId};
 
     use super::*;
 

@@ -359,6 +359,13 @@ fn an_unclean_election_is_shown_with_what_it_lost() {
     wait_for(cluster.node(second), "health", |health| {
         health["problems"][0]["title"] == "1 partition offline"
     });
+    wait_for(cluster.node(second), "topics?filter=orders", |list| {
+        let topic = &list["topics"][0];
+        topic["offline"] == 1
+            && topic["severity"] == "critical"
+            && topic["records"].is_null()
+            && topic["bytes"].is_null()
+    });
     run(
         cluster.node(second),
         "elect --type unclean --topic orders --confirm",

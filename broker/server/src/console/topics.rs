@@ -14,26 +14,56 @@ use serde_json::{Value, json};
 use super::api::{ApiError, Query};
 use super::cluster::{Cluster, REQUEST_TIMEOUT, Snapshot};
 use super::health::Severity;
-use crate::partition_state::{State, ids, observed_state};
+use crate::partition_state::{State, ids, leader_report, observed_state, with_bucket};
 
-#[derive(Debug, Clone, Default, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 struct Summary<'a> {
     #[serde(skip)]
     id: TopicId,
     name: &'a str,
     partitions: u32,
     replicas: usize,
-    records: u64,
-    bytes: u64,
+    /// Unknown, like `bytes`, unless the leaders of all partitions have reported.
+    records: Option<u64>,
+    bytes: Option<u64>,
     unhealthy: u32,
+    offline: u32,
+    severity: Severity,
 }
 
-impl Summary<'_> {
-    /// Counts the records in the bucket too, and those with a local copy once.
-    fn with_bucket(mut self, snapshot: &Snapshot) -> Self {
-        if let Some(tier) = Usage::of(&snapshot.look.info, self.id) {
-            self.bytes = self.bytes.max(tier.remote_bytes + tier.upload_lag_bytes);
+impl<'a> Summary<'a> {
+    fn new(id: TopicId, name: &'a str) -> Summary<'a> {
+        Summary {
+            id,
+            name,
+            partitions: 0,
+            replicas: 0,
+            records: Some(0),
+            bytes: Some(0),
+            unhealthy: 0,
+            offline: 0,
+            severity: Severity::Ok,
         }
+    }
+
+    fn add(&mut self, snapshot: &Snapshot, standing: &PartitionStatus, severity: Severity) {
+        let leader = leader_report(&snapshot.look, standing);
+        let records = leader.and_then(|it| Some(it.high_watermark?.0.saturating_sub(it.log_start?.0)));
+        self.partitions += 1;
+        self.replicas = self
+            .replicas
+            .max(standing.replicas.len().saturating_sub(standing.adding.len()));
+        self.records = self.records.zip(records).map(|(sum, more)| sum + more);
+        self.bytes = self.bytes.zip(leader).map(|(sum, it)| sum + it.bytes);
+        self.unhealthy += u32::from(severity != Severity::Ok);
+        self.offline += u32::from(standing.leader.is_none());
+        self.severity = self.severity.min(severity);
+    }
+
+    fn with_bucket(mut self, snapshot: &Snapshot) -> Self {
+        self.bytes = self
+            .bytes
+            .map(|local| with_bucket(&snapshot.look, self.id, local));
         self
     }
 }
@@ -60,41 +90,25 @@ impl BucketErrors {
     }
 }
 
-/// The size of the leader's replica.
-fn bytes(snapshot: &Snapshot, standing: &PartitionStatus) -> u64 {
-    let leader = standing
-        .leader
-        .and_then(|leader| snapshot.look.replica(standing.partition, leader));
-    leader.map_or(0, |leader| leader.bytes)
-}
-
 pub(super) fn list(snapshot: &Snapshot, access: &Access, query: &Query) -> Result<Value, ApiError> {
     let mut topics: BTreeMap<&str, Summary<'_>> = BTreeMap::new();
     let errors = BucketErrors::of(snapshot);
     for (name, standing) in snapshot.partitions() {
-        let topic = topics.entry(name).or_default();
-        let offsets = standing.high_watermark.zip(standing.log_start);
-        (topic.id, topic.name) = (standing.partition.topic, name);
-        topic.partitions += 1;
-        topic.replicas = topic
-            .replicas
-            .max(standing.replicas.len().saturating_sub(standing.adding.len()));
-        topic.records += offsets.map_or(0, |(end, start)| end.0.saturating_sub(start.0));
-        topic.bytes += bytes(snapshot, standing);
-        topic.unhealthy += u32::from(
-            Severity::of(&observed_state(
-                standing,
-                &snapshot.look.live,
-                &snapshot.look.silent,
-            )) != Severity::Ok
-                || errors.affect(snapshot, standing),
-        );
+        let state = observed_state(standing, &snapshot.look.live, &snapshot.look.silent);
+        let severity = match Severity::of(&state) {
+            Severity::Ok if errors.affect(snapshot, standing) => Severity::Warning,
+            severity => severity,
+        };
+        let topic = topics
+            .entry(name)
+            .or_insert_with(|| Summary::new(standing.partition.topic, name));
+        topic.add(snapshot, standing, severity);
     }
     let mut topics: Vec<_> = topics
         .into_values()
         .filter(|topic| query.matches(topic.name) && access.sees(topic.name))
         .collect();
-    topics.sort_by_key(|topic| topic.unhealthy == 0);
+    topics.sort_by_key(|topic| topic.severity);
     let page = query.page(&topics)?.map(|it| it.clone().with_bucket(snapshot));
     Ok(json!({"total": topics.len(), "topics": page.collect::<Vec<_>>()}))
 }
@@ -176,7 +190,7 @@ fn partition(
         "last_stable_offset": stable,
         "high_watermark": standing.high_watermark.map(|offset| offset.0),
         "log_end": standing.log_end.map(|offset| offset.0),
-        "bytes": bytes(snapshot, standing),
+        "bytes": leader_report(&snapshot.look, standing).map(|it| it.bytes),
         "severity": severity,
         "state": state,
     })

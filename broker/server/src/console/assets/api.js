@@ -20,7 +20,8 @@
  * @typedef {Record<'bytes_in' | 'bytes_out' | 'requests' | 'errors' | 'throttled', number>} Counts
  * @typedef {{per_second: Counts, total: Counts}} Usage
  * @typedef {Usage & {topic?: string, client_id?: string, user?: string, address?: string, broker?: number}} TrafficRow
- * @typedef {{name: string, partitions: number, replicas: number, records: Maybe, bytes: Maybe, unhealthy: number}} Topic
+ * @typedef {{name: string, partitions: number, replicas: number, records: Maybe, bytes: Maybe, unhealthy: number,
+ *   offline: number, severity: Severity}} Topic
  * @typedef {{partition: number, leader: Maybe, leader_epoch: number, replicas: number[], isr: number[], log_start: Maybe,
  *   last_stable_offset: Maybe, high_watermark: Maybe, log_end: Maybe, bytes: Maybe, severity: Severity, state: string}} Partition
  * @typedef {{epoch: number, start: number, end: number}} Epoch

@@ -8,6 +8,12 @@ import { href } from './route.js';
 import { sparkline } from './sparkline.js';
 import { badge, card, empty, filter, heading, incomplete, pager, paging, partitionLink, stats, table, tabs, topicLink } from './widgets.js';
 
+/** @param {import('./api.js').Topic} topic */
+function topicState({ severity, unhealthy, offline }) {
+  const kinds = Object.entries({ offline, unhealthy: unhealthy - offline }).filter(([, number]) => number > 0);
+  return badge(severity, kinds.map(([kind, number]) => `${count(number)} ${kind}`).join(', ') || 'ok');
+}
+
 /** @type {import('./route.js').Page} */
 export async function topicsPage(route, signal) {
   const { total, topics } = await get('topics', { filter: route.query.filter ?? null, ...paging(route) }, signal);
@@ -17,11 +23,11 @@ export async function topicsPage(route, signal) {
     h('section', { class: 'card' },
       table(topics, (topic) => topic.name, none, [
         ['Topic', (topic) => topicLink(topic.name), 'name'],
-        ['State', (topic) => (topic.unhealthy > 0 ? badge('warning', `${count(topic.unhealthy)} unhealthy`) : badge('ok', 'ok'))],
+        ['State', topicState],
         ['Partitions', (topic) => count(topic.partitions), 'number'],
         ['Replicas', (topic) => count(topic.replicas), 'number'],
-        ['Offsets', (topic) => count(topic.records), 'number'],
-        ['Size', (topic) => bytes(topic.bytes), 'number'],
+        ['Offsets', (topic) => (topic.records === null ? 'unknown' : count(topic.records)), 'number'],
+        ['Size', (topic) => (topic.bytes === null ? 'unknown' : bytes(topic.bytes)), 'number'],
       ]),
       pager(route, total)),
   ];
