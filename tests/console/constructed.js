@@ -6,7 +6,7 @@ import { DESKTOP, PHONE } from './browser.js';
 /** @typedef {import('./browser.js').Tab} Tab @typedef {import('./assets/api.js').Epochs} Epochs */
 
 const BIG = 50_000_000;
-const TOPIC = { name: 't', partitions: 3, replicas: 2, records: 7, bytes: 70, unhealthy: 0, offline: 0, severity: 'ok' };
+const TOPIC = { name: 't', partitions: 3, replicas: 2, records: 7, bytes: 70, unhealthy: 0, offline: 0, damaged: 0, severity: 'ok' };
 
 /** @param {Tab} tab @param {number} status @param {unknown} json */
 async function respond({ page }, status, json) {
@@ -109,6 +109,15 @@ async function offlineTopic(tab) {
   await tab.visit('topics');
   assert.deepEqual(await tab.rows(''), [['t', '1 offline, 2 unhealthy', '3', '2', 'unknown', 'unknown']]);
   assert.equal(await tab.page.locator('tbody .badge.critical').count(), 1);
+}
+
+/** @param {Tab} tab */
+async function damagedTopic(tab) {
+  const topics = [{ ...TOPIC, unhealthy: 1, damaged: 1, severity: 'critical' }];
+  await respond(tab, 200, { total: 1, topics, errors: ['damage of broker 3: no response'] });
+  await tab.visit('topics');
+  assert.equal(await tab.text('tbody .badge.critical'), '1 damaged');
+  assert.match(await tab.text(), /may be incomplete\s+damage of broker 3/);
 }
 
 /** @param {Tab} tab */
@@ -240,6 +249,7 @@ export async function constructed({ tab, check }) {
     staysLegible(tab, 'flapping', [0, ...Array.from({ length: 200 }, (_, epoch) => BIG + 10 * epoch)]));
   await check('constructed: a forgotten election is not shown as harmless', () => forgottenElection(tab));
   await check('constructed: an offline topic has no size', () => offlineTopic(tab));
+  await check('constructed: a damaged topic is not ok', () => damagedTopic(tab));
   await check('constructed: damage and reassignments are listed', () => damageAndMoves(tab));
   await check('constructed: the balancer shows its progress', () => balancer(tab));
   await check('constructed: a share group shows its counts', () => shareGroup(tab));

@@ -56,6 +56,20 @@ fn consumed(broker: &Broker, topic: &str) -> Vec<u64> {
 }
 
 #[test]
+fn the_console_does_not_call_a_damaged_topic_ok() {
+    let f = forgetful();
+    flipped(&f, "orders", 400);
+    forget(&f, "filler");
+    run(&f.broker, &["scrub", "orders"], 1);
+    let get = |route: &str| crate::console::get(&f.broker, route);
+    wait_until("the damage", || get("topics")["topics"][0]["damaged"] == 1);
+    let topic = &get("topics")["topics"][0];
+    assert_eq!([&topic["name"], &topic["severity"]], ["orders", "critical"]);
+    assert_eq!(get("topic?name=orders")["partitions"][0]["state"], "damaged");
+    assert_eq!(get("topics?filter=filler")["topics"][0]["damaged"], 0);
+}
+
+#[test]
 fn a_flipped_bit_is_found_shown_given_up_and_passed() {
     let mut f = forgetful();
     let written = flipped(&f, "orders", 400);

@@ -166,7 +166,7 @@ pub(super) async fn respond(cluster: &Cluster, request: &ApiRequest) -> Result<V
         "traffic" => traffic::get(cluster, access, &query).await,
         "throughput" => traffic::of_topic(cluster, topic(AclOperation::Describe)?).await,
         "operations" => Ok(operations::get(&*cluster.snapshot().await?, access).await),
-        "topics" => topics::list(&*cluster.snapshot().await?, access, &query),
+        "topics" => topics::list(&*cluster.snapshot().await?, access, &query).await,
         "topic" => {
             let name = allowed_topic(
                 access,

@@ -94,6 +94,27 @@ pub(super) async fn get(snapshot: &Snapshot, access: &Access) -> Value {
     json!({"damage": damage, "faults": faults, "scenarios": scenarios, "deletions": deletions, "reassignments": reassignments, "errors": errors})
 }
 
+/// The topics and indexes of partitions with damage that was not given up. Only brokers that report damage are asked.
+pub(super) async fn damaged_partitions(
+    snapshot: &Snapshot,
+    access: &Access,
+    errors: &mut Vec<String>,
+) -> BTreeSet<(String, u64)> {
+    let nodes = snapshot.nonzero("damaged_ranges").map(|(shard, _)| shard.node);
+    // One item per broker, so that no range is cut off.
+    let found: Vec<Vec<Value>> = gather("damage", nodes.collect(), errors, async |node| {
+        damage(snapshot, access, node).await.map(|ranges| vec![ranges])
+    })
+    .await;
+    let ranges = found
+        .iter()
+        .flatten()
+        .filter(|it| it["given_up"].as_bool() == Some(false));
+    ranges
+        .filter_map(|it| Some((it["topic"].as_str()?.to_owned(), it["partition"].as_u64()?)))
+        .collect()
+}
+
 async fn damage(snapshot: &Snapshot, access: &Access, node: NodeId) -> Result<Vec<Value>, ClientError> {
     let connection = snapshot.client.shard_connection(node, ShardId(0)).await?;
     let hosted = snapshot

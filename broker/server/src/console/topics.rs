@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::api::{ApiError, Query};
 use super::cluster::{Cluster, REQUEST_TIMEOUT, Snapshot};
 use super::health::Severity;
+use super::operations::damaged_partitions;
 use crate::partition_state::{State, ids, leader_report, observed_state, with_bucket};
 
 #[derive(Debug, Clone, Serialize)]
@@ -28,6 +29,7 @@ struct Summary<'a> {
     bytes: Option<u64>,
     unhealthy: u32,
     offline: u32,
+    damaged: u32,
     severity: Severity,
 }
 
@@ -42,6 +44,7 @@ impl<'a> Summary<'a> {
             bytes: Some(0),
             unhealthy: 0,
             offline: 0,
+            damaged: 0,
             severity: Severity::Ok,
         }
     }
@@ -90,19 +93,63 @@ impl BucketErrors {
     }
 }
 
-pub(super) fn list(snapshot: &Snapshot, access: &Access, query: &Query) -> Result<Value, ApiError> {
+/// What a partition's state does not tell.
+struct Troubles {
+    bucket: BucketErrors,
+    damaged: BTreeSet<(String, u64)>,
+    /// Why damage may be missing.
+    errors: Vec<String>,
+}
+
+impl Troubles {
+    async fn of(snapshot: &Snapshot, access: &Access) -> Troubles {
+        let mut errors = Vec::new();
+        let damaged = damaged_partitions(snapshot, access, &mut errors).await;
+        Troubles {
+            bucket: BucketErrors::of(snapshot),
+            damaged,
+            errors,
+        }
+    }
+
+    /// An offline partition counts only as offline.
+    fn is_damaged(&self, topic: &str, standing: &PartitionStatus) -> bool {
+        !self.damaged.is_empty()
+            && standing.leader.is_some()
+            && self
+                .damaged
+                .contains(&(topic.to_owned(), u64::from(standing.partition.index)))
+    }
+
+    fn judge(
+        &self,
+        snapshot: &Snapshot,
+        topic: &str,
+        state: &State,
+        standing: &PartitionStatus,
+    ) -> (Severity, String) {
+        match (Severity::of(state), self.is_damaged(topic, standing)) {
+            (Severity::Ok, true) => (Severity::Critical, "damaged".to_owned()),
+            (_, true) => (Severity::Critical, format!("damaged; {state}")),
+            (Severity::Ok, false) if self.bucket.affect(snapshot, standing) => {
+                (Severity::Warning, "bucket errors on its shard".to_owned())
+            }
+            (severity, false) => (severity, state.to_string()),
+        }
+    }
+}
+
+pub(super) async fn list(snapshot: &Snapshot, access: &Access, query: &Query) -> Result<Value, ApiError> {
     let mut topics: BTreeMap<&str, Summary<'_>> = BTreeMap::new();
-    let errors = BucketErrors::of(snapshot);
+    let troubles = Troubles::of(snapshot, access).await;
     for (name, standing) in snapshot.partitions() {
         let state = observed_state(standing, &snapshot.look.live, &snapshot.look.silent);
-        let severity = match Severity::of(&state) {
-            Severity::Ok if errors.affect(snapshot, standing) => Severity::Warning,
-            severity => severity,
-        };
+        let (severity, _) = troubles.judge(snapshot, name, &state, standing);
         let topic = topics
             .entry(name)
             .or_insert_with(|| Summary::new(standing.partition.topic, name));
         topic.add(snapshot, standing, severity);
+        topic.damaged += u32::from(troubles.is_damaged(name, standing));
     }
     let mut topics: Vec<_> = topics
         .into_values()
@@ -110,7 +157,7 @@ pub(super) fn list(snapshot: &Snapshot, access: &Access, query: &Query) -> Resul
         .collect();
     topics.sort_by_key(|topic| topic.severity);
     let page = query.page(&topics)?.map(|it| it.clone().with_bucket(snapshot));
-    Ok(json!({"total": topics.len(), "topics": page.collect::<Vec<_>>()}))
+    Ok(json!({"total": topics.len(), "topics": page.collect::<Vec<_>>(), "errors": troubles.errors}))
 }
 
 pub(super) async fn get(
@@ -128,16 +175,21 @@ pub(super) async fn get(
             )
         })
         .collect();
-    partitions.sort_by_key(|(state, standing)| (state.rank(), standing.partition.index));
+    let troubles = Troubles::of(snapshot, access).await;
+    partitions.sort_by_key(|(state, standing)| {
+        (
+            state.rank(),
+            !troubles.is_damaged(name, standing),
+            standing.partition.index,
+        )
+    });
     let stable = snapshot.stable_offsets(name).await;
-    let errors = BucketErrors::of(snapshot);
     let page: Vec<Value> = query
         .page(&partitions)?
         .map(|(state, standing)| {
             partition(
                 snapshot,
-                state,
-                &errors,
+                troubles.judge(snapshot, name, state, standing),
                 standing,
                 stable_offset(stable.as_deref(), name, standing),
             )
@@ -153,7 +205,7 @@ pub(super) async fn get(
         .first()
         .and_then(|(_, it)| Usage::of(&snapshot.look.info, it.partition.topic));
     Ok(
-        json!({"name": name, "total": partitions.len(), "tier": tier, "settings": settings, "partitions": page}),
+        json!({"name": name, "total": partitions.len(), "tier": tier, "settings": settings, "partitions": page, "errors": troubles.errors}),
     )
 }
 
@@ -169,17 +221,10 @@ fn stable_offset(offsets: Option<&Positions>, topic: &str, standing: &PartitionS
 
 fn partition(
     snapshot: &Snapshot,
-    state: &State,
-    errors: &BucketErrors,
+    (severity, state): (Severity, String),
     standing: &PartitionStatus,
     stable: Option<u64>,
 ) -> Value {
-    let (severity, state) = match Severity::of(state) {
-        Severity::Ok if errors.affect(snapshot, standing) => {
-            (Severity::Warning, "bucket errors on its shard".to_owned())
-        }
-        severity => (severity, state.to_string()),
-    };
     json!({
         "partition": standing.partition.index,
         "leader": standing.leader.map(|node| node.0),

@@ -21,7 +21,7 @@
  * @typedef {{per_second: Counts, total: Counts}} Usage
  * @typedef {Usage & {topic?: string, client_id?: string, user?: string, address?: string, broker?: number}} TrafficRow
  * @typedef {{name: string, partitions: number, replicas: number, records: Maybe, bytes: Maybe, unhealthy: number,
- *   offline: number, severity: Severity}} Topic
+ *   offline: number, damaged: number, severity: Severity}} Topic
  * @typedef {{partition: number, leader: Maybe, leader_epoch: number, replicas: number[], isr: number[], log_start: Maybe,
  *   last_stable_offset: Maybe, high_watermark: Maybe, log_end: Maybe, bytes: Maybe, severity: Severity, state: string}} Partition
  * @typedef {{epoch: number, start: number, end: number}} Epoch
@@ -54,8 +54,8 @@
  * @property {Usage & {errors: string[]}} throughput
  * @property {{partitions: {from: number, to: number, total: number}, next: string | null, remaining: number,
  *   records: (LogRecord & {partition: number})[], errors: string[]}} topic-records
- * @property {{total: number, topics: Topic[]}} topics
- * @property {{total: number, settings: {key: string, value: string, own: boolean}[], partitions: Partition[],
+ * @property {{total: number, topics: Topic[], errors: string[]}} topics
+ * @property {{total: number, settings: {key: string, value: string, own: boolean}[], partitions: Partition[], errors: string[],
  *   tier: {local_bytes: number, remote_bytes: number, upload_lag_bytes: number, failing_partitions: number,
  *     pending_deletion_bytes: number, grace_ms: number | null} | null}} topic
  * @property {Epochs} epochs

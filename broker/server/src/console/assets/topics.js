@@ -9,17 +9,18 @@ import { sparkline } from './sparkline.js';
 import { badge, card, empty, filter, heading, incomplete, pager, paging, partitionLink, stats, table, tabs, topicLink } from './widgets.js';
 
 /** @param {import('./api.js').Topic} topic */
-function topicState({ severity, unhealthy, offline }) {
-  const kinds = Object.entries({ offline, unhealthy: unhealthy - offline }).filter(([, number]) => number > 0);
+function topicState({ severity, unhealthy, offline, damaged }) {
+  const kinds = Object.entries({ offline, damaged, unhealthy: unhealthy - offline - damaged }).filter(([, number]) => number > 0);
   return badge(severity, kinds.map(([kind, number]) => `${count(number)} ${kind}`).join(', ') || 'ok');
 }
 
 /** @type {import('./route.js').Page} */
 export async function topicsPage(route, signal) {
-  const { total, topics } = await get('topics', { filter: route.query.filter ?? null, ...paging(route) }, signal);
+  const { total, topics, errors } = await get('topics', { filter: route.query.filter ?? null, ...paging(route) }, signal);
   const none = route.query.filter ? 'No topic matches the filter.' : 'No topics. Create one with: ringfence topics create NAME';
   return [
     heading('Topics', [], badge('plain', count(total)), filter(route, 'Filter topics')),
+    incomplete(errors),
     h('section', { class: 'card' },
       table(topics, (topic) => topic.name, none, [
         ['Topic', (topic) => topicLink(topic.name), 'name'],
@@ -77,7 +78,7 @@ function unavailable(error) {
 /** @type {import('./route.js').Page} */
 export async function topicPage(route, signal) {
   const topic = route.query.name ?? '';
-  const [{ total, partitions, settings, tier }, rates, groups] = await Promise.all([
+  const [{ total, partitions, settings, tier, errors }, rates, groups] = await Promise.all([
     get('topic', { name: topic, ...paging(route) }, signal),
     throughput(topic, signal).catch(unavailable),
     consumers(topic, signal).catch(unavailable),
@@ -95,6 +96,7 @@ export async function topicPage(route, signal) {
     ]),
     card('Consumers', groups),
     card('Partitions',
+      incomplete(errors),
       table(partitions, (row) => row.partition, 'No partitions on this page.', [
         ['Partition', ({ partition }) => partitionLink({ topic, partition }, `Partition ${partition}`), 'tight'],
         ['State', (row) => badge(row.severity, row.state)],
