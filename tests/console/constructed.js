@@ -121,6 +121,22 @@ async function damagedTopic(tab) {
 }
 
 /** @param {Tab} tab */
+async function longList(tab) {
+  const topics = Array.from({ length: 100 }, (_, at) => ({ ...TOPIC, name: `t${at}` }));
+  await respond(tab, 200, { total: 302, topics, errors: [] });
+  await tab.visit('topics');
+  await tab.page.evaluate(() => scrollTo(0, 900));
+  await tab.visit('topics?offset=100');
+  assert.equal(await tab.page.evaluate(() => scrollY), 0);
+  await tab.page.evaluate(() => window.history.back());
+  await tab.page.getByText('1–100 of 302').waitFor();
+  assert.equal(await tab.page.evaluate(() => scrollY), 900);
+  await respond(tab, 200, { total: 302, topics: [], errors: [] });
+  await tab.visit('topics?offset=9000');
+  assert.match(await tab.text(), /The list ends before this page.*302 in all/s);
+}
+
+/** @param {Tab} tab */
 async function balancer(tab) {
   await respond(tab, 200, {
     brokers: [{ id: 4, state: 'down', severity: 'warning', problems: ['down'], controller: false,
@@ -250,6 +266,7 @@ export async function constructed({ tab, check }) {
   await check('constructed: a forgotten election is not shown as harmless', () => forgottenElection(tab));
   await check('constructed: an offline topic has no size', () => offlineTopic(tab));
   await check('constructed: a damaged topic is not ok', () => damagedTopic(tab));
+  await check('constructed: a long list keeps its scroll position, and says where it ends', () => longList(tab));
   await check('constructed: damage and reassignments are listed', () => damageAndMoves(tab));
   await check('constructed: the balancer shows its progress', () => balancer(tab));
   await check('constructed: a share group shows its counts', () => shareGroup(tab));

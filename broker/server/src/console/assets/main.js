@@ -44,6 +44,10 @@ let request = new AbortController();
 let timer = 0;
 /** When the data on the page was loaded. @type {number | null} */
 let loadedAt = null;
+/** How far each entry of the history was scrolled. The browser would restore that before the data is there.
+ * @type {Map<number, number>} */
+const scrolled = new Map();
+let entry = 0;
 
 /** @param {unknown} error */
 function showError(error) {
@@ -85,6 +89,7 @@ async function refresh() {
     morph(main, h('div', {}, ...content));
     find('#error').replaceChildren();
     document.title = `${main.querySelector('h1')?.textContent} · Ringfence`;
+    if (loadedAt === null) scrollTo(0, scrolled.get(entry) ?? 0);
     loadedAt = Date.now();
     if (route.page === 'topic-records' && !isFollowing(route)) return setState('paused');
     setState('live');
@@ -100,6 +105,9 @@ async function refresh() {
 }
 
 function navigate() {
+  if (loadedAt !== null) scrolled.set(entry, scrollY);
+  entry = history.state ?? Math.random();
+  history.replaceState(entry, '');
   const tab = href(PAGES.get(current().page)?.[1] ?? 'none');
   for (const link of document.querySelectorAll('header nav a')) {
     link.ariaCurrent = link.getAttribute('href') === tab ? 'page' : null;
@@ -113,7 +121,7 @@ function navigate() {
 
 main.addEventListener('input', ({ target }) => {
   if (!(target instanceof HTMLInputElement) || target.name !== 'filter') return;
-  history.replaceState(null, '', changed(current(), { filter: target.value, offset: null }));
+  history.replaceState(entry, '', changed(current(), { filter: target.value, offset: null }));
   schedule(DEBOUNCE_MS);
 });
 main.addEventListener('submit', (event) => {
@@ -135,5 +143,6 @@ addEventListener('resize', () => {
 document.addEventListener('visibilitychange', () => {
   if (!document.hidden && document.body.dataset.state !== 'paused') schedule(0);
 });
+history.scrollRestoration = 'manual';
 startTheme();
 navigate();

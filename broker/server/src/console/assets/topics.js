@@ -22,7 +22,7 @@ export async function topicsPage(route, signal) {
     heading('Topics', [], badge('plain', count(total)), filter(route, 'Filter topics')),
     incomplete(errors),
     h('section', { class: 'card' },
-      table(topics, (topic) => topic.name, none, [
+      table(topics, (topic) => topic.name, total > 0 ? 'The list ends before this page.' : none, [
         ['Topic', (topic) => topicLink(topic.name), 'name'],
         ['State', topicState],
         ['Partitions', (topic) => count(topic.partitions), 'number'],
