@@ -24,7 +24,7 @@ use super::names::{TopicNames, for_each};
 use super::output::{CliError, Done, Table, line, or_dash};
 use super::preview::{Endpoint, Preview, Resource, confirm_deletion, source, way_back};
 use super::{Remote, deletions, key_value, output};
-use ringfence_server::partition_state::ids;
+use ringfence_server::partition_state::{ids, leader_report, with_bucket};
 
 /// Create, list, describe, change, trim, delete and restore topics
 #[derive(Debug, Args)]
@@ -221,6 +221,9 @@ impl List {
     async fn run(self) -> Result<(), CliError> {
         let client = self.remote.connect().await?;
         let (topics, deletions) = (client.list_topics().await?, deletions::all(&client).await);
+        let look = client.look(cluster::REQUEST_TIMEOUT).await;
+        // Listing needs no right on the cluster, so it goes on without sizes.
+        let sizes = look.as_ref().map(sizes).unwrap_or_default();
         if self.remote.json {
             let topic = |topic: &TopicListed| {
                 json!({
@@ -228,6 +231,7 @@ impl List {
                     "id": topic.id.to_string(),
                     "partitions": topic.partitions,
                     "replication_factor": topic.replication_factor,
+                    "bytes": sizes.get(&topic.id),
                     "deleting": null,
                 })
             };
@@ -237,13 +241,14 @@ impl List {
                     .collect::<Vec<_>>(),
             );
         }
-        let mut table = Table::new(&["TOPIC", "PARTITIONS", "REPLICAS", "ID"]);
+        let mut table = Table::new(&["TOPIC", "PARTITIONS", "REPLICAS", "ID", "SIZE"]);
         for topic in topics {
             table.row(vec![
                 topic.name,
                 topic.partitions.to_string(),
                 topic.replication_factor.to_string(),
                 topic.id.to_string(),
+                size_text(sizes.get(&topic.id).copied()),
             ]);
         }
         match table.is_empty() {
@@ -252,6 +257,27 @@ impl List {
         }
         output::print(&deletions::table(&deletions))
     }
+}
+
+/// The size of one copy of each topic whose leaders have all reported.
+fn sizes(look: &ClusterView) -> BTreeMap<TopicId, u64> {
+    let mut sums: BTreeMap<TopicId, Option<u64>> = BTreeMap::new();
+    for standing in &look.info.partitions {
+        let sum = sums.entry(standing.partition.topic).or_insert(Some(0));
+        *sum = sum
+            .zip(leader_report(look, standing))
+            .map(|(bytes, leader)| bytes + leader.bytes);
+    }
+    sums.into_iter()
+        .filter_map(|(topic, local)| Some((topic, with_bucket(look, topic, local?))))
+        .collect()
+}
+
+fn size_text(bytes: Option<u64>) -> String {
+    bytes.map_or_else(
+        || "unknown".to_owned(),
+        |it| indicatif::HumanBytes(it).to_string(),
+    )
 }
 
 impl Describe {
@@ -269,6 +295,7 @@ impl Describe {
         let mut sources = sources.unwrap_or_default().into_iter();
         // A topic description lacks offline brokers and reassignments.
         let look = cluster::look_if_allowed(&client).await?;
+        let sizes = look.as_ref().map(sizes).unwrap_or_default();
         let mut described = Vec::with_capacity(topics.len());
         for mut topic in topics {
             let sources = sources.next().unwrap_or_default();
@@ -283,6 +310,7 @@ impl Describe {
                 None => Default::default(),
             };
             described.push(Described {
+                bytes: sizes.get(&topic.id).copied(),
                 tier: look.as_ref().and_then(|it| Usage::of(&it.info, topic.id)),
                 topic,
                 found,
@@ -355,6 +383,7 @@ async fn describe_one(client: &Client, wanted: &str) -> Result<Option<TopicDescr
 
 /// The data shown for one topic.
 struct Described {
+    bytes: Option<u64>,
     tier: Option<Usage>,
     topic: TopicDescription,
     found: Vec<(Named, Inspected)>,
@@ -411,6 +440,7 @@ fn topic_object(described: &Described) -> Value {
         "name": topic.name,
         "id": topic.id.to_string(),
         "replication_factor": topic.replication_factor,
+        "bytes": described.bytes,
         "settings": settings,
         "deleting": null,
         "partitions": topic
@@ -447,11 +477,12 @@ fn print_topic(described: &Described) -> Result<(), CliError> {
         ..
     } = described;
     line(&format!(
-        "topic {}  id {}  partitions {}  replication factor {}",
+        "topic {}  id {}  partitions {}  replication factor {}  size {}",
         topic.name,
         topic.id,
         topic.partitions.len(),
-        topic.replication_factor
+        topic.replication_factor,
+        size_text(described.bytes)
     ))?;
     if let Some(usage) = described.tier {
         print_tier(usage)?;

@@ -333,6 +333,23 @@ fn users_see_what_their_acls_allow() {
 }
 
 #[test]
+fn the_commands_show_the_size_of_a_topic() {
+    let f = Fixture::new();
+    run(&f.broker, "topics create t --partitions 2", b"");
+    run(&f.broker, "produce t", b"a\nb\n");
+    wait_until("the same size everywhere", || {
+        let bytes = get(&f.broker, "topics")["topics"][0]["bytes"].clone();
+        let listed = crate::json(&f.broker, "topics list");
+        let described = crate::json(&f.broker, "topics describe t");
+        bytes.as_u64() > Some(0) && listed[0]["bytes"] == bytes && described["bytes"] == bytes
+    });
+    for command in ["topics list", "topics describe t"] {
+        let text = run(&f.broker, command, b"");
+        assert!(text.lines().any(|line| line.trim_end().ends_with(" B")), "{text}");
+    }
+}
+
+#[test]
 fn an_unclean_election_is_shown_with_what_it_lost() {
     let Some(mut cluster) = Members::start("console_unclean", 2, |setup| setup.small()) else {
         return;
@@ -366,6 +383,7 @@ fn an_unclean_election_is_shown_with_what_it_lost() {
             && topic["records"].is_null()
             && topic["bytes"].is_null()
     });
+    assert!(run(cluster.node(second), "topics list", b"").contains("unknown"));
     run(
         cluster.node(second),
         "elect --type unclean --topic orders --confirm",
