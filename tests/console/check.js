@@ -6,6 +6,7 @@ import { api, eventually } from './cluster.js';
 import { constructed } from './constructed.js';
 import { failover } from './failover.js';
 import { pages } from './pages.js';
+import { records } from './records.js';
 import { topicRecords } from './topic-records.js';
 import { traffic } from './traffic.js';
 import { transactions } from './transactions.js';
@@ -45,7 +46,7 @@ async function check(name, body) {
 
 try {
   // The failover is first, while its partition is among the few that the health page names.
-  for (const suite of [failover, pages, topicRecords, traffic, transactions, constructed]) await suite({ tab, controller, check });
+  for (const suite of [failover, pages, topicRecords, records, traffic, transactions, constructed]) await suite({ tab, controller, check });
 } finally {
   await browser.close();
 }

@@ -41,7 +41,7 @@ pub(super) async fn get(
         .and_then(|fetched| u64::try_from(fetched.last_stable).ok())
         .map(within);
     if let Some(stable) = stable {
-        log.label(&mut records, stable).await?;
+        log.label(records.iter_mut().collect(), stable).await?;
     }
     Ok(json!({
         "log_start": start,
@@ -59,6 +59,7 @@ pub(super) async fn find_topic(client: &Client, name: &str, index: u32) -> Resul
     Ok(topic)
 }
 
+#[derive(Default)]
 struct Page {
     records: Vec<Value>,
     /// Where the following page starts.
@@ -81,24 +82,24 @@ impl<'a> Log<'a> {
         }
     }
 
-    /// Notes on each record what a `read_committed` consumer makes of it.
-    pub(super) async fn label(&self, records: &mut [Value], stable: u64) -> Result<(), ApiError> {
-        let offset = |record: &Value| record["offset"].as_u64().unwrap_or_default();
-        let Some((first, last)) = records.first().zip(records.last()) else {
-            return Ok(());
-        };
+    /// Notes on each record what a `read_committed` consumer makes of it. Neighbours share one read.
+    pub(super) async fn label(&self, mut records: Vec<&mut Value>, stable: u64) -> Result<(), ApiError> {
+        records.sort_by_key(|record| offset_of(record));
+        let end = records.last().map_or(0, |last| offset_of(last) + 1).min(stable);
         let committed = Log {
             is_committed: true,
             ..*self
         };
-        let visible = committed
-            .first(offset(first)..stable.min(offset(last) + 1), records.len())
-            .await?;
+        let (limit, mut visible) = (records.len(), Page::default());
         for record in records {
-            record["visibility"] = match offset(record) {
+            let at = offset_of(record);
+            if (visible.next..stable).contains(&at) {
+                visible = committed.first(at..end, limit).await?;
+            }
+            record["visibility"] = match at {
                 at if at >= stable => json!("pending"),
                 at if at >= visible.next => Value::Null,
-                at if visible.records.iter().any(|other| offset(other) == at) => json!("visible"),
+                at if visible.records.iter().any(|other| offset_of(other) == at) => json!("visible"),
                 _ => json!("aborted"),
             };
         }
@@ -110,6 +111,8 @@ impl<'a> Log<'a> {
         let config = ConsumerConfig {
             max_wait: Duration::from_millis(100),
             partition_max_bytes: FETCH_BYTES,
+            // A read ahead would wait at the end of the log, and delay the next request.
+            buffer_bytes: 1,
             ..ConsumerConfig::default()
         };
         let (mut consumer, mut records) = (Consumer::new(self.client, config), Vec::new());
@@ -167,6 +170,10 @@ impl<'a> Log<'a> {
         let next = offsets.end;
         Ok(Page { records, next })
     }
+}
+
+fn offset_of(record: &Value) -> u64 {
+    record["offset"].as_u64().unwrap_or_default()
 }
 
 pub(super) fn view(record: Record<'_>) -> Value {

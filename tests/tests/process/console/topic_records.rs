@@ -98,3 +98,24 @@ fn an_offline_partition_is_named_and_keeps_its_position() {
         },
     );
 }
+
+#[test]
+fn every_record_of_a_page_of_transactions_is_labelled() {
+    let f = Fixture::new();
+    run(&f.broker, "topics create t --partitions 1", b"");
+    for (label, count) in [("aborted", 5), ("visible", 15)] {
+        let mut producer = crate::transaction_commands::begin(&f.broker, "a", "t", label);
+        for _ in 1..count {
+            producer.send("t", 0, label).expect("an acknowledgement");
+        }
+        if label == "aborted" {
+            producer.abort().expect("an abort");
+        } else {
+            producer.commit().expect("a commit");
+        }
+    }
+    wait_for(&f.broker, "topic-records?topic=t", |page| {
+        let records = page["records"].as_array().expect("records");
+        records.len() == 20 && records.iter().all(|it| it["visibility"] == it["value"]["data"])
+    });
+}

@@ -10,9 +10,9 @@ import { badge, card, step, table } from './widgets.js';
 /** @typedef {import('./api.js').Payload} Payload @typedef {import('./route.js').Route} Route */
 
 const LIMIT = 20;
-const TONES = /** @type {const} */ ({ visible: 'plain', aborted: 'critical', pending: 'warning' });
+const TONES = /** @type {const} */ ({ visible: 'plain', aborted: 'critical', pending: 'warning', unknown: 'warning' });
 /** @type {import('./widgets.js').Column<import('./api.js').LogRecord>} */
-const VISIBILITY = ['Read committed', ({ visibility }) => visibility && badge(TONES[visibility], visibility), 'tight'];
+const VISIBILITY = ['Read committed', ({ visibility }) => badge(TONES[visibility ?? 'unknown'], visibility ?? 'unknown'), 'tight'];
 
 /** @param {Route} route */
 export function hexToggle(route) {
@@ -34,7 +34,7 @@ export function recordColumns(route, records) {
     ['Key', (record) => show(record.key), 'name'],
     ['Value', (record) => show(record.value), 'name'],
     ...(records.some((record) => record.headers.length > 0) ? [headers] : []),
-    ...(records.some(({ visibility }) => visibility && visibility !== 'visible') ? [VISIBILITY] : []),
+    ...(records.some(({ visibility }) => visibility !== 'visible') ? [VISIBILITY] : []),
   ];
 }
 

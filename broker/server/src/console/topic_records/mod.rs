@@ -3,6 +3,7 @@
 mod reader;
 mod request;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use reader::{Match, Reader};
 pub(super) use request::Order;
 use ringfence_client::groups::GroupClient;
 use ringfence_client::{Client, Topic};
+use ringfence_engine::types::PartitionId;
 
 use super::api::{ApiError, Query};
 use super::cluster::{Cluster, OPTIONAL_TIMEOUT, REQUEST_TIMEOUT};
@@ -125,16 +127,20 @@ async fn label(client: &Client, topic: &str, page: &mut [Match]) -> Result<(), A
     let stable = offsets
         .stable_offsets([&(topic.to_owned(), 0)].into_iter())
         .await?;
+    let mut doubtful: BTreeMap<(PartitionId, u64), Vec<&mut Value>> = BTreeMap::new();
     for found in page {
         let stable = stable.get(&(topic.to_owned(), found.partition.index.cast_signed()));
         match stable.and_then(|stable| u64::try_from(*stable).ok()) {
             Some(stable) if found.may_be_aborted || found.offset >= stable => {
-                let record = std::slice::from_mut(&mut found.view);
-                Log::new(client, found.partition).label(record, stable).await?;
+                let records = doubtful.entry((found.partition, stable)).or_default();
+                records.push(&mut found.view);
             }
             Some(_) => found.view["visibility"] = json!("visible"),
             None => {}
         }
+    }
+    for ((partition, stable), records) in doubtful {
+        Log::new(client, partition).label(records, stable).await?;
     }
     Ok(())
 }

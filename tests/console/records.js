@@ -1,0 +1,33 @@
+// How records are shown: as stored, and with a word on whatever is missing.
+
+import assert from 'node:assert/strict';
+
+/** @typedef {import('./browser.js').Tab} Tab */
+
+const ROUTE = 'records?topic=orders&partition=0';
+
+/** @param {string} data */
+const text = (data) => ({ encoding: 'utf-8', data, bytes: Buffer.byteLength(data), truncated: false });
+
+/** Shows a constructed page, whose offsets begin at 10. @param {Tab} tab @param {object[]} changes one for each record */
+async function show(tab, changes, { route = ROUTE, page = {} } = {}) {
+  const records = changes.map((change, at) => (
+    { offset: 10 + at, timestamp_ms: 0, key: null, value: null, headers: [], header_count: 0, visibility: 'visible', ...change }));
+  const json = { log_start: 10, high_watermark: 10 + records.length, next: 10 + records.length, errors: [], records, ...page };
+  await tab.page.unrouteAll();
+  await tab.page.route('**/api/v1/**', (request) => request.fulfill({ json }));
+  await tab.visit(route);
+}
+
+/** @param {Tab} tab */
+async function unknownVisibility(tab) {
+  await show(tab, [{ value: text('a') }, { visibility: null }]);
+  assert.deepEqual((await tab.rows('Records')).map((row) => row.at(-1)), ['visible', 'unknown']);
+}
+
+/** @param {import('./check.js').Suite} suite */
+export async function records({ tab, check }) {
+  for (const [name, body] of Object.entries({
+    'an unknown visibility is named': unknownVisibility,
+  })) await check(`records: ${name}`, () => body(tab).finally(() => tab.page.unrouteAll()));
+}
