@@ -25,9 +25,17 @@ async function unknownVisibility(tab) {
   assert.deepEqual((await tab.rows('Records')).map((row) => row.at(-1)), ['visible', 'unknown']);
 }
 
+/** @param {Tab} tab */
+async function unreadable(tab) {
+  await show(tab, [{}], { page: { high_watermark: 18, errors: ['offsets from 11 on could not be read'] } });
+  assert.match(await tab.text(), /may be incomplete\s+offsets from 11 on/);
+  assert.doesNotMatch(await tab.text(), /following the newest/);
+}
+
 /** @param {import('./check.js').Suite} suite */
 export async function records({ tab, check }) {
   for (const [name, body] of Object.entries({
     'an unknown visibility is named': unknownVisibility,
+    'a page that ends early says so': unreadable,
   })) await check(`records: ${name}`, () => body(tab).finally(() => tab.page.unrouteAll()));
 }

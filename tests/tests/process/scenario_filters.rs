@@ -311,8 +311,14 @@ fn the_console_shows_the_records_on_both_sides_of_a_damaged_batch() {
     sandbox.append("damaged");
     sandbox.fault("wait corrupt-record");
     sandbox.append("c");
-    for (order, wanted) in [("newest", [3, 1, 0]), ("oldest", [0, 1, 3])] {
-        let page = get(&sandbox, &format!("topic-records?topic=t&order={order}")).1;
+    for (route, wanted) in [
+        ("topic-records?topic=t&order=newest", [3, 1, 0]),
+        ("topic-records?topic=t&order=oldest", [0, 1, 3]),
+        ("records?topic=t&partition=0", [0, 1, 3]),
+        ("records?topic=t&partition=0&limit=3", [0, 1, 3]),
+        ("records?topic=t&partition=0&offset=0", [0, 1, 3]),
+    ] {
+        let page = get(&sandbox, route).1;
         let offsets = page["records"]
             .as_array()
             .expect("records")

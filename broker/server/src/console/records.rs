@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use ringfence_client::groups::StoredPartition;
-use ringfence_client::{Client, Consumer, ConsumerConfig, StartAt, Topic};
+use ringfence_client::{Client, ClientError, Consumer, ConsumerConfig, StartAt, Topic};
 use ringfence_engine::formats::batch::Record;
 use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::Inspection;
 use serde_json::{Value, json};
 
 use super::api::{ApiError, Query};
@@ -30,7 +32,11 @@ pub(super) async fn get(
     let end = StartAt::End.resolve(&client, partition).await?.0;
     let log = Log::new(&client, partition);
     let within = |offset: u64| offset.max(start).min(end);
-    let Page { mut records, next } = match (query.offset, query.before) {
+    let Page {
+        mut records,
+        next,
+        errors,
+    } = match (query.offset, query.before) {
         (Some(_), Some(_)) => return Err(ApiError::Invalid("give offset or before, not both".to_owned())),
         (Some(offset), None) => log.first(within(offset)..end, limit).await?,
         (None, before) => log.last(start..before.map_or(end, within), limit).await?,
@@ -48,6 +54,7 @@ pub(super) async fn get(
         "last_stable_offset": stable,
         "high_watermark": end,
         "next": next,
+        "errors": errors,
         "records": records,
     }))
 }
@@ -64,6 +71,8 @@ struct Page {
     records: Vec<Value>,
     /// Where the following page starts.
     next: u64,
+    /// What is left out, and why.
+    errors: Vec<String>,
 }
 
 pub(super) struct Log<'a> {
@@ -119,16 +128,28 @@ impl<'a> Log<'a> {
         if !self.is_committed {
             consumer = consumer.read_uncommitted();
         }
-        let mut next = offsets.start;
+        let (mut next, mut errors) = (offsets.start, Vec::new());
         consumer
             .assign(self.partition, StartAt::Offset(Offset(next)))
             .await?;
         while next < offsets.end && records.len() < limit {
             let fetched = match consumer.next().await {
                 Ok(fetched) => fetched,
-                // The records before a damaged range are shown; the next page reports it.
-                Err(_) if !records.is_empty() => break,
-                Err(error) => return Err(error.into()),
+                Err(error) => match self.damage_at(next, &error).await {
+                    Some(damaged) => {
+                        errors.push(describe_damage(&damaged));
+                        next = damaged.end.min(offsets.end);
+                        consumer
+                            .assign(self.partition, StartAt::Offset(Offset(next)))
+                            .await?;
+                        continue;
+                    }
+                    None if next == offsets.start => return Err(error.into()),
+                    None => {
+                        errors.push(format!("offsets from {next} on could not be read: {error}"));
+                        break;
+                    }
+                },
             };
             for record in fetched.records().take(limit - records.len()) {
                 let record = record?;
@@ -142,7 +163,20 @@ impl<'a> Log<'a> {
                 next = fetched.next.0.min(offsets.end);
             }
         }
-        Ok(Page { records, next })
+        Ok(Page {
+            records,
+            next,
+            errors,
+        })
+    }
+
+    /// The damaged range to pass over. A committed read passes over none: its records would count as aborted.
+    async fn damage_at(&self, offset: u64, error: &ClientError) -> Option<Range<u64>> {
+        if self.is_committed || !is_damage(error) {
+            return None;
+        }
+        let ranges = losses(self.client, self.partition).await;
+        ranges.into_iter().find(|it| it.contains(&offset))
     }
 
     /// The last `limit` records among `offsets`.
@@ -150,7 +184,7 @@ impl<'a> Log<'a> {
     /// Compaction may have left any number of offsets between them. So it reads backwards in steps that double until one
     /// holds too many records, and halve from then on.
     async fn last(&self, offsets: Range<u64>, limit: usize) -> Result<Page, ApiError> {
-        let (mut records, mut end) = (Vec::new(), offsets.end);
+        let (mut records, mut errors, mut end) = (Vec::new(), Vec::new(), offsets.end);
         let (mut step, mut growth) = (limit as u64, 2);
         while end > offsets.start && records.len() < limit {
             let (from, missing) = (end.saturating_sub(step).max(offsets.start), limit - records.len());
@@ -160,16 +194,48 @@ impl<'a> Log<'a> {
                     continue;
                 }
                 Ok(page) if page.next == end => page,
-                // Damage ends the search.
+                // A failed read ends the search.
                 stopped if records.is_empty() => return stopped,
-                _ => break,
+                _ => {
+                    errors.push(format!("offsets before {end} could not be read"));
+                    break;
+                }
             };
+            errors.extend(page.errors);
             records.splice(..0, page.records);
             (end, step) = (from, step.saturating_mul(growth));
         }
+        // Two steps may meet the same damage.
+        errors.dedup();
         let next = offsets.end;
-        Ok(Page { records, next })
+        Ok(Page {
+            records,
+            next,
+            errors,
+        })
     }
+}
+
+pub(super) fn is_damage(error: &ClientError) -> bool {
+    matches!(
+        error.wire(),
+        Some(WireError::DamagedRange | WireError::CorruptMessage)
+    )
+}
+
+/// The ranges that the leader knows to be damaged, by offset.
+pub(super) async fn losses(client: &Client, partition: PartitionId) -> Vec<Range<u64>> {
+    let inspected = client.inspect(Inspection::Tell, -1, vec![partition]).await;
+    let losses = inspected.into_iter().flatten().flat_map(|it| it.losses);
+    losses.map(|it| it.first.0..it.next.0).collect()
+}
+
+pub(super) fn describe_damage(offsets: &Range<u64>) -> String {
+    format!(
+        "offsets {} to {} are damaged and left out; see `ringfence repair`",
+        offsets.start,
+        offsets.end - 1
+    )
 }
 
 fn offset_of(record: &Value) -> u64 {

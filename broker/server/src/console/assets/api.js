@@ -59,7 +59,7 @@
  *   tier: {local_bytes: number, remote_bytes: number, upload_lag_bytes: number, failing_partitions: number,
  *     pending_deletion_bytes: number, grace_ms: number | null} | null}} topic
  * @property {Epochs} epochs
- * @property {{log_start: number, high_watermark: number, next: number, records: LogRecord[]}} records
+ * @property {{log_start: number, high_watermark: number, next: number, records: LogRecord[], errors: string[]}} records
  * @property {{total: number, groups: Group[], errors: string[]}} groups
  * @property {{state: string, protocol: string, total: number, lag: Maybe,
  *   members: {id: string, client: string, host: string, partitions: number}[],

@@ -5,7 +5,7 @@ import { h } from './dom.js';
 import { count, range, time } from './format.js';
 import { showPayload } from './payload.js';
 import { changed } from './route.js';
-import { badge, card, step, table } from './widgets.js';
+import { badge, card, incomplete, step, table } from './widgets.js';
 
 /** @typedef {import('./api.js').Payload} Payload @typedef {import('./route.js').Route} Route */
 
@@ -46,7 +46,7 @@ function toolbar(route, { log_start: start, high_watermark: end, next, records }
   const hasOlder = first > start && (route.query.offset === undefined ? records.length === LIMIT : Number(route.query.offset) > start);
   return h('form', { class: 'toolbar' },
     h('span', {}, end > start ? `Offsets ${range(start, end)}` : `The next offset is ${count(end)}`,
-      following && badge('info', 'following the newest')),
+      following && next >= end && badge('info', 'following the newest')),
     h('input', { name: 'offset', type: 'number', min: 0, required: '', placeholder: 'Offset', 'aria-label': 'Go to offset' }),
     h('button', {}, 'Go'),
     step('Oldest', hasOlder ? changed(route, { offset: start, before: null }) : null),
@@ -60,5 +60,6 @@ function toolbar(route, { log_start: start, high_watermark: end, next, records }
 export async function recordViewer(route, id, signal) {
   const { offset = null, before = null } = route.query;
   const page = await get('records', { ...id, ...(offset === null ? { before } : { offset }), limit: LIMIT }, signal);
-  return card('Records', toolbar(route, page), table(page.records, (record) => record.offset, 'No records here.', recordColumns(route, page.records)));
+  return card('Records', toolbar(route, page), incomplete(page.errors),
+    table(page.records, (record) => record.offset, 'No records here.', recordColumns(route, page.records)));
 }

@@ -20,7 +20,7 @@ use ringfence_engine::types::PartitionId;
 
 use super::api::{ApiError, Query};
 use super::cluster::{Cluster, OPTIONAL_TIMEOUT, REQUEST_TIMEOUT};
-use super::records::{Log, find_topic};
+use super::records::{Log, describe_damage, find_topic};
 use request::{MAX_PARTITIONS, PageRequest, format_cursor};
 
 /// What a request may spend after its first read of each partition.
@@ -52,13 +52,8 @@ pub(super) async fn get(cluster: &Cluster, name: &str, query: &Query) -> Result<
     });
     let damage = readers.iter().flat_map(|reader| {
         let index = reader.partition.index;
-        reader.damaged.iter().map(move |it| {
-            format!(
-                "partition {index}: offsets {} to {} are damaged and left out; see `ringfence repair`",
-                it.start,
-                it.end - 1
-            )
-        })
+        let texts = reader.damaged.iter().map(describe_damage);
+        texts.map(move |text| format!("partition {index}: {text}"))
     });
     let errors = errors.chain(damage);
     Ok(json!({

@@ -8,12 +8,10 @@ use std::time::Duration;
 use ringfence_client::{Client, ClientError, Consumer, ConsumerConfig, Fetched, StartAt};
 use ringfence_engine::formats::batch::{self, Record};
 use ringfence_engine::types::{Offset, PartitionId};
-use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::Inspection;
 use serde_json::Value;
 
 use super::request::{Order, PageRequest};
-use crate::console::records::view;
+use crate::console::records::{is_damage, losses, view};
 
 /// Every partition gets a first fetch, so that one is small.
 const FIRST_FETCH_BYTES: u32 = 32 << 10;
@@ -126,8 +124,7 @@ impl Reader {
         let (Some(unread), true) = (self.unread.clone(), is_damage(&error)) else {
             return Err(error);
         };
-        let mut losses = self
-            .losses()
+        let mut losses = losses(&self.client, self.partition)
             .await
             .into_iter()
             .filter(|it| it.start < unread.end && it.end > unread.start);
@@ -145,16 +142,6 @@ impl Reader {
         self.damaged.push(nearest);
         self.unread = Some(rest);
         Ok(())
-    }
-
-    /// The ranges that the leader knows to be damaged, by offset.
-    async fn losses(&self) -> Vec<Range<u64>> {
-        let inspected = self
-            .client
-            .inspect(Inspection::Tell, -1, vec![self.partition])
-            .await;
-        let losses = inspected.into_iter().flatten().flat_map(|it| it.losses);
-        losses.map(|it| it.first.0..it.next.0).collect()
     }
 
     /// Reads nothing below `floor`.
@@ -256,13 +243,6 @@ impl Reader {
         }));
         Ok(self.matches.get(limit - 1).map(|last| last.offset))
     }
-}
-
-fn is_damage(error: &ClientError) -> bool {
-    matches!(
-        error.wire(),
-        Some(WireError::DamagedRange | WireError::CorruptMessage)
-    )
 }
 
 fn contains(record: &Record<'_>, lower_case: &str) -> bool {
