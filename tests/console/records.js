@@ -32,10 +32,17 @@ async function unreadable(tab) {
   assert.doesNotMatch(await tab.text(), /following the newest/);
 }
 
+/** @param {Tab} tab */
+async function omissions(tab) {
+  await show(tab, [{ headers: [{ key: text('h'), value: null }], header_count: 9 }], { route: `${ROUTE}&offset=3` });
+  assert.match(await tab.text(), /Offset 3 was deleted\s+The log now starts at 10.*8 more headers/s);
+}
+
 /** @param {import('./check.js').Suite} suite */
 export async function records({ tab, check }) {
   for (const [name, body] of Object.entries({
     'an unknown visibility is named': unknownVisibility,
     'a page that ends early says so': unreadable,
+    'omitted headers and deleted offsets are named': omissions,
   })) await check(`records: ${name}`, () => body(tab).finally(() => tab.page.unrouteAll()));
 }

@@ -100,6 +100,21 @@ fn lag_is_a_metric_and_a_group_id_stays_text() {
 }
 
 #[test]
+fn a_member_names_the_deleted_records_that_it_skips() {
+    let f = five_records();
+    f.broker.run(
+        "groups reset-offsets g --type consumer --topic t --to 1 --execute",
+        "",
+    );
+    f.broker.run("topics trim t --before 3 --execute", "");
+    let output = f.broker.cli(&["consume", "t", "--group", "g", "--max", "1"], b"");
+    assert!(
+        output.code == 0 && output.stderr.contains("offsets 1 to 2 were deleted"),
+        "{output:?}"
+    );
+}
+
+#[test]
 fn deleted_records_are_no_lag() {
     let f = five_records();
     let groups = ["consumer", "share"];

@@ -125,6 +125,17 @@ impl<'a> Member<'a> {
             .map(|index| (self.topic.name.clone(), *index))
             .collect();
         let starts = self.groups.offsets_at(wanted.iter(), TIMESTAMP_EARLIEST).await?;
+        for at in &wanted {
+            if let Some((offset, start)) = committed.get(at).zip(starts.get(at))
+                && offset < start
+            {
+                eprintln!(
+                    "partition {}: offsets {offset} to {} were deleted before the group read them; continuing at {start}",
+                    at.1,
+                    start - 1
+                );
+            }
+        }
         if from == Position::At(StartAt::End) {
             // Otherwise the next run would skip what is produced until then.
             let mut ends = match scope.isolation {

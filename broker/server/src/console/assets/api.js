@@ -36,7 +36,7 @@
  *   forgotten_epoch: Maybe, replicas: Replica[], events: (Change | Truncation)[]}} Epochs
  * @typedef {{encoding: 'utf-8' | 'base64', data: string, bytes: number, truncated: boolean}} Payload
  * @typedef {{offset: number, timestamp_ms: Maybe, key: Payload | null, value: Payload | null,
- *   headers: {key: Payload, value: Payload | null}[], visibility: 'visible' | 'aborted' | 'pending' | null}} LogRecord
+ *   header_count: number, headers: {key: Payload, value: Payload | null}[], visibility: 'visible' | 'aborted' | 'pending' | null}} LogRecord
  * @typedef {{id: string, state: string, type: string, lag: Maybe, topics: {topic: string, lag: Maybe}[]}} Group
  * @typedef {{id: string, state: string, producer_id: string, producer_epoch: number, age_ms: Maybe, timeout_ms: number,
  *   partition_count: number, partitions: PartitionId[]}} Transaction

@@ -2,10 +2,10 @@
 
 import { get } from './api.js';
 import { h } from './dom.js';
-import { count, range, time } from './format.js';
+import { count, plural, range, time } from './format.js';
 import { showPayload } from './payload.js';
 import { changed } from './route.js';
-import { badge, card, incomplete, step, table } from './widgets.js';
+import { badge, card, incomplete, notice, step, table } from './widgets.js';
 
 /** @typedef {import('./api.js').Payload} Payload @typedef {import('./route.js').Route} Route */
 
@@ -27,7 +27,10 @@ export function recordColumns(route, records) {
   /** @param {Payload | null} payload */
   const show = (payload) => showPayload(payload, Boolean(route.query.hex));
   /** @type {import('./widgets.js').Column<import('./api.js').LogRecord>} */
-  const headers = ['Headers', (record) => record.headers.map(({ key, value }) => h('div', {}, showPayload(key, false), ': ', show(value))), 'name'];
+  const headers = ['Headers', ({ headers: shown, header_count: total }) => [
+    shown.map(({ key, value }) => h('div', {}, showPayload(key, false), ': ', show(value))),
+    total > shown.length && h('div', { class: 'muted' }, `${plural(total - shown.length, 'more header')}; ringfence consume --json prints all.`),
+  ], 'name'];
   return [
     ['Offset', (record) => count(record.offset), 'number'],
     ['Timestamp (UTC)', (record) => time(record.timestamp_ms), 'tight'],
@@ -56,10 +59,17 @@ function toolbar(route, { log_start: start, high_watermark: end, next, records }
     hexToggle(route));
 }
 
+/** The API moves an offset into the log. @param {Route} route @param {import('./api.js').Responses['records']} page */
+function outside({ query }, { log_start: start, high_watermark: end }) {
+  const offset = Number(query.offset ?? query.before);
+  if (offset < start) return notice('warning', `Offset ${count(offset)} was deleted`, h('p', {}, `The log now starts at ${count(start)}.`));
+  return offset > end && notice('warning', `Offset ${count(offset)} is past the end`, h('p', {}, `The next offset is ${count(end)}.`));
+}
+
 /** @param {Route} route @param {import('./api.js').Query} id @param {AbortSignal} signal */
 export async function recordViewer(route, id, signal) {
   const { offset = null, before = null } = route.query;
   const page = await get('records', { ...id, ...(offset === null ? { before } : { offset }), limit: LIMIT }, signal);
-  return card('Records', toolbar(route, page), incomplete(page.errors),
+  return card('Records', toolbar(route, page), outside(route, page), incomplete(page.errors),
     table(page.records, (record) => record.offset, 'No records here.', recordColumns(route, page.records)));
 }
