@@ -47,6 +47,9 @@ async function seek(tab) {
   await tab.page.getByText('"noon" is not a time').waitFor();
   await enter(tab, 'Time (UTC)', new Date(START + 31_000).toISOString());
   await shows(tab, twenty(30, -1));
+  await tab.page.getByRole('link', { name: 'Search from the end' }).click();
+  await tab.page.getByText('Records are missed').waitFor({ state: 'detached' });
+  await shows(tab, twenty(30, -1));
   await tab.page.getByLabel('Order').selectOption('oldest');
   await tab.page.getByRole('button', { name: 'Find' }).click();
   await shows(tab, twenty(31, 1));

@@ -89,6 +89,7 @@ pub(super) struct Query {
     pub(super) before: Option<u64>,
     pub(super) first_partition: u32,
     pub(super) time_ms: Option<u64>,
+    pub(super) from_end: bool,
     pub(super) order: Order,
     pub(super) cursor: Option<String>,
     pub(super) search: String,

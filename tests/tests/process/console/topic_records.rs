@@ -1,5 +1,7 @@
 //! A topic's records across partitions: paging, searching and their limits.
 
+use std::time::UNIX_EPOCH;
+
 use ringfence_harness::members::Members;
 use ringfence_harness::process::Broker;
 use serde_json::{Value, json};
@@ -118,4 +120,24 @@ fn every_record_of_a_page_of_transactions_is_labelled() {
         let records = page["records"].as_array().expect("records");
         records.len() == 20 && records.iter().all(|it| it["visibility"] == it["value"]["data"])
     });
+}
+
+#[test]
+fn a_time_finds_records_whose_timestamps_are_out_of_order() {
+    let f = Fixture::new();
+    run(&f.broker, "topics create t --partitions 1", b"");
+    let start = UNIX_EPOCH.elapsed().expect("a clock").as_secs() - 3600;
+    let ms = |second: u64| (start + second) * 1000;
+    let seconds = [0, 10, 3000, 20, 30, 40].into_iter().chain(50..200).chain([5]);
+    let lines =
+        seconds.map(|at| json!({"key": at.to_string(), "value": "", "timestamp": ms(at)}).to_string());
+    run(
+        &f.broker,
+        "produce t --input json",
+        Vec::from_iter(lines).join("\n").as_bytes(),
+    );
+    let keys = |query: &str, second: u64| read_all(&f.broker, &format!("{query}&time_ms={}", ms(second))).0;
+    assert_eq!(keys("limit=2", 45), [40, 30, 20, 10, 0]);
+    assert_eq!(keys("from_end=true", 45), [5, 40, 30, 20, 10, 0]);
+    assert_eq!(keys("order=oldest", 199), [3000, 199]);
 }

@@ -37,7 +37,7 @@ function form(route) {
       h('option', { value: 'oldest', selected: order === 'oldest' ? '' : null }, 'Oldest first, from')),
     h('input', { name: 'time', value: time, placeholder: 'YYYY-MM-DD hh:mm:ss (UTC)', 'aria-label': 'Time (UTC)' }),
     // A new search starts over.
-    h('input', { name: 'cursor', type: 'hidden' }),
+    h('input', { name: 'cursor', type: 'hidden' }), h('input', { name: 'from_end', type: 'hidden' }),
     h('button', {}, 'Find'), hexToggle(route));
 }
 
@@ -49,6 +49,14 @@ function progress(route, { next, remaining, records }) {
       next === null ? 'No more records.' : `${plural(remaining, 'offset')} left.`, isFollowing(route) && badge('info', 'following the newest')),
     step('First page', route.query.cursor ? changed(route, { cursor: null }) : null),
     step(isPaused ? 'Continue' : 'Next page', next && changed(route, { cursor: next })));
+}
+
+/** A search backwards from a time does not read the whole log unless asked to. @param {Route} route */
+function lateRecords(route) {
+  const { time, order, from_end: fromEnd } = route.query;
+  return Boolean(time) && order !== 'oldest' && !fromEnd && h('p', { class: 'empty' },
+    'Records are missed if they were written 100 offsets or more after one with a later time. ',
+    h('a', { href: changed(route, { from_end: 'true', cursor: null }) }, 'Search from the end'));
 }
 
 /** @param {Route} route @param {Records['partitions']} partitions */
@@ -63,14 +71,14 @@ function partitionPager(route, { from, to, total }) {
 
 /** @param {Route} route @param {AbortSignal} signal */
 async function results(route, signal) {
-  const { name: topic = '', search = null, order = null, cursor = null, first_partition = null, time } = route.query;
-  const page = await get('topic-records', { topic, search, order, cursor, first_partition, time_ms: parseTime(time), limit: LIMIT }, signal);
+  const { name: topic = '', search = null, order = null, cursor = null, first_partition = null, from_end = null, time } = route.query;
+  const page = await get('topic-records', { topic, search, order, cursor, first_partition, from_end, time_ms: parseTime(time), limit: LIMIT }, signal);
   return [incomplete(page.errors), partitionPager(route, page.partitions),
     table(page.records, (record) => `${record.partition} ${record.offset}`, search ? 'No match in the records read.' : 'No records here.', [
       ['Partition', ({ partition, offset }) => h('a', { href: href('records', { topic, partition, offset }) }, partition), 'number'],
       ...recordColumns(route, page.records),
     ]),
-    progress(route, page)];
+    progress(route, page), lateRecords(route)];
 }
 
 /** @type {import('./route.js').Page} */

@@ -16,6 +16,8 @@ use crate::console::records::{is_damage, losses, view};
 /// Every partition gets a first fetch, so that one is small.
 const FIRST_FETCH_BYTES: u32 = 32 << 10;
 const MAX_FETCH_BYTES: u32 = 512 << 10;
+/// The index finds only the first record of a time or later. Earlier times are sought in this many offsets from there.
+const LOOK_AHEAD: u64 = 100;
 
 pub(super) struct Match {
     pub(super) partition: PartitionId,
@@ -65,12 +67,15 @@ impl Reader {
         let start = StartAt::Beginning.resolve(&self.client, self.partition).await?.0;
         let end = StartAt::End.resolve(&self.client, self.partition).await?.0;
         let position = match (position, self.request.time_ms) {
-            (None, Some(time)) => Some(
-                self.client
-                    .offset_for(self.partition, time)
-                    .await?
-                    .map_or(end, |at| at.0),
-            ),
+            (None, Some(time)) => {
+                let found = self.client.offset_for(self.partition, time).await?;
+                let first = found.map_or(end, |at| at.0);
+                Some(match self.request.order {
+                    Order::Oldest => first,
+                    Order::Newest if self.request.from_end => end,
+                    Order::Newest => first.saturating_add(LOOK_AHEAD),
+                })
+            }
             _ => position,
         };
         let position = position.map(|at| at.max(start).min(end));
@@ -224,7 +229,7 @@ impl Reader {
             }
             times.get_or_insert((record.timestamp, record.timestamp)).1 = record.timestamp;
             match order {
-                _ if !contains(&record, search) => {}
+                _ if !self.request.covers(record.timestamp) || !contains(&record, search) => {}
                 Order::Oldest => kept.push_back(record),
                 Order::Newest => kept.push_front(record),
             }

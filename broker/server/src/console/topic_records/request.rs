@@ -20,6 +20,8 @@ pub(super) struct PageRequest {
     pub(super) order: Order,
     pub(super) limit: usize,
     pub(super) time_ms: Option<i64>,
+    /// A backward search for a time begins at the end of the log, and so misses nothing.
+    pub(super) from_end: bool,
     /// In lower case; empty matches every record.
     pub(super) search: String,
     /// Where each partition continues; `None` for one that has not responded yet. Empty on the first page.
@@ -27,6 +29,14 @@ pub(super) struct PageRequest {
 }
 
 impl PageRequest {
+    /// Timestamps need not rise with the offsets, so each record is checked.
+    pub(super) fn covers(&self, timestamp: i64) -> bool {
+        self.time_ms.is_none_or(|time| match self.order {
+            Order::Newest => timestamp < time,
+            Order::Oldest => timestamp >= time,
+        })
+    }
+
     pub(super) fn parse(query: &Query) -> Result<PageRequest, ApiError> {
         if query.search.len() > MAX_SEARCH_BYTES {
             return Err(ApiError::Invalid(format!(
@@ -43,6 +53,7 @@ impl PageRequest {
             order: query.order,
             limit: query.limit(20, 100)?,
             time_ms: query.time_ms.map(|time| i64::try_from(time).unwrap_or(i64::MAX)),
+            from_end: query.from_end,
             search: query.search.to_lowercase(),
             cursor: query
                 .cursor
