@@ -38,11 +38,26 @@ async function omissions(tab) {
   assert.match(await tab.text(), /Offset 3 was deleted\s+The log now starts at 10.*8 more headers/s);
 }
 
+/** @param {Tab} tab */
+async function whitespace(tab) {
+  const [keys, json] = [['user 1', 'user 1 ', ' user  1'], '{ "a":\n  1 }'];
+  await show(tab, [...keys.map((key) => ({ key: text(key) })), { value: text(json) }]);
+  const shown = await tab.page.locator('td > code').evaluateAll((all) => all.map((node) => {
+    getSelection()?.selectAllChildren(node);
+    return { copied: String(getSelection()), width: node.getBoundingClientRect().width };
+  }));
+  assert.deepEqual(shown.map(({ copied }) => copied), keys);
+  assert.equal(new Set(shown.map(({ width }) => width)).size, keys.length);
+  await tab.page.locator('summary').click();
+  assert.equal(await tab.text('code.stored'), json);
+}
+
 /** @param {import('./check.js').Suite} suite */
 export async function records({ tab, check }) {
   for (const [name, body] of Object.entries({
     'an unknown visibility is named': unknownVisibility,
     'a page that ends early says so': unreadable,
     'omitted headers and deleted offsets are named': omissions,
+    'whitespace is shown and copied as stored': whitespace,
   })) await check(`records: ${name}`, () => body(tab).finally(() => tab.page.unrouteAll()));
 }

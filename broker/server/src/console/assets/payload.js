@@ -27,6 +27,14 @@ function indented(text) {
   });
 }
 
+/** Indenting changes whitespace, so the stored text follows. @param {string} text */
+function wholeText(text) {
+  const readable = indented(text);
+  const block = h('pre', { tabindex: 0 }, readable);
+  return readable === text ? block
+    : h('div', {}, block, h('p', { class: 'muted' }, 'As stored:'), h('code', { class: 'stored', tabindex: 0 }, text));
+}
+
 /** @param {Payload} payload */
 function decode({ data, encoding }) {
   return encoding === 'base64' ? Array.from(atob(data), (byte) => byte.charCodeAt(0)) : [...new TextEncoder().encode(data)];
@@ -64,5 +72,5 @@ export function showPayload(payload, allHex) {
     return folded(payload, hex(raw.slice(0, HEX_ROW)), label, h('pre', { class: 'hex', tabindex: 0 }, hexDump(raw)));
   }
   if (data.length <= PREVIEW && !data.includes('\n') && !truncated) return h('code', {}, data);
-  return folded(payload, data.slice(0, PREVIEW), false, h('pre', { tabindex: 0 }, indented(data)));
+  return folded(payload, data.slice(0, PREVIEW).replaceAll('\n', '↵'), false, wholeText(data));
 }
