@@ -52,6 +52,14 @@ async function whitespace(tab) {
   assert.equal(await tab.text('code.stored'), json);
 }
 
+/** @param {Tab} tab */
+async function scripts(tab) {
+  const [persian, padding] = ['می\u200cخواهم', 'x'.repeat(117)];
+  await show(tab, [persian, 'ad\u200cmin', `${persian}\u202e`, `${padding}👩\u200d🚀`].map((value) => ({ value: text(value) })));
+  assert.deepEqual(await tab.page.locator('td > code, summary code').allTextContents(),
+    [persian, 'ad\\u{200c}min', `${persian}\\u{202e}`, `${padding}…`]);
+}
+
 /** @param {import('./check.js').Suite} suite */
 export async function records({ tab, check }) {
   for (const [name, body] of Object.entries({
@@ -59,5 +67,6 @@ export async function records({ tab, check }) {
     'a page that ends early says so': unreadable,
     'omitted headers and deleted offsets are named': omissions,
     'whitespace is shown and copied as stored': whitespace,
+    'Persian words and emoji stay whole': scripts,
   })) await check(`records: ${name}`, () => body(tab).finally(() => tab.page.unrouteAll()));
 }

@@ -5,7 +5,9 @@
 /** @typedef {Record<string, string | number | null>} Attributes */
 
 // Control and format characters could hide or reorder text. Tab and newline are harmless, and emoji need the joiner.
-const INVISIBLE = /(?![\t\n\u200d])[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
+// Persian and other scripts spell with the non-joiner; between Latin, Greek or Cyrillic letters it would only disguise a word.
+const JOINING = String.raw`(?![\p{sc=Latin}\p{sc=Greek}\p{sc=Cyrillic}])[\p{L}\p{M}]`;
+const INVISIBLE = new RegExp(String.raw`(?![\t\n\u200d]|(?<=${JOINING})\u200c|\u200c${JOINING})[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]`, 'gu');
 
 /** @param {string} text */
 function visible(text) {

@@ -8,6 +8,7 @@ import { badge } from './widgets.js';
 
 const PREVIEW = 120;
 const HEX_ROW = 16;
+const GRAPHEMES = new Intl.Segmenter();
 
 /** Indents JSON without parsing its numbers, which could round them. @param {string} text */
 function indented(text) {
@@ -72,5 +73,7 @@ export function showPayload(payload, allHex) {
     return folded(payload, hex(raw.slice(0, HEX_ROW)), label, h('pre', { class: 'hex', tabindex: 0 }, hexDump(raw)));
   }
   if (data.length <= PREVIEW && !data.includes('\n') && !truncated) return h('code', {}, data);
-  return folded(payload, data.slice(0, PREVIEW).replaceAll('\n', '↵'), false, wholeText(data));
+  // An emoji or an accented letter is kept whole.
+  const cut = GRAPHEMES.segment(data).containing(PREVIEW)?.index;
+  return folded(payload, data.slice(0, cut).replaceAll('\n', '↵'), false, wholeText(data));
 }
