@@ -46,13 +46,40 @@ async function seek(tab) {
   await enter(tab, 'Time (UTC)', 'noon');
   await tab.page.getByText('"noon" is not a time').waitFor();
   await enter(tab, 'Time (UTC)', new Date(START + 31_000).toISOString());
-  await shows(tab, twenty(30, -1));
+  await shows(tab, twenty(31, -1));
   await tab.page.getByRole('link', { name: 'Search from the end' }).click();
   await tab.page.getByText('Records are missed').waitFor({ state: 'detached' });
-  await shows(tab, twenty(30, -1));
+  await shows(tab, twenty(31, -1));
   await tab.page.getByLabel('Order').selectOption('oldest');
   await tab.page.getByRole('button', { name: 'Find' }).click();
   await shows(tab, twenty(31, 1));
+}
+
+/** @param {Tab} tab */
+async function timeFormats(tab) {
+  /** @param {number} id */
+  const iso = (id) => new Date(START + 1000 * id).toISOString();
+  await tab.visit(ROUTE);
+  await enter(tab, 'Time (UTC)', '2026-11-31');
+  await tab.page.getByText('"2026-11-31" is not a time').waitFor();
+  for (const [id, text] of Object.entries({
+    25: String(START + 25_000),
+    26: iso(26 + 3600).replace('Z', '+01:00'),
+    27: `${iso(27).slice(0, 19).replace('T', ' ')} UTC`,
+  })) {
+    await enter(tab, 'Time (UTC)', text);
+    await shows(tab, twenty(Number(id), -1));
+  }
+}
+
+/** @param {Tab} tab */
+async function onePartition(tab) {
+  await tab.visit(ROUTE);
+  await enter(tab, 'Only partition', '1');
+  await shows(tab, twenty(58, -3));
+  await tab.visit('records?topic=parcels&partition=1');
+  await enter(tab, 'Go to time', String(START + 55_000));
+  await eventually(async () => assert.deepEqual((await tab.rows('Records')).map((row) => row[3]), [55, 58].map(value)));
 }
 
 /** @param {Tab} tab */
@@ -86,6 +113,8 @@ async function wide(tab) {
 export async function topicRecords({ tab, controller, check }) {
   if (!await check('topic records: partitions are merged by time', () => merged(tab, controller))) return;
   await check('topic records: a time is found in both directions', () => seek(tab));
+  await check('topic records: a time takes several forms, and finds its own record', () => timeFormats(tab));
+  await check('topic records: one partition is read, also from a time', () => onePartition(tab));
   await check('topic records: values and headers are searched', () => search(tab));
   await check('topic records: bytes are shown in hex', () => hex(tab));
   await check('topic records: a wide topic is read in parts', () => wide(tab));

@@ -36,10 +36,20 @@ pub(super) async fn get(
         mut records,
         next,
         errors,
-    } = match (query.offset, query.before) {
-        (Some(_), Some(_)) => return Err(ApiError::Invalid("give offset or before, not both".to_owned())),
-        (Some(offset), None) => log.first(within(offset)..end, limit).await?,
-        (None, before) => log.last(start..before.map_or(end, within), limit).await?,
+    } = match (query.offset, query.before, query.time_ms) {
+        (Some(offset), None, None) => log.first(within(offset)..end, limit).await?,
+        (None, before, None) => log.last(start..before.map_or(end, within), limit).await?,
+        (None, None, Some(time)) => {
+            let time = i64::try_from(time).unwrap_or(i64::MAX);
+            let found = client.offset_for(partition, time).await?;
+            log.first(found.map_or(end, |at| within(at.0))..end, limit)
+                .await?
+        }
+        _ => {
+            return Err(ApiError::Invalid(
+                "give only one of offset, before and time_ms".to_owned(),
+            ));
+        }
     };
     let fetched = StoredPartition::new(&client, &topic, index)?.fetch(end, 1).await;
     let stable = fetched

@@ -61,6 +61,9 @@ fn pages_hold_every_record_once_in_the_order_of_time() {
     );
     assert_eq!(keys(&format!("time_ms={time}")), Vec::from_iter((0..40).rev()));
     assert!(keys(&format!("order=oldest&time_ms={}", u64::MAX)).is_empty());
+    assert_eq!(keys("partition=1&search=9&limit=2"), [79, 49, 19]);
+    let page = get(&f.broker, &format!("records?topic=t&partition=1&time_ms={time}"));
+    assert_eq!(page["records"][0]["key"]["data"], "40");
 }
 
 #[test]

@@ -3,10 +3,10 @@
 import { ApiError, get } from './api.js';
 import { h } from './dom.js';
 import { count, plural, range } from './format.js';
-import { hexToggle, recordColumns } from './records.js';
+import { explainInput, hexToggle, parseTime, recordColumns } from './records.js';
 import { changed, href } from './route.js';
 import { topicHeading } from './topics.js';
-import { badge, card, incomplete, notice, prose, step, table } from './widgets.js';
+import { badge, card, incomplete, step, table } from './widgets.js';
 
 /** @typedef {import('./route.js').Route} Route @typedef {import('./api.js').Responses['topic-records']} Records */
 
@@ -18,24 +18,16 @@ export function isFollowing({ query }) {
   return !query.search && !query.time && !query.cursor && query.order !== 'oldest';
 }
 
-/** @param {string | undefined} text a time as the tables show it, or its beginning */
-function parseTime(text) {
-  if (!text) return null;
-  const [, day, clock = '00:00'] = /^(\d{4}-\d\d-\d\d)(?:[ T]([\d:.]+)Z?)?$/.exec(text.trim()) ?? [];
-  const ms = Date.parse(`${day}T${clock}Z`);
-  if (!(ms >= 0)) throw new ApiError(400, `"${text}" is not a time since 1970; write it like 2026-01-31 14:05:00.`);
-  return ms;
-}
-
 /** @param {Route} route */
 function form(route) {
-  const { search = '', time = '', order } = route.query;
+  const { search = '', time = '', partition = '', order } = route.query;
   return h('form', { class: 'toolbar search' },
     h('input', { name: 'search', type: 'search', value: search, maxlength: 256, placeholder: 'Text in key, value or headers', 'aria-label': 'Search text' }),
     h('select', { name: 'order', 'aria-label': 'Order' },
-      h('option', { value: 'newest' }, 'Newest first, before'),
+      h('option', { value: 'newest' }, 'Newest first, up to'),
       h('option', { value: 'oldest', selected: order === 'oldest' ? '' : null }, 'Oldest first, from')),
     h('input', { name: 'time', value: time, placeholder: 'YYYY-MM-DD hh:mm:ss (UTC)', 'aria-label': 'Time (UTC)' }),
+    h('input', { name: 'partition', type: 'number', min: 0, value: partition, placeholder: 'Partition', 'aria-label': 'Only partition' }),
     // A new search starts over.
     h('input', { name: 'cursor', type: 'hidden' }), h('input', { name: 'from_end', type: 'hidden' }),
     h('button', {}, 'Find'), hexToggle(route));
@@ -63,7 +55,7 @@ function lateRecords(route) {
 function partitionPager(route, { from, to, total }) {
   /** @param {number} first */
   const target = (first) => changed(route, { first_partition: first, cursor: null });
-  return to - from < total && h('nav', { class: 'toolbar', 'aria-label': 'Partitions' },
+  return !route.query.partition && to - from < total && h('nav', { class: 'toolbar', 'aria-label': 'Partitions' },
     h('span', {}, `Only partitions ${range(from, to)} of ${count(total)} are read.`),
     step('Previous partitions', from > 0 ? target(Math.max(0, from - PARTITIONS)) : null),
     step('Next partitions', to < total ? target(to) : null));
@@ -72,7 +64,9 @@ function partitionPager(route, { from, to, total }) {
 /** @param {Route} route @param {AbortSignal} signal */
 async function results(route, signal) {
   const { name: topic = '', search = null, order = null, cursor = null, first_partition = null, from_end = null, time } = route.query;
-  const page = await get('topic-records', { topic, search, order, cursor, first_partition, from_end, time_ms: parseTime(time), limit: LIMIT }, signal);
+  const [span, partition] = [parseTime(time), route.query.partition ?? null];
+  const time_ms = span && (order === 'oldest' ? span.start : span.end);
+  const page = await get('topic-records', { topic, partition, search, order, cursor, first_partition, from_end, time_ms, limit: LIMIT }, signal);
   return [incomplete(page.errors), partitionPager(route, page.partitions),
     table(page.records, (record) => `${record.partition} ${record.offset}`, search ? 'No match in the records read.' : 'No records here.', [
       ['Partition', ({ partition, offset }) => h('a', { href: href('records', { topic, partition, offset }) }, partition), 'number'],
@@ -84,9 +78,9 @@ async function results(route, signal) {
 /** @type {import('./route.js').Page} */
 export async function topicRecordsPage(route, signal) {
   const body = await results(route, signal).catch((error) => {
-    // The form stays, so that its input can be corrected.
-    if (error instanceof ApiError && error.status === 400) return notice('critical', error.title, prose(error.message));
-    throw error;
+    // A partition that does not exist is a wrong input too.
+    if (route.query.partition && error?.status === 404) return explainInput(new ApiError(400, error.message));
+    return explainInput(error);
   });
   return [topicHeading(route), card('Records', form(route), body)];
 }

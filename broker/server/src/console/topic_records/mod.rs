@@ -30,9 +30,12 @@ const SCAN_BYTES: usize = 32 << 20;
 pub(super) async fn get(cluster: &Cluster, name: &str, query: &Query) -> Result<Value, ApiError> {
     let request = Rc::new(PageRequest::parse(query)?);
     let _permit = cluster.begin_scan()?;
-    let (client, first) = (cluster.connect().await?, query.first_partition);
+    let client = cluster.connect().await?;
+    let (first, count) = query
+        .partition
+        .map_or((query.first_partition, MAX_PARTITIONS), |only| (only, 1));
     let topic = find_topic(&client, name, first).await?;
-    let indexes = first..topic.partitions.min(first.saturating_add(MAX_PARTITIONS));
+    let indexes = first..topic.partitions.min(first.saturating_add(count));
     let mut readers = open(&client, &request, &topic, indexes.clone()).await;
     let mut page = merge(&mut readers, request.limit).await;
     // Records are worth showing even if their visibility stays unknown.

@@ -43,10 +43,9 @@ impl PageRequest {
                 "search takes at most {MAX_SEARCH_BYTES} bytes; shorten the text"
             )));
         }
-        if query.partition.is_some() || query.offset.is_some() || query.before.is_some() {
+        if query.offset.is_some() || query.before.is_some() {
             return Err(ApiError::Invalid(
-                "partition, offset and before belong to the route 'records'; use time_ms or cursor here"
-                    .to_owned(),
+                "offset and before belong to the route 'records'; use time_ms or cursor here".to_owned(),
             ));
         }
         Ok(PageRequest {
