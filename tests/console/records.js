@@ -1,6 +1,7 @@
 // How records are shown: as stored, and with a word on whatever is missing.
 
 import assert from 'node:assert/strict';
+import { eventually } from './cluster.js';
 
 /** @typedef {import('./browser.js').Tab} Tab */
 
@@ -60,6 +61,25 @@ async function scripts(tab) {
     [persian, 'ad\\u{200c}min', `${persian}\\u{202e}`, `${padding}…`]);
 }
 
+/** @param {Tab} tab */
+async function pause(tab) {
+  await show(tab, [{}, {}]);
+  const asked = tab.page.waitForRequest(/api\/v1\/records.*before=12/);
+  await tab.page.getByRole('link', { name: 'Pause' }).click();
+  await asked;
+  await tab.page.getByRole('link', { name: 'Newest' }).waitFor();
+  assert.doesNotMatch(await tab.text(), /following the newest/);
+}
+
+/** @param {Tab} tab */
+async function offsetForms(tab) {
+  await tab.visit(`${ROUTE}&offset=x`);
+  assert.match(await tab.text(), /"x" is not a whole number/);
+  await tab.page.getByLabel('Go to offset').fill('1e2');
+  await tab.page.keyboard.press('Enter');
+  await eventually(async () => assert.equal((await tab.rows('Records'))[0]?.[0], '100'));
+}
+
 /** @param {import('./check.js').Suite} suite */
 export async function records({ tab, check }) {
   for (const [name, body] of Object.entries({
@@ -68,5 +88,7 @@ export async function records({ tab, check }) {
     'omitted headers and deleted offsets are named': omissions,
     'whitespace is shown and copied as stored': whitespace,
     'Persian words and emoji stay whole': scripts,
+    'following can be paused': pause,
+    'a wrong offset keeps the form, and 1e2 is 100': offsetForms,
   })) await check(`records: ${name}`, () => body(tab).finally(() => tab.page.unrouteAll()));
 }

@@ -31,6 +31,14 @@ export function parseTime(text) {
   return { start, end: start + (fraction ? 1 : seconds ? 1000 : clock ? 60_000 : 86_400_000) };
 }
 
+/** A number field also takes forms such as 1e3, and the API only digits. @param {string | undefined} text */
+export function parseNumber(text) {
+  if (!text || /^\d+$/.test(text)) return text || null;
+  const value = Number(text);
+  if (!Number.isSafeInteger(value) || value < 0) throw new ApiError(400, `"${text}" is not a whole number from 0.`);
+  return value;
+}
+
 /** Shows a wrong input in place of the records, so that the form stays. @param {unknown} error */
 export function explainInput(error) {
   if (error instanceof ApiError && error.status === 400) return notice('critical', error.title, prose(error.message));
@@ -83,6 +91,7 @@ function toolbar(route, { log_start: start, high_watermark: end, next, records }
   return h('nav', { class: 'toolbar', 'aria-label': 'Paging' },
     h('span', {}, end > start ? `Offsets ${range(start, end)}` : `The next offset is ${count(end)}`,
       following && next >= end && badge('info', 'following the newest')),
+    step('Pause', following ? at({ before: next }) : null),
     step('Oldest', hasOlder ? at({ offset: start }) : null),
     step('Older', hasOlder ? at({ before: first }) : null),
     step('Newer', next < end ? at({ offset: next }) : null),
@@ -99,7 +108,7 @@ function outside({ query }, { log_start: start, high_watermark: end }) {
 
 /** @param {Route} route @param {import('./api.js').Query} id @param {AbortSignal} signal */
 async function results(route, id, signal) {
-  const { offset = null, before = null } = route.query;
+  const [offset, before] = [parseNumber(route.query.offset), parseNumber(route.query.before)];
   const position = offset === null ? { before, time_ms: parseTime(route.query.time)?.start ?? null } : { offset };
   const page = await get('records', { ...id, ...position, limit: LIMIT }, signal);
   return [toolbar(route, page), outside(route, page), incomplete(page.errors),

@@ -3,7 +3,7 @@
 import { ApiError, get } from './api.js';
 import { h } from './dom.js';
 import { count, plural, range } from './format.js';
-import { explainInput, hexToggle, parseTime, recordColumns } from './records.js';
+import { explainInput, hexToggle, parseNumber, parseTime, recordColumns } from './records.js';
 import { changed, href } from './route.js';
 import { topicHeading } from './topics.js';
 import { badge, card, incomplete, step, table } from './widgets.js';
@@ -64,7 +64,7 @@ function partitionPager(route, { from, to, total }) {
 /** @param {Route} route @param {AbortSignal} signal */
 async function results(route, signal) {
   const { name: topic = '', search = null, order = null, cursor = null, first_partition = null, from_end = null, time } = route.query;
-  const [span, partition] = [parseTime(time), route.query.partition ?? null];
+  const [span, partition] = [parseTime(time), parseNumber(route.query.partition)];
   const time_ms = span && (order === 'oldest' ? span.start : span.end);
   const page = await get('topic-records', { topic, partition, search, order, cursor, first_partition, from_end, time_ms, limit: LIMIT }, signal);
   return [incomplete(page.errors), partitionPager(route, page.partitions),
