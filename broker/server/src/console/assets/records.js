@@ -109,6 +109,7 @@ function outside({ query }, { log_start: start, high_watermark: end }) {
 /** @param {Route} route @param {import('./api.js').Query} id @param {AbortSignal} signal */
 async function results(route, id, signal) {
   const [offset, before] = [parseNumber(route.query.offset), parseNumber(route.query.before)];
+  /** @type {import('./api.js').Query} */
   const position = offset === null ? { before, time_ms: parseTime(route.query.time)?.start ?? null } : { offset };
   const page = await get('records', { ...id, ...position, limit: LIMIT }, signal);
   return [toolbar(route, page), outside(route, page), incomplete(page.errors),
