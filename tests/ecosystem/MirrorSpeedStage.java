@@ -11,9 +11,10 @@ import org.apache.kafka.clients.producer.ProducerRecord;
 /** Measures the mirror beside MirrorMaker 2. Both copy the same backlog from one Kafka broker to one replica. */
 final class MirrorSpeedStage {
     /** With the optimizing compiler, as in Kafka's scripts. */
-    private static final List<String> JVM = List.of("-Xmx1g", "-XX:-UsePerfData", "-Dlog4j2.configurationFile=tests/ecosystem/log4j2.properties");
+    private static final List<String> JVM = List.of("-Xmx2g", "-XX:-UsePerfData", "-Dlog4j2.configurationFile=tests/ecosystem/log4j2.properties");
     private static final int RECORDS = 6_000_000;
     private static final int VALUE_BYTES = 100;
+    private static final Duration LONGEST = Duration.ofSeconds(20);
 
     private final KafkaBrokers kafka;
     private final Cluster cluster;
@@ -55,10 +56,12 @@ final class MirrorSpeedStage {
         }
         long began = System.nanoTime();
         Duration cpu = copier.info().totalCpuDuration().orElseThrow();
-        while (cluster.topics.written(topic) < RECORDS) {
+        long last = first;
+        while (last < RECORDS && System.nanoTime() - began < LONGEST.toNanos()) {
             Thread.sleep(50);
+            last = cluster.topics.written(topic);
         }
-        double bytes = (double) (RECORDS - first) * VALUE_BYTES;
+        double bytes = (double) (last - first) * VALUE_BYTES;
         Speed speed = new Speed(bytes * 1e3 / (System.nanoTime() - began), copier.info().totalCpuDuration().orElseThrow().minus(cpu).toNanos() / bytes);
         copier.destroyForcibly();
         copier.onExit().get();
