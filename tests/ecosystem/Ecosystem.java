@@ -22,6 +22,7 @@ final class Ecosystem {
                     new PromotionStage(source, cluster).run(checks);
                 }
                 case "mirror-clients" -> checks.check("readers", () -> MirrorStage.readWithOtherClients(cluster));
+                case "mirror-access" -> new MirrorAccessStage(new Cluster(property("source")), work).run(checks);
                 case "mirror-back" -> new MirrorBackStage(source(1, work), cluster, work).run(checks);
                 case "mirror-maker" -> new MirrorMakerStage(source(1, work).topics(), cluster, work).run(checks);
                 case "mirror-speed" -> new MirrorSpeedStage(cluster, work).run(checks);

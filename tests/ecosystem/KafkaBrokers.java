@@ -9,9 +9,13 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Properties;
+import java.util.Random;
+import java.util.concurrent.atomic.AtomicInteger;
 
 /** A real Kafka, from the jars of scripts/differential. Broker 1 is also the controller. */
 final class KafkaBrokers implements Source {
+    private static final AtomicInteger PORTS = new AtomicInteger(20_000 + new Random().nextInt(10_000));
+
     private final Path work;
     private final List<String> options;
     private final Map<Integer, Process> processes = new HashMap<>();
@@ -19,6 +23,8 @@ final class KafkaBrokers implements Source {
     /** Broker 1 has a second listener, which it advertises at `relayPort`. */
     final int farPort = freePort();
     final int relayPort = freePort();
+    /** On its third one, the user `mirror` logs in. */
+    final int loginPort = freePort();
 
     KafkaBrokers(int count, Path work, List<String> options) throws Exception {
         this.work = Files.createTempDirectory(work, "kafka");
@@ -35,9 +41,15 @@ final class KafkaBrokers implements Source {
         Checks.eventually(() -> Checks.equal(Topics.result(topics.admin.describeCluster().nodes()).size(), count, "Kafka's brokers"));
     }
 
-    private static int freePort() throws IOException {
-        try (ServerSocket socket = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
-            return socket.getLocalPort();
+    /** Below the range from which the kernel gives ports to clients, and above those of scripts/cluster. */
+    private static int freePort() {
+        while (true) {
+            int port = PORTS.incrementAndGet();
+            try (ServerSocket socket = new ServerSocket(port, 1, InetAddress.getLoopbackAddress())) {
+                return socket.getLocalPort();
+            } catch (IOException taken) {
+                Checks.require(port < 32_000, "no port is free: " + taken);
+            }
         }
     }
 
@@ -47,7 +59,7 @@ final class KafkaBrokers implements Source {
             settings.load(reader);
         }
         String own = "PLAINTEXT://127.0.0.1:" + port;
-        String far = ",FAR://127.0.0.1:";
+        String far = ",LOGIN://127.0.0.1:" + loginPort + ",FAR://127.0.0.1:";
         settings.putAll(Map.of("node.id", "" + node, "controller.quorum.voters", "1@127.0.0.1:" + controller,
                 "log.dirs", directory(node).toString(), "process.roles", node == 1 ? "broker,controller" : "broker",
                 "listeners", node == 1 ? own + far + farPort + ",CONTROLLER://127.0.0.1:" + controller : own,

@@ -122,6 +122,8 @@ final class MirrorFaultStage {
                 Checks.require(there.read(topic).stream().noneMatch(it -> it.key().equals("gone")), "the tombstone is still there");
             });
             there.set(topic, "min.compaction.lag.ms", "86400000");
+            // That comes too late for this tombstone.
+            there.set(topic, "delete.retention.ms", "86400000");
             mirror.start().awaitStatus(1, "stopped", "tombstone", "resync");
             mirror.command("resync").require(1, "--yes");
             Checks.equal(here.read(topic).size(), 1, "the records of the stopped copy");
@@ -207,8 +209,11 @@ final class MirrorFaultStage {
         there.set("old", "message.timestamp.before.max.ms", "3600000");
         try (Mirror mirror = mirror("old").start()) {
             mirror.awaitCopy("old");
+            there.set("old", "cleanup.policy", "compact");
+            Checks.eventually(() -> Checks.equal(here.setting("old", "cleanup.policy"), "", "the copy's cleanup.policy"));
+            there.set("old", "cleanup.policy", "delete");
             there.set("old", "retention.ms", "1000");
-            mirror.awaitStatus(0, "keeps more than its source");
+            mirror.awaitStatus(0, "keeps more than its source", "retention.ms=1000");
             Checks.equal(here.setting("old", "retention.ms"), "-1", "the copy's retention.ms");
             Checks.equal(here.read("old").size(), 1, "the records of the copy");
         }

@@ -22,12 +22,14 @@ final class PromotionStage {
     void run(Checks checks) throws Exception {
         checks.check("group-ahead", this::groupAhead);
         checks.check("local-group", this::localGroup);
+        checks.check("namesake", this::namesake);
         checks.check("too-early", this::tooEarly);
         checks.check("interrupted", this::interrupted);
         checks.check("added-partitions", this::addedPartitions);
         checks.check("drill", this::drill);
         if (source instanceof Cluster first) {
             checks.check("fail-back", () -> failBack(first));
+            checks.check("acls", () -> acls(first));
         }
         checks.check("failover", this::failover);
     }
@@ -60,10 +62,24 @@ final class PromotionStage {
             }
             Checks.eventually(() -> here.requireOffsets("witness", Topics.each(here.partitions(topic), 5L)));
             here.requireCaughtUp("same", topic);
-            mirror.command("promote").require(0, "keep the offsets that were committed here", "same");
+            there.admin.deleteConsumerGroups(List.of("witness")).all().get();
+            mirror.command("promote").require(1, "nothing was promoted", "would not resume at the source's offsets: same");
+            mirror.command("promote", "--force", "--yes").require(0, "keep the offsets that were committed here: same", "that the source lacks: witness");
             here.requireCaughtUp("same", topic);
         }
         return "its offsets are not overwritten";
+    }
+
+    private String namesake() throws Exception {
+        there.create("named-twice", 1, Map.of());
+        there.write("named-twice", 5);
+        here.create("named-twice", 1, Map.of());
+        copied("named-once", 1).kill();
+        Mirror both = new Mirror(source, cluster, "named-.*");
+        both.command("status").require(0, "lack records of the source: named-twice");
+        both.command("promote").require(1, "lack records of the source: named-twice");
+        both.command("promote", "--exclude", "named-twice").require(0, "promoted");
+        return "an empty topic that has a copy's name here prevents the promotion";
     }
 
     private String tooEarly() throws Exception {

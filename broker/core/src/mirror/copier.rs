@@ -107,8 +107,13 @@ impl Copier {
         }
     }
 
-    pub fn set_rules(&mut self, rules: Rules) {
-        self.rules = rules;
+    /// A limit for tombstones that the copy has exceeded stays until it is complete again, because they may be gone already.
+    pub fn set_rules(&mut self, now_ms: i64, rules: Rules) {
+        let exceeded = self.rules.tombstone_ms.filter(|it| now_ms - self.since_ms > *it);
+        self.rules = Rules {
+            tombstone_ms: exceeded.into_iter().chain(rules.tombstone_ms).min(),
+            ..rules
+        };
     }
 
     /// With its details, if there are any.

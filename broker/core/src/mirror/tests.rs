@@ -9,7 +9,7 @@ use ringfence_protocol::native::MAX_STRING;
 
 use super::*;
 use crate::settings::TopicConfig;
-use crate::settings::mirrored::{SourceSettings, tighter};
+use crate::settings::mirrored::{SourceSettings, looser, tighter};
 use crate::{BufSlice, LeaderEpoch};
 
 const EPOCH: LeaderEpoch = LeaderEpoch(4);
@@ -108,16 +108,37 @@ fn only_changes_that_keep_more_are_followed() {
     let (seen, own) = (before.values(), before.all());
     assert_eq!(before.changes(&seen, &BTreeMap::new()), []);
 
-    let looser = of(["-1", "-1", "compact", "lz4"]);
-    assert_eq!(looser.changes(&seen, &own).len(), 3);
-    assert!(tighter(&looser.values(), &looser.all()).is_empty());
+    let relaxed = of(["-1", "-1", "compact", "lz4"]);
+    assert_eq!(relaxed.changes(&seen, &own).len(), 3);
+    assert!(tighter(&relaxed.values(), &relaxed.all()).is_empty());
     let slip = of(["1", "5", "compact,delete", "producer"]);
     assert_eq!(slip.changes(&seen, &own), []);
-    assert_eq!(slip.changes(&looser.values(), &looser.all()).len(), 1);
+    assert_eq!(slip.changes(&relaxed.values(), &relaxed.all()).len(), 1);
     assert_eq!(
         tighter(&slip.values(), &own),
         ["retention.ms=1", "retention.bytes=5"]
     );
+}
+
+#[test]
+fn retention_ends_when_the_source_compacts_instead() {
+    let key = || "cleanup.policy".to_owned();
+    let [before, after] =
+        ["delete", "compact"].map(|it| SourceSettings::new([(key(), it.to_owned())].into_iter()));
+    assert_eq!(
+        after.changes(&before.values(), &before.all()),
+        [(key(), String::new())]
+    );
+    assert!(
+        !TopicConfig::new([("cleanup.policy", "")])
+            .unwrap()
+            .own_cleanup()
+            .deletes
+    );
+    for own in [before.all(), BTreeMap::new()] {
+        assert_eq!(looser(&after.values(), &own), ["cleanup.policy=compact"]);
+    }
+    assert!(looser(&after.values(), &after.all()).is_empty());
 }
 
 #[test]

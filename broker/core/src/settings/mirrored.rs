@@ -31,6 +31,10 @@ const FOLLOWED: [(&str, Tightens); 14] = [
     ("compression.type", Tightens::Never),
 ];
 
+fn words(list: &str) -> BTreeSet<&str> {
+    list.split_terminator(',').map(str::trim).collect()
+}
+
 impl Tightens {
     fn by(self, from: &str, to: &str) -> bool {
         let number = |text: &str| {
@@ -38,8 +42,6 @@ impl Tightens {
                 .map(|it: f64| if it < 0.0 { f64::INFINITY } else { it })
                 .ok()
         };
-        let words =
-            |text: &str| BTreeSet::from_iter(text.split_terminator(',').map(|it| it.trim().to_owned()));
         match self {
             Tightens::Lower => number(from).is_none() || number(to) < number(from),
             Tightens::MorePolicies => !words(to).is_subset(&words(from)),
@@ -69,6 +71,16 @@ impl SourceSettings {
         self.0.clone()
     }
 
+    /// The inverse of [`SourceSettings::values`].
+    pub fn of_values(values: &[String]) -> SourceSettings {
+        let pairs = FOLLOWED.iter().zip(values).filter(|(_, value)| !value.is_empty());
+        SourceSettings(
+            pairs
+                .map(|((key, _), value)| ((*key).to_owned(), value.clone()))
+                .collect(),
+        )
+    }
+
     pub fn values(&self) -> Vec<String> {
         Vec::from_iter(FOLLOWED.map(|(key, _)| self.0.get(key).cloned().unwrap_or_default()))
     }
@@ -78,7 +90,15 @@ impl SourceSettings {
         let changed = (FOLLOWED.iter().enumerate()).filter_map(|(at, (key, tightens))| {
             let value = self.0.get(*key).filter(|it| seen.get(at) != Some(it))?;
             let own = own.get(*key).map_or("", String::as_str);
-            (!tightens.by(own, value)).then(|| ((*key).to_owned(), value.clone()))
+            let followed = match tightens {
+                _ if !tightens.by(own, value) => value.clone(),
+                // From `delete` to `compact`, retention must end here too.
+                Tightens::MorePolicies if tightens.by(value, own) => {
+                    Vec::from_iter(&words(own) & &words(value)).join(",")
+                }
+                _ => return None,
+            };
+            Some(((*key).to_owned(), followed))
         });
         changed.collect()
     }
@@ -96,10 +116,23 @@ impl SourceSettings {
 
 /// The settings by which the source, with the values `seen`, deletes more than its copy; as `KEY=VALUE`.
 pub fn tighter(seen: &[String], own: &BTreeMap<String, String>) -> Vec<String> {
-    let pairs = FOLLOWED.iter().zip(seen).filter(|(_, value)| !value.is_empty());
-    let tighter =
-        pairs.filter(|((key, tightens), value)| own.get(*key).is_some_and(|it| tightens.by(it, value)));
-    tighter
-        .map(|((key, _), value)| format!("{key}={value}"))
-        .collect()
+    differing(seen, |key, tightens, value| {
+        own.get(key).is_some_and(|it| tightens.by(it, value))
+    })
+}
+
+/// Those by which it deletes less, or may do so because the copy has lost its own value.
+pub fn looser(seen: &[String], own: &BTreeMap<String, String>) -> Vec<String> {
+    differing(seen, |key, tightens, value| match own.get(key) {
+        Some(own) => tightens.by(value, own),
+        None => !matches!(tightens, Tightens::Never),
+    })
+}
+
+fn differing(seen: &[String], differs: impl Fn(&str, Tightens, &str) -> bool) -> Vec<String> {
+    let pairs = FOLLOWED
+        .iter()
+        .zip(seen)
+        .filter(|((key, tightens), value)| !value.is_empty() && differs(key, *tightens, value));
+    pairs.map(|((key, _), value)| format!("{key}={value}")).collect()
 }

@@ -32,6 +32,7 @@ type Quota = (BTreeMap<String, Option<String>>, String);
 
 #[derive(Debug, Default)]
 struct Rules {
+    has_authorizer: bool,
     acls: BTreeSet<Acl>,
     quotas: BTreeMap<Quota, f64>,
 }
@@ -49,7 +50,8 @@ impl Rules {
             site.call_any((Api::DescribeAcls, 2), &all).await?,
             Rules::default(),
         );
-        if listed.error != SECURITY_DISABLED {
+        rules.has_authorizer = listed.error != SECURITY_DISABLED;
+        if rules.has_authorizer {
             site.check(
                 listed.error,
                 "its ACLs, which need the right Describe on the cluster",
@@ -89,14 +91,29 @@ impl Rules {
 }
 
 /// Adds what the source has. It removes only what it has seen being removed there, because the target has rules of its own.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct AccessFollower {
+    /// The source's id.
+    cluster: String,
     seen: Rules,
 }
 
 impl AccessFollower {
+    pub(super) fn new(cluster: String) -> AccessFollower {
+        let seen = Rules::default();
+        AccessFollower { cluster, seen }
+    }
+
     pub(super) async fn follow(&mut self, source: &Site, target: &Site) -> site::Result<()> {
-        let (wanted, present) = (Rules::read(source).await?, Rules::read(target).await?);
+        let (mut wanted, present) = (Rules::read(source).await?, Rules::read(target).await?);
+        if source.layout().await?.cluster != self.cluster {
+            return Err(SiteError(
+                "another cluster answers at the source's address".to_owned(),
+            ));
+        }
+        if !wanted.has_authorizer {
+            wanted.acls.clone_from(&self.seen.acls);
+        }
         let revoked = self
             .seen
             .acls

@@ -7,8 +7,8 @@ use ringfence_core::mirror::{Mark, SOURCE, Stop, Stopped};
 use ringfence_protocol::kafka::metadata::MetadataTopic;
 use ringfence_protocol::native::TopicInfo;
 
-use super::Selection;
-use super::site::{Layout, SiteError};
+use super::site::{self, Bound, Layout, Site, SiteError};
+use super::{Selection, some_of};
 
 /// So that they fit a setting.
 const MAX_BROKERS: usize = 24;
@@ -29,7 +29,7 @@ pub(super) struct Inventory {
     pub(super) cluster: String,
     /// By name.
     pub(super) copies: Vec<TopicCopy>,
-    pub(super) writable: BTreeSet<String>,
+    pub(super) writable: BTreeMap<String, TopicId>,
 }
 
 impl Inventory {
@@ -40,7 +40,7 @@ impl Inventory {
         let is_copy =
             |topic: &TopicInfo| is_selected(&topic.name) && topic.settings.iter().any(|it| it.key == SOURCE);
         let all = client.all_topics(is_copy).await?;
-        let (mut copies, mut writable) = (Vec::new(), BTreeSet::new());
+        let (mut copies, mut writable) = (Vec::new(), BTreeMap::new());
         for topic in all.topics.into_iter().filter(|it| is_selected(&it.name)) {
             let settings = BTreeMap::from_iter(topic.settings.into_iter().map(|it| (it.key, it.value)));
             match Mark::of(settings.iter().map(|(key, value)| (&**key, &**value))) {
@@ -51,7 +51,7 @@ impl Inventory {
                     mark,
                     settings,
                 }),
-                None => _ = writable.insert(topic.name),
+                None => _ = writable.insert(topic.name, topic.id),
             }
         }
         Ok(Inventory {
@@ -66,8 +66,31 @@ impl Inventory {
         let copies = BTreeSet::from_iter(self.copies.iter().map(|it| &it.name));
         let selected = source.topics.keys().filter(|it| selection.has(it));
         selected
-            .filter(|it| !copies.contains(it) && !self.writable.contains(*it))
+            .filter(|it| !copies.contains(it) && !self.writable.contains_key(*it))
             .collect()
+    }
+
+    /// Names the writable topics that lack offsets of their namesake at the source, as when a client has created one here.
+    pub(super) async fn namesakes(
+        &self,
+        (source, there): (&Site, &Layout),
+        target: &Site,
+    ) -> site::Result<Option<String>> {
+        let (names, here) = (|| self.writable.keys(), target.layout().await?);
+        let (wanted, ends) = tokio::join!(
+            source.bounds(there, names(), Bound::End),
+            target.bounds(&here, names(), Bound::End)
+        );
+        let shorter = wanted
+            .iter()
+            .filter(|(at, end)| ends.get(*at).unwrap_or(&0) < *end);
+        let shorter = BTreeSet::from_iter(shorter.map(|((name, _), _)| name));
+        Ok((!shorter.is_empty()).then(|| {
+            format!(
+                "these topics are writable here, and lack records of the source: {}; to copy them, stop their clients and delete them here, or else --exclude them",
+                some_of(shorter)
+            )
+        }))
     }
 }
 

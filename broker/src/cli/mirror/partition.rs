@@ -19,6 +19,8 @@ use crate::cli::wall_clock_ms;
 
 /// Each reads a batch.
 const LOADS_AT_ONCE: usize = 16;
+/// Each takes a connection to the source.
+const LOOKUPS_AT_ONCE: usize = 16;
 /// A copier that waits for its time is asked again after this long.
 const TICK: Duration = Duration::from_millis(250);
 
@@ -37,6 +39,7 @@ pub(super) struct Shared {
     pub(super) progress: Notify,
     pub(super) copied_bytes: Cell<u64>,
     loads: Semaphore,
+    lookups: Semaphore,
 }
 
 impl Shared {
@@ -51,6 +54,7 @@ impl Shared {
             progress: Notify::new(),
             copied_bytes: Cell::new(0),
             loads: Semaphore::new(LOADS_AT_ONCE),
+            lookups: Semaphore::new(LOOKUPS_AT_ONCE),
         }
     }
 }
@@ -138,7 +142,10 @@ impl Partition {
                 let _turn = shared.loads.acquire().await;
                 load(client, self.copy).await
             }
-            Step::FindBounds => return self.find_bounds(shared).await.unwrap_or(Outcome::Failed),
+            Step::FindBounds => {
+                let _turn = shared.lookups.acquire().await;
+                return self.find_bounds(shared).await.unwrap_or(Outcome::Failed);
+            }
             Step::Import(run) => {
                 let bytes = run.len() as u64;
                 let imported = client.import(self.copy, run).await;

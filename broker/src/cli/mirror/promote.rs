@@ -12,7 +12,7 @@ use serde_json::json;
 use super::copies::{Inventory, TopicCopy};
 use super::offsets::{Committer, GroupOffsets};
 use super::site::{self, Bound, Layout, Site, SiteError};
-use super::status::{lag, tighter_note};
+use super::status::{lag, settings_notes};
 use super::{Selection, SourceArgs, Target, access, some_of};
 use crate::cli::Remote;
 use crate::cli::confirmation::{Confirmation, ask};
@@ -184,13 +184,23 @@ impl Promotion {
         ends
     }
 
-    /// Returns the groups whose offsets differed.
-    async fn copy_offsets(
-        &self,
-        wanted: &GroupOffsets,
-        ends: &Positions,
-        kind: i32,
-    ) -> site::Result<Vec<String>> {
+    /// A deletion of offsets at the source is not followed, because it looks like a group that reads only here.
+    async fn groups_only_here(&self, there: &GroupOffsets) -> Option<String> {
+        let here = GroupOffsets::read(&self.target.site, &self.layout, &self.names()).await;
+        let is_only_here = |group: &String, at| there.groups.get(group).is_none_or(|it| !it.contains_key(at));
+        let groups = here
+            .groups
+            .iter()
+            .filter(|(group, offsets)| offsets.keys().any(|at| is_only_here(group, at)));
+        let groups = Some(Vec::from_iter(groups.map(|(group, _)| group))).filter(|it| !it.is_empty())?;
+        Some(format!(
+            "these groups have offsets here that the source lacks: {}; if those were deleted there, use `ringfence groups delete-offsets`",
+            some_of(groups)
+        ))
+    }
+
+    /// Those of the offsets `wanted` that differ here.
+    async fn lacking(&self, wanted: &GroupOffsets, ends: &Positions) -> GroupOffsets {
         let is_diverged = |(name, index): &(String, i32)| {
             let stopped = self
                 .copies
@@ -202,13 +212,25 @@ impl Promotion {
                 .any(|it| it.covers(index.cast_unsigned()))
         };
         let ends = Positions::from_iter(ends.clone().into_iter().filter(|(at, _)| !is_diverged(at)));
-        let site = &self.target.site;
-        let lacking = wanted.lacking(
+        wanted.lacking(
             &ends,
-            &GroupOffsets::read(site, &self.layout, &self.names()).await,
-        );
-        Committer::new(site).commit(&lacking, kind).await?;
-        Ok(lacking.groups.into_keys().collect())
+            &GroupOffsets::read(&self.target.site, &self.layout, &self.names()).await,
+        )
+    }
+
+    /// Returns the groups whose offsets still differ, because they were committed here.
+    async fn copy_offsets(
+        &self,
+        wanted: &GroupOffsets,
+        ends: &Positions,
+        kind: i32,
+    ) -> site::Result<Vec<String>> {
+        let lacking = self.lacking(wanted, ends).await;
+        if lacking.groups.is_empty() {
+            return Ok(Vec::new());
+        }
+        Committer::new(&self.target.site).commit(&lacking, kind).await?;
+        Ok(self.lacking(wanted, ends).await.groups.into_keys().collect())
     }
 
     async fn remove_marks(&self) -> Result<(), CliError> {
@@ -246,7 +268,10 @@ impl Promote {
                 false => self.report(
                     false,
                     &Positions::new(),
-                    &[format!("already writable: {}", some_of(&inventory.writable))],
+                    &[format!(
+                        "already writable: {}",
+                        some_of(inventory.writable.keys())
+                    )],
                 ),
             };
         }
@@ -267,24 +292,20 @@ impl Promote {
         let ends = promotion.ends().await;
         let objections = match &reading {
             Ok((reading, changes)) => {
-                let missing =
-                    Some(inventory.missing(&reading.layout, &self.selection)).filter(|it| !it.is_empty());
-                let missing = missing.map(|it| {
-                    format!(
-                        "these topics of the source have no copy: {}; copy them, or --exclude them",
-                        some_of(it)
-                    )
-                });
+                let uncopied = self
+                    .uncopied(&inventory, (&source, &reading.layout), &promotion.target)
+                    .await?;
+                notes.extend(promotion.groups_only_here(&reading.groups).await);
                 [
                     changes.clone(),
                     reading.objections(&promotion.copies, &ends),
-                    Vec::from_iter(missing),
+                    uncopied,
                 ]
                 .concat()
             }
             Err(error) => vec![format!("what the copies lack is unknown: {error}")],
         };
-        notes.extend(promotion.copies.iter().filter_map(tighter_note));
+        notes.extend(promotion.copies.iter().flat_map(settings_notes));
         self.decide(&objections)?;
         if self.dry_run {
             return self.report(false, &ends, &[objections, notes].concat());
@@ -298,6 +319,7 @@ impl Promote {
                 &mut notes,
             )
             .await?;
+        notes.extend(late.iter().filter(|_| self.force).cloned());
         self.report(true, &ends, &[objections, notes].concat())?;
         match late.is_empty() || self.force {
             true => Ok(()),
@@ -306,6 +328,26 @@ impl Promote {
                 late.join("; ")
             ))),
         }
+    }
+
+    /// Names the selected topics of the source that have no copy.
+    async fn uncopied(
+        &self,
+        inventory: &Inventory,
+        source: (&Site, &Layout),
+        target: &Target,
+    ) -> site::Result<Vec<String>> {
+        let missing = Some(inventory.missing(source.1, &self.selection)).filter(|it| !it.is_empty());
+        let missing = missing.map(|it| {
+            format!(
+                "these topics of the source have no copy: {}; copy them, or --exclude them",
+                some_of(it)
+            )
+        });
+        Ok(missing
+            .into_iter()
+            .chain(inventory.namesakes(source, &target.site).await?)
+            .collect())
     }
 
     fn decide(&self, objections: &[String]) -> Result<(), CliError> {
@@ -335,7 +377,14 @@ impl Promote {
             let copied = promotion
                 .copy_offsets(&reading.groups, &ends, COPIED_OFFSET)
                 .await;
-            copied.map_err(|error| CliError::failed(format!("nothing was promoted: {error}")))?;
+            let kept = copied.map_err(|error| CliError::failed(format!("nothing was promoted: {error}")))?;
+            if !kept.is_empty() && !self.force {
+                return Err(CliError::failed(format!(
+                    "nothing was promoted, because these groups have committed here, and would not resume at the source's offsets: {}; \
+                     delete those offsets with `ringfence groups delete-offsets`, or keep them with --force",
+                    some_of(kept)
+                )));
+            }
         }
         promotion.remove_marks().await?;
         let ends = if is_complete {
@@ -353,7 +402,7 @@ impl Promote {
         match differing {
             Ok(groups) if groups.is_empty() => {}
             Ok(groups) => notes.push(format!(
-                "these groups keep the offsets that were committed here, if there are any: {}",
+                "these groups keep the offsets that were committed here: {}",
                 some_of(groups)
             )),
             Err(error) => notes.push(format!("the groups' offsets could not be checked again: {error}")),

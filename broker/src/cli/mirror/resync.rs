@@ -154,7 +154,7 @@ impl Resync {
             ),
         };
         let preview = format!(
-            "'{name}' has stopped, because {cause}.\nThis deletes the whole copy with its groups' offsets: {} partition(s) with {offsets} offset(s). {lost}.",
+            "'{name}' has stopped, because {cause}.\nThis deletes the whole copy with its groups' offsets: {} partition(s) with {offsets} offset(s). {lost}.\nStop its consumers first, or they may create a writable topic of that name.",
             copy.partitions
         );
         if !self.partition.is_empty() && (0..copy.partitions).any(|it| !self.is_selected(it)) {

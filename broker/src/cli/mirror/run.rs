@@ -112,7 +112,7 @@ impl Run {
         }
         tasks.extend(
             self.access
-                .then(|| spawn_local(follow_access(Rc::clone(&shared)))),
+                .then(|| spawn_local(follow_access(Rc::clone(&shared), layout.cluster.clone()))),
         );
         let selected = layout
             .topics
@@ -166,7 +166,7 @@ impl Run {
                 .map(|it| span((name.clone(), it.index)))
                 .sum();
             let verdict = match (inventory.copies.iter().find(|it| it.name == name), settings) {
-                _ if inventory.writable.contains(&name) => {
+                _ if inventory.writable.contains_key(&name) => {
                     Err("a writable topic has that name here; delete it, or --exclude it".to_owned())
                 }
                 (_, Err(error)) => Err(error.0),
@@ -261,14 +261,20 @@ async fn follow_topics(shared: Rc<Shared>, choices: Choices) {
     }
 }
 
-async fn follow_access(shared: Rc<Shared>) {
-    let mut follower = AccessFollower::default();
+/// Once all copies are promoted, this cluster's rules are its own.
+async fn follow_access(shared: Rc<Shared>, cluster: String) {
+    const WHAT: &str = "ACLs and quotas";
+    let mut follower = AccessFollower::new(cluster);
     loop {
         let began = Instant::now();
-        shared.log.note(
-            "ACLs and quotas",
-            follower.follow(&shared.source, &shared.target.site).await,
-        );
+        if shared.partitions.borrow().is_empty() {
+            shared.log.forget(WHAT);
+            tokio::time::sleep(SHORTEST_PAUSE).await;
+            continue;
+        }
+        shared
+            .log
+            .note(WHAT, follower.follow(&shared.source, &shared.target.site).await);
         tokio::time::sleep(pause_after(began, ACCESS_PAUSE)).await;
     }
 }

@@ -109,15 +109,20 @@ impl Row<'_> {
     }
 }
 
-/// Says so if the source deletes more than the copy does.
-pub(super) fn tighter_note(copy: &TopicCopy) -> Option<String> {
-    let tighter =
-        Some(mirrored::tighter(&copy.mark.source.settings, &copy.settings)).filter(|it| !it.is_empty())?;
-    Some(format!(
-        "'{}' keeps more than its source, which has {}; to follow that, use `ringfence topics alter`",
-        copy.name,
-        tighter.join(" ")
-    ))
+/// Says by which settings the source deletes more or less than the copy.
+pub(super) fn settings_notes(copy: &TopicCopy) -> impl Iterator<Item = String> {
+    let (seen, own) = (&copy.mark.source.settings, &copy.settings);
+    let differences = [
+        ("keeps", mirrored::tighter(seen, own)),
+        ("may delete", mirrored::looser(seen, own)),
+    ];
+    differences.into_iter().filter(|(_, it)| !it.is_empty()).map(|(does, settings)| {
+        format!(
+            "'{}' {does} more than its source, which has {}; to follow that, use `ringfence topics alter`",
+            copy.name,
+            settings.join(" ")
+        )
+    })
 }
 
 impl Status {
@@ -142,7 +147,7 @@ impl Status {
             .flat_map(|row| row.stopped.iter().map(|it| it.describe(&row.copy.name)));
         notes = stops
             .chain(notes)
-            .chain(inventory.copies.iter().filter_map(tighter_note))
+            .chain(inventory.copies.iter().flat_map(settings_notes))
             .collect();
         let mut table = Table::new(&["TOPIC", "PARTITIONS", "STATE", "LAG", "BEHIND"]);
         rows.iter().for_each(|it| table.row(it.cells()));
@@ -190,6 +195,8 @@ impl Status {
             notes.extend(
                 missing.map(|it| format!("these topics of the source have no copy: {}", some_of(it))),
             );
+            let namesakes = inventory.namesakes((&source, layout), &target.site).await;
+            notes.extend(namesakes.unwrap_or_else(|error| Some(error.0)));
             notes.extend(access::differences(&source, &target.site).await);
         }
         let row = |copy: &&'a TopicCopy| Row {

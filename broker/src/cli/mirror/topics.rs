@@ -117,7 +117,7 @@ impl Topics {
 
         for name in selected
             .iter()
-            .filter(|it| inventory.writable.contains(**it) && !self.known.contains(**it))
+            .filter(|it| inventory.writable.contains_key(**it) && !self.known.contains(**it))
         {
             shared.log.tell(&format!(
                 "'{name}' is not copied, because a writable topic has that name here"
@@ -149,16 +149,18 @@ impl Topics {
         Ok(())
     }
 
-    fn end_former_copies(&self, inventory: &Inventory) {
+    fn end_former_copies(&mut self, inventory: &Inventory) {
         let ids = BTreeSet::from_iter(inventory.copies.iter().map(|it| it.id));
         self.shared.partitions.borrow_mut().retain(|name, running| {
             let stays = running
                 .first()
                 .is_some_and(|it| ids.contains(&it.partition.copy.topic));
             if !stays {
-                let fate = if inventory.writable.contains(name) {
+                let id = running.first().map(|it| &it.partition.copy.topic);
+                let fate = if inventory.writable.get(name) == id {
                     "promoted"
                 } else {
+                    self.known.remove(name);
                     "deleted"
                 };
                 self.shared.log.forget(&format!("topic {name}"));
@@ -280,6 +282,10 @@ impl Topics {
             follows_deletes: matches(&self.choices.follow_deletes, &copy.name),
             tombstone_ms: settings.tombstone_ms(),
         };
+        let earlier = Rules {
+            tombstone_ms: SourceSettings::of_values(&copy.mark.source.settings).tombstone_ms(),
+            ..rules
+        };
         let mut all = self.shared.partitions.borrow_mut();
         let running = all.entry(copy.name.clone()).or_default();
         for index in running.len() as u32..copy.partitions {
@@ -288,7 +294,7 @@ impl Topics {
                 source_id: original.id,
                 copy: copy.partition(index),
                 leader: Cell::new(None),
-                copier: RefCell::new(Copier::new(index, &copy.mark.progress, rules)),
+                copier: RefCell::new(Copier::new(index, &copy.mark.progress, earlier)),
                 has_steps: Notify::new(),
             };
             running.push(Running::start(&self.shared, partition));
@@ -296,7 +302,11 @@ impl Topics {
         for (running, part) in running.iter().zip(&original.partitions) {
             let epoch = u32::try_from(part.leader_epoch).ok().map(LeaderEpoch);
             running.partition.leader.set(epoch.map(|it| (part.leader, it)));
-            running.partition.copier.borrow_mut().set_rules(rules);
+            running
+                .partition
+                .copier
+                .borrow_mut()
+                .set_rules(wall_clock_ms(), rules);
         }
     }
 
@@ -320,7 +330,8 @@ impl Topics {
                 .filter(|it| !it.stop().is_some_and(|(stop, _)| stop.is_final()))
         };
         let since_ms = going().map(|it| it.since_ms()).min().unwrap_or(old.since_ms);
-        let caught_up = if going().all(|it| it.has_caught_up()) {
+        // A stopped partition must not keep the others in their first copy, whose start follows the source's.
+        let caught_up = if copiers.iter().all(|it| it.has_caught_up() || it.stop().is_some()) {
             copiers.len() as u32
         } else {
             old.caught_up
