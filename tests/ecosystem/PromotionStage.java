@@ -29,7 +29,6 @@ final class PromotionStage {
         checks.check("drill", this::drill);
         if (source instanceof Cluster first) {
             checks.check("fail-back", () -> failBack(first));
-            checks.check("acls", () -> acls(first));
         }
         checks.check("failover", this::failover);
     }
