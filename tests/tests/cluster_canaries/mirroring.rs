@@ -1,12 +1,16 @@
 //! Bugs of a mirror, and of the broker that takes its imports.
 
 use ringfence_core::canary::Canary;
-use ringfence_tests::cluster::Bug;
+use ringfence_tests::cluster::{Bug, Plan};
 
-use crate::{RECORDS, assert_mode_catches};
+use crate::{FAULTS, assert_mode_catches};
 
 fn assert_caught(canary: Canary, symptom: &str) {
-    assert_mode_catches(Bug::Broker(canary), RECORDS.with_mirror(true), symptom);
+    assert_mode_catches(
+        Bug::Broker(canary),
+        Plan::new(0, FAULTS).with_mirror(true),
+        symptom,
+    );
 }
 
 #[test]

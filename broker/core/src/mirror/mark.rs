@@ -33,7 +33,7 @@ pub struct Source {
     pub brokers: Vec<u32>,
     /// The copy may grow to so many.
     pub partitions: u32,
-    /// The source's values of the [followed settings](super::settings), when they were last seen.
+    /// The source's values of the [followed settings](crate::settings::mirrored), when they were last seen.
     pub settings: Vec<String>,
 }
 

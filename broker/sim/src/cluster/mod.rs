@@ -997,7 +997,13 @@ impl Cluster {
             }
         }
         // With many shards, each partition has connections of its own.
-        let allowed = MAX_IDLE_MESSAGES.max(MAX_IDLE_MESSAGES_PER_PARTITION * self.partitions().len() as u64);
+        let copies = if self.plan.has_mirror {
+            mirror::PARTITIONS
+        } else {
+            0
+        };
+        let partitions = self.partitions().len() as u64 + u64::from(copies);
+        let allowed = MAX_IDLE_MESSAGES.max(MAX_IDLE_MESSAGES_PER_PARTITION * partitions);
         let shards = self
             .hosts
             .values()

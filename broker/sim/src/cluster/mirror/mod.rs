@@ -23,6 +23,7 @@ const TOPIC: TopicId = TopicId([230; 16]);
 const NAME: &str = "the-copy";
 const STEP_NS: u64 = 10 * MS;
 const MIRRORS: usize = 2;
+pub(super) const PARTITIONS: u32 = 3;
 
 /// What the source of a partition does beside its writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,7 +83,7 @@ impl Partition {
             (250..255, _) => self.source.elect(),
             (255..275, Habit::Compacts) => self.source.compact((now / MS).cast_signed()),
             (255, Habit::Trims) | (255..265, Habit::Purges) => self.source.trim(rng),
-            (255, Habit::Truncates) => self.source.truncate(rng),
+            (255..259, Habit::Truncates) => self.source.truncate(rng),
             (300..310, _) => self.report(rng.index(MIRRORS)),
             _ => {}
         }
@@ -117,7 +118,7 @@ struct Run {
 
 pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     let mut rng = Rng::new(cluster.plan.seed ^ 0x0031_770b);
-    let partitions = Vec::from_iter((0..3).map(|index| Partition::new(index, &mut rng)));
+    let partitions = Vec::from_iter((0..PARTITIONS).map(|index| Partition::new(index, &mut rng)));
     let mut run = Run {
         rng,
         partitions,

@@ -25,8 +25,9 @@ pub(super) fn number_of(record: &Record<'_>) -> u64 {
     (record.timestamp - FIRST_TIMESTAMP).cast_unsigned()
 }
 
+/// Keys go out of use, so that a missed tombstone is not made up for.
 pub(super) fn key_of(number: u64) -> u64 {
-    number * 7 % KEYS
+    number * 7 % KEYS + number / (3 * KEYS) * KEYS
 }
 
 /// `None` for a tombstone.
@@ -226,7 +227,14 @@ impl Source {
         self.epochs.retain(|(_, first)| *first < cut);
         self.epochs.push((epoch, cut));
         self.open.clear();
-        (self.end, self.has_truncated) = (cut, true);
+        let lost_end = std::mem::replace(&mut self.end, cut);
+        self.has_truncated = true;
+        // If it grows back before the next fetch, only the epoch tells.
+        if rng.odds(2, 3) {
+            while self.end <= lost_end {
+                self.write(rng);
+            }
+        }
     }
 
     /// The latest epoch that is not after `asked`, and its end.
