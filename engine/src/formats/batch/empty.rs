@@ -30,13 +30,12 @@ pub(crate) fn emptied(header: &BatchHeader) -> Vec<u8> {
 pub fn clip(header: &BatchHeader, from: Offset, to: Offset) -> Option<Vec<u8>> {
     let (base, next) = (header.base_offset.max(from), header.next_offset().min(to));
     let epoch = header.leader_epoch.filter(|_| header.count == 0 && base < next)?;
-    Some(encode(
-        base,
-        next,
-        epoch,
-        header.max_timestamp.min(0),
-        NO_PRODUCER,
-    ))
+    // Without a producer, the sequence is the origin of an imported batch, which holds for each part.
+    let producer = match header.producer_id {
+        -1 => (-1, -1, header.base_sequence),
+        _ => NO_PRODUCER,
+    };
+    Some(encode(base, next, epoch, header.max_timestamp.min(0), producer))
 }
 
 fn encode(

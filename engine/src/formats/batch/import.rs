@@ -99,6 +99,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_part_of_a_filler_keeps_its_origin() {
+        for origin in [Origin::Epoch(Some(LeaderEpoch(50))), Origin::BelowStart] {
+            let mut filler = Vec::new();
+            push_fillers(Offset(3)..Offset(9), origin, &mut filler);
+            let part = empty::clip(&validate(&filler).unwrap(), Offset(8), Offset(9)).unwrap();
+            assert_eq!(Origin::of(&validate(&part).unwrap()), origin);
+        }
+    }
+
+    #[test]
     fn a_batch_loses_its_producer_and_keeps_its_epoch_and_records() {
         let mut builder = BatchBuilder::new();
         builder.producer(7, 1, 40).transactional();
