@@ -161,7 +161,7 @@ perform() {
     groups | transactions | compaction) other_seeds "$mode_seeds" "--$1" ;;
     shares) other_seeds $((mode_seeds / 2)) --shares ;;
     tiered) other_seeds $((mode_seeds / 4)) --tiered && simulate_clusters 1 8 12 --tiered --transactions ;;
-    mirror) other_seeds $((mode_seeds / 5)) --mirror ;;
+    mirror) simulate_clusters $((first_cluster_seeds + 1)) $((mode_seeds / 5)) 25 --mirror ;;
     flips) build dev flips && target/debug/flips --every 997 --jobs 2 ;;
     models) models ;;
     canaries) cargo_test --test '*canaries' -- --show-output ;;
