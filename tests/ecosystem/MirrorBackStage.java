@@ -54,6 +54,8 @@ final class MirrorBackStage {
         Topics kafka = source.topics();
         Properties settings = Recipe.read(2, kafka, cluster.topics);
         Recipe.useOneReplica(settings);
+        // The recipe's pattern also matches a topic of another stage, which has no offsets for the way back.
+        settings.put("ringfence->kafka.topics", TOPIC);
         Jvm mirrorMaker = new Jvm("mirror-maker-back", "org.apache.kafka.connect.mirror.MirrorMaker", settings, work);
         List<String> all = describe(cluster.topics.readCommitted(TOPIC));
         Checks.eventually(() -> {
