@@ -105,7 +105,7 @@ pub(super) fn check(
     }
 }
 
-/// Two replicas have the same batches. One that began anew inside a filler has only the rest of that.
+/// Two replicas have the same batches. One whose log starts inside a filler has only the rest of that.
 pub(super) fn compare(one: &[u8], other: &[u8]) -> Result<(), String> {
     let [mut one, mut other] = [one, other].map(|log| {
         let mut batches = batch::batches(log).flatten().peekable();
