@@ -368,7 +368,7 @@ impl Cluster {
     }
 
     /// Logs the state of each replica, to help debug a run that gets stuck.
-    fn log_replicas(&self, at: PartitionId, record: &PartitionRecord) {
+    pub(super) fn log_replicas(&self, at: PartitionId, record: &PartitionRecord) {
         for node in &record.replicas {
             let view = self.hosts[node]
                 .process

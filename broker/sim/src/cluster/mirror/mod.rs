@@ -263,11 +263,21 @@ impl Run {
         };
         // Long enough for a stop that no longer holds to be checked again.
         let earliest = cluster.now + 8 * SECOND;
+        let mut restart_at = Some(cluster.now + CONVERGENCE_NS / 2);
         while cluster.now < earliest
             || self.intruder.is_some()
             || !self.partitions.iter().flat_map(|it| &it.processes).all(has_ended)
         {
+            // As in `converge`: an election can need a replica that is fenced until its broker restarts.
+            if restart_at.take_if(|it| *it < cluster.now).is_some() {
+                cluster.restart_damaged();
+            }
             if cluster.now > deadline + cluster.sickness.max_probation() {
+                for at in self.partitions.iter().map(|it| it.at) {
+                    cluster
+                        .record(at)
+                        .inspect(|record| cluster.log_replicas(at, record));
+                }
                 let copiers = Vec::from_iter(
                     self.partitions
                         .iter()
