@@ -21,7 +21,10 @@ final class Ecosystem {
                     new MirrorFaultStage(source, cluster).run(checks);
                     new PromotionStage(source, cluster).run(checks);
                 }
-                case "mirror-clients" -> checks.check("readers", () -> MirrorStage.readWithOtherClients(cluster));
+                case "mirror-clients" -> {
+                    checks.check("readers", () -> MirrorStage.readWithOtherClients(cluster));
+                    checks.check("old-transaction", () -> MirrorStage.abortWithOldProtocol(cluster.topics));
+                }
                 case "mirror-access" -> new MirrorAccessStage(new Cluster(property("source")), work).run(checks);
                 case "mirror-back" -> new MirrorBackStage(source(1, work), cluster, work).run(checks);
                 case "mirror-maker" -> new MirrorMakerStage(source(1, work).topics(), cluster, work).run(checks);

@@ -34,7 +34,7 @@ final class MirrorStage {
         checks.check("quotas", this::quotas);
     }
 
-    private Producer<String, String> transactional(Topics to, String id, String codec) {
+    private static Producer<String, String> transactional(Topics to, String id, String codec) {
         Producer<String, String> producer = to.producer(Map.of("transactional.id", id, "compression.type", codec,
                 "transaction.timeout.ms", 600_000));
         producer.initTransactions();
@@ -79,6 +79,20 @@ final class MirrorStage {
             Checks.equal(read.text().lines().filter(it -> it.startsWith("1000000:0 ")).sorted().toList(), expected, "what " + client + " read");
         }
         return String.join(", ", clients) + " read the same " + expected.size() + " records";
+    }
+
+    /** The marker of an abort would take an offset of that copy, even without a record. */
+    static String abortWithOldProtocol(Topics here) throws Exception {
+        String id = "old-protocol";
+        here.create(id, 1, Map.of());
+        Map<TopicPartition, Long> ends = here.ends("interleaved");
+        Command.run("env", "NODE_PATH=target/clients/node/node_modules", "node", "tests/ecosystem/old-transaction.js", here.bootstrap, id, id, "interleaved")
+                .require(0, "Response AddPartitionsToTxn", "the copy answers INVALID_TOPIC_EXCEPTION");
+        // The id's next producer starts only when all markers are written.
+        transactional(here, id, "none").close();
+        Checks.eventually(() -> Checks.equal(here.written(id), 2L, "the end of the writable topic"));
+        Checks.equal(here.ends("interleaved"), ends, "the ends of the copy");
+        return "AddPartitionsToTxn is refused, and the abort leaves no marker in the copy";
     }
 
     private void refuseWriters(String topic) throws Exception {
