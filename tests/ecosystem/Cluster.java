@@ -1,4 +1,7 @@
+import java.io.InputStream;
 import java.io.Reader;
+import java.net.Proxy;
+import java.net.URI;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -40,14 +43,56 @@ final class Cluster implements Source {
     }
 
     private String addresses(int listener) {
-        return IntStream.rangeClosed(1, 3).mapToObj(id -> "127.0.0.1:" + (port + 10 * id + listener)).collect(Collectors.joining(","));
+        return IntStream.rangeClosed(1, 3).mapToObj(id -> address(id, listener)).collect(Collectors.joining(","));
+    }
+
+    private String address(int broker, int listener) {
+        return "127.0.0.1:" + (port + 10 * broker + listener);
+    }
+
+    /** The sum of a metric's series that have this text in their labels. The cluster must not be secured. */
+    long metric(int broker, String name, String label) throws Exception {
+        try (InputStream page = URI.create("http://" + address(broker, 2) + "/metrics").toURL().openConnection(Proxy.NO_PROXY).getInputStream()) {
+            return new String(page.readAllBytes(), StandardCharsets.UTF_8).lines()
+                    .filter(it -> it.split("[{ ]", 2)[0].equals("ringfence_" + name) && it.contains(label))
+                    .mapToLong(it -> (long) Double.parseDouble(it.substring(it.lastIndexOf(' ') + 1))).sum();
+        }
+    }
+
+    Path data(int broker) {
+        return Path.of(directory, String.valueOf(broker), "data");
+    }
+
+    /** The directory of the topic's first partition. */
+    Path files(int broker, String topic) throws Exception {
+        String id = Command.run(words("topics", "describe", topic, "--json")).require(0).json().get("id").asText();
+        return data(broker).resolve("logs/" + id + "-0");
+    }
+
+    int leader(String topic) throws Exception {
+        return partitions(topic).get(0).leader().id();
+    }
+
+    /** Ends a broker politely, until {@link #restartKilled}. */
+    void stop(int broker) throws Exception {
+        killed = broker;
+        control("stop", broker);
     }
 
     /** A `ringfence` command for this cluster. */
     List<String> words(String... arguments) {
+        return wordsFor(addresses(0), arguments);
+    }
+
+    /** Runs a command that concerns only the broker that it asks. */
+    Command commandAt(int broker, String... arguments) throws Exception {
+        return Command.run(wordsFor(address(broker, 0), arguments));
+    }
+
+    private List<String> wordsFor(String bootstrap, String... arguments) {
         List<String> words = new ArrayList<>(List.of(Ecosystem.property("program")));
         words.addAll(List.of(arguments));
-        words.addAll(List.of("--bootstrap", addresses(0)));
+        words.addAll(List.of("--bootstrap", bootstrap));
         words.addAll(login("--command-config"));
         return words;
     }
@@ -73,7 +118,7 @@ final class Cluster implements Source {
 
     /** Repeats `load` before, while and after the leader of the topic's first partition gets SIGKILL. */
     void killLeaderUnder(String topic, Checks.Assertion load) throws Exception {
-        killUnder(partitions(topic).get(0).leader().id(), topic, load);
+        killUnder(leader(topic), topic, load);
     }
 
     /** The same for another broker than last time: one that fails three times stays out of the ISR for 30 s. */

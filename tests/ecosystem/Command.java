@@ -1,3 +1,5 @@
+import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.ObjectMapper;
 import java.nio.charset.StandardCharsets;
 import java.util.List;
 
@@ -12,6 +14,12 @@ record Command(List<String> words, int status, String text) {
         process.getOutputStream().close();
         String text = new String(process.getInputStream().readAllBytes(), StandardCharsets.UTF_8);
         return new Command(words, process.waitFor(), text);
+    }
+
+    /** The first object that it printed. */
+    JsonNode json() throws Exception {
+        Checks.require(text.contains("{"), words + " should print JSON, but said: " + text);
+        return new ObjectMapper().readTree(text.substring(text.indexOf('{')));
     }
 
     Command require(int expected, String... phrases) {

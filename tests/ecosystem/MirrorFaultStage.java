@@ -2,6 +2,7 @@ import java.nio.channels.FileChannel;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
+import java.util.Comparator;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -34,6 +35,7 @@ final class MirrorFaultStage {
 
     void run(Checks checks) throws Exception {
         checks.check("compaction", this::compaction);
+        checks.check("repair", this::repair);
         checks.check("copy-cleaned", this::copyCleaned);
         checks.check("missed-tombstone", this::missedTombstone);
         checks.check("re-creation", this::reCreation);
@@ -74,6 +76,31 @@ final class MirrorFaultStage {
             cluster.killLeaderUnder(topic, () -> there.write(topic, 3));
             cluster.restartKilled();
             return "the source " + removed + "; " + mirror.awaitCopy(topic) + " after a change of leader";
+        }
+    }
+
+    /** Damages the compacted copy of the check before on its leader, because clients read only that replica. */
+    private String repair() throws Exception {
+        String topic = "sparse";
+        int broker = cluster.leader(topic);
+        Path files = cluster.files(broker, topic);
+        cluster.stop(broker);
+        List<Stored> batches = Stored.in(files);
+        Checks.require(batches.stream().anyMatch(it -> it.count() <= it.last() - it.first()), "the copy has no gap: " + batches);
+        Stored damaged = batches.stream().max(Comparator.comparingInt(Stored::count)).orElseThrow();
+        Stored.flipBit(damaged.file(), damaged.position() + damaged.bytes() - 1);
+        Stored.dump("--verify", files).require(1, "damage");
+        cluster.restartKilled();
+        Checks.eventually(() -> {
+            cluster.commandAt(broker, "scrub", topic).require(0);
+            Checks.require(cluster.metric(broker, "restored_ranges_total", "") > 0, "nothing was repaired from another replica");
+        });
+        Stored.dump("--verify", files).require(0);
+        Checks.equal(Stored.in(files), batches, "the batches of the repaired replica");
+        here.awaitLeader(topic, broker, 3);
+        try (Mirror mirror = mirror(topic).start()) {
+            there.write(topic, 3);
+            return "offsets " + damaged.first() + " to " + damaged.last() + " are repaired, and " + mirror.awaitCopy(topic);
         }
     }
 
