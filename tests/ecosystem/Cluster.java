@@ -126,7 +126,7 @@ final class Cluster implements Source {
         killUnder(killed % 3 + 1, topic, load);
     }
 
-    private void killUnder(int broker, String topic, Checks.Assertion load) throws Exception {
+    void killUnder(int broker, String topic, Checks.Assertion load) throws Exception {
         killed = broker;
         load.run();
         Process kill = start("kill", killed);

@@ -54,7 +54,9 @@ final class MirrorAccessStage implements Source {
         grant(allow("mirror", AclOperation.READ, ResourceType.TOPIC, TOPIC), allow("mirror", AclOperation.DESCRIBE_CONFIGS, ResourceType.TOPIC, TOPIC));
         try (Mirror mirror = new Mirror(this, secured, TOPIC).startFrom("127.0.0.1:" + kafka.loginPort, "--access")) {
             checks.check("hidden-groups", () -> hiddenGroups(mirror));
-            checks.check("acls", () -> acls(mirror));
+            Set<AclBinding> own = acls(secured.topics);
+            checks.check("acls", () -> follow(own));
+            checks.check("failover", () -> failover(mirror, own));
         }
     }
 
@@ -68,14 +70,32 @@ final class MirrorAccessStage implements Source {
         return copied + ", and promote refuses until the user may see all groups";
     }
 
-    private String acls(Mirror mirror) throws Exception {
-        Set<AclBinding> own = acls(secured.topics);
+    private String follow(Set<AclBinding> own) throws Exception {
         grant(allow("mirror", AclOperation.DESCRIBE_CONFIGS, ResourceType.CLUSTER, "kafka-cluster"), READER);
         awaitAcls(own, true);
         topics().admin.deleteAcls(List.of(READER.toFilter())).all().get();
         awaitAcls(own, false);
-        mirror.command("promote").require(0, "promoted");
         return "a grant and a removal are followed, and the cluster's own " + own.size() + " stay";
+    }
+
+    /** The mirror asks broker 1 first, and changes of ACLs need the controller. */
+    private String failover(Mirror mirror, Set<AclBinding> own) throws Exception {
+        secured.killUnder(1, TOPIC, () -> { });
+        grant(READER);
+        awaitAcls(own, true);
+        secured.control("resume", 1);
+        Checks.eventually(() -> Checks.equal(Topics.result(secured.topics.admin.describeTopics(List.of(TOPIC)).allTopicNames()).get(TOPIC)
+                .partitions().stream().map(it -> it.isr().size()).toList(), List.of(3, 3), "the sizes of the ISRs"));
+        int controller = Command.run(secured.words("cluster", "--json")).require(0).json().path("controller").asInt();
+        Checks.require(controller > 0, "there is no controller");
+        secured.killUnder(controller, TOPIC, () -> { });
+        topics().admin.deleteAcls(List.of(READER.toFilter())).all().get();
+        awaitAcls(own, false);
+        secured.control("resume", controller);
+        topics().write(TOPIC, 20);
+        String copied = mirror.awaitCopy(TOPIC);
+        Checks.eventually(() -> mirror.command("promote").require(0, "promoted"));
+        return "a grant is followed without broker 1, and a removal without the former controller " + controller + "; " + copied;
     }
 
     private void awaitAcls(Set<AclBinding> own, boolean hasReader) throws Exception {
@@ -92,7 +112,7 @@ final class MirrorAccessStage implements Source {
     }
 
     private static Set<AclBinding> acls(Topics of) throws Exception {
-        return new HashSet<>(of.admin.describeAcls(AclBindingFilter.ANY).values().get());
+        return new HashSet<>(Topics.result(of.admin.describeAcls(AclBindingFilter.ANY).values()));
     }
 
     private static AclBinding allow(String user, AclOperation operation, ResourceType type, String name) {
