@@ -16,17 +16,23 @@ import org.apache.kafka.clients.admin.TopicDescription;
 import org.apache.kafka.common.ElectionType;
 import org.apache.kafka.common.TopicPartitionInfo;
 
-/** The three brokers that scripts/cluster runs. */
+/** The brokers that scripts/cluster runs. */
 final class Cluster implements Source {
     final Topics topics;
     private final String directory;
     private final int port;
+    private final int brokers;
     /** The superuser's client settings, which exist if the cluster is secured. */
     private final Path admin;
     private int killed;
 
     Cluster(String directory) throws Exception {
+        this(directory, 3);
+    }
+
+    Cluster(String directory, int brokers) throws Exception {
         this.directory = directory;
+        this.brokers = brokers;
         port = Integer.parseInt((String) load(Path.of(directory, "settings")).get("port"));
         admin = Path.of(directory, "security/admin.properties");
         topics = new Topics(addresses(3), Files.exists(admin) ? load(admin) : Map.of());
@@ -43,7 +49,7 @@ final class Cluster implements Source {
     }
 
     private String addresses(int listener) {
-        return IntStream.rangeClosed(1, 3).mapToObj(id -> address(id, listener)).collect(Collectors.joining(","));
+        return IntStream.rangeClosed(1, brokers).mapToObj(id -> address(id, listener)).collect(Collectors.joining(","));
     }
 
     private String address(int broker, int listener) {

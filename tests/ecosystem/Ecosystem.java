@@ -25,6 +25,7 @@ final class Ecosystem {
                     checks.check("readers", () -> MirrorStage.readWithOtherClients(cluster));
                     checks.check("old-transaction", () -> MirrorStage.abortWithOldProtocol(cluster.topics));
                 }
+                case "mirror-copies" -> new MirrorCopyStage(cluster, new Cluster(property("single"), 1), work).run(checks);
                 case "mirror-access" -> new MirrorAccessStage(new Cluster(property("source")), work).run(checks);
                 case "mirror-back" -> new MirrorBackStage(source(1, work), cluster, work).run(checks);
                 case "mirror-maker" -> new MirrorMakerStage(source(1, work).topics(), cluster, work).run(checks);

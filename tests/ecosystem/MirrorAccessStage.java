@@ -111,11 +111,11 @@ final class MirrorAccessStage implements Source {
         topics().admin.createAcls(List.of(acls)).all().get();
     }
 
-    private static Set<AclBinding> acls(Topics of) throws Exception {
+    static Set<AclBinding> acls(Topics of) throws Exception {
         return new HashSet<>(Topics.result(of.admin.describeAcls(AclBindingFilter.ANY).values()));
     }
 
-    private static AclBinding allow(String user, AclOperation operation, ResourceType type, String name) {
+    static AclBinding allow(String user, AclOperation operation, ResourceType type, String name) {
         return new AclBinding(new ResourcePattern(type, name, PatternType.LITERAL), new AccessControlEntry("User:" + user, "*", operation, AclPermissionType.ALLOW));
     }
 }

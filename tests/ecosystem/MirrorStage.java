@@ -145,7 +145,7 @@ final class MirrorStage {
     }
 
     /** Returns the producer's id, and replaces it unless `replacement` is null. No API lets two clusters issue the same one. */
-    private static ProducerIdAndEpoch identity(Producer<String, String> producer, ProducerIdAndEpoch replacement) throws Exception {
+    static ProducerIdAndEpoch identity(Producer<String, String> producer, ProducerIdAndEpoch replacement) throws Exception {
         Field holder = KafkaProducer.class.getDeclaredField("transactionManager");
         holder.setAccessible(true);
         Object manager = holder.get(producer);
