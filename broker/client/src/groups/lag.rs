@@ -9,6 +9,7 @@ use ringfence_protocol::kafka::groups::{
     DescribeGroupsResponse, ListedGroup,
 };
 use ringfence_protocol::kafka::metadata::{MetadataPartition, MetadataResponse};
+use ringfence_protocol::kafka::wire::Field;
 use ringfence_protocol::topic_name::OFFSETS_TOPIC;
 
 use super::{
@@ -39,6 +40,59 @@ struct Survey {
     errors: Vec<String>,
     /// A broker has failed in a way that passes, as while it loads its groups.
     is_transient: bool,
+}
+
+/// By group.
+type Assignments = BTreeMap<String, Vec<TopicPartition>>;
+
+/// How the groups of one type are asked for their assignments.
+struct Describe<R, T> {
+    api: Api,
+    version: i16,
+    request: fn(Vec<String>) -> R,
+    read: fn(T) -> Assignments,
+}
+
+const CLASSIC: Describe<DescribeGroupsRequest, DescribeGroupsResponse> = Describe {
+    api: Api::DescribeGroups,
+    version: 6,
+    request: |groups| DescribeGroupsRequest {
+        groups,
+        operations: false,
+    },
+    read: classic_assignments,
+};
+
+const CONSUMER: Describe<ConsumerDescribeRequest, ConsumerDescribeResponse> = Describe {
+    api: Api::ConsumerGroupDescribe,
+    version: 1,
+    request: |groups| ConsumerDescribeRequest {
+        groups,
+        operations: false,
+    },
+    read: consumer_assignments,
+};
+
+fn classic_assignments(response: DescribeGroupsResponse) -> Assignments {
+    let consumers = response
+        .groups
+        .into_iter()
+        .filter(|it| it.protocol_type == "consumer");
+    Assignments::from_iter(consumers.map(|group| {
+        let topics = group
+            .members
+            .into_iter()
+            .filter_map(|member| member.assignment.decode::<ConsumerAssignment>().ok())
+            .flat_map(|assignment| assignment.topics);
+        (group.group, flatten(topics.map(|it| (it.name, it.partitions))))
+    }))
+}
+
+fn consumer_assignments(response: ConsumerDescribeResponse) -> Assignments {
+    Assignments::from_iter(response.groups.into_iter().map(|group| {
+        let topics = group.members.into_iter().flat_map(|it| it.assignment.topics);
+        (group.group, flatten(topics.map(|it| (it.name, it.partitions))))
+    }))
 }
 
 /// Unknown if a part is, or if there is none.
@@ -168,8 +222,8 @@ impl GroupClient {
                 .map(|it| it.group.clone())
                 .collect()
         };
-        let mut assigned = self.classic_assignments(broker, &active("classic")).await?;
-        assigned.extend(self.consumer_assignments(broker, &active("consumer")).await?);
+        let mut assigned = self.assignments(broker, &active("classic"), CLASSIC).await?;
+        assigned.extend(self.assignments(broker, &active("consumer"), CONSUMER).await?);
         let readers = groups.into_iter().map(|(group, committed)| Reader {
             assigned: assigned.remove(&group.group).unwrap_or_default(),
             group,
@@ -178,65 +232,18 @@ impl GroupClient {
         Ok(readers.collect())
     }
 
-    async fn classic_assignments(
+    /// Describes groups of one type, a chunk at a time.
+    async fn assignments<R: Field, T: Field>(
         &mut self,
         broker: &str,
         groups: &[String],
-    ) -> Result<BTreeMap<String, Vec<TopicPartition>>> {
-        let mut assigned = BTreeMap::new();
+        how: Describe<R, T>,
+    ) -> Result<Assignments> {
+        let mut assigned = Assignments::new();
         for chunk in groups.chunks(CHUNK) {
-            let request = DescribeGroupsRequest {
-                groups: chunk.to_vec(),
-                operations: false,
-            };
-            let response: DescribeGroupsResponse = self
-                .transport
-                .call(broker, Api::DescribeGroups.header(6), &request)
-                .await?;
-            for group in response
-                .groups
-                .into_iter()
-                .filter(|it| it.protocol_type == "consumer")
-            {
-                let topics = group
-                    .members
-                    .into_iter()
-                    .filter_map(|member| member.assignment.decode::<ConsumerAssignment>().ok())
-                    .flat_map(|assignment| assignment.topics);
-                assigned.insert(
-                    group.group,
-                    flatten(topics.map(|topic| (topic.name, topic.partitions))),
-                );
-            }
-        }
-        Ok(assigned)
-    }
-
-    async fn consumer_assignments(
-        &mut self,
-        broker: &str,
-        groups: &[String],
-    ) -> Result<BTreeMap<String, Vec<TopicPartition>>> {
-        let mut assigned = BTreeMap::new();
-        for chunk in groups.chunks(CHUNK) {
-            let request = ConsumerDescribeRequest {
-                groups: chunk.to_vec(),
-                operations: false,
-            };
-            let response: ConsumerDescribeResponse = self
-                .transport
-                .call(broker, Api::ConsumerGroupDescribe.header(1), &request)
-                .await?;
-            for group in response.groups {
-                let topics = group
-                    .members
-                    .into_iter()
-                    .flat_map(|member| member.assignment.topics);
-                assigned.insert(
-                    group.group,
-                    flatten(topics.map(|topic| (topic.name, topic.partitions))),
-                );
-            }
+            let (header, request) = (how.api.header(how.version), (how.request)(chunk.to_vec()));
+            let response: T = self.transport.call(broker, header, &request).await?;
+            assigned.extend((how.read)(response));
         }
         Ok(assigned)
     }
