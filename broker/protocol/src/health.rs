@@ -70,7 +70,7 @@ impl Subject {
             Subject::Recovery => "holds back a deletion",
             Subject::Clock => "doubts its clock",
             Subject::Shard => "has a shard that makes no progress",
-            Subject::Mirror => "has a copy that is stopped or stale",
+            Subject::Mirror => "has a copy that is not up to date",
         }
     }
 }

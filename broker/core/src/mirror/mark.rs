@@ -14,6 +14,10 @@ pub const PROGRESS: &str = "mirror.progress";
 /// So that all kinds of stops fit into one setting.
 const MAX_RUNS: usize = 5;
 const MAX_NAMED: usize = 10;
+/// A copy is stale after so many reports' time.
+const REPORTS_UNTIL_STALE: i64 = 4;
+/// Health does not mention a first catch-up that is shorter.
+const LONG_CATCH_UP_MS: i64 = 120_000;
 
 pub fn is_mark_key(key: &str) -> bool {
     key == SOURCE || key == PROGRESS
@@ -48,7 +52,38 @@ pub struct Progress {
     pub caught_up: u32,
     /// From then on the copy counts as stale.
     pub due_ms: i64,
+    /// It has not been up to date yet. That may take any time, so meanwhile `due_ms` follows the mirror's reports.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub catching_up: bool,
     pub stopped: Vec<Stopped>,
+}
+
+impl Progress {
+    /// That of a new copy, whose mirror reports every `report_ms`.
+    pub fn first(created_ms: i64, report_ms: i64) -> Progress {
+        Progress {
+            created_ms,
+            since_ms: created_ms,
+            due_ms: created_ms + REPORTS_UNTIL_STALE * report_ms,
+            catching_up: true,
+            ..Progress::default()
+        }
+    }
+
+    /// Dates the report `new`. Returns this one again until the other is worth a write.
+    #[must_use]
+    pub fn followed_by(&self, mut new: Progress, now_ms: i64, report_ms: i64) -> Progress {
+        // A long first pass ends with what the source had when it began.
+        let is_current = new.caught_up > 0 && now_ms - new.since_ms < report_ms;
+        new.catching_up = self.catching_up && !is_current;
+        let alive_ms = if new.catching_up { now_ms } else { new.since_ms };
+        new.due_ms = alive_ms + REPORTS_UNTIL_STALE * report_ms;
+        let is_same = (&new.stopped, new.caught_up, new.catching_up)
+            == (&self.stopped, self.caught_up, self.catching_up);
+        let is_due = new.since_ms >= self.since_ms + report_ms
+            || (new.catching_up && new.due_ms >= self.due_ms + report_ms);
+        if is_same && !is_due { self.clone() } else { new }
+    }
 }
 
 /// The partitions that have stopped for one reason.
@@ -138,6 +173,11 @@ impl Mark {
         now_ms > self.progress.due_ms
     }
 
+    fn catches_up_for_long(&self, now_ms: i64) -> bool {
+        let is_going = self.progress.stopped.is_empty() && !self.is_stale(now_ms);
+        is_going && self.progress.catching_up && now_ms - self.progress.since_ms > LONG_CATCH_UP_MS
+    }
+
     pub(crate) fn is_valid(key: &str, value: &str) -> bool {
         match key {
             SOURCE => parse::<Source>(value).is_some(),
@@ -170,19 +210,30 @@ pub fn problems(copies: &[(String, Mark)], now_ms: i64) -> Vec<Problem> {
         stopped.map(move |it| it.describe(name))
     });
     let mut causes = Vec::from_iter(stopped.take(MAX_NAMED));
-    let mut stale = copies.iter().filter(|(_, mark)| mark.is_stale(now_ms));
-    if let Some((name, _)) = stale.next() {
-        let which = match stale.count() {
-            0 => format!("the copy '{name}' has"),
-            more => format!("the copy '{name}' and {more} more have"),
-        };
-        causes.push(format!(
-            "{which} not been complete for minutes; check that `ringfence mirror run` is running, and see `ringfence mirror status`"
-        ));
-    }
+    causes.extend(those(copies, ["has", "have"], |it| it.is_stale(now_ms)).map(|which| format!(
+        "{which} not been complete for minutes; check that `ringfence mirror run` is running, and see `ringfence mirror status`"
+    )));
+    let slow = those(copies, ["is", "are"], |it| it.catches_up_for_long(now_ms));
+    causes.extend(
+        slow.map(|which| format!("{which} still catching up; `ringfence mirror status` shows the lag")),
+    );
     Vec::from_iter(
         causes
             .iter()
             .map(|it| Problem::new(Subject::Mirror, Impact::Warning, it)),
     )
+}
+
+/// The start of a sentence about the copies that match, if there are any.
+fn those(
+    copies: &[(String, Mark)],
+    [one, many]: [&str; 2],
+    matches: impl Fn(&Mark) -> bool,
+) -> Option<String> {
+    let mut found = copies.iter().filter(|(_, mark)| matches(mark));
+    let (name, _) = found.next()?;
+    Some(match found.count() {
+        0 => format!("the copy '{name}' {one}"),
+        more => format!("the copy '{name}' and {more} more {many}"),
+    })
 }

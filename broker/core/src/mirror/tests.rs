@@ -172,3 +172,41 @@ fn stops_of_any_number_fit_a_setting() {
     let few = Stopped::of([0, 1, 2, 7].map(|it| (it, Diverged)));
     assert_eq!(few[0].partitions(), "partitions 0-2, 7");
 }
+
+#[test]
+fn a_first_catch_up_is_stale_only_without_reports() {
+    const REPORT_MS: i64 = 30_000;
+    let report = |mark: &mut Mark, now_ms: i64, since_ms: i64, caught_up: u32| {
+        let new = Progress {
+            since_ms,
+            caught_up,
+            ..Progress::default()
+        };
+        let before = mark.progress.clone();
+        mark.progress = before.followed_by(new, now_ms, REPORT_MS);
+        mark.progress != before
+    };
+    let health = |mark: &Mark, now_ms: i64| {
+        let found = problems(&[("t".to_owned(), mark.clone())], now_ms);
+        String::from_iter(found.iter().map(ToString::to_string))
+    };
+    let mut mark = Mark {
+        progress: Progress::first(0, REPORT_MS),
+        ..Mark::default()
+    };
+    assert_eq!(health(&mark, 60_000), "");
+    let writes = (1..=600_i64).filter(|second| report(&mut mark, second * 1000, 0, 0));
+    assert_eq!(writes.count(), 20);
+    assert!(health(&mark, 600_000).starts_with("the copy 't' is still catching up"));
+    assert!(health(&mark, 721_000).starts_with("the copy 't' has not been complete"));
+
+    // It now has what the source had ten minutes ago.
+    assert!(report(&mut mark, 601_000, 0, 1));
+    assert!(health(&mark, 601_000).contains("still catching up"));
+    assert!(report(&mut mark, 700_000, 699_000, 1));
+    assert_eq!(health(&mark, 700_000), "");
+
+    // From then on, reports do not excuse a copy that falls behind.
+    assert!(!report(&mut mark, 900_000, 699_000, 1));
+    assert!(mark.is_stale(900_000));
+}

@@ -23,6 +23,7 @@ pub(super) async fn list(cluster: &Cluster, access: &Access, query: &Query) -> R
             "source": mark.source.bootstrap,
             "complete_ago_ms": mark.complete_ms().map(|ms| (now_ms - ms).max(0)),
             "is_stale": mark.is_stale(now_ms),
+            "is_catching_up": mark.progress.catching_up,
             "stopped": Vec::from_iter(mark.progress.stopped.iter().map(stop)),
         })
     });

@@ -55,12 +55,11 @@ impl Row<'_> {
     fn state(&self) -> &'static str {
         match (self.lag, self.copy.mark.complete_ms()) {
             _ if !self.stopped.is_empty() => "stopped",
-            _ if self.copy.mark.is_stale(wall_clock_ms()) && self.copy.mark.complete_ms().is_some() => {
-                "stale"
-            }
+            _ if self.copy.mark.is_stale(wall_clock_ms()) => "stale",
             (None, _) => "unknown",
             (Some(0), _) => "complete",
             (_, None) => "catching up",
+            _ if self.copy.mark.progress.catching_up => "catching up",
             (_, Some(_)) => "copying",
         }
     }

@@ -23,8 +23,6 @@ const SETTINGS_AGE: Duration = Duration::from_secs(5);
 /// Each report is a write to the metadata, so many copies report more seldom.
 const REPORT_MS: i64 = 30_000;
 const REPORT_MS_PER_COPY: i64 = 100;
-/// A copy is stale after so many reports' time.
-const REPORTS_UNTIL_STALE: i64 = 4;
 const MAX_BOOTSTRAP_BYTES: usize = 260;
 const CHANGES_AT_ONCE: usize = 16;
 
@@ -46,12 +44,7 @@ pub(super) fn new_copy(
             partitions,
             settings: settings.values(),
         },
-        progress: Progress {
-            created_ms,
-            since_ms: created_ms,
-            due_ms: created_ms + REPORTS_UNTIL_STALE * REPORT_MS,
-            ..Progress::default()
-        },
+        progress: Progress::first(created_ms, REPORT_MS),
     };
     let mut all = settings.all();
     all.extend(
@@ -336,16 +329,13 @@ impl Topics {
         } else {
             old.caught_up
         };
-        let is_same = (&stopped, caught_up) == (&old.stopped, old.caught_up);
-        match is_same && since_ms < old.since_ms + report_ms {
-            true => old.clone(),
-            false => Progress {
-                created_ms: copy.mark.source.created_ms,
-                since_ms,
-                caught_up,
-                due_ms: since_ms + REPORTS_UNTIL_STALE * report_ms,
-                stopped,
-            },
-        }
+        let new = Progress {
+            created_ms: copy.mark.source.created_ms,
+            since_ms,
+            caught_up,
+            stopped,
+            ..Progress::default()
+        };
+        old.followed_by(new, wall_clock_ms(), report_ms)
     }
 }

@@ -41,7 +41,7 @@
  * @typedef {{id: string, state: string, producer_id: string, producer_epoch: number, age_ms: Maybe, timeout_ms: number,
  *   partition_count: number, partitions: PartitionId[]}} Transaction
  * @typedef {{name: string, partitions: number, source: string, complete_ago_ms: Maybe, is_stale: boolean,
- *   stopped: {partitions: string, cause: string, advice: string}[]}} Copy
+ *   is_catching_up?: boolean, stopped: {partitions: string, cause: string, advice: string}[]}} Copy
  */
 
 /**

@@ -11,7 +11,7 @@ import { badge, filter, heading, notice, pager, paging, prose, table, topicLink 
 function state(copy) {
   if (copy.stopped.length > 0) return badge('critical', 'stopped');
   if (copy.is_stale) return badge('warning', 'stale');
-  return copy.complete_ago_ms === null ? badge('info', 'catching up') : badge('ok', 'copying');
+  return copy.is_catching_up || copy.complete_ago_ms === null ? badge('info', 'catching up') : badge('ok', 'copying');
 }
 
 /** @param {Copy} copy */
