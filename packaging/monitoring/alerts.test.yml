@@ -205,6 +205,18 @@ tests:
         exp_samples:
           - { labels: '{alertname="RingfenceGroupLag", job="a", group="stuck", topic="t"}', value: 1 }
 
+  - name: a lag stays unknown, and another was during a failover
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_group_lag_unknown{job="a", instance="1"}', values: 2x20 }
+      - { series: 'ringfence_group_lag_unknown{job="a", instance="2"}', values: 1 1 0x18 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 14m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="RingfenceGroupLagUnknown", job="a", instance="1"}', value: 1 }
+
   - name: a broker is slow, reported once, and another was for a moment
     interval: 1m
     input_series:

@@ -152,6 +152,16 @@ groups:
           summary: 'Group {{ $labels.group }} is {{ $value }} records behind on {{ $labels.topic }}'
           runbook_url: docs/reference/alerts.md#ringfencegrouplag
 
+      # The rule above is silent about a lag that cannot be measured.
+      - alert: RingfenceGroupLagUnknown
+        expr: ringfence_group_lag_unknown > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} cannot measure the lag of some of its groups'
+          runbook_url: docs/reference/alerts.md#ringfencegrouplagunknown
+
   - name: ringfence-storage
     rules:
       - alert: RingfenceSlowSyncs

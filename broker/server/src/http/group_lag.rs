@@ -13,7 +13,9 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use ringfence_client::executor;
 use ringfence_client::groups::{Deliveries, GroupClient, GroupLag};
-use ringfence_core::stats::ShardStats;
+use ringfence_core::stats::{Kind, ShardStats};
+
+use super::encoding::encode_value;
 
 /// A measurement visits every offset. Groups of more bytes than this are measured only for a while after each scrape.
 const ALWAYS_MEASURED_BYTES: u64 = 4 << 20;
@@ -22,7 +24,21 @@ const MEASURED_AFTER_SCRAPE: Duration = Duration::from_secs(900);
 #[derive(Debug, Default)]
 struct State {
     lags: Vec<GroupLag>,
+    /// `None` while measuring is turned off.
+    unknown: Option<usize>,
     scraped_at: Option<Instant>,
+}
+
+impl State {
+    /// `None` stands for a measurement that has failed or is outstanding.
+    fn set(&mut self, measured: Option<Vec<GroupLag>>) {
+        let gaps = |lags: &[GroupLag]| {
+            let all = lags.iter().flat_map(|it| it.topics.values());
+            all.filter(|lag| lag.is_none()).count()
+        };
+        self.unknown = Some(measured.as_deref().map_or(1, gaps));
+        self.lags = measured.unwrap_or_default();
+    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -41,6 +57,7 @@ impl GroupLags {
         stats: Vec<Arc<ShardStats>>,
     ) -> io::Result<()> {
         let lags = self.clone();
+        lags.state().set(None);
         let measure_for_ever = move || loop {
             thread::sleep(interval);
             let has_groups = stats.iter().any(|shard| shard.groups.get() > 0);
@@ -51,14 +68,14 @@ impl GroupLags {
                 .state()
                 .scraped_at
                 .is_some_and(|at| at.elapsed() < interval + MEASURED_AFTER_SCRAPE);
-            let measured = if has_groups && (is_cheap || is_scraped) {
-                measure(client())
-            } else {
-                Ok(Vec::new())
+            let measured = match has_groups {
+                true if is_cheap || is_scraped => measure(client())
+                    .inspect_err(|error| tracing::warn!(%error, "cannot measure the lag of groups"))
+                    .ok(),
+                true => None,
+                false => Some(Vec::new()),
             };
-            let measured =
-                measured.inspect_err(|error| tracing::warn!(%error, "cannot measure the lag of groups"));
-            lags.state().lags = measured.unwrap_or_default();
+            lags.state().set(measured);
         };
         thread::Builder::new()
             .name("group-lag".to_owned())
@@ -89,6 +106,11 @@ impl Collector for GroupLags {
                 let labels = [("group", &*listed.group.group), ("topic", topic)];
                 ConstGauge::new(lag).encode(family.encode_family(&labels)?)?;
             }
+        }
+        let help = "Lags missing from group_lag_records; 1 without a measurement";
+        let gauge = encoder.encode_descriptor("group_lag_unknown", help, None, MetricType::Gauge)?;
+        if let Some(unknown) = state.unknown {
+            encode_value(Kind::Gauge, unknown as u64, gauge)?;
         }
         let lags = &state.lags;
         let in_flight = (
@@ -129,4 +151,48 @@ fn encode_deliveries<M: EncodeMetric>(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use prometheus_client::registry::Registry;
+    use ringfence_protocol::kafka::groups::ListedGroup;
+
+    use super::*;
+
+    fn scrape(lags: &GroupLags) -> String {
+        let (mut registry, mut page) = (Registry::default(), String::new());
+        registry.register_collector(Box::new(lags.clone()));
+        prometheus_client::encoding::text::encode(&mut page, &registry).expect("a page");
+        page
+    }
+
+    fn group(lags: [Option<i64>; 2]) -> GroupLag {
+        GroupLag {
+            group: ListedGroup::default(),
+            topics: ["a", "b"].map(str::to_owned).into_iter().zip(lags).collect(),
+            deliveries: BTreeMap::new(),
+        }
+    }
+
+    #[test]
+    fn a_lag_that_is_left_out_is_counted() {
+        let lags = GroupLags::default();
+        assert!(!scrape(&lags).contains("\ngroup_lag_unknown "));
+        for (measured, unknown) in [
+            (Some(vec![group([Some(0), Some(3)])]), 0),
+            (Some(vec![group([None, None]), group([Some(1), None])]), 3),
+            (None, 1),
+            (Some(Vec::new()), 0),
+        ] {
+            lags.state().set(measured);
+            let page = scrape(&lags);
+            assert!(
+                page.contains(&format!("\ngroup_lag_unknown {unknown}\n")),
+                "{page}"
+            );
+        }
+    }
 }
