@@ -7,6 +7,7 @@ use std::fmt;
 use ringfence_protocol::health::{Impact, Problem, Subject};
 use ringfence_protocol::native::{ClusterInfo, NodeId, ShardStatus};
 use ringfence_protocol::slow_broker::SlowBroker;
+use ringfence_protocol::unclean::UncleanHistory;
 
 use super::ClusterView;
 
@@ -83,6 +84,11 @@ impl ClusterView {
             .shards
             .iter()
             .flat_map(|shard| listed(shard).map(|it| (shard.node, it)))
+    }
+
+    /// Names only the topics that the reader `sees`.
+    pub fn unclean_elections(&self, sees: impl Fn(&str) -> bool) -> UncleanHistory {
+        UncleanHistory::of(&self.info.shards, &self.info.topics, &self.nodes(), sees)
     }
 
     /// Whether the broker's shards give this as their reason to refuse writes.

@@ -158,7 +158,7 @@ impl<'a> History<'a> {
         self.0
             .values()
             .copied()
-            .filter(|change| change.unclean && change.is_election() && change.after.leader.is_some())
+            .filter(|change| change.is_unclean_election())
     }
 
     fn is_recorded(&self, epoch: u32) -> bool {

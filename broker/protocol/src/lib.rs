@@ -19,6 +19,7 @@ pub mod scram;
 pub mod slow_broker;
 pub mod timeline;
 pub mod topic_name;
+pub mod unclean;
 
 use self::native::{FrameError, HEADER, Header};
 

@@ -55,6 +55,10 @@ impl Change {
     pub(crate) fn is_election(&self) -> bool {
         (self.before.leader, self.before.leader_epoch) != (self.after.leader, self.after.leader_epoch)
     }
+
+    pub fn is_unclean_election(&self) -> bool {
+        self.unclean && self.is_election() && self.after.leader.is_some()
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

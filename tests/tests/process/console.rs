@@ -410,6 +410,19 @@ fn an_unclean_election_is_shown_with_what_it_lost() {
     ] {
         assert!(text.contains(words), "{words} in {text}");
     }
+
+    // The broker that has restarted since cannot vouch for the time of the election.
+    wait_for(cluster.node(first), "health", |health| {
+        let unclean = &health["unclean_elections"];
+        let mut newest = unclean["newest"].as_array().into_iter().flatten();
+        newest.any(|it| {
+            it["topic"] == "orders"
+                && it["partition"] == 0
+                && it["time_ms"].as_i64() < unclean["known_since_ms"].as_i64()
+        })
+    });
+    let text = run(cluster.node(first), "cluster", b"");
+    assert!(text.contains("`ringfence epochs orders --partition 0`"), "{text}");
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ringfence_protocol::timeline::{Change, Leadership, Truncation};
+use ringfence_protocol::unclean::UncleanElection;
 
 use crate::metadata::records::PartitionRecord;
 use crate::{PartitionId, TopicId};
@@ -13,6 +14,8 @@ use crate::{PartitionId, TopicId};
 const CAPACITY: usize = 16_384;
 /// Maximum events of each kind in one report.
 const MAX_PER_PARTITION: usize = 100;
+/// All of them are in every cluster report.
+const MAX_UNCLEAN: usize = 100;
 
 #[derive(Debug)]
 struct Ring<T>(VecDeque<(PartitionId, T)>);
@@ -45,6 +48,30 @@ struct Events {
     observed: Ring<Change>,
     truncations: Ring<Truncation>,
     names: BTreeMap<TopicId, String>,
+    /// Apart from the other changes, which must not displace them.
+    unclean: VecDeque<UncleanElection>,
+    /// After the newest of those that were dropped.
+    unclean_since_ms: i64,
+}
+
+impl Events {
+    fn note_if_unclean(&mut self, partition: PartitionId, change: &Change) {
+        let (leader_epoch, time_ms) = (change.after.leader_epoch, change.time_ms);
+        let is_same = |it: &UncleanElection| (it.partition, it.leader_epoch) == (partition, leader_epoch);
+        if !change.is_unclean_election() || self.unclean.iter().any(is_same) {
+            return;
+        }
+        if self.unclean.len() == MAX_UNCLEAN
+            && let Some(dropped) = self.unclean.pop_front()
+        {
+            self.unclean_since_ms = self.unclean_since_ms.max(dropped.time_ms + 1);
+        }
+        self.unclean.push_back(UncleanElection {
+            partition,
+            leader_epoch,
+            time_ms,
+        });
+    }
 }
 
 /// Written by a shard and by the controller.
@@ -57,7 +84,15 @@ impl EventLog {
     }
 
     pub fn decided(&self, partition: PartitionId, change: Change) {
-        self.events().decided.push(partition, change);
+        let mut events = self.events();
+        events.note_if_unclean(partition, &change);
+        events.decided.push(partition, change);
+    }
+
+    /// With the time from which none was dropped.
+    pub fn unclean_elections(&self) -> (Vec<UncleanElection>, i64) {
+        let events = self.events();
+        (events.unclean.iter().copied().collect(), events.unclean_since_ms)
     }
 
     pub(crate) fn observed(&self, topic: &str, partition: PartitionId, change: Change) {
@@ -66,6 +101,7 @@ impl EventLog {
             .names
             .entry(partition.topic)
             .or_insert_with(|| topic.to_owned());
+        events.note_if_unclean(partition, &change);
         events.observed.push(partition, change);
     }
 

@@ -163,3 +163,18 @@ fn a_flapping_isr_is_counted_and_displaces_no_truncation() {
     log.topic_deleted(quiet.topic);
     assert_eq!(log.isr_changes(&(0..=i64::MAX), 1), []);
 }
+
+#[test]
+fn unclean_elections_outlast_other_changes_and_say_when_some_are_dropped() {
+    let (log, at) = (EventLog::default(), PartitionId::default());
+    let remembered = || {
+        let (elections, since_ms) = log.unclean_elections();
+        (elections.len(), since_ms)
+    };
+    log.decided(at, election(2, true));
+    log.observed("t", at, election(2, true));
+    (3..20_000).for_each(|epoch| log.observed("t", at, election(epoch, false)));
+    assert_eq!(remembered(), (1, 0));
+    (20_000..20_100).for_each(|epoch| log.observed("t", at, election(epoch, true)));
+    assert_eq!(remembered(), (100, 3));
+}

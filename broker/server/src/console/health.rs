@@ -106,7 +106,9 @@ pub(super) async fn get(cluster: &Cluster, request: &ApiRequest) -> Value {
         )),
     }
     problems.sort_by_key(|problem| problem.severity);
-    let info = snapshot.as_ref().ok().map(|snapshot| &snapshot.look.info);
+    let look = snapshot.as_ref().ok().map(|snapshot| &snapshot.look);
+    let info = look.map(|look| &look.info);
+    let unclean = look.map(|look| look.unclean_elections(|topic| request.access.sees(topic)));
     json!({
         "status": problems.first().map_or(Severity::Ok, |problem| problem.severity),
         "cluster": info.map(|info| info.cluster.to_string()),
@@ -116,6 +118,7 @@ pub(super) async fn get(cluster: &Cluster, request: &ApiRequest) -> Value {
         "time_ms": snapshot.as_ref().map_or_else(|_| now().wall_ms, |snapshot| snapshot.time_ms),
         "counts": info.map(|info| json!({"brokers": info.brokers.len(), "topics": info.topics.len(), "partitions": info.partitions.len()})),
         "problems": problems,
+        "unclean_elections": unclean,
     })
 }
 

@@ -34,6 +34,7 @@ use ringfence_core::stats::ShardStats;
 use ringfence_engine::types::ShardId;
 use ringfence_protocol::health::{Impact, Problem};
 use ringfence_protocol::native::MetricValue;
+use ringfence_protocol::unclean;
 
 use crate::tls::Gateway;
 use controller::ControllerCollector;
@@ -63,6 +64,7 @@ pub(crate) struct Health {
     space: Arc<DiskSpace>,
     registry: Registry,
     group_lags: GroupLags,
+    started_ms: i64,
     pub(crate) controller: Arc<ControllerStatus>,
     pub(crate) metadata: MetadataHealth,
     pub(crate) isr: IsrMembership,
@@ -105,6 +107,7 @@ impl Health {
         Health {
             problems,
             group_lags,
+            started_ms: ringfence_engine::io::uring::now().wall_ms,
             not_ready: std::cell::RefCell::new("starting".to_owned()),
             stats,
             space,
@@ -162,7 +165,7 @@ impl Health {
         stalled.map(|(shard, _)| ShardId(shard))
     }
 
-    /// The problems, for this broker's cluster report.
+    /// The problems and the unclean elections, for this broker's cluster report.
     pub(crate) fn figures(&self) -> Vec<MetricValue> {
         let held = self.problems.held();
         self.problems
@@ -170,7 +173,17 @@ impl Health {
             .iter()
             .map(Problem::figure)
             .chain(held.iter().map(Held::figure))
+            .chain(self.unclean_figures())
             .collect()
+    }
+
+    fn unclean_figures(&self) -> Vec<MetricValue> {
+        let (mut all, mut known_since_ms) = (Vec::new(), self.started_ms);
+        for (elections, since_ms) in self.stats.iter().map(|it| it.events.unclean_elections()) {
+            all.extend(elections);
+            known_since_ms = known_since_ms.max(since_ms);
+        }
+        unclean::figures(&all, known_since_ms)
     }
 
     pub(crate) fn with_collector(mut self, collector: impl Collector) -> Health {

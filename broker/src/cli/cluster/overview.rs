@@ -21,6 +21,7 @@ pub(super) fn cluster(look: &ClusterView, damage: &str, folds: bool) -> String {
     if shown.is_empty() {
         shown += "no problems found\n";
     }
+    shown += &look.unclean_elections(|_| true).to_string();
     shown += "\n";
     shown += &text::headline(&look.info);
     shown += &text::brokers(look);

@@ -21,6 +21,8 @@ pub(super) fn cluster(look: &ClusterView, figures: bool) -> String {
     text += &brokers(look);
     text.extend(look.slow_broker().map(|slow| slow.describe() + "\n"));
     text += &notices(info);
+    let unclean = look.unclean_elections(|_| true);
+    text.extend((unclean.total > 0).then(|| unclean.to_string()));
     text += &shortfall(info);
     text += &followers::text(info);
     if figures {

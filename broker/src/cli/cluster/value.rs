@@ -23,6 +23,7 @@ pub(super) fn cluster(look: &ClusterView, found: &[(Named, Inspected)]) -> Value
         "throttle": (info.throttle > 0).then_some(info.throttle),
         "followers": followers::objects(&info.shards),
         "problems": look.listed_problems().map(|(node, it)| problem_object(node, &it)).collect::<Vec<_>>(),
+        "unclean_elections": look.unclean_elections(|_| true),
         "damage": damage::objects(found),
         "fault_injection": {
             "enabled": metric_total(info, "fault_injection").is_some_and(|shards| shards > 0),

@@ -7,6 +7,7 @@
  * @typedef {'no' | 'possibly' | 'yes'} Lost
  * @typedef {{topic: string, partition: number}} PartitionId
  * @typedef {{severity: Severity, title: string, detail: string, partitions: PartitionId[]}} Problem
+ * @typedef {{total: number, newest: (PartitionId & {time_ms: number})[], known_since_ms: Maybe}} UncleanElections
  * @typedef {{shard: number, refuses_writes: string | null, partitions: number, leading: number, connections: number,
  *   produced_bytes_per_s: Maybe, fetched_bytes_per_s: Maybe, written_bytes_per_s: Maybe,
  *   drive: Maybe, drive_free_bytes: Maybe, owns_partitions: boolean, busy_percent: Maybe, hop_percent: Maybe,
@@ -47,7 +48,8 @@
 /**
  * @typedef {object} Responses
  * @property {{status: Severity, cluster: string | null, broker: number, version: string, controller: Maybe,
- *   counts: {brokers: number, topics: number, partitions: number} | null, problems: Problem[]}} health
+ *   counts: {brokers: number, topics: number, partitions: number} | null, problems: Problem[],
+ *   unclean_elections: UncleanElections | null}} health
  * @property {{brokers: Broker[], balancer: Balancer | null}} brokers
  * @property {Record<'topics' | 'clients' | 'users' | 'connections', TrafficRow[]> &
  *   {open_connections: number, errors: string[]}} traffic
