@@ -193,6 +193,25 @@ impl Client {
         });
         Ok(look)
     }
+
+    /// Whether the brokers that responded for `look` still accept a connection. Unlike a new look, this costs them nothing per partition.
+    pub async fn still_respond(&self, look: &ClusterView, timeout: Duration) -> bool {
+        let responsive = look
+            .info
+            .brokers
+            .iter()
+            .filter(|it| !look.silent.contains(&it.node));
+        let tasks = Vec::from_iter(responsive.map(|broker| {
+            let opening = self.open(&crate::groups::address(&broker.host, broker.port.into()), None);
+            spawn_local(async move { matches!(tokio::time::timeout(timeout, opening).await, Ok(Ok(_))) })
+        }));
+        for task in tasks {
+            if !matches!(task.await, Ok(true)) {
+                return false;
+            }
+        }
+        true
+    }
 }
 
 async fn request_cluster_info(

@@ -426,6 +426,27 @@ fn an_unclean_election_is_shown_with_what_it_lost() {
 }
 
 #[test]
+fn a_frozen_broker_is_shown_as_silent_before_its_session_ends() {
+    let Some(mut cluster) = Members::start("console_frozen", 2, |setup| {
+        setup.small().config("broker.session.timeout.ms", "60000")
+    }) else {
+        return;
+    };
+    let silent = |count: u32| {
+        move |health: &Value| health["counts"]["brokers"] == 2 && health["counts"]["unresponsive"] == count
+    };
+    wait_for(cluster.node(1), "health", silent(0));
+    let controller = get(cluster.node(1), "health")["controller"].clone();
+    let (asked, frozen) = if controller == 1 { (1, 2) } else { (2, 1) };
+    cluster.node(frozen).signal("STOP");
+    wait_for(cluster.node(asked), "health", silent(1));
+    let brokers = get(cluster.node(asked), "brokers");
+    assert_eq!(brokers["brokers"][frozen as usize - 1]["state"], "unresponsive");
+    cluster.node(frozen).signal("CONT");
+    wait_for(cluster.node(asked), "health", silent(0));
+}
+
+#[test]
 fn users_see_the_transactions_and_partitions_that_they_may_describe() {
     let ca = Authority::new("tests");
     let f = Fixture::with(|setup| setup.secure(&ca));

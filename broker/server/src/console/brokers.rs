@@ -14,7 +14,7 @@ use super::cluster::{Cluster, Snapshot};
 use super::health::Severity;
 
 pub(super) async fn list(cluster: &Cluster, access: &Access) -> Result<Value, ApiError> {
-    let snapshot = cluster.snapshot().await?;
+    let snapshot = cluster.checked_snapshot().await?;
     let (balance, traffic) = tokio::join!(cluster.balance(&snapshot), cluster.traffic(Sort::Bytes));
     let balance = balance.as_deref().ok().and_then(Option::as_ref);
     let mut nodes = snapshot.look.nodes();

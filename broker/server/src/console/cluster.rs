@@ -173,6 +173,13 @@ impl Snapshot {
 struct Cached<T>(Mutex<Option<(Instant, Rc<T>)>>);
 
 impl<T> Cached<T> {
+    /// The next loader still gets the value.
+    async fn expire(&self) {
+        if let Some((expires, _)) = self.0.lock().await.as_mut() {
+            *expires = Instant::now();
+        }
+    }
+
     async fn get(
         &self,
         load: impl AsyncFnOnce(Option<&T>) -> Result<(T, Duration), ApiError>,
@@ -193,6 +200,8 @@ impl<T> Cached<T> {
 pub(super) struct Cluster {
     broker: OwnBroker,
     snapshot: Cached<Snapshot>,
+    /// Valid while the brokers need not be asked again whether they respond.
+    roll_call: Cached<()>,
     groups: Cached<ClusterLags>,
     transactions: Cached<Listing<DescribedTransaction>>,
     /// One for each [`Sort`].
@@ -206,6 +215,7 @@ impl Cluster {
         Cluster {
             broker,
             snapshot: Cached(Mutex::default()),
+            roll_call: Cached(Mutex::default()),
             groups: Cached(Mutex::default()),
             transactions: Cached(Mutex::default()),
             traffic: std::array::from_fn(|_| Cached(Mutex::default())),
@@ -236,6 +246,27 @@ impl Cluster {
             Ok((Snapshot::new(client, look, earlier), age))
         };
         self.snapshot.get(load).await
+    }
+
+    /// For the pages that call brokers live. The snapshot of a large cluster would outlast a broker's freeze by many seconds.
+    ///
+    /// A missed roll call only leads to a new snapshot, so it cannot accuse a broker that is busy or distant.
+    pub(super) async fn checked_snapshot(&self) -> Result<Rc<Snapshot>, ApiError> {
+        let call = async |_: Option<&()>| {
+            let snapshot = self.snapshot().await?;
+            let is_fresh = snapshot.taken.elapsed() < MIN_AGE;
+            if !is_fresh
+                && !snapshot
+                    .client
+                    .still_respond(&snapshot.look, REQUEST_TIMEOUT)
+                    .await
+            {
+                self.snapshot.expire().await;
+            }
+            Ok(((), MIN_AGE))
+        };
+        self.roll_call.get(call).await?;
+        self.snapshot().await
     }
 
     pub(super) fn begin_scan(&self) -> Result<SemaphorePermit<'_>, ApiError> {
@@ -282,5 +313,24 @@ impl Cluster {
             Ok((open, age))
         };
         self.transactions.get(load).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn loads(cached: &Cached<u32>) -> u32 {
+        let load =
+            async |earlier: Option<&u32>| Ok((earlier.map_or(1, |it| it + 1), Duration::from_secs(3600)));
+        *cached.get(load).await.expect("a value")
+    }
+
+    #[tokio::test]
+    async fn an_expired_value_is_loaded_again_at_once() {
+        let cached = Cached(Mutex::default());
+        assert_eq!([loads(&cached).await, loads(&cached).await], [1, 1]);
+        cached.expire().await;
+        assert_eq!(loads(&cached).await, 2);
     }
 }

@@ -1,5 +1,6 @@
 //! The cluster's problems, each with its cause and remedy.
 
+use ringfence_client::ClusterView;
 use ringfence_client::broker_state::BrokerProblem;
 use ringfence_core::security::Access;
 use ringfence_core::text::joined;
@@ -77,7 +78,7 @@ fn count(number: u64, noun: &str) -> String {
 
 /// Responds even when the cluster is unreachable.
 pub(super) async fn get(cluster: &Cluster, request: &ApiRequest) -> Value {
-    let (node, snapshot) = (cluster.own_node(), cluster.snapshot().await);
+    let (node, snapshot) = (cluster.own_node(), cluster.checked_snapshot().await);
     let not_ready = request.not_ready.iter().map(|why| {
         problem(
             Severity::Critical,
@@ -116,9 +117,18 @@ pub(super) async fn get(cluster: &Cluster, request: &ApiRequest) -> Value {
         "version": env!("CARGO_PKG_VERSION"),
         "controller": info.and_then(|info| info.controller).map(|node| node.0),
         "time_ms": snapshot.as_ref().map_or_else(|_| now().wall_ms, |snapshot| snapshot.time_ms),
-        "counts": info.map(|info| json!({"brokers": info.brokers.len(), "topics": info.topics.len(), "partitions": info.partitions.len()})),
+        "counts": look.map(counts),
         "problems": problems,
         "unclean_elections": unclean,
+    })
+}
+
+fn counts(look: &ClusterView) -> Value {
+    json!({
+        "brokers": look.info.brokers.len(),
+        "unresponsive": look.silent.len(),
+        "topics": look.info.topics.len(),
+        "partitions": look.info.partitions.len(),
     })
 }
 

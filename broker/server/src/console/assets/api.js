@@ -48,7 +48,7 @@
 /**
  * @typedef {object} Responses
  * @property {{status: Severity, cluster: string | null, broker: number, version: string, controller: Maybe,
- *   counts: {brokers: number, topics: number, partitions: number} | null, problems: Problem[],
+ *   counts: {brokers: number, unresponsive: number, topics: number, partitions: number} | null, problems: Problem[],
  *   unclean_elections: UncleanElections | null}} health
  * @property {{brokers: Broker[], balancer: Balancer | null}} brokers
  * @property {Record<'topics' | 'clients' | 'users' | 'connections', TrafficRow[]> &

@@ -12,6 +12,11 @@ function describe({ severity, title, detail, partitions }) {
     partitions.length > 0 && h('ul', { class: 'chips' }, partitions.map((id) => h('li', {}, partitionLink(id)))));
 }
 
+/** A frozen broker keeps its session for a while. @param {{brokers: number, unresponsive: number}} counts */
+function liveBrokers({ brokers, unresponsive }) {
+  return unresponsive > 0 ? `${count(brokers - unresponsive)} (${count(unresponsive)} more silent)` : count(brokers);
+}
+
 /** They stay listed after their partitions have healed. @param {import('./api.js').UncleanElections} elections */
 function pastLosses({ total, newest, known_since_ms: since }) {
   const limit = since === null ? 'Not every broker has reported its own.' : `Any before ${time(since)} UTC may be forgotten.`;
@@ -32,7 +37,7 @@ export async function healthPage(_route, signal) {
       : notice('ok', 'No problems', h('p', {}, 'Every partition has a leader and a full ISR.'))),
     unclean && pastLosses(unclean),
     stats([
-      ['Live brokers', h('a', { href: href('brokers') }, count(counts?.brokers ?? null))],
+      ['Live brokers', h('a', { href: href('brokers') }, counts ? liveBrokers(counts) : UNKNOWN)],
       ['Topics', h('a', { href: href('topics') }, count(counts?.topics ?? null))],
       ['Partitions', count(counts?.partitions ?? null)],
       ['Controller', controller === null ? 'none' : `Broker ${controller}`],
