@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringfence_engine::formats::batch::BatchError;
-use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_engine::types::{Offset, PartitionId, TopicId};
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::cause::RefusalCause;
 use ringfence_protocol::native::{NodeId, Refusal};
@@ -76,6 +76,11 @@ pub enum ClientError {
 }
 
 pub(super) const LOGIN_FAILED: &str = "cannot authenticate with";
+
+/// Calls a topic's partitions by its name in the message of an error, which has only its id. Paths keep the id.
+pub fn name_topic(message: &str, id: TopicId, name: &str) -> String {
+    message.replace(&format!("partition {id}-"), &format!("partition {name}-"))
+}
 
 /// The protocol has one code for failed logins and for denials, which programs match on.
 fn refusal_name(error: WireError, message: &str) -> &'static str {

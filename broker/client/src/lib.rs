@@ -65,6 +65,8 @@ pub use credentials::LocalDialer;
 pub use credentials::{Credentials, CredentialsError};
 pub use error::ClientError;
 #[doc(hidden)]
+pub use error::name_topic;
+#[doc(hidden)]
 pub use lookups::Lookups;
 pub use partitioner::Partitioner;
 pub use producer::{Delivered, Delivery, OutgoingRecord, Producer, ProducerConfig, Totals};

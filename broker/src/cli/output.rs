@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use ringfence_client::ClientError;
+use ringfence_client::{ClientError, name_topic};
 use ringfence_engine::types::TopicId;
 use serde::Serialize;
 
@@ -41,12 +41,9 @@ impl CliError {
         ))
     }
 
-    /// Calls a topic's partitions by its name; the client knows only its id. Paths keep the id.
     pub(super) fn naming(self, id: TopicId, name: &str) -> CliError {
         match self {
-            CliError::Failed(message) => {
-                CliError::Failed(message.replace(&format!("partition {id}-"), &format!("partition {name}-")))
-            }
+            CliError::Failed(message) => CliError::Failed(name_topic(&message, id, name)),
             other => other,
         }
     }

@@ -390,6 +390,15 @@ fn an_unclean_election_is_shown_with_what_it_lost() {
             && topic["bytes"].is_null()
     });
     assert!(run(cluster.node(second), "topics list", b"").contains("unknown"));
+    for route in ["records", "topic-records"] {
+        let broker = &*cluster.node(second);
+        let (_, body) = get_as(
+            broker,
+            broker.setup.identity(),
+            &format!("{route}?topic=orders&partition=0"),
+        );
+        assert!(!body.to_string().contains(&at.topic.to_string()), "{body}");
+    }
     run(
         cluster.node(second),
         "elect --type unclean --topic orders --confirm",

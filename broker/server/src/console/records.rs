@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use ringfence_client::groups::StoredPartition;
-use ringfence_client::{Client, ClientError, Consumer, ConsumerConfig, StartAt, Topic};
+use ringfence_client::{Client, ClientError, Consumer, ConsumerConfig, StartAt, Topic, name_topic};
 use ringfence_engine::formats::batch::Record;
 use ringfence_engine::types::{Offset, PartitionId};
 use ringfence_protocol::error::WireError;
@@ -27,10 +27,23 @@ pub(super) async fn get(
 ) -> Result<Value, ApiError> {
     let (limit, client) = (query.limit(20, 100)?, cluster.connect().await?);
     let topic = find_topic(&client, name, index).await?;
+    let page = page_of(&client, (&topic, index), query, limit).await;
+    page.map_err(|error| match error {
+        ApiError::Unavailable(why) => ApiError::Unavailable(name_topic(&why, topic.id, name)),
+        other => other,
+    })
+}
+
+async fn page_of(
+    client: &Client,
+    (topic, index): (&Topic, u32),
+    query: &Query,
+    limit: usize,
+) -> Result<Value, ApiError> {
     let partition = topic.partition(index);
-    let start = StartAt::Beginning.resolve(&client, partition).await?.0;
-    let end = StartAt::End.resolve(&client, partition).await?.0;
-    let log = Log::new(&client, partition);
+    let start = StartAt::Beginning.resolve(client, partition).await?.0;
+    let end = StartAt::End.resolve(client, partition).await?.0;
+    let log = Log::new(client, partition);
     let within = |offset: u64| offset.max(start).min(end);
     let Page {
         mut records,
@@ -51,7 +64,7 @@ pub(super) async fn get(
             ));
         }
     };
-    let fetched = StoredPartition::new(&client, &topic, index)?.fetch(end, 1).await;
+    let fetched = StoredPartition::new(client, topic, index)?.fetch(end, 1).await;
     let stable = fetched
         .ok()
         .and_then(|fetched| u64::try_from(fetched.last_stable).ok())
@@ -64,7 +77,7 @@ pub(super) async fn get(
         "last_stable_offset": stable,
         "high_watermark": end,
         "next": next,
-        "errors": errors,
+        "errors": Vec::from_iter(errors.iter().map(|it| name_topic(it, topic.id, &topic.name))),
         "records": records,
     }))
 }

@@ -265,13 +265,11 @@ impl ScenarioService {
                     count: topic.partitions.len() as u32,
                 })?;
         if scenario.kind.hits_leader() && scenario.broker.is_none() {
-            let leader =
-                partition
-                    .leader
-                    .ok_or(ClientError::NoLeader(ringfence_engine::types::PartitionId {
-                        topic: topic.id,
-                        index,
-                    }))?;
+            let leader = partition.leader.ok_or_else(|| {
+                let message =
+                    format!("partition {name}-{index} has no leader; `ringfence cluster` shows why");
+                ClientError::refused(WireError::LeaderNotAvailable, &message)
+            })?;
             scenario.broker = Some(leader.0);
             if scenario.kind == Kind::Handover {
                 scenario.partition = Some(index);

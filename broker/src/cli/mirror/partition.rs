@@ -6,7 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringfence_client::executor::spawn_local;
-use ringfence_client::{Client, ClientError, LeaderEpoch, Offset, PartitionId, TopicId, WireError};
+use ringfence_client::{
+    Client, ClientError, LeaderEpoch, Offset, PartitionId, TopicId, WireError, name_topic,
+};
 use ringfence_core::mirror::{Copier, Outcome, Step};
 use ringfence_protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
 use tokio::sync::{Notify, Semaphore};
@@ -175,6 +177,7 @@ impl Partition {
     }
 
     fn judge(&self, shared: &Shared, error: &ClientError) -> Outcome {
+        let message = name_topic(&error.to_string(), self.copy.topic, &self.topic);
         match error.wire() {
             // Another process has been faster, or an earlier attempt was stored after all.
             Some(WireError::OffsetOutOfRange) => {}
@@ -184,8 +187,8 @@ impl Partition {
             ) => {
                 shared.outdated.notify_one();
             }
-            Some(code) if !code.retriable() => return Outcome::Refused(error.to_string()),
-            _ => _ = shared.log.note(&self.name(), Err::<(), _>(error)),
+            Some(code) if !code.retriable() => return Outcome::Refused(message),
+            _ => _ = shared.log.note(&self.name(), Err::<(), _>(message)),
         }
         Outcome::Failed
     }

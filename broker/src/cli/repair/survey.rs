@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use ringfence_client::groups::{GroupClient, StoredPartition};
-use ringfence_client::{Client, Topic};
+use ringfence_client::{Client, Topic, name_topic};
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::kafka::transactions::ListTransactionsRequest;
 use ringfence_protocol::native::{Inspection, Loss};
@@ -48,9 +48,12 @@ impl Survey {
                     survey.examine(&mut partition, range, &losses, log_end).await;
                 }
             }
-            Err(error) => survey
-                .unknown
-                .push(format!("all transactions of this partition: {error}")),
+            Err(error) => {
+                let why = name_topic(&error.to_string(), topic.id, &topic.name);
+                survey
+                    .unknown
+                    .push(format!("all transactions of this partition: {why}"));
+            }
         }
         if lost.len() > MAX_RANGES {
             survey.unknown.push(format!(

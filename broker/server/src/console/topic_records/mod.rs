@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use reader::{Match, Reader};
 pub(super) use request::Order;
 use ringfence_client::groups::GroupClient;
-use ringfence_client::{Client, Topic};
+use ringfence_client::{Client, Topic, name_topic};
 use ringfence_engine::types::PartitionId;
 
 use super::api::{ApiError, Query};
@@ -50,7 +50,7 @@ pub(super) async fn get(cluster: &Cluster, name: &str, query: &Query) -> Result<
         Some(format!(
             "partition {}: {}",
             reader.partition.index,
-            reader.error.as_ref()?
+            name_topic(reader.error.as_ref()?, topic.id, name)
         ))
     });
     let damage = readers.iter().flat_map(|reader| {
