@@ -7,6 +7,7 @@ mod log;
 mod metrics;
 mod offsets;
 mod partition;
+mod preview;
 mod promote;
 mod resync;
 mod run;

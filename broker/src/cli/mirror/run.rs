@@ -1,4 +1,4 @@
-//! `ringfence mirror run`: starts the mirror's tasks, or lists what it would do.
+//! `ringfence mirror run`: starts the mirror's tasks.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -11,19 +11,19 @@ use regex_lite::Regex;
 use ringfence_client::Offset;
 use ringfence_client::executor::spawn_local;
 use ringfence_core::mirror::COPIED_OFFSET;
-use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::access::{self, AccessFollower};
+use super::access::AccessFollower;
 use super::copies::Inventory;
 use super::fetcher::Fetcher;
 use super::offsets::{Committer, GroupOffsets};
 use super::partition::Shared;
+use super::preview::Preview;
 use super::site::{self, Bound, Layout, SiteError};
-use super::topics::{Topics, new_copy};
+use super::topics::Topics;
 use super::{COMMAND_TIMEOUT, Selection, SourceArgs, Target, metrics, whole_name};
-use crate::cli::output::{self, CliError, Table};
+use crate::cli::output::CliError;
 use crate::cli::{Remote, key_value};
 
 /// A large fetch may cross a slow link.
@@ -88,10 +88,16 @@ impl Run {
             ));
         }
         let shared = Rc::new(Shared::new(self.source.site(bootstrap, SOURCE_TIMEOUT), target));
-        match self.dry_run {
-            true => self.preview(&shared, &layout, &inventory).await,
-            false => self.copy(shared, &layout).await,
+        if !self.dry_run {
+            return self.copy(shared, &layout).await;
         }
+        let preview = Preview {
+            shared: &shared,
+            choices: &self.choices,
+            layout: &layout,
+            inventory: &inventory,
+        };
+        preview.show(self.remote.json).await
     }
 
     async fn copy(self, shared: Rc<Shared>, layout: &Layout) -> Result<(), CliError> {
@@ -136,103 +142,6 @@ impl Run {
             _ = join_all(tasks) => {}
         }
         Ok(())
-    }
-
-    async fn preview(&self, shared: &Shared, layout: &Layout, inventory: &Inventory) -> Result<(), CliError> {
-        let (source, names) = (
-            &shared.source,
-            Vec::from_iter(layout.topics.keys().filter(|it| self.choices.selection.has(it))),
-        );
-        if names.is_empty() {
-            return Err(CliError::failed(format!(
-                "none of the source's {} topic(s) is selected; check --topics, and that its user may describe them",
-                layout.topics.len()
-            )));
-        }
-        let settings = source.settings(&names).await?;
-        let bounds = |bound| source.bounds(layout, names.iter().copied(), bound);
-        let (starts, ends) = (bounds(Bound::Start).await, bounds(Bound::End).await);
-        let (mut table, mut rows, mut obstacles) = (
-            Table::new(&["TOPIC", "PARTITIONS", "OFFSETS", "WOULD"]),
-            Vec::new(),
-            0,
-        );
-        for (name, settings) in settings {
-            let original = &layout.topics[&name];
-            let span = |at| Some(ends.get(&at)? - starts.get(&at)?);
-            let offsets: Option<i64> = original
-                .partitions
-                .iter()
-                .map(|it| span((name.clone(), it.index)))
-                .sum();
-            let verdict = match (inventory.copies.iter().find(|it| it.name == name), settings) {
-                _ if inventory.writable.contains_key(&name) => {
-                    Err("a writable topic has that name here; delete it, or --exclude it".to_owned())
-                }
-                (_, Err(error)) => Err(error.0),
-                (Some(copy), _) => match (
-                    copy.check_source(layout, self.choices.source_moved),
-                    copy.stopped(Some(layout)).first(),
-                ) {
-                    (Err(error), _) => Err(error.0),
-                    (_, Some(stopped)) => Err(stopped.describe(&name)),
-                    _ => Ok("continue"),
-                },
-                (None, Ok(settings)) => {
-                    let topic = new_copy((shared, &self.choices), layout, original, &settings);
-                    shared
-                        .target
-                        .client
-                        .check_topic(topic)
-                        .await
-                        .map(|()| "create")
-                        .map_err(|it| it.to_string())
-                }
-            };
-            obstacles += usize::from(verdict.is_err());
-            let (count, would) = (
-                original.partitions.len(),
-                verdict
-                    .clone()
-                    .map_or_else(|it| format!("not copy: {it}"), str::to_owned),
-            );
-            rows.push(json!({"topic": name, "partitions": count, "offsets": offsets, "action": verdict.as_ref().ok(), "obstacle": verdict.as_ref().err()}));
-            table.row(vec![
-                name,
-                count.to_string(),
-                offsets.map_or("unknown".to_owned(), |it| it.to_string()),
-                would,
-            ]);
-        }
-        let groups = GroupOffsets::read(source, layout, &names.into_iter().cloned().collect()).await;
-        let notes = [
-            Vec::from_iter(groups.error),
-            access::differences(source, &shared.target.site).await,
-        ]
-        .concat();
-        match self.remote.json {
-            true => output::json(
-                &json!({"topics": rows, "groups": Vec::from_iter(groups.groups.keys()), "notes": notes}),
-            )?,
-            false => output::line(
-                &[
-                    vec![format!(
-                        "{}{} group(s) have offsets in them",
-                        table.text(),
-                        groups.groups.len()
-                    )],
-                    notes,
-                ]
-                .concat()
-                .join("\n"),
-            )?,
-        }
-        match obstacles {
-            0 => Ok(()),
-            count => Err(CliError::failed(format!(
-                "{count} topic(s) would not be copied, for the reasons above"
-            ))),
-        }
     }
 }
 
