@@ -8,6 +8,7 @@ use super::advice::{Check, quote, set};
 use super::cpus::NODES;
 use super::devices::Device;
 use super::host::{Host, format_ids};
+use super::tuning::Chosen;
 use ringfence_server::sizing::{cgroup_directories, memory_for_shards};
 
 const CPU: Check = Check("cgroup CPU");
@@ -31,8 +32,7 @@ const V1_IO_LIMITS: [&str; 4] = [
 ];
 const SYSTEMD_IO_LIMITS: &str = "IOReadBandwidthMax= IOWriteBandwidthMax= IOReadIOPSMax= IOWriteIOPSMax=";
 
-/// Without `shards`, the broker may run one on each CPU.
-pub(super) fn examine(host: &Host, devices: &[Device], shards: Option<usize>) -> Vec<Finding> {
+pub(super) fn examine(host: &Host, devices: &[Device], chosen: &Chosen) -> Vec<Finding> {
     let file = host.process_file("cgroup");
     let Some(membership) = host.read(&file) else {
         return [CPU, CPUSET, MEMORY, IO]
@@ -60,14 +60,16 @@ pub(super) fn examine(host: &Host, devices: &[Device], shards: Option<usize>) ->
         run(CPU, "cpu", &|groups| {
             groups
                 .iter()
-                .filter_map(|group| quota(host, group, cpus.len(), shards))
+                .filter_map(|group| quota(host, group, cpus.len(), chosen.shards))
                 .collect()
         }),
-        run(CPUSET, "cpuset", &|groups| Vec::from_iter(cpuset(host, groups))),
+        run(CPUSET, "cpuset", &|groups| {
+            Vec::from_iter(cpuset(host, groups, chosen))
+        }),
         run(MEMORY, "memory", &|groups| {
             groups
                 .iter()
-                .flat_map(|group| memory(host, group, shards.unwrap_or(cpus.len())))
+                .flat_map(|group| memory(host, group, chosen.shards.unwrap_or(cpus.len())))
                 .collect()
         }),
         run(IO, "blkio", &|groups| {
@@ -139,7 +141,7 @@ fn quota(host: &Host, group: &Path, cpus: usize, shards: Option<usize>) -> Optio
 }
 
 /// `groups` are ordered from the process's own upwards.
-fn cpuset(host: &Host, groups: &[PathBuf]) -> Option<Finding> {
+fn cpuset(host: &Host, groups: &[PathBuf], chosen: &Chosen) -> Option<Finding> {
     let file = |group: &Path, what: &str| {
         let names = [
             format!("cpuset.{what}.effective"),
@@ -164,7 +166,8 @@ fn cpuset(host: &Host, groups: &[PathBuf]) -> Option<Finding> {
         .read_ids("/sys/devices/system/node/has_memory")
         .or_else(|| host.read_ids(NODES))
         .unwrap_or_default();
-    local.retain(|node| host.node_cpus(*node).is_some_and(|near| !near.is_disjoint(&cpus)));
+    let used = chosen.listed.as_ref().map_or(&cpus, |it| &it.cpus);
+    local.retain(|node| host.node_cpus(*node).is_some_and(|near| !near.is_disjoint(used)));
     // The highest group that lacks a node withholds it from all below.
     let lacks_node = |group: &&PathBuf| effective(group, "mems").is_some_and(|mems| !local.is_subset(&mems));
     let Some(group) = groups.iter().rfind(lacks_node) else {

@@ -4,32 +4,32 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::io::probe::Finding;
 
-use super::advice::{Check, set};
+use super::advice::{Check, quote, set};
 use super::devices::Device;
 use super::host::{Host, Ids, format_ids};
+use super::tuning::{Chosen, Listed};
 
 const GOVERNOR: Check = Check("CPU governor");
 const NUMA: Check = Check("NUMA");
 pub(super) const NODES: &str = "/sys/devices/system/node/online";
+const TOO_FEW: &str = "too few CPUs near the drives are available for shard.cores";
 
 /// Settings that should be 0 on a host with several nodes, and what they cost otherwise.
-const NUMA_SETTINGS: [(&str, &str); 2] = [
-    (
-        "/proc/sys/kernel/numa_balancing",
-        "automatic balancing causes page faults that pinned shards gain nothing from",
-    ),
-    (
-        "/proc/sys/vm/zone_reclaim_mode",
-        "zone reclaim evicts cached pages while another node has free memory",
-    ),
-];
+const BALANCING: (&str, &str) = (
+    "/proc/sys/kernel/numa_balancing",
+    "automatic balancing causes page faults that pinned shards gain nothing from",
+);
+const ZONE_RECLAIM: (&str, &str) = (
+    "/proc/sys/vm/zone_reclaim_mode",
+    "zone reclaim evicts cached pages while another node has free memory",
+);
 
 fn governor_file(cpu: impl std::fmt::Display) -> String {
     format!("/sys/devices/system/cpu/cpu{cpu}/cpufreq/scaling_governor")
 }
 
-pub(super) fn governors(host: &Host) -> Vec<Finding> {
-    let Some(allowed) = host.allowed_cpus() else {
+pub(super) fn governors(host: &Host, chosen: &Chosen) -> Vec<Finding> {
+    let Some(allowed) = chosen.cpus(host) else {
         return vec![GOVERNOR.unreadable(host.process_file("status"))];
     };
     let mut by_governor = BTreeMap::<_, Ids>::new();
@@ -63,15 +63,16 @@ fn governor(name: Option<&str>, cpus: &Ids) -> Finding {
     }
 }
 
-pub(super) fn numa(host: &Host, drives: &[&Device]) -> Vec<Finding> {
+pub(super) fn numa(host: &Host, drives: &[&Device], chosen: &Chosen) -> Vec<Finding> {
     let nodes = match host.read_ids(NODES) {
         None => return vec![NUMA.unreadable(NODES)],
         Some(nodes) if nodes.len() == 1 => return vec![NUMA.ok("one node".to_owned())],
         Some(nodes) => nodes,
     };
     let mut findings = vec![NUMA.ok(format!("{} nodes", nodes.len()))];
-    findings.extend(drives.iter().map(|drive| locality(host, drive, drives)));
-    for (file, cost) in NUMA_SETTINGS {
+    findings.extend(drives.iter().map(|drive| locality(host, drive, drives, chosen)));
+    let balancing = (!chosen.unpins_shards(host)).then_some(BALANCING);
+    for (file, cost) in balancing.into_iter().chain([ZONE_RECLAIM]) {
         match host.read(file).as_deref() {
             Some("0") => {}
             Some(_) => findings.push(NUMA.warn(cost.to_owned(), set(file, "0"))),
@@ -81,7 +82,7 @@ pub(super) fn numa(host: &Host, drives: &[&Device]) -> Vec<Finding> {
     findings
 }
 
-fn locality(host: &Host, drive: &Device, drives: &[&Device]) -> Finding {
+fn locality(host: &Host, drive: &Device, drives: &[&Device], chosen: &Chosen) -> Finding {
     let name = &drive.name;
     let place = |drive: &Device| {
         host.node_of(&drive.dir)
@@ -90,7 +91,7 @@ fn locality(host: &Host, drive: &Device, drives: &[&Device]) -> Finding {
     let Some((node, local)) = place(drive) else {
         return NUMA.unknown(format_args!("{name} reports no node with CPUs"));
     };
-    let Some(allowed) = host.allowed_cpus() else {
+    let Some(allowed) = chosen.cpus(host) else {
         return NUMA.unreadable(host.process_file("status"));
     };
     let near = (&local & &allowed).len();
@@ -107,11 +108,46 @@ fn locality(host: &Host, drive: &Device, drives: &[&Device]) -> Finding {
     if !near_any.is_disjoint(&allowed) {
         return NUMA.ok(found);
     }
+    let found = format!("{found}, so all I/O crosses nodes");
+    match &chosen.listed {
+        Some(listed) => relist(
+            &found,
+            listed,
+            &(&near_any & &host.allowed_cpus().unwrap_or_default()),
+        ),
+        None => confine(&found, chosen.shards, &near_any),
+    }
+}
+
+/// A broker refuses to start on fewer CPUs than `shard.cores` counts.
+fn confine(found: &str, shards: Option<usize>, near: &Ids) -> Finding {
+    if shards.is_some_and(|it| it > near.len()) {
+        return NUMA.ok(format!("{found}; {TOO_FEW}"));
+    }
     NUMA.warn(
-        format!("{found}, so all I/O crosses nodes; restart the broker after moving it"),
+        format!("{found}; restart the broker after moving it"),
         format!(
             "sudo systemctl set-property ringfence.service AllowedCPUs={}",
-            format_ids(&near_any)
+            format_ids(near)
         ),
+    )
+}
+
+/// A broker refuses to start without its listed CPUs, so the list itself must change. It keeps its length.
+fn relist(found: &str, listed: &Listed, near: &Ids) -> Finding {
+    let cpus: Ids = near.iter().copied().take(listed.cpus.len()).collect();
+    if cpus.len() < listed.cpus.len() {
+        return NUMA.ok(format!("{found}; {TOO_FEW}"));
+    }
+    let list = match format_ids(&cpus) {
+        // A lone number would be a count.
+        only if cpus.len() == 1 => format!("{only}-{only}"),
+        list => list,
+    };
+    NUMA.warn(
+        format!(
+            "{found}; unless other programs need those CPUs, set shard.cores={list} and restart the broker"
+        ),
+        format!("sudoedit {}", quote(&listed.file.to_string_lossy())),
     )
 }

@@ -7,15 +7,16 @@ use ringfence_engine::io::probe::Finding;
 use super::advice::{Check, set};
 use super::devices::Device;
 use super::host::{Host, Ids, format_ids};
+use super::tuning::Chosen;
 
 const INTERRUPTS: Check = Check("interrupts");
 
 /// Checks each physical network interface that is up.
-pub(super) fn network(host: &Host) -> Vec<Finding> {
+pub(super) fn network(host: &Host, chosen: &Chosen) -> Vec<Finding> {
     let examine_interface = |name: &String| {
         let dir = Path::new("/sys/class/net").join(name);
         let device = host.resolve(dir.join("device"))?;
-        (host.read(dir.join("operstate"))? != "down").then(|| examine(host, name, &device))
+        (host.read(dir.join("operstate"))? != "down").then(|| examine(host, name, &device, chosen))
     };
     host.list("/sys/class/net")
         .iter()
@@ -35,7 +36,7 @@ pub(super) fn completions(host: &Host, drive: &Device) -> Option<Finding> {
     })
 }
 
-pub(super) fn examine(host: &Host, name: &str, device: &Path) -> Finding {
+pub(super) fn examine(host: &Host, name: &str, device: &Path, chosen: &Chosen) -> Finding {
     let irqs = queue_irqs(host, device);
     if irqs.is_empty() {
         return INTERRUPTS.unknown(format_args!("no queue interrupts of {name} are visible"));
@@ -53,7 +54,7 @@ pub(super) fn examine(host: &Host, name: &str, device: &Path) -> Finding {
         return INTERRUPTS.ok(format!("{found}, placed by the kernel"));
     }
     let local = host.node_of(device).and_then(|node| host.node_cpus(node));
-    let targets = best_cpus(local.as_ref(), host.allowed_cpus().unwrap_or_default());
+    let targets = best_cpus(local.as_ref(), chosen.cpus(host).unwrap_or_default());
     let problem = if local.is_some_and(|local| local.is_disjoint(&cpus)) {
         "outside the device's NUMA node"
     } else if irqs.len() > 1 && cpus.len() == 1 && targets.len() > 1 {

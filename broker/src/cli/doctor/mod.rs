@@ -24,6 +24,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use ringfence_core::settings::{Config, Exposure, MetadataChoice};
 use ringfence_engine::io::probe::{self, Finding, Needs, Verdict};
+use ringfence_engine::io::uring::Driver;
 use serde_json::{Value, json};
 
 use super::output::{self, CliError, line};
@@ -156,7 +157,9 @@ impl Doctor {
         let needs = Needs {
             descriptors: config.map_or(DESCRIPTORS, descriptors),
         };
-        let chosen = config.map(|it| Chosen::of(it, shards)).unwrap_or_default();
+        let chosen = config
+            .map(|it| Chosen::of(it, self.config.as_deref(), shards))
+            .unwrap_or_default();
         let shards = shards.unwrap_or(default_shards(machine));
         findings.extend(examine_host(first, needs, shards, settings.io_driver));
         process.apply_limits(&mut findings, needs, shards);
@@ -164,7 +167,10 @@ impl Doctor {
         // systemd creates its state directory, and any other missing one has a finding already.
         let named = |dir: &&PathBuf| dirs.contains(dir) || !probed.contains(dir);
         findings.extend(written.filter(named).flat_map(|dir| process.examine(dir)));
-        findings.extend(journal_writes(journal.as_ref().unwrap_or(first)));
+        findings.extend(journal_writes(
+            journal.as_ref().unwrap_or(first),
+            settings.io_driver,
+        ));
         findings.push(resources(machine));
         findings.push(write_budget(settings.journal_writes_per_second));
         findings.extend(
@@ -183,7 +189,7 @@ impl Doctor {
         findings.extend(examine_drives(config, &dirs, settings.metadata_dir.as_deref()));
         let tuned = probed.iter().flat_map(|dir| file_systems(dir)).chain(journal);
         let tuned = Vec::from_iter(tuned.filter_map(|dir| Directory::at(&dir)));
-        findings.extend(tuning::examine(host, &tuned, chosen));
+        findings.extend(tuning::examine(host, &tuned, &chosen));
         findings
     }
 
@@ -277,11 +283,11 @@ fn resources(machine: Machine) -> Finding {
 }
 
 /// XFS cannot update a file's time without blocking, so io_uring hands the write to a worker thread.
-fn journal_writes(dir: &Path) -> Option<Finding> {
+fn journal_writes(dir: &Path, driver: Driver) -> Option<Finding> {
     let found = "on XFS, most go through an io_uring worker thread, which adds a wake-up; for the lowest latency, put the \
                  journal on ext4";
     let is_xfs = probe::file_system_name(dir).is_ok_and(|name| name == "xfs");
-    is_xfs.then(|| Finding::ok("journal writes", found))
+    (is_xfs && !matches!(driver, Driver::Portable)).then(|| Finding::ok("journal writes", found))
 }
 
 fn write_budget(per_second: u64) -> Finding {

@@ -11,7 +11,7 @@ const SLOW_START: &str = "/proc/sys/net/ipv4/tcp_slow_start_after_idle";
 /// What a leader may have on its way to one follower.
 const WINDOW_BYTES: u64 = 16 << 20;
 
-pub(super) fn examine(host: &Host, chosen: Chosen) -> Vec<Finding> {
+pub(super) fn examine(host: &Host, chosen: &Chosen) -> Vec<Finding> {
     let mut findings = vec![slow_start(host)];
     findings.push(match chosen.send_bytes {
         Some(bytes) => fixed(host, "socket.send.buffer.bytes", bytes, "wmem_max", bytes),
@@ -76,7 +76,7 @@ fn buffer(host: &Host, name: &str) -> Finding {
     let found = format!("{name} allows {} KiB per connection", most >> 10);
     match most < WINDOW_BYTES {
         true => TCP.warn(
-            format!("{found}, so a distant follower gets no more than that in a round trip"),
+            format!("{found}, so a distant client or follower gets no more than that in a round trip"),
             set(file, &format!("{least} {first} {WINDOW_BYTES}")),
         ),
         false => TCP.ok(found),

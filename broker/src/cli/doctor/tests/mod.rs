@@ -1,5 +1,6 @@
 //! The tuning checks on constructed trees. No tree was recorded from NVMe hardware.
 
+mod settings;
 mod tree;
 
 use ringfence_engine::io::probe::Finding;
@@ -403,17 +404,17 @@ fn fixed_socket_buffers_are_judged_by_the_limits_that_bound_them() {
         ],
     );
     let chosen = Chosen {
-        shards: None,
         send_bytes: Some(102_400),
         receive_bytes: Some(1 << 20),
         replica_receive_bytes: Some(1 << 24),
+        ..Chosen::default()
     };
-    let findings = tree.examine_with(&["/data"], None, chosen);
+    let findings = tree.examine_with(&["/data"], None, &chosen);
     assert!(found(&findings, "TCP")[1].starts_with("socket.send.buffer.bytes fixes the buffer at 100 KiB"));
     let fix = "echo 16777216 | sudo tee /proc/sys/net/core/rmem_max";
     assert_eq!(fixes(&findings), [fix, fix]);
     tree.apply(fix);
-    assert!(fixes(&tree.examine_with(&["/data"], None, chosen)).is_empty());
+    assert!(fixes(&tree.examine_with(&["/data"], None, &chosen)).is_empty());
 }
 
 #[test]
@@ -429,7 +430,7 @@ fn cgroup_limits_are_judged_by_the_chosen_shards() {
             shards,
             ..Chosen::default()
         };
-        fixes(&tree.examine_with(&["/data"], None, chosen)).len()
+        fixes(&tree.examine_with(&["/data"], None, &chosen)).len()
     };
     assert_eq!([None, Some(3), Some(2)].map(warnings), [2, 2, 0]);
 }

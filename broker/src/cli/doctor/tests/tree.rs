@@ -157,11 +157,11 @@ impl Tree {
     }
 
     pub(super) fn examine_process(&self, dirs: &[&str], pid: Option<u32>) -> Vec<Finding> {
-        self.examine_with(dirs, pid, Chosen::default())
+        self.examine_with(dirs, pid, &Chosen::default())
     }
 
     /// Also checks what holds for every tree: it is unchanged, nothing fails, and exactly the warnings have a command.
-    pub(super) fn examine_with(&self, dirs: &[&str], pid: Option<u32>, chosen: Chosen) -> Vec<Finding> {
+    pub(super) fn examine_with(&self, dirs: &[&str], pid: Option<u32>, chosen: &Chosen) -> Vec<Finding> {
         let root = self.0.path().canonicalize().unwrap();
         let dirs: Vec<_> = dirs
             .iter()
