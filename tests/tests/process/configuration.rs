@@ -88,6 +88,7 @@ fn doctor_checks_the_broker_of_the_file() {
         ),
         ("etcd.username=a", 0, "single node"),
         ("log.journal.bytes=16MiB", 0, "journal is too small"),
+        ("log.memory.bytes=1099511627776", 0, "remove log.memory.bytes"),
     ] {
         std::fs::write(&file, format!("log.dirs=DIR\n{lines}").replace("DIR", dir)).expect("a file");
         let output = cli(program(), &["doctor", "--config", &file], b"");

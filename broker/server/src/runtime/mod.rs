@@ -49,7 +49,7 @@ use super::datadir::{DataDir, DataDirError};
 use super::protection::Unprotected;
 use super::scenarios::Restart;
 use super::sizing::journal::{self, JOURNAL_STEP, JournalLayout, largest_batch};
-use super::sizing::{JournalDisk, Machine, Sizes, journal_for};
+use super::sizing::{JournalDisk, Machine, ShardCount, Sizes, journal_for};
 use crate::control::settings::Host;
 use cores::CorePlan;
 use ports::Ports;
@@ -302,9 +302,9 @@ fn check_findings(findings: Vec<Finding>) -> Result<(), ServeError> {
 }
 
 /// Makes a start's choice of shards and sizes for these existing drives, with its errors and warnings, and changes nothing.
-/// Returns the number of shards.
-pub fn check_sizes(config: &Config, machine: Machine, dirs: &[PathBuf]) -> Result<u16, ServeError> {
+pub fn check_sizes(config: &Config, machine: Machine, dirs: &[PathBuf]) -> Result<ShardCount, ServeError> {
     let plan = CorePlan::of(config, machine, dirs.len() as u16)?;
+    let mut owners = plan.shards();
     let disks = dirs
         .iter()
         .map(|dir| JournalDisk::of(dir, &Journals::find(dir).unwrap_or_default()));
@@ -312,12 +312,15 @@ pub fn check_sizes(config: &Config, machine: Machine, dirs: &[PathBuf]) -> Resul
         if let Some(dir) = config.journal_dir.clone() {
             disk = disk.moved_to(dir, &dirs[0]);
         }
-        let owners = plan.owners_on(config, machine, &disk);
+        owners = plan.owners_on(config, machine, &disk);
         let bytes = choose_sizes(config, machine, owners, &disk)?.journal;
         let layout = JournalLayout::of(bytes, config.topic_defaults.max_message_bytes);
         warn_of_small_journals(config, largest_batch(layout.file_bytes));
     }
-    Ok(plan.shards())
+    Ok(ShardCount {
+        shards: plan.shards(),
+        owners,
+    })
 }
 
 /// Not an error, because a broker on a full disk must start.

@@ -283,6 +283,25 @@ pub fn memory_for_shards(cpus: usize) -> u64 {
     2 * MIN_MEMORY * cpus as u64
 }
 
+/// The shards that a start chooses.
+#[derive(Debug, Clone, Copy)]
+pub struct ShardCount {
+    pub shards: u16,
+    /// Those of them that own partitions.
+    pub owners: u16,
+}
+
+impl ShardCount {
+    /// The least memory that is enough if each owner has `each` bytes. Clients' state may take a quarter: see `state_limits`.
+    pub fn memory_with(self, each: u64) -> u64 {
+        let others = BASE_MEMORY + THREAD_CACHE_BYTES * u64::from(self.shards - self.owners);
+        let used = each.saturating_mul(self.owners.into()).saturating_add(others);
+        used.saturating_add(used / 3)
+            .div_ceil(1 << 20)
+            .saturating_mul(1 << 20)
+    }
+}
+
 /// The default journal size. Recovery is fastest if it can hold what is not in segments yet: up to three quarters of the journal.
 pub(crate) fn journal_for(memory: Option<u64>) -> u64 {
     memory.map_or(FULL_JOURNAL, |bytes| (bytes / 2).clamp(MIN_JOURNAL, FULL_JOURNAL))

@@ -44,6 +44,7 @@ pub(super) fn examine(host: &Host, devices: &[Device], chosen: &Chosen) -> Vec<F
             .map(|check| check.unreadable(host.process_file("status")))
             .into();
     };
+    let demand = Demand::of(host, cpus.len(), chosen);
     let run = |check: Check, controller: &str, limits: &dyn Fn(&[PathBuf]) -> Vec<Finding>| {
         let groups = cgroup_directories(&membership, controller).map(|dir| Path::new("/").join(dir));
         let groups: Vec<_> = groups
@@ -69,7 +70,7 @@ pub(super) fn examine(host: &Host, devices: &[Device], chosen: &Chosen) -> Vec<F
         run(MEMORY, "memory", &|groups| {
             groups
                 .iter()
-                .flat_map(|group| memory(host, group, chosen.shards.unwrap_or(cpus.len())))
+                .flat_map(|group| memory(host, group, &demand))
                 .collect()
         }),
         run(IO, "blkio", &|groups| {
@@ -186,8 +187,36 @@ fn cpuset(host: &Host, groups: &[PathBuf], chosen: &Chosen) -> Option<Finding> {
     ))
 }
 
-fn memory(host: &Host, group: &Path, cpus: usize) -> Vec<Finding> {
-    let needed = memory_for_shards(cpus);
+/// The memory that the broker needs, and what for.
+struct Demand {
+    bytes: u64,
+    cause: String,
+}
+
+impl Demand {
+    fn of(host: &Host, cpus: usize, chosen: &Chosen) -> Demand {
+        let shards = chosen.shards.unwrap_or(cpus);
+        let usual = memory_for_shards(shards);
+        // No limit helps if the host lacks the memory, which has its own finding.
+        let set = chosen
+            .memory
+            .filter(|it| host.memory().is_none_or(|all| *it <= all));
+        // Unless the shards are chosen too, a limit below the usual one costs some of them.
+        match set.filter(|it| chosen.shards.is_some() || *it > usual) {
+            Some(bytes) => Demand {
+                bytes,
+                cause: "with log.memory.bytes the broker".to_owned(),
+            },
+            None => Demand {
+                bytes: usual,
+                cause: format!("a shard on each of {shards} CPUs"),
+            },
+        }
+    }
+}
+
+fn memory(host: &Host, group: &Path, demand: &Demand) -> Vec<Finding> {
+    let (needed, cause) = (demand.bytes, &demand.cause);
     let examine = |(name, property): &(&str, &str)| {
         let file = Some(group.join(name)).filter(|file| host.exists(file))?;
         let text = Some(host.read(&file).unwrap_or_default()).filter(|text| text != "max")?;
@@ -196,11 +225,7 @@ fn memory(host: &Host, group: &Path, cpus: usize) -> Vec<Finding> {
             Ok(UNLIMITED..) => return None,
             Ok(limit) if limit >= needed => MEMORY.ok(format!("{}: {} MiB", file.display(), limit >> 20)),
             Ok(limit) => {
-                let found = format!(
-                    "{} MiB, but a shard on each of {cpus} CPUs needs {} MiB",
-                    limit >> 20,
-                    needed >> 20
-                );
+                let found = format!("{} MiB, but {cause} needs {} MiB", limit >> 20, needed >> 20);
                 lift(
                     MEMORY,
                     &found,

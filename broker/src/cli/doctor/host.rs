@@ -86,6 +86,13 @@ impl Host {
         })
     }
 
+    /// Bytes of RAM.
+    pub(super) fn memory(&self) -> Option<u64> {
+        let info = self.read("/proc/meminfo")?;
+        let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+        Some(total.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
+    }
+
     pub(super) fn node_cpus(&self, node: u32) -> Option<Ids> {
         self.read_ids(format!("/sys/devices/system/node/node{node}/cpulist"))
     }

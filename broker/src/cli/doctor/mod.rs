@@ -13,6 +13,7 @@ mod interrupts;
 mod mounts;
 mod process;
 mod queues;
+mod resources;
 mod tcp;
 #[cfg(test)]
 mod tests;
@@ -35,7 +36,7 @@ use ringfence_server::datadir::drives::find_home;
 use ringfence_server::datadir::{self, layout};
 use ringfence_server::protection::ProtectionGate;
 use ringfence_server::runtime::{check_sizes, examine_host, needed_descriptors};
-use ringfence_server::sizing::{Machine, default_shards};
+use ringfence_server::sizing::default_shards;
 use ringfence_server::tls::Certificates;
 use tuning::{Chosen, Directory};
 
@@ -151,15 +152,16 @@ impl Doctor {
         };
         let machine = process.machine();
         // Without a file, the broker's cores and sizes are in flags that are unknown here.
-        let shards = config
-            .filter(|_| self.config.is_some() && probed.len() == dirs.len())
-            .and_then(|config| checked(&mut findings, || check_sizes(config, machine, &probed)));
+        let complete = config.filter(|_| self.config.is_some() && probed.len() == dirs.len());
+        let count = complete.and_then(|it| checked(&mut findings, || check_sizes(it, machine, &probed)));
+        let shards = count.map(|it| it.shards);
         let needs = Needs {
             descriptors: config.map_or(DESCRIPTORS, descriptors),
         };
-        let chosen = config
+        let mut chosen = config
             .map(|it| Chosen::of(it, self.config.as_deref(), shards))
             .unwrap_or_default();
+        chosen.memory = complete.and_then(|it| resources::memory_for_setting(it, machine, &probed));
         let shards = shards.unwrap_or(default_shards(machine));
         findings.extend(examine_host(first, needs, shards, settings.io_driver));
         process.apply_limits(&mut findings, needs, shards);
@@ -171,7 +173,7 @@ impl Doctor {
             journal.as_ref().unwrap_or(first),
             settings.io_driver,
         ));
-        findings.push(resources(machine));
+        findings.push(resources::examine(machine, count, settings.memory_bytes));
         findings.push(write_budget(settings.journal_writes_per_second));
         findings.extend(
             others
@@ -270,16 +272,6 @@ fn examine_layout(data: &Path) -> Vec<Finding> {
         findings.extend(free_space(dir));
     }
     findings
-}
-
-fn resources(machine: Machine) -> Finding {
-    let found = format!(
-        "{} CPUs and {} MiB of memory are usable: {} shards by default",
-        machine.cpus,
-        machine.memory >> 20,
-        default_shards(machine)
-    );
-    Finding::ok("resources", found)
 }
 
 /// XFS cannot update a file's time without blocking, so io_uring hands the write to a worker thread.

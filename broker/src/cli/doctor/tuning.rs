@@ -59,6 +59,8 @@ pub(super) struct Chosen {
     /// `None` if the broker may use every CPU.
     pub(super) shards: Option<usize>,
     pub(super) listed: Option<Listed>,
+    /// The bytes that the whole broker needs with its `log.memory.bytes`.
+    pub(super) memory: Option<u64>,
     pub(super) send_bytes: Option<usize>,
     pub(super) receive_bytes: Option<usize>,
     pub(super) replica_receive_bytes: Option<usize>,
@@ -72,6 +74,7 @@ impl Chosen {
                 .filter(|_| !matches!(config.cores, Cores::All))
                 .map(usize::from),
             listed: file.and_then(|file| Listed::of(config, file)),
+            memory: None,
             send_bytes: config.socket_send_bytes,
             receive_bytes: config.socket_receive_bytes,
             replica_receive_bytes: config.replica_receive_bytes,

@@ -85,3 +85,26 @@ fn unpinned_shards_keep_automatic_balancing() {
     let cores = [Cores::Count(2), Cores::Count(8), Cores::List(vec![4, 5])];
     assert_eq!(cores.map(|it| fixes(&examine(&tree, it)).len()), [0, 1, 1]);
 }
+
+#[test]
+fn a_memory_limit_is_judged_by_the_memory_that_is_set() {
+    let tree = Tree::tuned();
+    tree.write("/proc/meminfo", "MemTotal:        8388608 kB");
+    tree.write(&format!("{SERVICE}/memory.max"), "536870912");
+    for (shards, memory, limit) in [
+        (Some(4), 400 << 20, None),
+        (Some(2), 4 << 30, Some(4_u64 << 30)),
+        (None, 4 << 30, Some(4 << 30)),
+        (None, 400 << 20, Some(2 << 30)),
+        (Some(2), 16 << 30, None),
+    ] {
+        let chosen = Chosen {
+            shards,
+            memory: Some(memory),
+            ..Chosen::default()
+        };
+        let fix = limit.map(|it| format!("sudo systemctl set-property -- ringfence.service MemoryMax={it}"));
+        let findings = tree.examine_with(&["/data"], None, &chosen);
+        assert_eq!(fixes(&findings), Vec::from_iter(fix.as_deref()), "{chosen:?}");
+    }
+}
