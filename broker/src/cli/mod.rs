@@ -33,6 +33,7 @@ mod quotas;
 mod reassign;
 mod recovery;
 mod repair;
+mod restorable;
 mod restore;
 mod scrub;
 mod serve;

@@ -23,7 +23,7 @@ use super::damage::{self, Named};
 use super::names::{TopicNames, for_each};
 use super::output::{CliError, Done, Table, line, or_dash};
 use super::preview::{Endpoint, Preview, Resource, confirm_deletion, source, way_back};
-use super::{Remote, deletions, key_value, output};
+use super::{Remote, deletions, key_value, output, restorable};
 use ringfence_server::partition_state::{ids, leader_report, with_bucket};
 
 /// Create, list, describe, change, trim, delete and restore topics
@@ -183,10 +183,19 @@ async fn each_topic(
 
 impl Create {
     async fn run(self) -> Result<(), CliError> {
-        each_topic(&self.names, &self.remote, async |client, name| {
-            self.create(client, name).await
+        let names = self.names.checked()?;
+        let client = self.remote.connect().await?;
+        let mut created = BTreeSet::new();
+        let result = for_each(&names, self.remote.json, async |name| {
+            let done = self.create(&client, name).await;
+            if done.as_ref().is_ok_and(|it| it.object["created"] == true) {
+                created.insert(name.to_owned());
+            }
+            done
         })
-        .await
+        .await;
+        restorable::note_namesakes(&client, &created).await;
+        result
     }
 
     async fn create(&self, client: &Client, name: &str) -> Result<Done, CliError> {
@@ -224,6 +233,7 @@ impl List {
         let look = client.look(cluster::REQUEST_TIMEOUT).await;
         // Listing needs no right on the cluster, so it goes on without sizes.
         let sizes = look.as_ref().map(sizes).unwrap_or_default();
+        look.iter().for_each(restorable::note_all);
         if self.remote.json {
             let topic = |topic: &TopicListed| {
                 json!({

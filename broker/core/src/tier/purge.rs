@@ -12,6 +12,7 @@ use super::grace;
 use super::identity::Identity;
 use super::manifest::{Descriptor, Manifest, Settings};
 use super::register::{Progress, Register};
+use super::restorable::Restorable;
 use crate::metadata::topic::Topic;
 use crate::settings::tier::{self, GRACE_KEYS};
 use crate::tuning::TierTuning;
@@ -33,6 +34,7 @@ enum Step {
 /// A generation in its grace period.
 #[derive(Debug)]
 struct Kept {
+    name: String,
     deleted_ms: i64,
     seen_at: Now,
     /// Each pass measures it again, because an operator may have purged it.
@@ -100,6 +102,16 @@ impl Purge {
 
     pub(super) fn pending_bytes(&self) -> u64 {
         self.kept.values().map(|it| it.bytes).sum()
+    }
+
+    /// The generations in which the last measurement has found records.
+    pub(super) fn restorable(&self) -> impl Iterator<Item = Restorable> {
+        let filled = self.kept.iter().filter(|(_, it)| it.bytes > 0);
+        filled.map(move |(generation, it)| Restorable {
+            name: it.name.clone(),
+            prefix: self.prefix(*generation),
+            bytes: it.bytes,
+        })
     }
 
     pub(super) fn extend(&mut self, below: u32, topic: Option<&Topic>, command: Option<u64>) {
@@ -331,6 +343,7 @@ impl Purge {
         let earlier = earlier.filter(|it| it.deleted_ms == deleted_ms);
         let (seen_at, bytes) = earlier.map_or((env.now, 0), |it| (it.seen_at, it.bytes));
         let kept = Kept {
+            name: found.name.clone(),
             deleted_ms,
             seen_at,
             bytes,

@@ -111,8 +111,10 @@ impl Tier {
         let copy = self.identity.claimant().copy().map(|it| (COPY, it.0.into()));
         let own = own.into_iter().chain(copy).filter(move |_| has_bucket);
         let topics = self.by_topic().into_iter();
+        let searched = self.purges.values().filter(move |_| self.is_searcher);
         topics
             .flat_map(|(id, usage)| usage.figures(id))
+            .chain(searched.flat_map(Purge::restorable).map(|it| it.figure()))
             .chain(own.map(|(name, value)| MetricValue {
                 name: name.to_owned(),
                 value,

@@ -251,3 +251,35 @@ fn a_restore_beside_a_tiered_namesake_fails_and_names_the_way() {
     );
     assert_eq!(lines(&f.broker, "u"), 20);
 }
+
+#[test]
+fn list_and_create_name_a_deleted_topic_and_their_advice_brings_it_back() {
+    let bucket = scratch();
+    let (f, _) = filled(bucket.path(), 20, with_default_grace);
+    let notes = |words: &[&str]| {
+        let output = f.broker.cli(words, b"");
+        assert_eq!(output.code, 0, "{output:?}");
+        assert!(!String::from_utf8_lossy(&output.stdout).contains("restore"));
+        output.stderr
+    };
+    let id = json(&f.broker, "topics describe t")["id"].take();
+    let address = format!("{}/0", id.as_str().expect("an id"));
+    assert!(!notes(&["topics", "list"]).contains("restore"));
+    f.broker.run("topics delete t", "");
+    await_pending(&f.broker, 20);
+    assert!(notes(&["topics", "list"]).contains(": t; `ringfence topics restore NAME"));
+    assert!(notes(&["topics", "list", "--json"]).contains(": t; "));
+    assert!(!notes(&["topics", "create", "other"]).contains("restore"));
+    // On a busy host, the command may not wait for its note.
+    wait_until("the note on the namesake", || {
+        let note = notes(&["topics", "create", "t"]);
+        f.broker.run("topics delete t", "");
+        note.contains(&format!("`ringfence topics restore {address} --as NAME"))
+    });
+    f.broker.run(
+        &command(&format!("restore {address} --execute"), bucket.path()),
+        "",
+    );
+    assert!(!notes(&["topics", "list"]).contains("restore"));
+    assert_continues(&f.broker, 0, 20);
+}
