@@ -69,6 +69,24 @@ async function consumers(topic, signal) {
   ]), total > groups.length && empty(`${count(total - groups.length)} more`)];
 }
 
+/**
+ * @param {NonNullable<import('./api.js').Responses['topic']['tier']>} tier sums over the leaders that have reported
+ * @param {boolean} isPartial some leader has not
+ */
+function tierStats(tier, isPartial) {
+  /** @param {number} value @param {(value: number) => string} format */
+  const sum = (value, format) => (!isPartial ? format(value) : value > 0 ? `at least ${format(value)}` : 'unknown');
+  const failing = sum(tier.failing_partitions, count);
+  return stats([
+    ['Local', sum(tier.local_bytes, bytes)],
+    ['In the bucket', sum(tier.remote_bytes, bytes)],
+    ['Not uploaded yet', sum(tier.upload_lag_bytes, bytes)],
+    ['Deleted, still in the bucket', sum(tier.pending_deletion_bytes, bytes)],
+    ['Partitions with bucket errors', tier.failing_partitions > 0
+      ? h('a', { href: href('') }, badge('warning', `${failing}, see the cause`)) : failing],
+  ]);
+}
+
 /** The partitions matter most just when other parts of the page cannot be loaded. @param {unknown} error */
 function unavailable(error) {
   if (error instanceof ApiError) return incomplete([error.message]);
@@ -86,14 +104,7 @@ export async function topicPage(route, signal) {
   return [
     topicHeading(route, badge('plain', plural(total, 'partition'))),
     rates,
-    !!tier && stats([
-      ['Local', bytes(tier.local_bytes)],
-      ['In the bucket', bytes(tier.remote_bytes)],
-      ['Not uploaded yet', bytes(tier.upload_lag_bytes)],
-      ['Deleted, still in the bucket', bytes(tier.pending_deletion_bytes)],
-      ['Partitions with bucket errors', tier.failing_partitions > 0
-        ? h('a', { href: href('') }, badge('warning', `${count(tier.failing_partitions)}, see the cause`)) : count(0)],
-    ]),
+    !!tier && tierStats(tier, partitions.some((row) => row.bytes === null)),
     card('Consumers', groups),
     card('Partitions',
       incomplete(errors),
