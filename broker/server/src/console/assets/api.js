@@ -107,7 +107,7 @@ export function queryString(query) {
 
 /** @param {Response} response @param {string} body */
 function explain(response, body) {
-  if (response.status === 401) return 'Reload the page and sign in with your SASL user name and password.';
+  if (response.status === 401) return 'Reload the page and sign in with your SASL user name and password, or renew your token.';
   try {
     return String(JSON.parse(body).error ?? body);
   } catch {
