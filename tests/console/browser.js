@@ -72,6 +72,12 @@ export class Tab {
     return (await rows.allInnerTexts()).map((row) => row.split('\t').map((cell) => cell.trim()));
   }
 
+  /** The figures above the cards, by their labels. @returns {Promise<Record<string, string>>} */
+  async stats() {
+    return Object.fromEntries(await this.page.locator('.stats > div').evaluateAll((all) =>
+      all.map((item) => [item.firstElementChild?.textContent ?? '', item.lastElementChild?.textContent ?? ''])));
+  }
+
   async assertFits() {
     const excess = await this.page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
     assert.ok(excess <= 0, `${this.page.url()} is ${excess} px wider than the window`);

@@ -2,19 +2,31 @@
 
 import assert from 'node:assert/strict';
 import { Tab, launch } from './browser.js';
-import { api, eventually } from './cluster.js';
+import { api, eventually, setting } from './cluster.js';
 import { constructed } from './constructed.js';
+import { damage } from './damage.js';
 import { failover } from './failover.js';
+import { outage } from './outage.js';
 import { pages } from './pages.js';
 import { records } from './records.js';
+import { secured } from './secured.js';
+import { shares } from './shares.js';
+import { tiered } from './tiered.js';
 import { topicRecords } from './topic-records.js';
 import { traffic } from './traffic.js';
 import { transactions } from './transactions.js';
+import { wide } from './wide.js';
 
 /**
  * The tab shows the controller's console. That broker is never killed.
- * @typedef {{tab: Tab, controller: number, check: (name: string, body: () => Promise<void>) => Promise<boolean>}} Suite
+ * @typedef {{browser: import('playwright-core').Browser, tab: Tab, controller: number,
+ *   check: (name: string, body: () => Promise<void>) => Promise<boolean>}} Suite
  */
+
+// The failover is first, while its partition is among the few that the health page names. The outage leaves a broker down.
+const SUITES = { failover, pages, topicRecords, records, traffic, transactions, wide, tiered, shares, damage, secured, constructed, outage };
+const only = setting('ONLY').split(',').filter(Boolean);
+for (const name of only) assert.ok(name in SUITES, `there is no suite ${name}, only ${Object.keys(SUITES).join(', ')}`);
 
 let runs = 0;
 let violations = 0;
@@ -45,8 +57,9 @@ async function check(name, body) {
 }
 
 try {
-  // The failover is first, while its partition is among the few that the health page names.
-  for (const suite of [failover, pages, topicRecords, records, traffic, transactions, constructed]) await suite({ tab, controller, check });
+  for (const [name, suite] of Object.entries(SUITES)) {
+    if (only.length === 0 || only.includes(name)) await suite({ browser, tab, controller, check });
+  }
 } finally {
   await browser.close();
 }

@@ -19,6 +19,11 @@ export function address(broker, listener) {
   return `127.0.0.1:${Number(setting('CLUSTER_PORT')) + 10 * broker + { native: 0, admin: 2, kafka: 3 }[listener]}`;
 }
 
+/** Another of the three brokers. @param {number} broker */
+export function neighbour(broker) {
+  return broker % 3 + 1;
+}
+
 /** @param {string} program @param {string[]} args @param {string | Buffer} [input] */
 export async function run(program, args, input) {
   const running = promisify(execFile)(program, args, { timeout: 2 * PATIENCE_MS, maxBuffer: 1 << 26 });
