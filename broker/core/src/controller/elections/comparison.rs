@@ -115,10 +115,8 @@ pub(in crate::controller) fn is_candidate(record: &PartitionRecord, node: NodeId
     record.isr.contains(&node) || record.eligible.contains(&node)
 }
 
-pub(super) fn awaited(record: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> Vec<NodeId> {
-    awaited_replicas(&Vec::from_iter(candidates(record)), &record.replicas, |node| {
-        brokers.may_serve(node, at)
-    })
+pub(super) fn awaited(record: &PartitionRecord, is_there: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+    awaited_replicas(&Vec::from_iter(candidates(record)), &record.replicas, is_there)
 }
 
 /// The monotonic time from which enough replicas are available for a comparison; missing ones get `grace_ns` to return.
@@ -133,8 +131,9 @@ pub(super) fn due_at(
     grace_ns: u64,
 ) -> Option<MonoTime> {
     let available = || candidates(record).filter(|node| brokers.may_lead(*node, at));
+    let has_all = || awaited(record, |node| brokers.may_serve(node, at)).is_empty();
     let complete = match (available().count(), candidates(record).count()) {
-        (1, 1) if awaited(record, at, brokers).is_empty() || Canary::LoneCandidateLeads.is_on() => true,
+        (1, 1) if has_all() || Canary::LoneCandidateLeads.is_on() => true,
         (1, 1) if min_isr <= 1 => false,
         (0 | 1, _) => return None,
         (count, all) => count == all && !record.replicas.iter().any(|node| brokers.is_arriving(*node)),

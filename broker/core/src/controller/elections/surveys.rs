@@ -72,13 +72,14 @@ impl Context<'_> {
         let Some((stored, record)) = self.topics.get(&at.topic).zip(self.record(at)) else {
             return;
         };
-        let missing = comparison::awaited(record, at, self.brokers);
+        // A replica may have failed although its broker runs.
+        let missing = comparison::awaited(record, |node| self.brokers.may_lead(node, at));
         tracing::warn!(
             topic = stored.topic.name,
             index = at.index,
             ?missing,
-            "the partition waits for an operator: an election could lose records. Start the missing brokers, or accept the risk with \
-             `ringfence elect --type unclean`"
+            "the partition waits for an operator: an election could lose records. Start or restart the missing brokers, or accept \
+             the risk with `ringfence elect --type unclean`"
         );
     }
 
