@@ -12,7 +12,9 @@ import org.apache.kafka.clients.producer.ProducerRecord;
 final class MirrorSpeedStage {
     /** With the optimizing compiler, as in Kafka's scripts. */
     private static final List<String> JVM = List.of("-Xmx2g", "-XX:-UsePerfData", "-Dlog4j2.configurationFile=tests/ecosystem/log4j2.properties");
-    private static final int RECORDS = 6_000_000;
+    private static final int RECORDS = 30_000_000;
+    /** The start of a process and its warm-up are left out. */
+    private static final int WARM_UP_RECORDS = 2_000_000;
     private static final int VALUE_BYTES = 100;
     private static final Duration LONGEST = Duration.ofSeconds(20);
 
@@ -41,16 +43,22 @@ final class MirrorSpeedStage {
         Random random = new Random(1);
         try (Producer<String, String> producer = kafka.topics().producer(Map.of("compression.type", codec))) {
             for (int at = 0; at < RECORDS; at++) {
-                producer.send(new ProducerRecord<>(topic, HexFormat.of().toHexDigits(random.nextLong()) + "-".repeat(VALUE_BYTES - 16)));
+                producer.send(new ProducerRecord<>(topic, value(random)));
             }
         }
     }
 
-    /** Leaves out the first tenth, with the start of the process and its warm-up. */
+    /** Compresses to about half. */
+    private static String value(Random random) {
+        byte[] noise = new byte[VALUE_BYTES / 5];
+        random.nextBytes(noise);
+        return HexFormat.of().formatHex(noise) + "-".repeat(VALUE_BYTES - 2 * noise.length);
+    }
+
     private Speed measure(String topic, ProcessHandle copier) throws Exception {
         Checks.eventually(() -> cluster.topics.written(topic));
         long first = 0;
-        while (first < RECORDS / 10) {
+        while (first < WARM_UP_RECORDS) {
             Thread.sleep(10);
             first = cluster.topics.written(topic);
         }
