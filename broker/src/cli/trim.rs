@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use ringfence_client::{Client, ClientError, Lookups, StartAt};
+use ringfence_client::{Client, Lookups, StartAt, name_topic};
 use ringfence_core::settings::tier;
 use ringfence_core::tier::Usage;
 use ringfence_engine::limits::MIN_FREED_BYTES;
@@ -48,7 +48,7 @@ struct Change {
     old_start: Offset,
     new_start: Offset,
     end: Offset,
-    error: Option<ClientError>,
+    error: Option<String>,
 }
 
 type Changes = BTreeMap<PartitionId, Change>;
@@ -58,10 +58,11 @@ impl Trim {
         let client = self.remote.connect().await?;
         let topic = self.check_topic(&client).await?;
         let grace = self.grace_note(&client, &topic).await;
-        let mut changes = self.plan(&client).await?;
+        let planned = self.plan(&client).await;
+        let mut changes = planned.map_err(|error| error.naming(topic.id, &topic.name))?;
         if self.execute {
             self.confirm(&changes, grace.as_deref())?;
-            apply(&client, &mut changes).await;
+            apply(&client, &topic.name, &mut changes).await;
         }
         let printed = self.print(&changes);
         grace
@@ -174,8 +175,7 @@ impl Trim {
         let mut objects = Vec::new();
         for (partition, it) in changes {
             let new_start = it.error.is_none().then_some(it.new_start.0);
-            let error = it.error.as_ref().map(ToString::to_string);
-            objects.push(json!({"partition": partition.index, "old_start": it.old_start.0, "new_start": new_start, "end": it.end.0, "error": error}));
+            objects.push(json!({"partition": partition.index, "old_start": it.old_start.0, "new_start": new_start, "end": it.end.0, "error": it.error}));
             table.row(vec![
                 partition.index.to_string(),
                 it.old_start.to_string(),
@@ -206,7 +206,7 @@ fn explain_space() {
 }
 
 /// Includes partitions whose leader starts there already: after a timeout, their followers may not.
-async fn apply(client: &Client, changes: &mut Changes) {
+async fn apply(client: &Client, name: &str, changes: &mut Changes) {
     let mut deletions = Lookups::new();
     for (&partition, change) in changes.iter() {
         let (client, before) = (client.clone(), change.new_start);
@@ -215,6 +215,9 @@ async fn apply(client: &Client, changes: &mut Changes) {
         });
     }
     while let Some((partition, result)) = deletions.next().await {
-        changes.entry(partition).and_modify(|it| it.error = result.err());
+        let error = result
+            .err()
+            .map(|it| name_topic(&it.to_string(), partition.topic, name));
+        changes.entry(partition).and_modify(|it| it.error = error);
     }
 }
