@@ -8,8 +8,8 @@ use ringfence_protocol::kafka::groups::{
 };
 use ringfence_protocol::kafka::share::{
     AlterShareOffsetsRequest, AlterShareOffsetsResponse, DeleteShareOffsetsRequest,
-    DeleteShareOffsetsResponse, DescribeShareOffsetsRequest, DescribeShareOffsetsResponse, PartitionStart,
-    ShareDescribeResponse, ShareOffsetsQuery, ShareTopicName, TopicStarts,
+    DeleteShareOffsetsResponse, DeliveryCounts, DescribeShareOffsetsRequest, DescribeShareOffsetsResponse,
+    PartitionStart, ShareDescribeResponse, ShareOffsetsQuery, ShareTopicName, TopicStarts,
 };
 use ringfence_protocol::kafka::topics::{ConfigResource, DescribeConfigsRequest, DescribeConfigsResponse};
 use ringfence_protocol::origin::Origin;
@@ -23,12 +23,37 @@ const GROUP_RESOURCE: i8 = 32;
 /// The type of such a group.
 pub const SHARE: &str = "share";
 
-/// Counts of records, which the leaders report within a second.
-#[derive(Debug, Clone, Copy, Default, serde::Serialize)]
+/// Counts of records, which the leaders report within a second; `None` where the coordinator sent none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 pub struct Deliveries {
-    pub in_flight: i64,
-    pub redelivered: i64,
-    pub reached_delivery_limit: i64,
+    pub in_flight: Option<i64>,
+    pub redelivered: Option<i64>,
+    pub reached_delivery_limit: Option<i64>,
+}
+
+impl Deliveries {
+    const ZERO: Deliveries = Deliveries {
+        in_flight: Some(0),
+        redelivered: Some(0),
+        reached_delivery_limit: Some(0),
+    };
+
+    fn of(counts: Option<DeliveryCounts>) -> Deliveries {
+        Deliveries {
+            in_flight: counts.map(|it| it.in_flight),
+            redelivered: counts.map(|it| it.redelivered),
+            reached_delivery_limit: counts.map(|it| it.exhausted),
+        }
+    }
+
+    fn plus(self, other: Deliveries) -> Deliveries {
+        let sum = |own: Option<i64>, more: Option<i64>| Some(own? + more?);
+        Deliveries {
+            in_flight: sum(self.in_flight, other.in_flight),
+            redelivered: sum(self.redelivered, other.redelivered),
+            reached_delivery_limit: sum(self.reached_delivery_limit, other.reached_delivery_limit),
+        }
+    }
 }
 
 /// A share group in one partition.
@@ -120,19 +145,12 @@ impl GroupClient {
             .await?;
         let mut queues = Vec::new();
         for topic in response.groups.iter().flat_map(|it| &it.topics) {
-            queues.extend(topic.partitions.iter().map(|part| {
-                let counts = part.counts.unwrap_or_default();
-                QueueState {
-                    topic: topic.name.clone(),
-                    partition: part.index,
-                    offset: (part.start >= 0).then_some(part.start),
-                    lag: (part.lag >= 0).then_some(part.lag),
-                    deliveries: Deliveries {
-                        in_flight: counts.in_flight,
-                        redelivered: counts.redelivered,
-                        reached_delivery_limit: counts.exhausted,
-                    },
-                }
+            queues.extend(topic.partitions.iter().map(|part| QueueState {
+                topic: topic.name.clone(),
+                partition: part.index,
+                offset: (part.start >= 0).then_some(part.start),
+                lag: (part.lag >= 0).then_some(part.lag),
+                deliveries: Deliveries::of(part.counts),
             }));
         }
         self.discount_deleted(&mut queues).await?;
@@ -182,7 +200,7 @@ impl GroupClient {
                 lag: logs.lag(&at, start),
                 topic: at.0,
                 partition: at.1,
-                deliveries: Deliveries::default(),
+                deliveries: Deliveries::ZERO,
             }
         });
         Ok(queues.collect())
@@ -193,10 +211,8 @@ impl GroupClient {
         for queue in self.queues(&group.group).await? {
             let lag = topics.entry(queue.topic.clone()).or_insert(Some(0));
             *lag = lag.zip(queue.lag).map(|(total, own)| total + own);
-            let total = deliveries.entry(queue.topic).or_default();
-            total.in_flight += queue.deliveries.in_flight;
-            total.redelivered += queue.deliveries.redelivered;
-            total.reached_delivery_limit += queue.deliveries.reached_delivery_limit;
+            let total = deliveries.entry(queue.topic).or_insert(Deliveries::ZERO);
+            *total = total.plus(queue.deliveries);
         }
         Ok(GroupLag {
             group,
@@ -247,5 +263,25 @@ impl GroupClient {
         self.call_coordinator(group, (Api::AlterShareGroupOffsets, 0), &request, verdict)
             .await
             .map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_counts_make_their_sum_unknown() {
+        let known = Deliveries::of(Some(DeliveryCounts {
+            finished: 9,
+            in_flight: 1,
+            redelivered: 2,
+            exhausted: 3,
+        }));
+        let unknown = Deliveries::of(None);
+        assert_eq!(unknown.in_flight, None);
+        assert_eq!(Deliveries::ZERO.plus(known), known);
+        assert_eq!(known.plus(known).reached_delivery_limit, Some(6));
+        assert_eq!(known.plus(unknown).plus(known), unknown);
     }
 }

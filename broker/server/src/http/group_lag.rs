@@ -117,37 +117,42 @@ impl Collector for GroupLags {
             "share_records_in_flight",
             "Records that the members of a share group have locked",
         );
-        encode_deliveries(&mut encoder, lags, in_flight, |it| ConstGauge::new(it.in_flight))?;
+        encode_deliveries(&mut encoder, lags, in_flight, |it| it.in_flight, ConstGauge::new)?;
+        let counter = |count: i64| ConstCounter::new(count.cast_unsigned());
         let redelivered = (
             "share_redelivered_records",
             "Deliveries to a share group after a record's first",
         );
-        encode_deliveries(&mut encoder, lags, redelivered, |it| {
-            ConstCounter::new(it.redelivered.cast_unsigned())
-        })?;
+        encode_deliveries(&mut encoder, lags, redelivered, |it| it.redelivered, counter)?;
         let exhausted = (
             "share_delivery_limit_records",
             "Records that a share group skipped at its delivery limit",
         );
-        encode_deliveries(&mut encoder, lags, exhausted, |it| {
-            ConstCounter::new(it.reached_delivery_limit.cast_unsigned())
-        })
+        encode_deliveries(
+            &mut encoder,
+            lags,
+            exhausted,
+            |it| it.reached_delivery_limit,
+            counter,
+        )
     }
 }
 
+/// An unknown count gets no sample, because a counter that fell to 0 would look like a reset.
 fn encode_deliveries<M: EncodeMetric>(
     encoder: &mut DescriptorEncoder<'_>,
     lags: &[GroupLag],
     (name, help): (&str, &str),
-    metric: fn(Deliveries) -> M,
+    count: fn(&Deliveries) -> Option<i64>,
+    metric: fn(i64) -> M,
 ) -> fmt::Result {
     let help = format!("{help}, by group and topic, on the group's coordinator");
-    let mut family =
-        encoder.encode_descriptor(name, &help, None, metric(Deliveries::default()).metric_type())?;
+    let mut family = encoder.encode_descriptor(name, &help, None, metric(0).metric_type())?;
     for listed in lags {
         for (topic, deliveries) in &listed.deliveries {
+            let Some(count) = count(deliveries) else { continue };
             let labels = [("group", &*listed.group.group), ("topic", topic)];
-            metric(*deliveries).encode(family.encode_family(&labels)?)?;
+            metric(count).encode(family.encode_family(&labels)?)?;
         }
     }
     Ok(())
@@ -175,6 +180,24 @@ mod tests {
             topics: ["a", "b"].map(str::to_owned).into_iter().zip(lags).collect(),
             deliveries: BTreeMap::new(),
         }
+    }
+
+    #[test]
+    fn an_unknown_count_of_deliveries_has_no_sample() {
+        let (lags, mut measured) = (GroupLags::default(), group([Some(0), Some(0)]));
+        for (topic, count) in [("a", Some(4)), ("b", None)] {
+            let deliveries = Deliveries {
+                in_flight: count,
+                redelivered: count,
+                reached_delivery_limit: count,
+            };
+            measured.deliveries.insert(topic.to_owned(), deliveries);
+        }
+        lags.state().set(Some(vec![measured]));
+        let page = scrape(&lags);
+        let samples = Vec::from_iter(page.lines().filter(|it| it.starts_with("share_")));
+        assert_eq!(samples.len(), 3, "{page}");
+        assert!(samples.iter().all(|it| it.ends_with(" 4")), "{page}");
     }
 
     #[test]

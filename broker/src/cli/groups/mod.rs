@@ -195,9 +195,9 @@ async fn queues(groups: &mut GroupClient, group: &str) -> Result<(Table, Vec<Val
             it.partition.to_string(),
             or_dash(it.offset),
             or_dash(it.lag),
-            it.deliveries.in_flight.to_string(),
-            it.deliveries.redelivered.to_string(),
-            it.deliveries.reached_delivery_limit.to_string(),
+            or_dash(it.deliveries.in_flight),
+            or_dash(it.deliveries.redelivered),
+            or_dash(it.deliveries.reached_delivery_limit),
         ]);
     }
     Ok((table, queues.iter().map(|it| json!(it)).collect()))
