@@ -19,4 +19,5 @@ pub mod secrets;
 pub mod sizing;
 pub(crate) mod socket_buffers;
 pub mod store;
+pub mod tier_sums;
 pub mod tls;

@@ -7,7 +7,6 @@ use ringfence_client::{Client, ClientError, ClusterView, NewTopic};
 use ringfence_core::settings::MAX_MESSAGE_BYTES;
 use ringfence_core::settings::forecast::{Edit, Forecast};
 use ringfence_core::text::joined;
-use ringfence_core::tier::Usage;
 use ringfence_engine::types::TopicId;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::topics::SettingDescribed;
@@ -25,6 +24,7 @@ use super::output::{CliError, Done, Table, line, or_dash};
 use super::preview::{Endpoint, Preview, Resource, confirm_deletion, source, way_back};
 use super::{Remote, deletions, key_value, output, restorable};
 use ringfence_server::partition_state::{ids, leader_report, with_bucket};
+use ringfence_server::tier_sums::TierSums;
 
 /// Create, list, describe, change, trim, delete and restore topics
 #[derive(Debug, Args)]
@@ -321,7 +321,7 @@ impl Describe {
             };
             described.push(Described {
                 bytes: sizes.get(&topic.id).copied(),
-                tier: look.as_ref().and_then(|it| Usage::of(&it.info, topic.id)),
+                tier: TierSums::of(look.as_ref(), topic.id, &topic.settings),
                 topic,
                 found,
                 standings,
@@ -394,7 +394,7 @@ async fn describe_one(client: &Client, wanted: &str) -> Result<Option<TopicDescr
 /// The data shown for one topic.
 struct Described {
     bytes: Option<u64>,
-    tier: Option<Usage>,
+    tier: Option<TierSums>,
     topic: TopicDescription,
     found: Vec<(Named, Inspected)>,
     /// The state of its partitions, by index.
@@ -494,8 +494,8 @@ fn print_topic(described: &Described) -> Result<(), CliError> {
         topic.replication_factor,
         size_text(described.bytes)
     ))?;
-    if let Some(usage) = described.tier {
-        print_tier(usage)?;
+    if let Some(sums) = &described.tier {
+        print_tier(sums)?;
     }
     let mut settings = Table::new(&["SETTING", "VALUE", "FROM"]);
     for setting in &topic.settings {
@@ -531,22 +531,28 @@ fn print_topic(described: &Described) -> Result<(), CliError> {
     line("")
 }
 
-fn print_tier(usage: Usage) -> Result<(), CliError> {
-    let [local, remote, lag] =
-        [usage.local_bytes, usage.remote_bytes, usage.upload_lag_bytes].map(indicatif::HumanBytes);
+fn print_tier(sums: &TierSums) -> Result<(), CliError> {
+    let size = |sum: Option<u64>| sums.text(sum, indicatif::HumanBytes);
+    let [local, remote, lag] = [sums.local_bytes, sums.remote_bytes, sums.upload_lag_bytes].map(size);
     line(&format!(
         "tiered storage: {local} local, {remote} in the bucket, {lag} not uploaded yet"
     ))?;
-    if usage.pending_deletion_bytes > 0 {
-        let pending = indicatif::HumanBytes(usage.pending_deletion_bytes);
+    if sums.is_partial {
+        line(
+            "not every leader's figures are known, so bucket errors and deleted records may be missing too",
+        )?;
+    }
+    if sums.pending_deletion_bytes > Some(0) {
+        let pending = size(sums.pending_deletion_bytes);
         line(&format!(
             "{pending} of deleted records stay in the bucket until their grace period ends; `ringfence topics restore TOPIC --as NAME` copies them into a new topic"
         ))?;
     }
-    match usage.failing_partitions {
-        0 => Ok(()),
+    match sums.failing_partitions {
+        None | Some(0) => Ok(()),
         count => line(&format!(
-            "{count} partition(s) cannot use the bucket; the logs of their leaders have the cause"
+            "{} partition(s) cannot use the bucket; the logs of their leaders have the cause",
+            sums.text(count, |it| it)
         )),
     }
 }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use clap::Args;
 use ringfence_client::{Client, Lookups, StartAt, name_topic};
 use ringfence_core::settings::tier;
-use ringfence_core::tier::Usage;
 use ringfence_engine::limits::MIN_FREED_BYTES;
 use ringfence_engine::types::{Offset, PartitionId};
 use ringfence_protocol::native::TopicDescription;
 use ringfence_protocol::topic_name::is_internal_topic;
+use ringfence_server::tier_sums::TierSums;
 use serde_json::json;
 
 use super::Remote;
@@ -85,14 +85,17 @@ impl Trim {
         let is_shown = !self.remote.json && (!self.execute || self.confirmation.is_needed(false));
         (is_shown && has_flag(topic, tier::ENABLE)).then_some(())?;
         let view = super::cluster::look_if_allowed(client).await.ok()??;
-        let usage = Usage::of(&view.info, topic.id)?;
-        let mut note = grace_note(usage.grace_ms?);
-        let is_stuck = has_flag(topic, tier::COPY_DISABLE) || usage.failing_partitions > 0;
-        if is_stuck && usage.upload_lag_bytes > 0 {
-            let lag = indicatif::HumanBytes(usage.upload_lag_bytes);
+        let sums = TierSums::of(Some(&view), topic.id, &topic.settings)?;
+        let mut note = grace_note(sums.grace_ms?);
+        let is_stuck = has_flag(topic, tier::COPY_DISABLE) || sums.failing_partitions > Some(0);
+        if is_stuck && let Some(lag @ 1..) = sums.upload_lag_bytes {
+            let lag = indicatif::HumanBytes(lag);
             note += &format!(
                 " Uploads are paused or failing, so the topic's newest {lag} cannot be brought back."
             );
+        }
+        if sums.is_partial {
+            note += " Not every leader reports, so it is unknown how much in all is not uploaded.";
         }
         Some(note)
     }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_client::groups::Positions;
 use ringfence_core::security::Access;
-use ringfence_core::tier::Usage;
 use ringfence_engine::types::{ShardId, TopicId};
 use ringfence_protocol::acl::{AclOperation, ResourceType};
 use ringfence_protocol::native::{NodeId, PartitionStatus};
@@ -16,6 +15,7 @@ use super::cluster::{Cluster, REQUEST_TIMEOUT, Snapshot};
 use super::health::Severity;
 use super::operations::damaged_partitions;
 use crate::partition_state::{State, ids, leader_report, observed_state, with_bucket};
+use crate::tier_sums::TierSums;
 
 #[derive(Debug, Clone, Serialize)]
 struct Summary<'a> {
@@ -196,14 +196,14 @@ pub(super) async fn get(
         })
         .collect();
     let settings = snapshot.settings(name).await?;
+    let tier = partitions
+        .first()
+        .and_then(|(_, it)| TierSums::of(Some(&snapshot.look), it.partition.topic, &settings));
     let may_see_settings = access.allows(AclOperation::DescribeConfigs, ResourceType::Topic, name);
     let settings = settings.iter().filter(|_| may_see_settings);
     let settings: Vec<Value> = settings
         .map(|setting| json!({"key": setting.key, "value": setting.value, "own": setting.own}))
         .collect();
-    let tier = partitions
-        .first()
-        .and_then(|(_, it)| Usage::of(&snapshot.look.info, it.partition.topic));
     Ok(
         json!({"name": name, "total": partitions.len(), "tier": tier, "settings": settings, "partitions": page, "errors": troubles.errors}),
     )

@@ -203,7 +203,9 @@ fn remote_records_are_found_by_offset_and_by_time_after_a_kill() {
         let shown: Value = serde_json::from_str(&f.broker.admin("/api/v1/topic?name=t")).expect("JSON");
         let records = ["local_bytes", "remote_bytes", "upload_lag_bytes"]
             .map(|key| shown["tier"][key].as_u64().map(|it| it / VALUE_BYTES as u64));
-        records == [3, 50, 3].map(Some) && json(&f.broker, "topics describe t")["tier"] == shown["tier"]
+        records == [3, 50, 3].map(Some)
+            && shown["tier"]["is_partial"] == false
+            && json(&f.broker, "topics describe t")["tier"] == shown["tier"]
     });
 }
 

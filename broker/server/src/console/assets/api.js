@@ -58,8 +58,8 @@
  *   records: (LogRecord & {partition: number})[], errors: string[]}} topic-records
  * @property {{total: number, topics: Topic[], errors: string[]}} topics
  * @property {{total: number, settings: {key: string, value: string, own: boolean}[], partitions: Partition[], errors: string[],
- *   tier: {local_bytes: number, remote_bytes: number, upload_lag_bytes: number, failing_partitions: number,
- *     pending_deletion_bytes: number, grace_ms: number | null} | null}} topic
+ *   tier: {local_bytes: Maybe, remote_bytes: Maybe, upload_lag_bytes: Maybe, failing_partitions: Maybe,
+ *     pending_deletion_bytes: Maybe, grace_ms: Maybe, is_partial: boolean} | null}} topic
  * @property {Epochs} epochs
  * @property {{log_start: number, high_watermark: number, next: number, records: LogRecord[], errors: string[]}} records
  * @property {{total: number, groups: Group[], errors: string[]}} groups

@@ -69,20 +69,17 @@ async function consumers(topic, signal) {
   ]), total > groups.length && empty(`${count(total - groups.length)} more`)];
 }
 
-/**
- * @param {NonNullable<import('./api.js').Responses['topic']['tier']>} tier sums over the leaders that have reported
- * @param {boolean} isPartial some leader has not
- */
-function tierStats(tier, isPartial) {
-  /** @param {number} value @param {(value: number) => string} format */
-  const sum = (value, format) => (!isPartial ? format(value) : value > 0 ? `at least ${format(value)}` : 'unknown');
+/** @param {NonNullable<import('./api.js').Responses['topic']['tier']>} tier */
+function tierStats(tier) {
+  /** @param {number | null} value @param {(value: number) => string} format */
+  const sum = (value, format) => (value === null ? 'unknown' : `${tier.is_partial ? 'at least ' : ''}${format(value)}`);
   const failing = sum(tier.failing_partitions, count);
   return stats([
     ['Local', sum(tier.local_bytes, bytes)],
     ['In the bucket', sum(tier.remote_bytes, bytes)],
     ['Not uploaded yet', sum(tier.upload_lag_bytes, bytes)],
     ['Deleted, still in the bucket', sum(tier.pending_deletion_bytes, bytes)],
-    ['Partitions with bucket errors', tier.failing_partitions > 0
+    ['Partitions with bucket errors', tier.failing_partitions
       ? h('a', { href: href('') }, badge('warning', `${failing}, see the cause`)) : failing],
   ]);
 }
@@ -104,7 +101,7 @@ export async function topicPage(route, signal) {
   return [
     topicHeading(route, badge('plain', plural(total, 'partition'))),
     rates,
-    !!tier && tierStats(tier, partitions.some((row) => row.bytes === null)),
+    !!tier && tierStats(tier),
     card('Consumers', groups),
     card('Partitions',
       incomplete(errors),

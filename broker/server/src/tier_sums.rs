@@ -1,0 +1,105 @@
+//! A tiered topic's figures, summed over the leaders that report.
+
+use std::collections::BTreeSet;
+
+use ringfence_client::ClusterView;
+use ringfence_core::settings::tier::ENABLE;
+use ringfence_core::tier::Usage;
+use ringfence_engine::types::TopicId;
+use ringfence_protocol::native::TopicSetting;
+use serde::Serialize;
+
+use crate::partition_state::leader_report;
+
+/// A [`Usage`] that says what is unknown. A partial sum is a lower bound, and `None` in place of 0.
+#[derive(Debug, Clone, Copy, Serialize)]
+pub struct TierSums {
+    pub local_bytes: Option<u64>,
+    pub remote_bytes: Option<u64>,
+    pub upload_lag_bytes: Option<u64>,
+    pub failing_partitions: Option<u64>,
+    pub pending_deletion_bytes: Option<u64>,
+    pub grace_ms: Option<u64>,
+    pub is_partial: bool,
+}
+
+impl TierSums {
+    /// `None` unless the topic is tiered, or the bucket still has its records. Without a look, all is unknown.
+    pub fn of(look: Option<&ClusterView>, topic: TopicId, settings: &[TopicSetting]) -> Option<TierSums> {
+        let is_tiered = settings.iter().any(|it| it.key == ENABLE && it.value == "true");
+        let usage = look.and_then(|it| Usage::of(&it.info, topic));
+        let is_whole = usage.is_some() && look.is_some_and(|it| all_leaders_report(it, topic, is_tiered));
+        (is_tiered || usage.is_some()).then(|| TierSums::new(usage.unwrap_or_default(), !is_whole))
+    }
+
+    fn new(usage: Usage, is_partial: bool) -> TierSums {
+        let known = |sum: u64| (sum > 0 || !is_partial).then_some(sum);
+        TierSums {
+            local_bytes: known(usage.local_bytes),
+            remote_bytes: known(usage.remote_bytes),
+            upload_lag_bytes: known(usage.upload_lag_bytes),
+            failing_partitions: known(usage.failing_partitions),
+            pending_deletion_bytes: known(usage.pending_deletion_bytes),
+            grace_ms: usage.grace_ms,
+            is_partial,
+        }
+    }
+
+    /// One of its sums as text.
+    pub fn text<T: ToString>(&self, sum: Option<u64>, format: impl Fn(u64) -> T) -> String {
+        match sum.map(|it| format(it).to_string()) {
+            None => "unknown".to_owned(),
+            Some(text) if self.is_partial => format!("at least {text}"),
+            Some(text) => text,
+        }
+    }
+}
+
+/// A new leader responds before its shard has figures. Once the tiering has ended, it has none to report.
+fn all_leaders_report(look: &ClusterView, topic: TopicId, is_tiered: bool) -> bool {
+    let figure = format!("tier_local_bytes/{topic}");
+    let shards = look.info.shards.iter();
+    let reporting = shards.filter(|shard| shard.figures.iter().any(|it| it.name == figure));
+    let reporting = BTreeSet::from_iter(reporting.map(|it| (it.node, it.shard)));
+    let mut own = look
+        .info
+        .partitions
+        .iter()
+        .filter(|it| it.partition.topic == topic);
+    own.all(|standing| {
+        let leader = standing.leader.zip(leader_report(look, standing));
+        leader.is_some_and(|(node, report)| !is_tiered || reporting.contains(&(node, report.shard)))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partial_sum_is_a_lower_bound_and_never_zero() {
+        let usage = Usage {
+            remote_bytes: 7,
+            ..Usage::default()
+        };
+        for (is_partial, expected) in [(false, ["7", "0"]), (true, ["at least 7", "unknown"])] {
+            let sums = TierSums::new(usage, is_partial);
+            let shown = [sums.remote_bytes, sums.local_bytes].map(|sum| sums.text(sum, |it| it));
+            assert_eq!(shown, expected);
+        }
+    }
+
+    #[test]
+    fn a_tiered_topic_without_reports_is_unknown() {
+        let sums = |value: &str| {
+            let setting = TopicSetting {
+                key: ENABLE.to_owned(),
+                value: value.to_owned(),
+                own: true,
+            };
+            TierSums::of(None, TopicId([1; 16]), &[setting])
+        };
+        assert!(sums("true").is_some_and(|it| it.is_partial && it.local_bytes.is_none()));
+        assert!(sums("false").is_none());
+    }
+}
