@@ -6,6 +6,7 @@ import { DESKTOP, PHONE } from './browser.js';
 /** @typedef {import('./browser.js').Tab} Tab @typedef {import('./assets/api.js').Epochs} Epochs */
 
 const BIG = 50_000_000;
+const NO_NAMES = { total: 0, names: [] };
 const TOPIC = { name: 't', partitions: 3, replicas: 2, records: 7, bytes: 70, unhealthy: 0, offline: 0, damaged: 0, severity: 'ok' };
 
 /** @param {Tab} tab @param {number} status @param {unknown} json */
@@ -105,7 +106,7 @@ async function forgottenElection(tab) {
 /** @param {Tab} tab */
 async function offlineTopic(tab) {
   const topics = [{ ...TOPIC, records: null, bytes: null, unhealthy: 3, offline: 1, severity: 'critical' }];
-  await respond(tab, 200, { total: 1, topics, errors: [] });
+  await respond(tab, 200, { total: 1, topics, restorable: NO_NAMES, errors: [] });
   await tab.visit('topics');
   assert.deepEqual(await tab.rows(''), [['t', '1 offline, 2 unhealthy', '3', '2', 'unknown', 'unknown']]);
   assert.equal(await tab.page.locator('tbody .badge.critical').count(), 1);
@@ -114,7 +115,7 @@ async function offlineTopic(tab) {
 /** @param {Tab} tab */
 async function damagedTopic(tab) {
   const topics = [{ ...TOPIC, unhealthy: 1, damaged: 1, severity: 'critical' }];
-  await respond(tab, 200, { total: 1, topics, errors: ['damage of broker 3: no response'] });
+  await respond(tab, 200, { total: 1, topics, restorable: NO_NAMES, errors: ['damage of broker 3: no response'] });
   await tab.visit('topics');
   assert.equal(await tab.text('tbody .badge.critical'), '1 damaged');
   assert.match(await tab.text(), /may be incomplete\s+damage of broker 3/);
@@ -123,7 +124,7 @@ async function damagedTopic(tab) {
 /** @param {Tab} tab */
 async function longList(tab) {
   const topics = Array.from({ length: 100 }, (_, at) => ({ ...TOPIC, name: `t${at}` }));
-  await respond(tab, 200, { total: 302, topics, errors: [] });
+  await respond(tab, 200, { total: 302, topics, restorable: NO_NAMES, errors: [] });
   await tab.visit('topics');
   await tab.page.evaluate(() => scrollTo(0, 900));
   await tab.visit('topics?offset=100');
@@ -131,7 +132,7 @@ async function longList(tab) {
   await tab.page.evaluate(() => window.history.back());
   await tab.page.getByText('1–100 of 302').waitFor();
   assert.equal(await tab.page.evaluate(() => scrollY), 900);
-  await respond(tab, 200, { total: 302, topics: [], errors: [] });
+  await respond(tab, 200, { total: 302, topics: [], restorable: NO_NAMES, errors: [] });
   await tab.visit('topics?offset=9000');
   assert.match(await tab.text(), /The list ends before this page.*302 in all/s);
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_client::groups::Positions;
 use ringfence_core::security::Access;
+use ringfence_core::tier::Restorable;
 use ringfence_engine::types::{ShardId, TopicId};
 use ringfence_protocol::acl::{AclOperation, ResourceType};
 use ringfence_protocol::native::{NodeId, PartitionStatus};
@@ -16,6 +17,8 @@ use super::health::Severity;
 use super::operations::damaged_partitions;
 use crate::partition_state::{State, ids, leader_report, observed_state, with_bucket};
 use crate::tier_sums::TierSums;
+
+const RESTORABLE_NAMES: usize = 10;
 
 #[derive(Debug, Clone, Serialize)]
 struct Summary<'a> {
@@ -157,7 +160,22 @@ pub(super) async fn list(snapshot: &Snapshot, access: &Access, query: &Query) ->
         .collect();
     topics.sort_by_key(|topic| topic.severity);
     let page = query.page(&topics)?.map(|it| it.clone().with_bucket(snapshot));
-    Ok(json!({"total": topics.len(), "topics": page.collect::<Vec<_>>(), "errors": troubles.errors}))
+    let deleted = restorable(&Restorable::all(&snapshot.look.info), |name| {
+        query.matches(name) && access.sees(name)
+    });
+    Ok(
+        json!({"total": topics.len(), "topics": page.collect::<Vec<_>>(), "restorable": deleted, "errors": troubles.errors}),
+    )
+}
+
+/// A name counts once, however many generations of it the bucket keeps.
+fn restorable(all: &[Restorable], is_shown: impl Fn(&str) -> bool) -> Value {
+    let names = BTreeSet::from_iter(
+        all.iter()
+            .map(|it| it.name.as_str())
+            .filter(|name| is_shown(name)),
+    );
+    json!({"total": names.len(), "names": Vec::from_iter(names.iter().take(RESTORABLE_NAMES))})
 }
 
 pub(super) async fn get(
@@ -244,4 +262,25 @@ fn partition(
 pub(super) async fn epochs(cluster: &Cluster, (topic, partition): (&str, u32)) -> Result<Value, ApiError> {
     let client = cluster.connect().await?;
     Ok(json!(client.timeline(topic, partition, REQUEST_TIMEOUT).await?))
+}
+
+#[cfg(test)]
+mod tests {
+    use ringfence_core::tier::TopicPrefix;
+
+    use super::*;
+
+    #[test]
+    fn a_hidden_restorable_topic_is_neither_named_nor_counted() {
+        let all = ["a", "a", "secret"].map(|name| Restorable {
+            name: name.to_owned(),
+            prefix: TopicPrefix {
+                topic: TopicId([1; 16]),
+                generation: 0,
+            },
+            bytes: 1,
+        });
+        let shown = restorable(&all, |name| name != "secret");
+        assert_eq!(shown, json!({"total": 1, "names": ["a"]}));
+    }
 }

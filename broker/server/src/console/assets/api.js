@@ -56,7 +56,7 @@
  * @property {Usage & {errors: string[]}} throughput
  * @property {{partitions: {from: number, to: number, total: number}, next: string | null, remaining: number,
  *   records: (LogRecord & {partition: number})[], errors: string[]}} topic-records
- * @property {{total: number, topics: Topic[], errors: string[]}} topics
+ * @property {{total: number, topics: Topic[], restorable: {total: number, names: string[]}, errors: string[]}} topics
  * @property {{total: number, settings: {key: string, value: string, own: boolean}[], partitions: Partition[], errors: string[],
  *   tier: {local_bytes: Maybe, remote_bytes: Maybe, upload_lag_bytes: Maybe, failing_partitions: Maybe,
  *     pending_deletion_bytes: Maybe, grace_ms: Maybe, is_partial: boolean} | null}} topic

@@ -14,9 +14,17 @@ function topicState({ severity, unhealthy, offline, damaged }) {
   return badge(severity, kinds.map(([kind, number]) => `${count(number)} ${kind}`).join(', ') || 'ok');
 }
 
+/** @param {import('./api.js').Responses['topics']['restorable']} restorable */
+function deletedTopics({ total, names }) {
+  const more = total > names.length ? ` and ${count(total - names.length)} more` : '';
+  return total > 0 && card('Restorable topics', empty(
+    `The bucket keeps these deleted topics until their grace period ends, unless they were purged: ${names.join(', ')}${more}. `
+    + 'Bring one back with: ringfence topics restore NAME --broker-config FILE (add --as NEW-NAME once another has its name)'));
+}
+
 /** @type {import('./route.js').Page} */
 export async function topicsPage(route, signal) {
-  const { total, topics, errors } = await get('topics', { filter: route.query.filter ?? null, ...paging(route) }, signal);
+  const { total, topics, restorable, errors } = await get('topics', { filter: route.query.filter ?? null, ...paging(route) }, signal);
   const none = route.query.filter ? 'No topic matches the filter.' : 'No topics. Create one with: ringfence topics create NAME';
   return [
     heading('Topics', [], badge('plain', count(total)), filter(route, 'Filter topics')),
@@ -31,6 +39,7 @@ export async function topicsPage(route, signal) {
         ['Size', (topic) => (topic.bytes === null ? 'unknown' : bytes(topic.bytes)), 'number'],
       ]),
       pager(route, total)),
+    deletedTopics(restorable),
   ];
 }
 
