@@ -122,6 +122,13 @@ async function damagedTopic(tab) {
 }
 
 /** @param {Tab} tab */
+async function restorableTopics(tab) {
+  await respond(tab, 200, { total: 0, topics: [], restorable: { total: 3, names: ['a', 'b'] }, errors: [] });
+  await tab.visit('topics');
+  assert.match(await tab.text(), /No topics.*Restorable topics.*a, b and 1 more.*ringfence topics restore/is);
+}
+
+/** @param {Tab} tab */
 async function longList(tab) {
   const topics = Array.from({ length: 100 }, (_, at) => ({ ...TOPIC, name: `t${at}` }));
   await respond(tab, 200, { total: 302, topics, restorable: NO_NAMES, errors: [] });
@@ -267,6 +274,7 @@ export async function constructed({ tab, check }) {
   await check('constructed: a forgotten election is not shown as harmless', () => forgottenElection(tab));
   await check('constructed: an offline topic has no size', () => offlineTopic(tab));
   await check('constructed: a damaged topic is not ok', () => damagedTopic(tab));
+  await check('constructed: restorable topics are named', () => restorableTopics(tab));
   await check('constructed: a long list keeps its scroll position, and says where it ends', () => longList(tab));
   await check('constructed: damage and reassignments are listed', () => damageAndMoves(tab));
   await check('constructed: the balancer shows its progress', () => balancer(tab));
