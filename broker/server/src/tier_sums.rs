@@ -57,7 +57,8 @@ impl TierSums {
 
 /// A new leader responds before its shard has figures. Once the tiering has ended, it has none to report.
 fn all_leaders_report(look: &ClusterView, topic: TopicId, is_tiered: bool) -> bool {
-    let figure = format!("tier_local_bytes/{topic}");
+    // A shard may report zeros before it has measured a partition, but not this.
+    let figure = format!("tier_grace_ms/{topic}");
     let shards = look.info.shards.iter();
     let reporting = shards.filter(|shard| shard.figures.iter().any(|it| it.name == figure));
     let reporting = BTreeSet::from_iter(reporting.map(|it| (it.node, it.shard)));
