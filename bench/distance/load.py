@@ -24,7 +24,7 @@ def topic_settings(system: str) -> list[str]:
 
 
 def compile_clients(processes: Processes, lib: Path) -> None:
-    sources = [SOURCES / f"{name}.java" for name in ("LatencyLoad", "RestartLoad")]
+    sources = [SOURCES / f"{name}.java" for name in ("LatencyLoad", "RestartLoad", "RestartConsumers", "History")]
     processes.spawn("javac", "javac", "-proc:none", "-cp", lib / "*", "-d", processes.directory / "classes", *sources)
     processes.wait_for_exit("javac")
 

@@ -1,4 +1,4 @@
-"""Measures the longest write while three brokers, a distance apart, are restarted one after the other."""
+"""Measures the longest write, commit and consumer's pause while three distant brokers are restarted in turn."""
 
 import argparse
 import json
@@ -13,7 +13,7 @@ from load import JavaClient, compile_clients, topic_settings
 from network import best_network
 from processes import HOST, Processes
 from program import count, describe, parser_with_common_options, positive, run_program
-from restarts import Restarts, Round, Writes
+from restarts import Period, Restarts, Round
 
 # The optimizing compiler would take a core from the brokers.
 CLIENT_JVM = "-Xms256M -Xmx256M -XX:+UseSerialGC -XX:+AlwaysPreTouch -XX:TieredStopAtLevel=1 -Dlog4j2.level=OFF"
@@ -26,6 +26,13 @@ def parse_options() -> argparse.Namespace:
     add = parser.add_argument
     add("--rolling-restart", action="store_true", help="selects this benchmark")
     add("--rate", type=count, default=100, help="records per second")
+    add(
+        "--history",
+        type=count,
+        default=300,
+        metavar="COMMITS",
+        help="earlier commits of 200 offsets by each measured group; 100 other groups make a tenth as many each",
+    )
     add("--seconds", type=positive, default=5, help="length of the run without a restart, before each round")
     add(
         "--jvm-warm-up", type=positive, default=10, metavar="SECONDS", help="load on each system before the first round"
@@ -34,37 +41,41 @@ def parse_options() -> argparse.Namespace:
 
 
 class Trial:
-    """One system and its producer."""
+    """One system and its clients."""
 
     def __init__(self, processes: Processes, options: argparse.Namespace, system: str, brokers: list[Broker]) -> None:
         self._processes, self._system, self._brokers = processes, system, brokers
         addresses = ",".join(f"{HOST}:{broker.port}" for broker in brokers)
         arguments = ["RestartLoad", addresses, system, options.rate, *topic_settings(system)]
-        self._producer = JavaClient(processes, f"producer-{system}", CLIENT_JVM, options.kafka_lib, *arguments)
-        self._producer.ask("recover")
+        self._clients = JavaClient(processes, f"clients-{system}", CLIENT_JVM, options.kafka_lib, *arguments)
+        history = json.loads(self._clients.ask("prepare", options.history))
+        print(f"  {system}: the history took {history['history_seconds']} s", flush=True)
+        self._clients.ask("recover")
 
-    def undisturbed(self, seconds: float) -> Writes:
+    def undisturbed(self, seconds: float) -> Period:
         # Kafka's dirty pages must not be written during another system's run.
         os.sync()
-        self._producer.ask("begin")
+        self._clients.ask("begin")
         time.sleep(seconds)
-        return Writes(**json.loads(self._producer.ask("end")))
+        return Period(**json.loads(self._clients.ask("end")))
 
     def round(self, undisturbed_seconds: float) -> Round:
         undisturbed, start = self.undisturbed(undisturbed_seconds), time.monotonic()
-        self._producer.ask("begin")
+        self._clients.ask("begin")
         for broker in self._brokers:
             self._processes.restart(broker.name)
             self._processes.wait_for_port(broker.name, broker.port)
-            self._producer.ask("recover")
+            self._clients.ask("recover")
             time.sleep(PAUSE_SECONDS)
-        restarting = Writes(**json.loads(self._producer.ask("end")))
+        restarting = Period(**json.loads(self._clients.ask("end")))
         return Round(self._system, undisturbed, restarting, round(time.monotonic() - start, 1))
 
 
 def measure(options: argparse.Namespace, processes: Processes) -> Restarts:
     network = best_network(processes, options.distance)
-    results = Restarts(options.distance, describe(options, network) | {"rate": options.rate})
+    results = Restarts(
+        options.distance, describe(options, network) | {"rate": options.rate, "history": options.history}
+    )
     print(f"Starting the brokers, {options.distance:g} ms apart by {network.name}", flush=True)
     systems = start_systems(processes, network, options, for_restarts=True)
     compile_clients(processes, options.kafka_lib)

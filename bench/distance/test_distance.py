@@ -1,5 +1,6 @@
 """The relay, and the rules for what is published."""
 
+import json
 import random
 import signal
 import socket
@@ -15,7 +16,7 @@ import pytest
 from chart import chart
 from network import Relay
 from processes import HOST, MeasurementError, Processes
-from restarts import Restarts, Round, Writes
+from restarts import Period, Restarts, Round
 from results import Limit, Results, Run
 
 GOOD = Run("kafka", 1000, 5, 12, 4, reached=999, under_replicated=0, jit_cores=0, idle_cores=1, stolen_cores=0)
@@ -48,9 +49,18 @@ def test_a_flawed_point_is_marked_and_not_drawn(run: Run, flaw: str) -> None:
     assert dots(results_of(run)) == 0
 
 
-def test_the_longest_write_is_the_median_of_its_rounds() -> None:
-    rounds = [Round("kafka", Writes(500, 3, 8, 9), Writes(900, 4, 60, longest), 9) for longest in (1200, 90, 300)]
-    assert Restarts(2, {}, rounds).table().splitlines()[2:] == ["| Kafka, no sync | 300 | 90 to 1,200 | 60 | 8 |"]
+def test_the_longest_write_commit_and_pause_are_each_the_median_of_their_rounds() -> None:
+    quiet = Period(500, 3, 8, 9, commits=45, longest_commit_ms=7, longest_pause_ms=11)
+    rounds = [
+        Round("kafka", quiet, Period(900, 4, 60, write, 80, commit, pause), 9)
+        for write, commit, pause in ((1200, 450, 1300), (90, 2100, 700), (300, 20, 310))
+    ]
+    results = Restarts(2, {}, rounds)
+    head, _, row = results.table().splitlines()
+    assert row == "| Kafka, no sync | 300 | 90 to 1,200 | 60 | 8 | 450 | 20 to 2,100 | 700 | 310 to 1,300 |"
+    assert head.count("|") == row.count("|")
+    stored = json.loads(results.to_json())["rounds"][1]["restarting"]
+    assert (stored["longest_commit_ms"], stored["longest_pause_ms"]) == (2100, 700)
 
 
 def test_a_restart_replaces_a_server_but_hides_no_crash(tmp_path: Path) -> None:

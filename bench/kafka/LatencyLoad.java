@@ -34,7 +34,7 @@ final class LatencyLoad {
     private static final int PRODUCERS = 8;
     static final int VALUE_BYTES = 1000;
     private static final double LEAD_IN_SECONDS = 0.3;
-    private static final long TIMEOUT_NANOS = Duration.ofMinutes(2).toNanos();
+    static final long TIMEOUT_NANOS = Duration.ofMinutes(2).toNanos();
 
     private final String topic;
     private final Admin admin;
