@@ -9,6 +9,7 @@ import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
 import java.util.stream.Collectors;
+import java.util.stream.IntStream;
 import org.apache.kafka.clients.admin.NewPartitionReassignment;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
@@ -82,6 +83,11 @@ final class MirrorFaultStage {
     /** Damages the compacted copy of the check before on its leader, because clients read only that replica. */
     private String repair() throws Exception {
         String topic = "sparse";
+        // A restart would write the batch again while the journal has it. This is more than all journals of a broker hold.
+        here.create("bulk", 16, Map.of());
+        String value = "x".repeat(500_000);
+        here.send(IntStream.range(0, 640).mapToObj(it -> new ProducerRecord<>("bulk", it % 16, "key", value)).toList());
+        here.delete("bulk");
         int broker = cluster.leader(topic);
         Path files = cluster.files(broker, topic);
         cluster.stop(broker);
