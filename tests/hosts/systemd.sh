@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# In the guest: the package and its unit, from 0.6.0 through an upgrade, a reboot and a hard reset to a purge; then the tarball.
+# In the guest: the package and its units, from 0.6.0 through an upgrade, a reboot, a hard reset and a mirror to a purge; then the tarball.
 source tests/hosts/checks.sh
 config=/etc/ringfence/ringfence.toml
 dirs=/var/lib/ringfence,/mnt/nvme0
@@ -81,6 +81,44 @@ after_boot() {
     check "all $1 records are there" has "$1"
 }
 
+# A second single node, for the mirror to copy from.
+start_source() {
+    systemd-run --unit source ringfence serve --data-dir /srv/source --cores 1 --journal-bytes 64MiB \
+        --kafka "$source_kafka" --native 127.0.0.1:19192 --control 127.0.0.1:19193 --admin 127.0.0.1:19644 &&
+        eventually curl --fail --silent 127.0.0.1:19644/readyz &&
+        ringfence topics create "$topic" --partitions 2 --bootstrap 127.0.0.1:19192
+}
+
+put_at_source() {
+    kafka=$source_kafka put "$@"
+}
+
+# The manual has these two steps in a sentence.
+enable_mirror() {
+    local command='systemctl enable --now ringfence-mirror'
+    grep -F "\`$command\`" docs/reference/mirroring.md &&
+        sed -i "s/^#\(RINGFENCE_MIRROR_SOURCE=\).*/\1$source_kafka/" /etc/ringfence/mirror.env && $command
+}
+
+# A subshell, so that a failure here does not end the stage.
+try_mirror() (
+    topic=copied source_kafka=127.0.0.1:19092
+    trap '(($? == 0)) || journalctl --no-pager --lines 30 -u ringfence-mirror -u source | cut -c 1-300
+        systemctl disable --quiet --now ringfence-mirror
+        systemctl stop source' EXIT
+    check "the package has not started the mirror" fails systemctl is-active ringfence-mirror
+    check "a second broker" start_source
+    check "it takes records" put_at_source 1 100
+    check "the manual's start of the mirror" enable_mirror
+    check "it creates the copy" eventually ringfence topics describe $topic
+    check "it copies the records" eventually has 100
+    check "the mirror restarts" systemctl restart ringfence-mirror
+    check "the source takes more" put_at_source 101 200
+    check "the copy has each record once" eventually has 200
+    check "the mirror serves its metrics" eventually prints ringfence_mirror_copied_bytes_total curl --silent 127.0.0.1:9645/metrics
+    check "it has not exited by itself" test "$(systemctl show -P NRestarts ringfence-mirror)" = 0
+)
+
 purge_and_install_tarball() {
     check "a purge" apt-get purge -y ringfence
     check "it has stopped the broker" fails pgrep -x ringfence
@@ -115,6 +153,9 @@ case $BOOT in
     ;;
 3)
     after_boot 300
+    mirror_status=0
+    try_mirror || mirror_status=$?
     purge_and_install_tarball
+    check "the mirror's checks above have passed" test $mirror_status = 0
     ;;
 esac
