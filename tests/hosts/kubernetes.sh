@@ -30,7 +30,7 @@ start_control_plane() {
     eventually kubectl get --raw /readyz
     serve kube-scheduler --kubeconfig "$KUBECONFIG" --leader-elect=false --secure-port 0
     serve kube-controller-manager --kubeconfig "$KUBECONFIG" --leader-elect=false --secure-port 0 \
-        --controllers statefulset,disruption,serviceaccount,endpointslice,persistentvolume-binder,pvc-protection,pv-protection
+        --controllers statefulset,deployment,replicaset,disruption,serviceaccount,endpointslice,persistentvolume-binder,pvc-protection,pv-protection
 }
 
 # One for each broker and etcd member, and one for a replaced claim.
@@ -103,6 +103,41 @@ read_from_new_volume() {
     in_pod ringfence cluster drain 0 </dev/null && in_pod ringfence cluster drain 1 </dev/null && has_records "$1"
 }
 
+# Another cluster, for the mirror to copy from.
+start_source() {
+    kubectl create -f - <<'END' || return
+apiVersion: v1
+kind: Pod
+metadata: { name: source }
+spec:
+  automountServiceAccountToken: false
+  enableServiceLinks: false
+  securityContext: { runAsNonRoot: true, runAsUser: 999, seccompProfile: { type: RuntimeDefault } }
+  containers:
+    - name: dev
+      image: localhost/ringfence:2
+      args: [dev, --io-driver=portable, --bind=0.0.0.0, --port=9092, --admin-port=9644, "--advertise=$(POD_IP)", --topic=copied]
+      env: [{ name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }]
+      readinessProbe: { httpGet: { path: /readyz, port: 9644 }, periodSeconds: 2, timeoutSeconds: 5 }
+      securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
+END
+    kubectl wait --for=condition=Ready pod/source --timeout 10m
+}
+
+# The other pods have requested 900m of the node's one CPU.
+enable_mirror() {
+    helm upgrade ringfence packaging/helm --reset-then-reuse-values --set mirror.enabled=true \
+        --set "mirror.source=$(kubectl get pod source -o 'jsonpath={.status.podIP}'):9092" \
+        --set mirror.resources.requests.cpu=10m,mirror.resources.requests.memory=64Mi
+}
+
+mirror_is_ready() {
+    local pods=(--selector app.kubernetes.io/component=mirror)
+    patience=600 eventually kubectl wait --for=condition=Ready pod "${pods[@]}" --timeout 10s && return
+    kubectl logs "${pods[@]}" --tail 20
+    return 1
+}
+
 describe() {
     kubectl get pods,pvc || true
     kubectl get events --sort-by lastTimestamp | tail -n 20 | cut -c 1-250 || true
@@ -128,3 +163,6 @@ check "the brokers now have io_uring" prints io_uring in_pod sh -c 'ls -l /proc/
 check "they take records" produce 201 300
 check "a claim is replaced" replace_claim
 check "the new volume has every record" read_from_new_volume 300
+check "a second cluster in a pod" start_source
+check "the chart's mirror is enabled" enable_mirror
+check "its pod is ready" mirror_is_ready
