@@ -12,7 +12,7 @@ const MISSED: &str = "MISSED";
 const NOTES: [&str; 4] = [
     "Cells show the median, and the range over the rounds.",
     "At a fixed rate, latency counts from the intended send time.",
-    "The 16 backlog readers start cold and wrap around; Kafka serves later passes from the page cache.",
+    "Unless caches are dropped, the backlog has just been read twice, so both systems serve it from memory.",
     "† marks runs in which JIT compilation took over 0.2 cores; they understate Kafka. Raise --jvm-warm-up.",
 ];
 const RESOURCES: [Metric; 6] = [
