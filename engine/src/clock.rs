@@ -92,6 +92,11 @@ impl Clock {
         self.source = Source::Cluster(Some(offset_ms));
     }
 
+    /// Whether the cluster is still expected to say what time it is. Until then, the steady time may be the host's error.
+    pub(crate) fn awaits_cluster(&self) -> bool {
+        self.source == Source::Cluster(None) && !self.is_settled && !Canary::TrustsClockAtStart.is_on()
+    }
+
     /// Whether the host's clock shows the steady time, or has not stepped for [`SETTLE_MS`].
     pub fn is_host_stable(&mut self, now: Now) -> bool {
         self.read(now).step_ms() == 0 || mono_ms(now) - self.stepped >= SETTLE_MS

@@ -1,5 +1,6 @@
 //! Wires retention, inventory, scrub, repair and the cleaner to the store, and carries out their tasks.
 
+use crate::clock::Clock;
 use crate::error::CommandError;
 use crate::formats::batch;
 use crate::io::buf::BufSlice;
@@ -190,10 +191,13 @@ impl Store {
         } else {
             slice.step
         };
+        // Other timers wait for their settings, which arrive after the cluster's time. This one needs none.
+        let expires_producers =
+            slice.expires_producers && !self.clock.as_ref().is_some_and(Clock::awaits_cluster);
         let logs = slice.logs.map(|no| LogNo(no as u32));
         for no in logs.clone() {
             self.with_repair(now, no, out, |repair| repair.discard_stale_files());
-            if slice.expires_producers {
+            if expires_producers {
                 self.expire_producers(now, no, out);
             }
             self.apply_retention(now, Examination::new(no, step), out);

@@ -256,6 +256,30 @@ fn a_start_with_a_clock_far_ahead_expires_nothing_unless_the_disk_is_short() {
 }
 
 #[test]
+fn a_member_without_a_recorded_time_keeps_its_producers_until_the_cluster_tells_the_time() {
+    for is_clock_right in [false, true] {
+        set_clock_error(0);
+        let timer = Timer::ProducerExpiry;
+        let mut rig = timer.rig(LIMIT_MS);
+        timer.start(&mut rig);
+        let (last, mut rig) = (rig.now(), rig.restart(Crash::Power));
+        set_clock_error(YEAR);
+        let mut clock = Clock::new(rig.now());
+        clock.join_cluster();
+        rig.store.set_clock(clock);
+        rig.pass(3_000);
+        assert!(!timer.has_fired(&mut rig));
+        let agreed = if is_clock_right { rig.now() } else { last };
+        rig.store
+            .direct_clock(rig.now(), agreed.wall_ms - mono_ms(agreed));
+        rig.pass(3_000);
+        assert_eq!(timer.has_fired(&mut rig), is_clock_right);
+        rig.pass(LIMIT_MS);
+        assert!(timer.has_fired(&mut rig));
+    }
+}
+
+#[test]
 fn records_that_age_from_their_append_stay_for_the_whole_retention() {
     set_clock_error(0);
     let settings = LogSettings {
