@@ -261,12 +261,19 @@ impl Run {
                 .is_some_and(|(stop, _)| stop.is_final() || stop == Stop::MissedRecords)
                 || (it.copier.since_ms() > quiet_ms && it.copier.lag(it.copier.since_ms()) == Some(0))
         };
+        // A stop for missed records ends at its next check if the other mirror has copied them.
+        let is_settled = |processes: &[Process]| {
+            let has_missed = |it: &Process| matches!(it.copier.stop(), Some((Stop::MissedRecords, _)));
+            processes.iter().all(has_ended)
+                && (processes.iter().all(|it| it.copier.stop().is_some())
+                    || !processes.iter().any(has_missed))
+        };
         // Long enough for a stop that no longer holds to be checked again.
         let earliest = cluster.now + 8 * SECOND;
         let mut restart_at = Some(cluster.now + CONVERGENCE_NS / 2);
         while cluster.now < earliest
             || self.intruder.is_some()
-            || !self.partitions.iter().flat_map(|it| &it.processes).all(has_ended)
+            || !self.partitions.iter().all(|it| is_settled(&it.processes))
         {
             // As in `converge`: an election can need a replica that is fenced until its broker restarts.
             if restart_at.take_if(|it| *it < cluster.now).is_some() {
@@ -281,8 +288,8 @@ impl Run {
                 let copiers = Vec::from_iter(
                     self.partitions
                         .iter()
+                        .filter(|it| !is_settled(&it.processes))
                         .flat_map(|it| &it.processes)
-                        .filter(|it| !has_ended(it))
                         .map(|it| &it.copier),
                 );
                 return Err(Violation(format!(
