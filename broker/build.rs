@@ -4,6 +4,9 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
 
+// Only its features count: with them, a broker and the tests share one build of etcd-client.
+use indexmap as _;
+
 const VARIABLE: &str = "SOURCE_COMMIT";
 /// `git archive` replaces this with the commit; see `.gitattributes`.
 const ARCHIVED: &str = "$Format:%H$";

@@ -122,7 +122,6 @@ fn run(matches: &ArgMatches) -> subject::Outcome<ExitCode> {
 }
 
 /// Runs the program.
-#[must_use]
 pub fn main() -> ExitCode {
     match run(&Cli::command().get_matches()) {
         Ok(status) => status,

@@ -74,9 +74,11 @@ pub struct CompareArgs {
     laps: f64,
     /// Length of a measurement; with --compaction, of the undisturbed producer, and 2 by default. 4 with
     /// --many-cores, and 30 with --production.
-    #[arg(default_value_if("many_cores", ArgPredicate::IsPresent, "4"))]
-    #[arg(default_value_if("production", ArgPredicate::IsPresent, "30"))]
-    #[arg(default_value_if("compaction", ArgPredicate::IsPresent, "2"))]
+    #[arg(default_value_ifs([
+        ("many_cores", ArgPredicate::IsPresent, "4"),
+        ("production", ArgPredicate::IsPresent, "30"),
+        ("compaction", ArgPredicate::IsPresent, "2"),
+    ]))]
     #[arg(long, default_value_t = 10.0, value_parser = flags::positive_seconds)]
     seconds: f64,
     /// Length of keyed-steady for Ringfence and its floor, which must span many checkpoints; default: six times --seconds.
@@ -84,8 +86,10 @@ pub struct CompareArgs {
     steady_seconds: Option<f64>,
     /// Time under load per Kafka broker before the first measurement; Ringfence gets a fifth. 60 with --transactions,
     /// and 30 with --production.
-    #[arg(default_value_if("production", ArgPredicate::IsPresent, "30"))]
-    #[arg(default_value_if("transactions", ArgPredicate::IsPresent, "60"))]
+    #[arg(default_value_ifs([
+        ("production", ArgPredicate::IsPresent, "30"),
+        ("transactions", ArgPredicate::IsPresent, "60"),
+    ]))]
     #[arg(long, default_value_t = 20.0, value_parser = flags::positive_seconds)]
     jvm_warm_up: f64,
     /// The broker to measure; default: the one beside this program.

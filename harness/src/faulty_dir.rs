@@ -17,13 +17,13 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use fuser::{
     BackgroundSession, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
-    INodeNo, InitFlags, KernelConfig, LockOwner, MountOption, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request,
-    TimeOrNow, WriteFlags,
+    INodeNo, InitFlags, KernelConfig, LockOwner, Mode, MountOption, OpenFlags, Owner, RenameFlags, ReplyAttr,
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite,
+    Request, SecurityContext, SetAttr, WriteFlags,
 };
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
@@ -360,25 +360,28 @@ impl Filesystem for Passage {
         &self,
         _: &Request,
         number: INodeNo,
-        _mode: Option<u32>,
-        _uid: Option<u32>,
-        _gid: Option<u32>,
-        size: Option<u64>,
-        _atime: Option<TimeOrNow>,
-        _mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         handle: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<fuser::BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        let resized = size.map_or(Ok(()), |size| self.resize(number, handle, size));
+        let resized = changes
+            .size
+            .map_or(Ok(()), |size| self.resize(number, handle, size));
         finish_attr(reply, resized.and_then(|()| self.attributes_by(number, handle)));
     }
 
-    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, _mode: u32, _umask: u32, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        _mode: Mode,
+        _umask: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         let made = self.child(parent, name).and_then(|path| {
             fs::create_dir(&path)?;
             self.attributes_of(&path)
@@ -412,6 +415,7 @@ impl Filesystem for Passage {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let rename = || -> Result<(), Errno> {
@@ -426,7 +430,7 @@ impl Filesystem for Passage {
         finish(reply, rename());
     }
 
-    fn open(&self, _: &Request, number: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, number: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let opened = self
             .path(number)
             .and_then(|path| self.open_file(&path, &mut File::options(), flags.0));
@@ -441,16 +445,19 @@ impl Filesystem for Passage {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
-        flags: i32,
+        mode: Mode,
+        _umask: Mode,
+        flags: OpenFlags,
+        _kill_suid_gid: bool,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let create = || -> Result<(FileAttr, FileHandle), Errno> {
             let path = self.child(parent, name)?;
             let mut how = File::options();
-            how.create(true).truncate(false).mode(mode);
-            let handle = self.open_file(&path, &mut how, flags | libc::O_RDWR)?;
+            how.create(true).truncate(false).mode(mode.bits().into());
+            let handle = self.open_file(&path, &mut how, flags.0 | libc::O_RDWR)?;
             Ok((self.attributes_of(&path)?, handle))
         };
         match create() {
@@ -556,7 +563,7 @@ impl Filesystem for Passage {
         handle: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: fuser::FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let open = match self.opened(handle) {
@@ -565,7 +572,7 @@ impl Filesystem for Passage {
         };
         let effect = self.board.verdict(Operation::Allocate, &open.path);
         self.answer([effect, None], move |[effect, _]| {
-            let mode = FallocateFlags::from_bits_retain(mode as u32);
+            let mode = FallocateFlags::from_bits_retain(mode.bits() as u32);
             let allocate = || {
                 fallocate(&open.file, mode, offset, length)
                     .map_err(|error| Errno::from(io::Error::from(error)))

@@ -231,9 +231,8 @@ impl Metric {
             run.load.backlog.as_ref().map(|it| it.mb_per_s),
         );
         // A sweep's usage covers all its steps.
-        let per_mb = |value: f64, mb: f64| {
-            Some(value / mb).filter(|_| value > 0.0 && mb > 0.0 && run.sweep.is_empty())
-        };
+        let per_mb =
+            |value: f64, mb: f64| (value > 0.0 && mb > 0.0 && run.sweep.is_empty()).then_some(value / mb);
         Some(match self {
             Metric::Records => produced?.records_per_s,
             Metric::Batches => produced?.batches_per_s,

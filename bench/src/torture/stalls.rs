@@ -235,7 +235,7 @@ impl Stalls {
 
     /// How many waits exceeded the limit, and the longest.
     pub(super) fn violation(&self) -> Option<(u64, &Wait)> {
-        Some((self.cases, self.longest.as_ref()?)).filter(|_| self.cases > 0)
+        (self.cases > 0).then_some((self.cases, self.longest.as_ref()?))
     }
 
     pub(super) fn recovery(&self) -> Option<Recovery> {

@@ -515,7 +515,7 @@ fn usable(partition: PartitionId, from: Offset, bytes: &Bytes) -> Result<(Offset
     let mut opened: Option<Vec<u8>> = None;
     for found in batch::batches(bytes) {
         let open = |(header, whole)| {
-            let first = Some(from).filter(|_| end == 0);
+            let first = (end == 0).then_some(from);
             check(&header, whole, first, next)?;
             open(whole).map(|plain| (header, whole.len(), plain))
         };

@@ -406,7 +406,7 @@ impl Armed {
     /// Takes one of the requests that it may hit, if any is left.
     pub fn fire(&self) -> bool {
         self.fired
-            .fetch_update(SeqCst, SeqCst, |fired| (fired < self.limit()).then(|| fired + 1))
+            .try_update(SeqCst, SeqCst, |fired| (fired < self.limit()).then(|| fired + 1))
             .is_ok()
     }
 

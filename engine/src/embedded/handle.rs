@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::driver::{Command, Commands};
 use super::operation::{Ack, ChangeKind, Query, Scope, Span};
@@ -79,12 +79,12 @@ impl LogHandle {
 
     pub(super) fn open(id: PartitionId, commands: &Arc<Commands>) -> Pending<LogHandle> {
         let ack = |reply| Ack::Opened(reply, LogHandle::new(id, commands));
-        commands.change(smallvec![id], ChangeKind::Open { creates: true }, ack)
+        commands.change(SmallVec::from([id]), ChangeKind::Open { creates: true }, ack)
     }
 
     pub(super) fn find(id: PartitionId, commands: &Arc<Commands>) -> Pending<Option<LogHandle>> {
         let ack = |reply| Ack::Found(reply, Some(LogHandle::new(id, commands)));
-        commands.change(smallvec![id], ChangeKind::Open { creates: false }, ack)
+        commands.change(SmallVec::from([id]), ChangeKind::Open { creates: false }, ack)
     }
 
     pub(super) fn id(&self) -> PartitionId {
@@ -192,7 +192,11 @@ impl LogHandle {
             value: Some(value.into()),
             ..Part::new(self.id)
         };
-        self.change(write::checked(smallvec![part], value.len(), &self.commands))
+        self.change(write::checked(
+            SmallVec::from([part]),
+            value.len(),
+            &self.commands,
+        ))
     }
 
     /// The last value that was [set](Self::set_value). One that was damaged when its directory was converted gives
@@ -211,17 +215,18 @@ impl LogHandle {
         let kind = batch.map_or_else(ChangeKind::Refused, |Batch(encoded)| {
             let batch = encoded.bytes;
             let part = Part {
-                appends: smallvec![Append { batch, base }],
+                appends: SmallVec::from([Append { batch, base }]),
                 ..Part::new(self.id)
             };
-            write::checked(smallvec![part], encoded.size_without_table, &self.commands)
+            write::checked(SmallVec::from([part]), encoded.size_without_table, &self.commands)
         });
-        self.commands
-            .change(smallvec![self.id], kind, |reply| Ack::Offset(reply, Offset(0)))
+        self.commands.change(SmallVec::from([self.id]), kind, |reply| {
+            Ack::Offset(reply, Offset(0))
+        })
     }
 
     fn change(&self, kind: ChangeKind) -> Pending<()> {
-        self.commands.change(smallvec![self.id], kind, Ack::Done)
+        self.commands.change(SmallVec::from([self.id]), kind, Ack::Done)
     }
 
     fn query<T>(&self, query: impl FnOnce(Reply<T>) -> Query) -> Pending<T> {

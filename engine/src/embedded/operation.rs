@@ -16,7 +16,7 @@ use crate::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 /// The topic of a library's logs. It is stored.
 pub(super) const LOGS: TopicId = TopicId(*b"ringfence-embed\0");
 
-pub(super) type LogIds = SmallVec<[PartitionId; 1]>;
+pub(super) type LogIds = SmallVec<PartitionId, 1>;
 
 /// Which records a query sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub(super) enum ChangeKind {
     Open {
         creates: bool,
     },
-    Write(SmallVec<[Part; 1]>),
+    Write(SmallVec<Part, 1>),
     StartEpoch(LeaderEpoch),
     Truncate(Offset),
     Trim(Offset),

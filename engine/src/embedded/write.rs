@@ -30,12 +30,12 @@ use crate::types::{Offset, PartitionId};
 /// ```
 #[derive(Debug, Default)]
 pub struct WriteBatch {
-    parts: SmallVec<[Part; 1]>,
+    parts: SmallVec<Part, 1>,
     positions: HashMap<PartitionId, usize>,
     /// Each append's part, and its position there.
     appends: Vec<(usize, usize)>,
     /// The engines that its handles belong to.
-    engines: SmallVec<[Arc<Commands>; 1]>,
+    engines: SmallVec<Arc<Commands>, 1>,
 }
 
 impl WriteBatch {
@@ -98,7 +98,7 @@ impl WriteBatch {
 }
 
 /// A write that counts with `size` against the limit.
-pub(super) fn checked(parts: SmallVec<[Part; 1]>, size: usize, commands: &Commands) -> ChangeKind {
+pub(super) fn checked(parts: SmallVec<Part, 1>, size: usize, commands: &Commands) -> ChangeKind {
     let max = commands.max_batch_bytes;
     match size <= max {
         true => ChangeKind::Write(parts),

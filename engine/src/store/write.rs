@@ -35,7 +35,7 @@ const ENTRY_BYTES: u64 = 200;
 #[derive(Debug)]
 pub(crate) struct Part {
     pub(crate) partition: PartitionId,
-    pub(crate) appends: SmallVec<[Append; 1]>,
+    pub(crate) appends: SmallVec<Append, 1>,
     pub(crate) value: Option<Arc<[u8]>>,
 }
 
@@ -102,7 +102,7 @@ impl Store {
         parts: &mut [Part],
         out: &mut Outbox,
     ) -> Poll<Result<(), AppendError>> {
-        let mut logs = SmallVec::<[LogNo; 1]>::new();
+        let mut logs = SmallVec::<LogNo, 1>::new();
         let admitted = self.admit(now, parts, &mut logs, out);
         if admitted.is_ready() {
             logs.iter().for_each(|no| target(&mut self.logs, *no).wanted = 0);
@@ -133,7 +133,7 @@ impl Store {
         &mut self,
         now: Now,
         parts: &[Part],
-        logs: &mut SmallVec<[LogNo; 1]>,
+        logs: &mut SmallVec<LogNo, 1>,
         out: &mut Outbox,
     ) -> Poll<Result<(), AppendError>> {
         let (mut bytes, mut records, mut is_ready) = (0, 0, true);

@@ -124,7 +124,7 @@ fn main() -> ExitCode {
     };
     let totals = Mutex::new((0u64, BTreeMap::<String, u64>::new()));
     let work = || {
-        while let Ok(at) = next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take) {
+        while let Ok(at) = next.try_update(Ordering::Relaxed, Ordering::Relaxed, take) {
             let seed = args.seed + at;
             // Every third cluster has a disk with bit rot, and no wiped disk.
             let rots = seed.is_multiple_of(3) && !args.no_rot && args.scenario.is_none();

@@ -54,29 +54,29 @@ impl Certificate {
         let fields = parse(der)?;
         Some(Certificate {
             der: der.clone().into_owned(),
-            subject: CanonicalName::of(&fields.subject),
-            issuer: CanonicalName::of(&fields.issuer),
+            subject: CanonicalName::of(fields.subject()),
+            issuer: CanonicalName::of(fields.issuer()),
             fields,
         })
     }
 
     /// The subject, for messages.
     pub(super) fn name(&self) -> String {
-        self.fields.subject.to_string()
+        self.fields.subject().to_string()
     }
 
     /// Whether it has this common name, and no alternative names.
     pub(super) fn is_named_only(&self, host: &str) -> bool {
-        let attributes = self.fields.subject.0.iter().flat_map(|part| part.0.iter());
+        let attributes = self.fields.subject().iter();
         let mut names = attributes
             .filter(|it| it.oid == rfc4519::CN)
             .filter_map(|it| principal::text(&it.value));
-        matches!(self.fields.get::<SubjectAltName>(), Ok(None))
+        matches!(self.fields.get_extension::<SubjectAltName>(), Ok(None))
             && names.any(|it| it.eq_ignore_ascii_case(host))
     }
 
     pub(super) fn is_version_1(&self) -> bool {
-        self.fields.version == Version::V1 && self.fields.extensions.is_none()
+        self.fields.version() == Version::V1 && self.fields.extensions().is_none()
     }
 
     pub(super) fn is_self_issued(&self) -> bool {
@@ -85,8 +85,8 @@ impl Certificate {
 
     /// As in OpenSSL, an old root without basic constraints counts as a CA too.
     pub(super) fn is_authority(&self) -> bool {
-        let has_usage = matches!(self.fields.get::<KeyUsage>(), Ok(Some(_)));
-        let is_marked = match self.fields.get::<BasicConstraints>() {
+        let has_usage = matches!(self.fields.get_extension::<KeyUsage>(), Ok(Some(_)));
+        let is_marked = match self.fields.get_extension::<BasicConstraints>() {
             Ok(Some((_, constraints))) => constraints.ca,
             Ok(None) => has_usage || (self.is_version_1() && self.is_self_issued()),
             Err(_) => false,
@@ -99,14 +99,14 @@ impl Certificate {
             && self.is_authority()
             && is_signed_by(
                 &other.der,
-                &other.fields.signature,
-                &self.fields.subject_public_key_info,
+                other.fields.signature(),
+                self.fields.subject_public_key_info(),
             )
     }
 
     /// A certificate without a key usage allows all uses; one with a malformed key usage allows none.
     pub(super) fn allows(&self, wanted: KeyUsages) -> bool {
-        let usage = self.fields.get::<KeyUsage>();
+        let usage = self.fields.get_extension::<KeyUsage>();
         usage.is_ok_and(|usage| usage.is_none_or(|(_, usage)| usage.0.contains(wanted)))
     }
 
@@ -145,7 +145,7 @@ impl Certificate {
     }
 
     fn check_validity(&self, time: UnixTime) -> Result<(), CertificateError> {
-        let validity = self.fields.validity;
+        let validity = self.fields.validity();
         let [not_before, not_after] = [validity.not_before, validity.not_after]
             .map(|time| UnixTime::since_unix_epoch(time.to_unix_duration()));
         if time < not_before {
@@ -158,7 +158,7 @@ impl Certificate {
     }
 
     fn check_purpose(&self, accepted: &[ObjectIdentifier]) -> Result<(), Violation> {
-        match self.fields.get::<ExtendedKeyUsage>() {
+        match self.fields.get_extension::<ExtendedKeyUsage>() {
             Ok(None) => Ok(()),
             Ok(Some((_, usage))) if usage.0.iter().any(|it| accepted.contains(it)) => Ok(()),
             _ => Err(Violation::Purpose(self.name())),
@@ -166,7 +166,7 @@ impl Certificate {
     }
 
     fn check_extensions(&self) -> Result<(), Violation> {
-        let mut extensions = self.fields.extensions.iter().flatten();
+        let mut extensions = self.fields.extensions().into_iter().flatten();
         match extensions.find(|it| it.critical && !SUPPORTED_EXTENSIONS.contains(&it.extn_id)) {
             Some(unknown) => Err(Violation::CriticalExtension(self.name(), unknown.extn_id)),
             None => Ok(()),

@@ -12,13 +12,13 @@ use super::violation::Violation;
 /// `below` is the path up to `ca`, leaf first.
 pub(super) fn check(ca: &Certificate, below: &[&Certificate]) -> Result<(), Violation> {
     let malformed = |_| Violation::Malformed;
-    let basic = ca.fields.get::<BasicConstraints>().map_err(malformed)?;
+    let basic = ca.fields.get_extension::<BasicConstraints>().map_err(malformed)?;
     let limit = basic.and_then(|(_, basic)| basic.path_len_constraint);
     let depth = below.iter().skip(1).filter(|it| !it.is_self_issued()).count();
     if limit.is_some_and(|limit| depth > limit.into()) {
         return Err(Violation::PathLength);
     }
-    let Some((_, names)) = ca.fields.get::<NameConstraints>().map_err(malformed)? else {
+    let Some((_, names)) = ca.fields.get_extension::<NameConstraints>().map_err(malformed)? else {
         return Ok(());
     };
     // webpki, which checks all other names, never sees a certificate of version 1.
@@ -32,7 +32,7 @@ pub(super) fn check(ca: &Certificate, below: &[&Certificate]) -> Result<(), Viol
 }
 
 fn addresses(certificate: &Certificate) -> impl Iterator<Item = String> {
-    let attributes = certificate.fields.subject.0.iter().flat_map(|part| part.0.iter());
+    let attributes = certificate.fields.subject().iter();
     attributes
         .filter(|it| it.oid == EMAIL_ADDRESS)
         .map(|it| text(&it.value).unwrap_or_default())

@@ -11,9 +11,9 @@ pub(super) fn wrap(tag: Tag, parts: &[&[u8]]) -> Option<Vec<u8>> {
     AnyRef::new(tag, &parts.concat()).ok()?.to_der().ok()
 }
 
-pub(super) const fn explicit(number: u8) -> Tag {
+pub(super) const fn explicit(number: u32) -> Tag {
     Tag::ContextSpecific {
         constructed: true,
-        number: TagNumber::new(number),
+        number: TagNumber(number),
     }
 }

@@ -22,7 +22,7 @@ pub(super) fn sorted_chain(
                 .keys_match()
                 .is_ok()
         };
-        let public = parse(der).and_then(|fields| fields.subject_public_key_info.to_der().ok());
+        let public = parse(der).and_then(|fields| fields.subject_public_key_info().to_der().ok());
         public
             .zip(key.public_key())
             .is_some_and(|(stated, own)| *stated == *own)

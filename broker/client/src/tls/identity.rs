@@ -9,7 +9,7 @@ use x509_cert::certificate::TbsCertificate;
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 
-use super::principal::java_form;
+use super::principal::{former_form, java_form};
 use super::{Material, TlsError, parse};
 
 /// How certificates name the brokers of this cluster: a URI of this prefix and a node id. A single node has no such names.
@@ -30,7 +30,7 @@ impl BrokerNames {
 
     fn node(&self, certificate: &TbsCertificate) -> Option<u32> {
         let prefix = self.0.as_deref()?;
-        let (_, names) = certificate.get::<SubjectAltName>().ok()??;
+        let (_, names) = certificate.get_extension::<SubjectAltName>().ok()??;
         names.0.iter().find_map(|name| match name {
             GeneralName::UniformResourceIdentifier(uri) => uri.as_str().strip_prefix(prefix)?.parse().ok(),
             _ => None,
@@ -65,8 +65,8 @@ impl BrokerNames {
                 .and_then(|certificate| self.node(certificate)),
             subject: certificate
                 .as_ref()
-                .map(|certificate| java_form(&certificate.subject)),
-            former_subject: certificate.map(|certificate| certificate.subject.to_string()),
+                .map(|certificate| java_form(certificate.subject())),
+            former_subject: certificate.map(|certificate| former_form(certificate.subject())),
         })
     }
 }

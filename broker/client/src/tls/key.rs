@@ -34,7 +34,12 @@ pub(super) fn completed(
     let whole = bundle
         .iter()
         .filter_map(parse)
-        .filter_map(|it| ec_key(scalar, it.subject_public_key_info.subject_public_key.raw_bytes()))
+        .filter_map(|it| {
+            ec_key(
+                scalar,
+                it.subject_public_key_info().subject_public_key.raw_bytes(),
+            )
+        })
         .find(|it| load(it).is_ok());
     whole.unwrap_or(key)
 }

@@ -116,7 +116,12 @@ fn seconds(time: Time) -> u64 {
 }
 
 fn parse(der: &CertificateDer<'_>) -> Option<TbsCertificate> {
-    Some(x509_cert::Certificate::from_der(der).ok()?.tbs_certificate)
+    Some(
+        x509_cert::Certificate::from_der(der)
+            .ok()?
+            .tbs_certificate()
+            .clone(),
+    )
 }
 
 /// The first of these settings that is set.
@@ -328,7 +333,7 @@ impl Material {
     pub fn expiry(&self) -> Option<u64> {
         let parsed = self.chain.iter().filter_map(parse);
         parsed
-            .map(|certificate| seconds(certificate.validity.not_after))
+            .map(|certificate| seconds(certificate.validity().not_after))
             .min()
     }
 
@@ -336,7 +341,7 @@ impl Material {
     pub fn expires_soon(&self) -> bool {
         const NOTICE_SECONDS: u64 = 14 * 86_400;
         self.chain.iter().filter_map(parse).any(|it| {
-            let [from, until] = [it.validity.not_before, it.validity.not_after].map(seconds);
+            let [from, until] = [it.validity().not_before, it.validity().not_after].map(seconds);
             until < UnixTime::now().as_secs() + NOTICE_SECONDS.min(until.saturating_sub(from) / 10)
         })
     }
@@ -368,10 +373,10 @@ impl Material {
     pub fn deadlines(&self) -> Result<Vec<Deadline>, TlsError> {
         let expiry = |der, consequence| match parse(der) {
             Some(certificate) => Deadline {
-                at: seconds(certificate.validity.not_after),
+                at: seconds(certificate.validity().not_after),
                 warning: format!(
                     "the certificate {} has expired, {consequence}",
-                    certificate.subject
+                    certificate.subject()
                 ),
             },
             None => Deadline {

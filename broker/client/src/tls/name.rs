@@ -22,12 +22,12 @@ pub(super) struct CanonicalName(Vec<Vec<Attribute>>);
 
 impl CanonicalName {
     pub(super) fn of(name: &Name) -> CanonicalName {
-        CanonicalName(name.0.iter().map(attribute_set).collect())
+        CanonicalName(name.iter_rdn().map(attribute_set).collect())
     }
 }
 
 fn attribute_set(part: &RelativeDistinguishedName) -> Vec<Attribute> {
-    let mut attributes = Vec::from_iter(part.0.iter().map(attribute));
+    let mut attributes = Vec::from_iter(part.iter().map(attribute));
     // Their order in a certificate depends on their encoding.
     attributes.sort();
     attributes

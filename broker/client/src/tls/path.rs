@@ -107,8 +107,8 @@ impl<'a> PathSearch<'a> {
 
 fn anchor_for<'a>(entry: &'a Certificate, issued: &Certificate) -> Option<TrustAnchor<'a>> {
     let mut anchor = anchor_from_trusted_cert(&entry.der).ok()?;
-    if entry.fields.subject != issued.fields.issuer {
-        anchor.subject = Any::encode_from(&issued.fields.issuer)
+    if entry.fields.subject() != issued.fields.issuer() {
+        anchor.subject = Any::encode_from(issued.fields.issuer())
             .ok()?
             .value()
             .to_vec()

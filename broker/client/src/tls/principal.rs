@@ -2,7 +2,7 @@
 
 use x509_cert::attr::AttributeTypeAndValue;
 use x509_cert::der::{Any, Encode, Tag, Tagged};
-use x509_cert::name::Name;
+use x509_cert::name::{Name, RelativeDistinguishedName};
 
 /// All other attributes are written as their OID and the hex of their encoding.
 const KEYWORDS: [(&str, &str); 9] = [
@@ -17,13 +17,29 @@ const KEYWORDS: [(&str, &str); 9] = [
     ("0.9.2342.19200300.100.1.1", "UID"),
 ];
 
+/// PKCS #9's unstructured name and address.
+const UNSTRUCTURED: [&str; 2] = ["1.2.840.113549.1.9.2", "1.2.840.113549.1.9.8"];
+
 pub(super) fn java_form(name: &Name) -> String {
-    let parts = name
-        .0
-        .iter()
-        .rev()
-        .map(|part| Vec::from_iter(part.0.iter().map(attribute)).join("+"));
-    Vec::from_iter(parts).join(",")
+    join(name, attribute)
+}
+
+/// The spelling in ACLs that were stored before principals had Java's form. A DENY rule among them must keep matching.
+pub(super) fn former_form(name: &Name) -> String {
+    join(name, |it| match it.to_string() {
+        _ if UNSTRUCTURED.contains(&it.oid.to_string().as_str()) => format!("{}={}", it.oid, hex(&it.value)),
+        text => match text.strip_prefix("GN=") {
+            Some(value) => format!("GIVENNAME={value}"),
+            None => text,
+        },
+    })
+}
+
+fn join(name: &Name, attribute: fn(&AttributeTypeAndValue) -> String) -> String {
+    let written = |part: &RelativeDistinguishedName| Vec::from_iter(part.iter().map(attribute)).join("+");
+    let mut parts = Vec::from_iter(name.iter_rdn().map(written));
+    parts.reverse();
+    parts.join(",")
 }
 
 fn attribute(attribute: &AttributeTypeAndValue) -> String {
@@ -68,6 +84,18 @@ fn escaped(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_former_spelling_stays_as_stored_rules_have_it() {
+        for subject in [
+            "EMAIL=d@b,CN=d",
+            "CN=e,SERIALNUMBER=42,C=DE",
+            "SN=b+GIVENNAME=ann,O=GN=x",
+            "1.2.840.113549.1.9.2=#160161,CN=d",
+        ] {
+            assert_eq!(former_form(&subject.parse().unwrap()), subject);
+        }
+    }
 
     #[test]
     fn subjects_are_written_as_java_writes_them() {

@@ -71,7 +71,7 @@ impl List {
     }
 
     fn is_signed_by(&self, ca: &Certificate) -> bool {
-        is_signed_by(&self.der, &self.algorithm, &ca.fields.subject_public_key_info)
+        is_signed_by(&self.der, &self.algorithm, ca.fields.subject_public_key_info())
     }
 
     /// The candidate that has signed this list and may do so (RFC 5280, 6.3.3).
@@ -96,7 +96,7 @@ impl List {
             self.signer = Some(
                 self.find_signer(&candidates)?
                     .fields
-                    .subject_public_key_info
+                    .subject_public_key_info()
                     .clone(),
             );
         }
@@ -105,7 +105,7 @@ impl List {
 
     /// A CA that changes its key has a list for each key.
     fn names_another_key(&self, ca: &Certificate) -> bool {
-        matches!((&self.key_id, ca.fields.get::<SubjectKeyIdentifier>()), (Some(named), Ok(Some((_, own)))) if *named != own.0)
+        matches!((&self.key_id, ca.fields.get_extension::<SubjectKeyIdentifier>()), (Some(named), Ok(Some((_, own)))) if *named != own.0)
     }
 
     /// Where time and number disagree on which is newer, neither replaces the other.
@@ -148,7 +148,7 @@ impl Revocations {
     }
 
     pub(super) fn contains(&self, certificate: &Certificate) -> bool {
-        let serial = certificate.fields.serial_number.as_bytes();
+        let serial = certificate.fields.serial_number().as_bytes();
         (self.0.iter()).any(|list| list.issuer == certificate.issuer && list.serials.contains(serial))
     }
 

@@ -40,8 +40,8 @@ fn without_revoked(entries: Vec<Certificate>, revocations: &Revocations) -> Vec<
 /// The issuer of the certificates that an entry admits.
 fn issuer_hint(entry: &Certificate) -> Option<DistinguishedName> {
     let name = match entry.is_authority() {
-        true => &entry.fields.subject,
-        false => &entry.fields.issuer,
+        true => entry.fields.subject(),
+        false => entry.fields.issuer(),
     };
     name.to_der().ok().map(Into::into)
 }
@@ -144,7 +144,7 @@ impl Truststore {
         is_tls13: bool,
     ) -> Option<Result<HandshakeSignatureValid, Error>> {
         let certificate = Certificate::parse(certificate).filter(Certificate::is_version_1)?;
-        let key = certificate.fields.subject_public_key_info;
+        let key = certificate.fields.subject_public_key_info();
         if is_tls13 {
             return Some(verify_tls13_signature_with_raw_key(
                 message,
@@ -159,7 +159,7 @@ impl Truststore {
             .iter()
             .filter(|(scheme, _)| *scheme == signed.scheme);
         let algorithms = schemes.flat_map(|(_, algorithms)| algorithms.iter().copied());
-        Some(match verifies(algorithms, &key, message, signed.signature()) {
+        Some(match verifies(algorithms, key, message, signed.signature()) {
             true => Ok(HandshakeSignatureValid::assertion()),
             false => Err(CertificateError::BadSignature.into()),
         })

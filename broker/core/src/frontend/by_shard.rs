@@ -6,7 +6,7 @@ use crate::ShardId;
 
 /// A map in the order of the shards. Most requests have one owner, and then it does not allocate.
 #[derive(Debug, Default)]
-pub(super) struct ByShard<T>(SmallVec<[(ShardId, T); 1]>);
+pub(super) struct ByShard<T>(SmallVec<(ShardId, T), 1>);
 
 impl<T: Default> ByShard<T> {
     #[inline]
@@ -19,7 +19,7 @@ impl<T: Default> ByShard<T> {
         &mut self.0[at].1
     }
 
-    pub(super) fn into_entries(self) -> SmallVec<[(ShardId, T); 1]> {
+    pub(super) fn into_entries(self) -> SmallVec<(ShardId, T), 1> {
         self.0
     }
 }

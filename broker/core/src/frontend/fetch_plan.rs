@@ -41,7 +41,7 @@ pub(super) struct FetchPlan {
     /// In the order in which they may spend `max_bytes`.
     requests: Vec<FetchPartition>,
     /// One for each request.
-    shares: SmallVec<[Share; 2]>,
+    shares: SmallVec<Share, 2>,
     /// One for each request once the first round has ended.
     results: Vec<(u32, FetchResult)>,
     /// Position in the request of the first part.
@@ -70,7 +70,7 @@ struct Part<'a> {
 type Round = ByShard<(usize, Vec<(u32, FetchPartition)>)>;
 
 /// The work of a round, by owner.
-type RoundWork = SmallVec<[(ShardId, WorkKind); 1]>;
+type RoundWork = SmallVec<(ShardId, WorkKind), 1>;
 
 impl FetchPlan {
     /// The partition at `rotation` (modulo their number) is served first.
@@ -86,7 +86,7 @@ impl FetchPlan {
             owner: request.partition.shard(shards),
             granted: 0,
         };
-        let shares: SmallVec<[Share; 2]> = partitions.iter().map(share).collect();
+        let shares: SmallVec<Share, 2> = partitions.iter().map(share).collect();
         let is_spread = shares.windows(2).any(|pair| pair[0].owner != pair[1].owner);
         FetchPlan {
             limits,

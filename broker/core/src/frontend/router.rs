@@ -70,7 +70,7 @@ struct Call {
     reply_to: ReplyTo,
     started: MonoTime,
     /// Owners whose result is missing, and the bytes that count against their quota.
-    owners: SmallVec<[(ShardId, Option<usize>); 1]>,
+    owners: SmallVec<(ShardId, Option<usize>), 1>,
     state: CallState,
     route: Route,
     is_parked: bool,

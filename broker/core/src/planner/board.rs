@@ -12,7 +12,7 @@ use crate::NodeId;
 /// 2^32 divided by the golden ratio.
 const GOLDEN: u32 = 0x9e37_79b9;
 
-pub(super) type Replicas = SmallVec<[usize; 4]>;
+pub(super) type Replicas = SmallVec<usize, 4>;
 
 /// Whether a step may add to the copies of the plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -26,7 +26,7 @@ impl Bucket {
     pub(crate) fn charge(&self, now: u64, amount: u64) -> u64 {
         let cost = (amount as f64 * 1e9 / self.per_second) as u64;
         let after = |paid_at: u64| paid_at.max(now.saturating_sub(BURST_NS)).saturating_add(cost);
-        let (Ok(before) | Err(before)) = self.paid_at.fetch_update(Relaxed, Relaxed, |paid_at| {
+        let (Ok(before) | Err(before)) = self.paid_at.try_update(Relaxed, Relaxed, |paid_at| {
             Some(after(paid_at).min(now + MAX_DEBT_NS))
         });
         after(before)

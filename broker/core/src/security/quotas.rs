@@ -75,8 +75,8 @@ fn from_wire(parts: &[EntityPart]) -> Result<Entity, Failure> {
             return Err(invalid("an entity has the same type twice"));
         }
     }
-    Some(entity)
-        .filter(|_| !parts.is_empty())
+    (!parts.is_empty())
+        .then_some(entity)
         .ok_or(invalid("the entity is empty; name a user or a client-id"))
 }
 

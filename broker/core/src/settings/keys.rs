@@ -33,7 +33,7 @@ pub const KEYS: &[Key] = &[
         Field(|s, v| put(&mut s.is_disposable, truth(v)?))),
     key("metadata.log.dir", Text, None,
         "A directory on another disk, preferably a mirrored system disk, by which the broker notices that a drive is not mounted. With several drives, it also holds the broker's identity and metadata, which are otherwise on the first drive.",
-        Field(|s, v| put(&mut s.metadata_dir, Some(PathBuf::from(v)).filter(|_| !v.is_empty())))),
+        Field(|s, v| put(&mut s.metadata_dir, (!v.is_empty()).then(|| PathBuf::from(v))))),
     key("log.journal.dir", Text, None,
         "Directory for the journal, usually on a faster device. An existing journal is moved there at startup. Default: its current location.",
         Field(|s, v| put(&mut s.journal_dir, Some(directory(v)?)))),

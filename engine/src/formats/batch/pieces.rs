@@ -60,7 +60,7 @@ pub(crate) fn encode<'a>(
     new: impl IntoIterator<Item = NewRecord<'a>>,
 ) -> Result<Option<Encoded>, BatchError> {
     let (mut summary, mut size) = (Summary::EMPTY, HEADER_BYTES);
-    let mut records = SmallVec::<[_; 4]>::new();
+    let mut records = SmallVec::<_, 4>::new();
     for record in new {
         size = summary.size_with(size, &record)?;
         summary.add(&record);

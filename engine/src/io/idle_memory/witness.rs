@@ -12,7 +12,11 @@ pub(in crate::io) struct Witness(Option<u16>);
 impl Witness {
     pub(in crate::io) fn of(page: &[u8]) -> Witness {
         const STEP: usize = 64;
-        let zeros = page[1..].chunks_exact(STEP).take_while(|it| **it == [0; STEP]);
+        let zeros = page[1..]
+            .as_chunks::<STEP>()
+            .0
+            .iter()
+            .take_while(|it| **it == [0; STEP]);
         let mut candidates = (1 + zeros.count() * STEP..page.len()).chain([0]);
         let at = candidates.find(|at| page[*at] != 0);
         Witness(at.map(|at| u16::try_from(at).expect("a page has at most 64 KiB")))

@@ -35,7 +35,7 @@ impl CheckpointRounds {
     pub(crate) fn deadline(&self, now: u64, interval: u64) -> u64 {
         let next = |known| (known <= now || !self.is_shared()).then_some(now + interval);
         self.deadline
-            .fetch_update(Relaxed, Relaxed, next)
+            .try_update(Relaxed, Relaxed, next)
             .map_or_else(|known| known, |_| now + interval)
     }
 

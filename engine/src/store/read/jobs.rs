@@ -212,7 +212,7 @@ impl Job {
 pub(crate) struct Reads {
     next: u64,
     jobs: HashMap<u64, Job>,
-    by_log: HashMap<LogNo, SmallVec<[u64; 2]>>,
+    by_log: HashMap<LogNo, SmallVec<u64, 2>>,
     searches: Scheduler<Search>,
     ahead: ReadAhead,
     shared: SharedReads,

@@ -3,8 +3,8 @@
 use KeyUsagePurpose::{CrlSign, DigitalSignature, KeyAgreement, KeyCertSign, KeyEncipherment};
 use rcgen::{CustomExtension, DnValue, GeneralSubtree, Issuer, NameConstraints, SigningKey};
 use x509_cert::crl::CertificateList;
-use x509_cert::der::Encode;
 use x509_cert::der::asn1::{BitString, OctetString};
+use x509_cert::der::{AnyRef, Encode, Tag, Tagged};
 use x509_cert::ext::Extension;
 
 use super::*;
@@ -57,15 +57,21 @@ fn signature(signed: &impl Encode, ca: &Holder) -> BitString {
 }
 
 fn version_1(der: &Der, ca: &Holder) -> Der {
-    let mut certificate = x509_cert::Certificate::from_der(der).unwrap();
-    certificate.tbs_certificate.version = x509_cert::Version::V1;
-    certificate.tbs_certificate.extensions = None;
-    certificate.signature = signature(&certificate.tbs_certificate, ca);
-    certificate.to_der().unwrap().into()
+    let parts = encoding::fields(der).unwrap();
+    let mut signed: Vec<AnyRef<'_>> = parts[0].decode_as().unwrap();
+    // The version and the extensions.
+    signed.retain(|field| !field.tag().is_context_specific());
+    let parts = [
+        signed.to_der(),
+        parts[1].to_der(),
+        signature(&signed, ca).to_der(),
+    ]
+    .map(Result::unwrap);
+    encoding::wrap(Tag::Sequence, &[&parts.concat()]).unwrap().into()
 }
 
 fn signed_again(list: &Crl, ca: &Holder, added: Option<Extension>) -> Crl {
-    let mut list = CertificateList::from_der(list).unwrap();
+    let mut list: CertificateList = Decode::from_der(list).unwrap();
     list.tbs_cert_list.crl_extensions.as_mut().unwrap().extend(added);
     list.signature = signature(&list.tbs_cert_list, ca);
     list.to_der().unwrap().into()

@@ -171,7 +171,7 @@ impl Origin {
 struct Pending {
     origin: Origin,
     deadline: Option<MonoTime>,
-    results: SmallVec<[Option<OperationResult>; 1]>,
+    results: SmallVec<Option<OperationResult>, 1>,
     missing: usize,
     /// Its remaining operations, which wait for capacity at the control thread.
     queued: VecDeque<Operation>,

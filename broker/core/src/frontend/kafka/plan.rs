@@ -2,7 +2,7 @@
 
 use ringfence_protocol::kafka::records::FetchRequest;
 use ringfence_protocol::kafka::wire::Field;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::draft::Draft;
 use super::handler::{AdminItem, Handler, Outcome, outcome, refused};
@@ -12,7 +12,7 @@ use crate::frontend::operation::{Operation, OperationResult};
 use crate::security::admin::AdminRequest;
 
 /// One result per operation, in order. Most requests have one, and then this does not allocate.
-pub(super) type Results = SmallVec<[OperationResult; 1]>;
+pub(super) type Results = SmallVec<OperationResult, 1>;
 
 /// Builds the response.
 pub(super) type Finish = Box<dyn FnOnce(&Handler<'_>, Results) -> Body>;
@@ -27,7 +27,7 @@ pub(super) enum Body {
 pub(super) enum Plan {
     Respond(Box<dyn Field>),
     Sliced(Box<dyn SlicedResponse>),
-    Submit(SmallVec<[Operation; 1]>, Finish),
+    Submit(SmallVec<Operation, 1>, Finish),
     /// A produce or fetch, whose result completes the draft.
     Draft(Operation, Draft),
     /// Operations for the control thread, submitted as it has capacity. It may never respond, hence a timeout in
@@ -58,7 +58,7 @@ impl Plan {
     }
 
     pub(super) fn submit(operation: Operation, finish: Finish) -> Plan {
-        Plan::Submit(smallvec![operation], finish)
+        Plan::Submit(SmallVec::from([operation]), finish)
     }
 
     pub(super) fn admin(requests: Vec<impl Into<Operation>>, finish: Finish) -> Plan {

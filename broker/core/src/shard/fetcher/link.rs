@@ -197,7 +197,7 @@ impl Link {
         let LinkId { node, shard, .. } = self.id;
         match self.state {
             LinkState::Open(conn) if !is_due => {
-                return Some(conn).filter(|_| self.wants_ping || self.id.lane != LinkId::PING_LANE);
+                return (self.wants_ping || self.id.lane != LinkId::PING_LANE).then_some(conn);
             }
             LinkState::Down(_) if is_due => {
                 (self.state, self.is_expected) = (LinkState::Dialing, false);

@@ -57,7 +57,7 @@ struct Request {
     task: ProduceTask,
     /// Parts that are not settled, and registrations that parts wait for.
     left: usize,
-    parts: SmallVec<[Part; 1]>,
+    parts: SmallVec<Part, 1>,
     /// One for each part, filled in place. It reports a timeout until the part is settled.
     results: Vec<(u32, ProduceResult)>,
     appended_at: MonoTime,
@@ -92,7 +92,7 @@ impl Purgatory {
             awaits_registration: false,
         };
         let parts = match &batches[..] {
-            [one] => SmallVec::from_buf([part(one)]),
+            [one] => SmallVec::from([part(one)]),
             many => SmallVec::from_vec(many.iter().map(part).collect()),
         };
         let results = batches

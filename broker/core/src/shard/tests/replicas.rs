@@ -256,8 +256,8 @@ impl Nodes {
             own.disk.submit(op, disk_op);
         }
         // The outbox keeps its capacity, as in the server.
-        let messages: Vec<_> = own.out.messages.drain(..).collect();
-        let net: Vec<_> = own.out.net.drain(..).collect();
+        let messages: Vec<_> = std::mem::take(&mut own.out.messages);
+        let net: Vec<_> = std::mem::take(&mut own.out.net);
         for (_, message) in messages {
             match message {
                 Message::ShardEvent(ShardEvent::Dial { node: to, shard }) => {

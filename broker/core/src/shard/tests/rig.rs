@@ -187,7 +187,7 @@ impl Rig {
             }
         }
         // The outbox keeps its capacity, as in the server.
-        let ops: Vec<NetOp> = slot.out.net.drain(..).collect();
+        let ops: Vec<NetOp> = std::mem::take(&mut slot.out.net);
         for op in ops {
             self.net(shard, op);
         }

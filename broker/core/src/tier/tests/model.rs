@@ -57,7 +57,7 @@ impl World {
                 None
             }
             Err(_) => {
-                leader.next = Some(leader.register.load()).filter(|_| leader.writes_left > 0);
+                leader.next = (leader.writes_left > 0).then(|| leader.register.load());
                 None
             }
             Ok(Progress::Loaded(found)) => {
