@@ -68,14 +68,15 @@ restore_dependencies() {
     rm -rf "$partial"
 }
 
-# dependency_units: NAME-HASH and time of each that cargo has finished here. Old ones drop out, which bounds the archive.
+# dependency_units: the directory and time of each that cargo has finished here. Old ones drop out, which bounds the archive.
 dependency_units() {
-    find .fingerprint -name 'ringfence-*' -prune -o -name '*.json' -mtime "-$cache_days" -printf '%h %T@\n' | sort
+    find build -maxdepth 4 -path 'build/ringfence-*' -prune -o -path '*/fingerprint/*.json' -mtime "-$cache_days" -printf '%h %T@\n' |
+        sed 's,/fingerprint , ,' | sort
 }
 
 # save_dependencies: replaces the archive if this clone has compiled a dependency.
 save_dependencies() (
-    [[ -n ${RINGFENCE_CACHE:-} && -d target/debug/.fingerprint ]] || return 0
+    [[ -n ${RINGFENCE_CACHE:-} && -d target/debug/build ]] || return 0
     archive=$(dependency_archive)
     mkdir -p "${archive%/*}" && cd target/debug && exec 7>>.cargo-lock 8>"${archive%/*}/lock" || return
     [[ ! -e $archive ]] || ! dependency_units | cmp -s - .cached-units || return 0
@@ -83,11 +84,7 @@ save_dependencies() (
     find "${archive%/*}" -maxdepth 1 \( -name '*.tar.partial' -o -name '*.tar' -mtime "+$cache_days" \) -delete
     dependency_units >.cached-units
     # Cargo compares times, and only this format keeps their nanoseconds. The list comes last, to show that an archive is whole.
-    find .fingerprint build deps -mindepth 1 -maxdepth 1 | awk '
-        { hash = $1; sub(/.*-/, "", hash); sub(/\..*/, "", hash) }
-        FILENAME == ".cached-units" { wanted[hash]; next }
-        hash in wanted
-        END { print ".cached-units" }' .cached-units - | tar -cf "$archive.partial" --format posix --files-from - &&
+    awk '!seen[$1]++ { print $1 } END { print FILENAME }' .cached-units | tar -cf "$archive.partial" --format posix --files-from - &&
         sync "$archive.partial" && mv "$archive.partial" "$archive" && return
     rm -f .cached-units "$archive.partial"
     return 1
