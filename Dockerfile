@@ -1,5 +1,5 @@
 # Run it with --security-opt seccomp=packaging/seccomp.json: the default profile forbids io_uring.
-FROM rust:1-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends protobuf-compiler libprotobuf-dev
 WORKDIR /source
 COPY . .
