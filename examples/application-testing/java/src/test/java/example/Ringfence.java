@@ -2,8 +2,6 @@ package example;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.ObjectMapper;
 import java.io.IOException;
 import java.net.HttpURLConnection;
 import java.net.URI;
@@ -13,6 +11,8 @@ import java.util.List;
 import java.util.Map;
 import org.junit.jupiter.api.extension.AfterEachCallback;
 import org.junit.jupiter.api.extension.ExtensionContext;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.ObjectMapper;
 
 /** A JUnit extension that runs disposable brokers for one test. Copy this file into your project. */
 public final class Ringfence implements AfterEachCallback {
@@ -40,7 +40,7 @@ public final class Ringfence implements AfterEachCallback {
     }
 
     public String bootstrapServers() {
-        return addresses.get("kafka").asText();
+        return addresses.get("kafka").asString();
     }
 
     /**
@@ -57,7 +57,7 @@ public final class Ringfence implements AfterEachCallback {
     public long fired(String scenario) throws IOException {
         long fired = 0;
         for (JsonNode entry : request("GET", "", null).get("scenarios")) {
-            if (entry.get("scenario").asText().equals(scenario)) {
+            if (entry.get("scenario").asString().equals(scenario)) {
                 fired += entry.get("fired").asLong();
             }
         }
@@ -86,7 +86,7 @@ public final class Ringfence implements AfterEachCallback {
     }
 
     private JsonNode request(String method, String query, Map<String, ?> body) throws IOException {
-        var faults = URI.create("http://" + addresses.get("admin").asText() + "/api/v1/faults" + query);
+        var faults = URI.create("http://" + addresses.get("admin").asString() + "/api/v1/faults" + query);
         var connection = (HttpURLConnection) faults.toURL().openConnection();
         connection.setRequestMethod(method);
         connection.setReadTimeout(TIMEOUT_MS);
