@@ -25,7 +25,8 @@ def topic_settings(system: str) -> list[str]:
 
 def compile_clients(processes: Processes, lib: Path) -> None:
     sources = [SOURCES / f"{name}.java" for name in ("LatencyLoad", "RestartLoad", "RestartConsumers", "History")]
-    processes.spawn("javac", "javac", "-proc:none", "-cp", lib / "*", "-d", processes.directory / "classes", *sources)
+    options = ["--release", "25", "-proc:none"]
+    processes.spawn("javac", "javac", *options, "-cp", lib / "*", "-d", processes.directory / "classes", *sources)
     processes.wait_for_exit("javac")
 
 

@@ -63,7 +63,8 @@ class Relay:
         self._delay_ns = round(round_trip_ms * 1e6 / 2)
         self._program = processes.directory / "relay"
         source = Path(__file__).with_name("relay.c")
-        processes.spawn("cc", "cc", "-O2", "-Wall", "-Wextra", "-Werror", "-pthread", "-o", self._program, source)
+        options = ["-std=c23", "-O2", "-Wall", "-Wextra", "-Werror", "-pthread"]
+        processes.spawn("cc", "cc", *options, "-o", self._program, source)
         processes.wait_for_exit("cc")
 
     def distant(self, port: int) -> int:

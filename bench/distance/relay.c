@@ -6,7 +6,6 @@
 #include <netinet/tcp.h>
 #include <poll.h>
 #include <pthread.h>
-#include <stdbool.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
@@ -15,7 +14,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { SECOND = 1000000000 };
+constexpr int64_t SECOND = 1'000'000'000;
 
 struct chunk {
     STAILQ_ENTRY(chunk) link;
@@ -69,7 +68,7 @@ static void *forward(void *argument) {
         struct pollfd source = {.fd = open ? direction->source : -1, .events = POLLIN};
         if (wait <= 0) {
             open &= send_oldest(direction);
-        } else if (ppoll(&source, 1, &(struct timespec){wait / SECOND, wait % SECOND}, NULL) > 0) {
+        } else if (ppoll(&source, 1, &(struct timespec){wait / SECOND, wait % SECOND}, nullptr) > 0) {
             open = receive(direction);
         }
     }
@@ -77,7 +76,7 @@ static void *forward(void *argument) {
     close(direction->source);
     close(direction->sink);
     free(direction);
-    return NULL;
+    return nullptr;
 }
 
 static void start_direction(int source, int sink) {
@@ -89,7 +88,7 @@ static void start_direction(int source, int sink) {
     STAILQ_INIT(&direction->in_flight);
     if (setsockopt(sink, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int))) err(1, "TCP_NODELAY");
     pthread_t thread;
-    if (pthread_create(&thread, NULL, forward, direction)) errx(1, "cannot start a thread");
+    if (pthread_create(&thread, nullptr, forward, direction)) errx(1, "cannot start a thread");
     pthread_detach(thread);
 }
 
@@ -102,7 +101,7 @@ int main(int argc, char **argv) {
     // A wire does not wait for a core. Without the privilege, busy brokers lengthen the delay.
     if (sched_setscheduler(0, SCHED_FIFO, &(struct sched_param){.sched_priority = 1})) warn("no real-time priority");
     for (;;) {
-        int client = accept(STDIN_FILENO, NULL, NULL), server = socket(AF_INET, SOCK_STREAM, 0);
+        int client = accept(STDIN_FILENO, nullptr, nullptr), server = socket(AF_INET, SOCK_STREAM, 0);
         if (client < 0 || server < 0) err(1, "cannot take a connection");
         if (connect(server, (struct sockaddr *)&target, sizeof target) == 0) {
             start_direction(client, server);

@@ -61,7 +61,7 @@ class Results:
     runs: list[Run] = field(default_factory=list)
 
     @staticmethod
-    def from_json(text: str) -> "Results":
+    def from_json(text: str) -> Results:
         raw = json.loads(text)
         limits, runs = [Limit(**it) for it in raw["limits"]], [Run(**it) for it in raw["runs"]]
         return Results(raw["round_trip_ms"], raw["setup"], limits, runs)
