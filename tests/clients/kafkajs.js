@@ -5,12 +5,12 @@
 const { randomBytes } = require('crypto')
 const { existsSync, readFileSync } = require('fs')
 const { isDeepStrictEqual, parseArgs } = require('util')
+const { zstdCompressSync, zstdDecompressSync } = require('zlib')
 const { CompressionCodecs, CompressionTypes, ConfigResourceTypes, Kafka, logLevel } = require('kafkajs')
 const Cluster = require('kafkajs/src/cluster')
 const socketFactory = require('kafkajs/src/network/socketFactory')
 const lz4 = require('lz4-napi')
 const snappy = require('kafkajs-snappy')
-const zstd = require('@mongodb-js/zstd')
 
 CompressionCodecs[CompressionTypes.Snappy] = snappy
 CompressionCodecs[CompressionTypes.LZ4] = () => ({
@@ -18,8 +18,8 @@ CompressionCodecs[CompressionTypes.LZ4] = () => ({
   decompress: buffer => lz4.decompressFrame(buffer),
 })
 CompressionCodecs[CompressionTypes.ZSTD] = () => ({
-  compress: encoder => zstd.compress(encoder.buffer),
-  decompress: buffer => zstd.decompress(buffer),
+  compress: encoder => zstdCompressSync(encoder.buffer),
+  decompress: buffer => zstdDecompressSync(buffer),
 })
 
 const { values: options } = parseArgs({

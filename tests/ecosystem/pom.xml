@@ -6,7 +6,8 @@
   <artifactId>ecosystem</artifactId>
   <version>1</version>
   <properties>
-    <kafka.version>4.3.1</kafka.version>
+    <!-- The jars of connect-file and connect-mirror 4.4.0 could not be fetched. -->
+    <kafka.version>4.3.2</kafka.version>
   </properties>
   <dependencies>
     <dependency>
@@ -33,7 +34,7 @@
     <dependency>
       <groupId>org.apache.logging.log4j</groupId>
       <artifactId>log4j-slf4j-impl</artifactId>
-      <version>2.25.5</version>
+      <version>2.26.1</version>
     </dependency>
   </dependencies>
   <build>
@@ -41,7 +42,7 @@
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.6.1</version>
+        <version>3.11.0</version>
       </plugin>
     </plugins>
   </build>

@@ -1,11 +1,11 @@
 // The kafkajs client of read.sh. Its consumers start only at a group's offsets, so each case has a group.
+const { zstdDecompressSync } = require('zlib')
 const { CompressionCodecs, CompressionTypes, Kafka, logLevel } = require('kafkajs')
 const lz4 = require('lz4-napi')
-const zstd = require('@mongodb-js/zstd')
 
 CompressionCodecs[CompressionTypes.Snappy] = require('kafkajs-snappy')
 CompressionCodecs[CompressionTypes.LZ4] = () => ({ decompress: lz4.decompressFrame })
-CompressionCodecs[CompressionTypes.ZSTD] = () => ({ decompress: zstd.decompress })
+CompressionCodecs[CompressionTypes.ZSTD] = () => ({ decompress: zstdDecompressSync })
 
 const [bootstrap, topic, count, last, ...cases] = process.argv.slice(2)
 const kafka = new Kafka({

@@ -13,7 +13,8 @@ kcat)
             -X "fetch.message.max.bytes=${read%:*}" -X fetch.wait.max.ms=10
     done
     ;;
-java) exec java -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -XX:-UsePerfData -Xmx256m -cp "$home/java/lib/*" CleanedLog "${@:2}" ;;
+java) exec java -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -XX:-UsePerfData -Xmx256m --enable-native-access=ALL-UNNAMED \
+    -cp "$home/java/lib/*" CleanedLog "${@:2}" ;;
 kafkajs) NODE_PATH=$home/node/node_modules exec node "$here/read.js" "${@:2}" ;;
 franz-go | sarama | kafka-go) exec "$home/go/read" "$@" ;;
 *) exec "$home/python/bin/python" -B "$here/read.py" "$@" ;;
