@@ -20,6 +20,21 @@ need() {
     command -v "$1" >/dev/null || install_for "$@"
 }
 
+# need_recent COMMAND: Debian 12's is too old, so this says which version to install.
+need_recent() {
+    local name oldest question=--version pattern='(^v| |go)([0-9][0-9.]*)'
+    case $1 in
+    go) name=Go oldest=1.27 question=version ;;
+    javac) name=JDK oldest=25 ;;
+    mvn) name=Maven oldest=3.10 ;;
+    node) name=Node.js oldest=26 ;;
+    python3) name=Python oldest=3.15 ;;
+    esac
+    [[ $("$1" "$question" 2>/dev/null) =~ $pattern ]] && printf '%s\n' "$oldest" "${BASH_REMATCH[2]}" | sort -CV && return
+    echo "error: '$1' is missing or too old; install $name $oldest or newer" >&2
+    return 1
+}
+
 # apt_get ARGUMENT...: waits for the other stages of scripts/test, where apt-get itself would fail.
 apt_get() {
     flock --close /var/lib/apt apt-get "$@"
@@ -63,7 +78,7 @@ provide_or_skip() {
 fetch_jars() {
     echo "fetching the jars of $2" >&2
     # Maven leaves terminal escapes without a newline.
-    need mvn maven && mvn -q -B -f "$2" dependency:copy-dependencies -DoutputDirectory="$1" >&2 && echo >&2
+    need_recent mvn && mvn -q -B -f "$2" dependency:copy-dependencies -DoutputDirectory="$1" >&2 && echo >&2
 }
 
 # need_jars POM: its dependencies in $home/lib. The path is relative, because it is a part of the key.
@@ -78,10 +93,7 @@ python_version() {
 
 # create_venv DIRECTORY ARGUMENT...: a Python environment with what `pip install ARGUMENT...` installs.
 create_venv() {
-    # pip comes with this module, which Debian has in a package of its own.
-    { python3 -c 'import ensurepip' || install_for python3 python3 python3-venv; } &&
-        python3 -m venv "$1" &&
-        "$1/bin/pip" install --quiet --disable-pip-version-check "${@:2}"
+    need_recent python3 && python3 -m venv "$1" && "$1/bin/pip" install --quiet --disable-pip-version-check "${@:2}"
 }
 
 # What selects the one development build that all tests share. Its canaries are off until a test switches one on.
@@ -144,7 +156,7 @@ cargo_test() {
 need_rust() {
     PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin
     if ! command -v cargo >/dev/null; then
-        echo "Rust 1.90 or newer is needed and cargo is not in PATH; install it with rustup" >&2
+        echo "Rust 1.100 or newer is needed and cargo is not in PATH; install it with rustup" >&2
         return 1
     fi
     # For the allocator of rustc, which is faster on huge pages.

@@ -92,12 +92,22 @@ test_a_client_that_does_not_compile_fails() {
     echo 'create_venv() { :; }' >>scripts/lib/common.sh
     mkdir bin
     for tool in kcat python3 node npm go mvn javac jar; do
-        printf '#!/bin/sh\n[ "%s $1" != "$BROKEN" ]\n' "$tool" | install /dev/stdin "bin/$tool"
+        printf '#!/bin/sh\necho v99\n[ "%s $1" != "$BROKEN" ]\n' "$tool" | install /dev/stdin "bin/$tool"
     done
     PATH=$PWD/bin:$PATH
     BROKEN='go build' fails scripts/clients setup
     BROKEN='javac -J-XX:TieredStopAtLevel=1' fails scripts/clients setup
     BROKEN='mvn -q' scripts/clients setup | grep '^skipped: java'
+}
+
+test_an_old_tool_is_refused() {
+    mkdir bin
+    printf '#!/bin/sh\necho "$VERSION"\n' | install /dev/stdin bin/mvn
+    PATH=$PWD/bin:$PATH
+    VERSION='Apache Maven 3.10.0' need_recent mvn
+    VERSION='Apache Maven 4.0.0' need_recent mvn
+    VERSION='' fails need_recent mvn
+    VERSION='Apache Maven 3.9.11' fails need_recent mvn 2>&1 | grep 'install Maven 3.10 or newer'
 }
 
 fill() {
