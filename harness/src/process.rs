@@ -680,12 +680,11 @@ pub fn is_root() -> bool {
 /// The folder of the build that this test belongs to: `target/<profile>`.
 #[must_use]
 pub fn target_dir() -> PathBuf {
-    let mut dir = std::env::current_exe().expect("a running program has a path");
-    dir.pop();
-    if dir.ends_with("deps") {
-        dir.pop();
-    }
-    dir
+    let program = std::env::current_exe().expect("a running program has a path");
+    // Cargo puts a test into `build/PACKAGE/HASH/out`.
+    let is_test = program.parent().is_some_and(|dir| dir.ends_with("out"));
+    let dir = program.ancestors().nth(if is_test { 5 } else { 1 });
+    dir.expect("it is inside the build").to_owned()
 }
 
 /// The `ringfence` program of this build, built first unless `RINGFENCE_BUILT` says that the caller did.
