@@ -26,7 +26,7 @@ impl JavaClient {
         let source = dir.path().join(format!("{class}.java"));
         fs::write(&source, code)?;
         let jar = lib.join(format!("kafka-clients-{}.jar", kafka::version(lib)?));
-        let options = ["-Xlint:all", "-Werror", "-proc:none", "-cp"];
+        let options = ["--release", "25", "-Xlint:all", "-Werror", "-proc:none", "-cp"];
         kafka::output(Command::new("javac").args(options).arg(jar).arg(source))
             .map_err(|error| format!("cannot compile the client with javac: {error}"))?;
         // The last class path counts.

@@ -174,6 +174,6 @@ pub(super) fn output(command: &mut Command) -> Outcome<String> {
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     match output.status.success() {
         true => Ok(printed),
-        false => Err(format!("{command:?} failed; Kafka needs Java 17 or newer:\n{printed}").into()),
+        false => Err(format!("{command:?} failed; the comparison needs Java 25 or newer:\n{printed}").into()),
     }
 }
