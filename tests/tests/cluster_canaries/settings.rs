@@ -77,6 +77,15 @@ fn a_deletion_that_nobody_chose_is_caught() {
 }
 
 #[test]
+fn producers_that_expire_before_the_cluster_tells_the_time_are_caught() {
+    assert_mode_catches(
+        Bug::Engine(Engine::TrustsClockAtStart),
+        scripted(Scenario::Unchosen, &["no recorded time"]),
+        "has forgotten the producers",
+    );
+}
+
+#[test]
 fn a_wrong_minimum_for_a_partition_with_few_replicas_is_caught() {
     for (canary, symptom) in [
         (Canary::MinIsrExceedsReplicas, "with all its replicas commits"),

@@ -26,6 +26,8 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
         leave_to_defaults(cluster, &["retention.ms"])?;
     } else if plan.has("absent setting") {
         lose_setting(cluster)?;
+    } else if plan.has("no recorded time") {
+        start_unrecorded(cluster, victim)?;
     } else if plan.has("all clocks") {
         start_ahead(cluster, &nodes, false)?;
     } else {
@@ -54,6 +56,32 @@ fn start_ahead(cluster: &mut Cluster, nodes: &[NodeId], wipes: bool) -> Result<(
     restart(cluster, nodes)?;
     cluster.data_lost.clear();
     Ok(())
+}
+
+/// As after an upgrade, nothing contradicts the host's clock until the controller answers. A producer that expired by then
+/// could have a retry stored twice.
+fn start_unrecorded(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
+    let at = cluster.partitions()[0];
+    let knows_producers = |cluster: &Cluster| {
+        (cluster.process(node)).is_some_and(|it| it.store(at).producers(at).next().is_some())
+    };
+    cluster.set_retention(Some(DAY_MS))?;
+    cluster.expect("a producer has written", knows_producers)?;
+    cluster.run_for(RETENTION_NS)?;
+    cluster.crash(node, Crash::Kill);
+    let host = cluster.hosts.get_mut(&node).expect("it is a member");
+    host.persisted.last_time_ms = None;
+    cluster.set_clock_error(node, Some(MONTH_MS));
+    cluster.isolated.insert(node);
+    cluster.start(node);
+    cluster.run_for(RETENTION_NS)?;
+    if !knows_producers(cluster) {
+        return Err(Violation(format!(
+            "node {node} has forgotten the producers of {at}"
+        )));
+    }
+    cluster.isolated.remove(&node);
+    cluster.expect("the broker is back in sync", |cluster| cluster.has_in_sync(3))
 }
 
 /// Every file has a short retention, which a flag overrules until it is forgotten.

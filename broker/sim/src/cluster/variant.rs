@@ -193,6 +193,7 @@ const UNCHOSEN: &[Choice] = &[choice(
         "one clock",
         "clock of a new disk",
         "all clocks",
+        "no recorded time",
         "absent setting",
         "backfill",
     ],
