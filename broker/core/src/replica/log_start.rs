@@ -49,6 +49,7 @@ impl LastReport {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct FollowerStart {
     session: u64,
+    generation: u64,
     start: Offset,
     /// The highest log start reported in this session.
     highest: Offset,
@@ -64,22 +65,46 @@ struct FollowerStart {
 pub(crate) struct LogStarts {
     /// The minimum log start for joining the ISR.
     required: Offset,
+    /// Of the session in which each follower has fetched last.
     followers: BTreeMap<NodeId, FollowerStart>,
+    /// Of the session before that. It is the live one if that fetch was a late one, and its report would not be repeated.
+    displaced: BTreeMap<NodeId, FollowerStart>,
     /// For replicas that no clean election can choose: the first start that each still owes, and until when deletions wait for it.
     owed: BTreeMap<NodeId, (Offset, MonoTime)>,
 }
 
 impl LogStarts {
-    /// Returns the follower's entry, or `None` if the follower has since opened a newer session.
+    /// Returns the session's entry, or `None` if it is older than the current one and has not fetched lately.
     fn entry(&mut self, follower_id: FollowerIdentity) -> Option<&mut FollowerStart> {
-        let known = self.followers.entry(follower_id.node).or_default();
-        if follower_id.session > known.session {
-            *known = FollowerStart {
-                session: follower_id.session,
-                ..FollowerStart::default()
-            };
+        let FollowerIdentity { node, session, .. } = follower_id;
+        if self.displaced.get(&node).is_some_and(|it| it.session == session) {
+            return self.displaced.get_mut(&node);
         }
-        (follower_id.session == known.session).then_some(known)
+        if self.followers.get(&node).is_none_or(|it| it.session < session) {
+            self.switch_to(follower_id);
+        }
+        self.followers.get_mut(&node).filter(|it| it.session == session)
+    }
+
+    #[cold]
+    fn switch_to(&mut self, follower_id: FollowerIdentity) {
+        let FollowerIdentity {
+            node,
+            generation,
+            session,
+        } = follower_id;
+        let resumed = self.displaced.remove(&node).filter(|it| it.session == session);
+        let known = resumed.unwrap_or(FollowerStart {
+            session,
+            generation,
+            ..FollowerStart::default()
+        });
+        let before = self.followers.insert(node, known);
+        self.displaced.extend(
+            before
+                .filter(|it| it.generation == generation)
+                .map(|it| (node, it)),
+        );
     }
 
     pub(crate) fn reported(&mut self, follower_id: FollowerIdentity, start: Offset) {
@@ -113,6 +138,12 @@ impl LogStarts {
 
     /// Records a fetch from `offset`.
     pub(crate) fn fetched(&mut self, follower_id: FollowerIdentity, offset: Offset, is_valid: bool) {
+        // A follower that learns a new number of shards for this broker moves to another connection, which may be older.
+        let has_moved =
+            |it: &FollowerStart| it.session != follower_id.session && it.generation <= follower_id.generation;
+        if self.followers.get(&follower_id.node).is_some_and(has_moved) {
+            self.switch_to(follower_id);
+        }
         if let Some(known) = self.entry(follower_id) {
             known.refusals = if is_valid {
                 0
@@ -200,6 +231,43 @@ mod tests {
         let mut starts = LogStarts::default();
         starts.reported(session(1), Offset(50));
         starts.fetched(session(2), Offset(100), true);
+        starts.reported(session(1), Offset(60));
+        assert_eq!(starts.of(NodeId(2)), Offset(0));
+    }
+
+    #[test]
+    fn a_replica_that_moves_to_an_older_connection_is_heard_there() {
+        let mut starts = LogStarts::default();
+        starts.fetched(session(2), Offset(100), true);
+        starts.reported(session(2), Offset(25));
+        starts.fetched(session(1), Offset(100), true);
+        assert_eq!(starts.of(NodeId(2)), Offset(0));
+        starts.reported(session(1), Offset(42));
+        assert_eq!(starts.of(NodeId(2)), Offset(42));
+    }
+
+    #[test]
+    fn a_late_fetch_on_another_connection_costs_no_report() {
+        for (live, late) in [(1, 2), (2, 1)] {
+            let mut starts = LogStarts::default();
+            starts.fetched(session(live), Offset(100), true);
+            starts.fetched(session(late), Offset(7), true);
+            starts.reported(session(live), Offset(50));
+            starts.fetched(session(live), Offset(100), true);
+            assert_eq!(starts.of(NodeId(2)), Offset(50));
+        }
+    }
+
+    #[test]
+    fn a_late_fetch_of_an_earlier_run_counts_for_nothing() {
+        let mut starts = LogStarts::default();
+        starts.reported(session(1), Offset(50));
+        let restarted = FollowerIdentity {
+            generation: 2,
+            ..session(2)
+        };
+        starts.fetched(restarted, Offset(100), true);
+        starts.fetched(session(1), Offset(100), true);
         starts.reported(session(1), Offset(60));
         assert_eq!(starts.of(NodeId(2)), Offset(0));
     }
