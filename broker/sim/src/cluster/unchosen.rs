@@ -63,7 +63,8 @@ fn start_ahead(cluster: &mut Cluster, nodes: &[NodeId], wipes: bool) -> Result<(
 fn start_unrecorded(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
     let at = cluster.partitions()[0];
     let knows_producers = |cluster: &Cluster| {
-        (cluster.process(node)).is_some_and(|it| it.store(at).producers(at).next().is_some())
+        let process = cluster.hosts[&node].process.as_ref();
+        process.is_some_and(|it| it.store(at).producers(at).next().is_some())
     };
     cluster.set_retention(Some(DAY_MS))?;
     cluster.expect("a producer has written", knows_producers)?;
