@@ -256,8 +256,8 @@ impl Nodes {
             own.disk.submit(op, disk_op);
         }
         // The outbox keeps its capacity, as in the server.
-        let messages: Vec<_> = std::mem::take(&mut own.out.messages);
-        let net: Vec<_> = std::mem::take(&mut own.out.net);
+        let messages = Vec::from_iter(own.out.messages.drain(..));
+        let net = Vec::from_iter(own.out.net.drain(..));
         for (_, message) in messages {
             match message {
                 Message::ShardEvent(ShardEvent::Dial { node: to, shard }) => {

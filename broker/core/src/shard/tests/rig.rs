@@ -187,7 +187,7 @@ impl Rig {
             }
         }
         // The outbox keeps its capacity, as in the server.
-        let ops: Vec<NetOp> = std::mem::take(&mut slot.out.net);
+        let ops = Vec::from_iter(slot.out.net.drain(..));
         for op in ops {
             self.net(shard, op);
         }
