@@ -37,8 +37,7 @@ fn a_rebuilt_host_weakens_no_default() {
 
 #[test]
 fn no_clock_absent_setting_or_old_timestamp_deletes() {
-    told(Scenario::Unchosen, 5);
-    told_with(Scenario::Unchosen, &["no recorded time"], 1);
+    told(Scenario::Unchosen, 6);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use ringfence_engine::io::sim::Crash;
 use ringfence_protocol::native::NodeId;
 
 use super::rebuilt_host::{RETENTION_NS, leave_to_defaults};
-use super::{Cluster, Plan, Scenario};
+use super::{Cluster, Plan, Scenario, sickness};
 use crate::Violation;
 
 const DAY_MS: u64 = 86_400_000;
@@ -76,12 +76,19 @@ fn start_unrecorded(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation
     cluster.isolated.insert(node);
     cluster.start(node);
     cluster.run_for(RETENTION_NS)?;
+    cluster.isolated.remove(&node);
+    // Records from a leader would bring the producers back.
+    sickness::cut_off(cluster, node);
+    cluster.expect("the broker opens its replica", |cluster| {
+        let process = cluster.hosts[&node].process.as_ref();
+        process.is_some_and(|it| it.view(at).is_some())
+    })?;
     if !knows_producers(cluster) {
         return Err(Violation(format!(
             "node {node} has forgotten the producers of {at}"
         )));
     }
-    cluster.isolated.remove(&node);
+    cluster.heal();
     cluster.expect("the broker is back in sync", |cluster| cluster.has_in_sync(3))
 }
 
