@@ -7,7 +7,7 @@ use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::native::{AlterTopic, NodeId, Request};
 
-use super::{Cluster, SECOND, environment, late_moves, store};
+use super::{CONVERGENCE_NS, Cluster, SECOND, environment, late_moves, store};
 use crate::Violation;
 
 /// Longer than the interval at which retention runs.
@@ -129,16 +129,24 @@ pub(super) fn leave_to_defaults(cluster: &mut Cluster, keys: &[&str]) -> Result<
         set: Vec::new(),
         unset: keys.iter().map(ToString::to_string).collect(),
     });
-    cluster
-        .control
-        .administer(cluster.now_at(NodeId(0)), request, TopicId::default());
-    cluster.flush_controller();
-    cluster.expect("the topic follows the defaults", |cluster| {
-        cluster
-            .topics()
+    let follows_defaults = |cluster: &Cluster| {
+        let topics = cluster.topics();
+        topics
             .iter()
             .all(|topic| !keys.iter().any(|key| topic.config.is_chosen(key)))
-    })
+    };
+    // A controller failover may lose the request.
+    for _ in 0..CONVERGENCE_NS / SECOND {
+        let now = cluster.now_at(NodeId(0));
+        cluster
+            .control
+            .administer(now, request.clone(), TopicId::default());
+        cluster.flush_controller();
+        if cluster.wait(SECOND, follows_defaults)? {
+            break;
+        }
+    }
+    cluster.expect("the topic follows the defaults", follows_defaults)
 }
 
 /// Stops a broker, and checks that the other two commit nothing.
