@@ -252,6 +252,9 @@ impl Report {
         if self.verify {
             mark_deleted(named, &mut found);
         }
+        for (path, _) in found.iter().filter(|(_, kind)| matches!(kind, Kind::Segment(_))) {
+            self.ends.insert(path, None);
+        }
         found.iter().try_for_each(|(path, kind)| self.file(path, *kind))?;
         let ends = std::mem::take(&mut self.ends);
         if !self.records {

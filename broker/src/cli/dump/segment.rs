@@ -52,7 +52,7 @@ pub(super) fn dump(report: &mut Report, path: &Path, base: Offset) -> Result<(),
         classify_tail(report, &walk, sealed, &fault)?;
     }
     if report.problems == problems {
-        report.ends.insert(path, next.0);
+        report.ends.insert(path, Some(next.0));
     }
     if sealed.is_none() {
         compare_name(report, path, next)?;

@@ -8,12 +8,12 @@ use ringfence_engine::names::{JOURNAL, LOGS};
 
 use super::{Discarded, Kind, collect};
 
-/// Where the batches of each dumped segment ended, unless they ended in damage.
+/// Where the batches of each listed segment ended; `None` if they ended in damage.
 #[derive(Debug, Default)]
-pub(super) struct SegmentEnds(BTreeMap<PathBuf, u64>);
+pub(super) struct SegmentEnds(BTreeMap<PathBuf, Option<u64>>);
 
 impl SegmentEnds {
-    pub(super) fn insert(&mut self, segment: &Path, end: u64) {
+    pub(super) fn insert(&mut self, segment: &Path, end: Option<u64>) {
         self.0
             .insert(std::path::absolute(segment).unwrap_or_default(), end);
     }
@@ -43,12 +43,37 @@ impl SegmentEnds {
     fn gaps(&self, dir: &Path, is_whole: bool) -> Vec<Range<u64>> {
         let (mut gaps, mut from) = (Vec::new(), is_whole.then_some(0));
         for (path, kind) in collect(dir).unwrap_or_default() {
-            if let Kind::Segment(base) = kind {
+            let end = self.0.get(&path);
+            // A running broker may have created the file after the dump listed the directory.
+            let is_new = is_whole && end.is_none();
+            if let Kind::Segment(base) = kind
+                && !is_new
+            {
                 gaps.extend(from.map(|from| from..base.0));
-                from = self.0.get(&path).copied();
+                from = end.copied().flatten();
             }
         }
         gaps.extend(from.map(|from| from..u64::MAX));
         gaps
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_segment_that_is_created_during_the_dump_is_left_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let [first, second] = [0, 7].map(|base| dir.path().join(format!("{base:020}.log")));
+        for path in [&first, &second] {
+            std::fs::write(path, b"").unwrap();
+        }
+        let mut ends = SegmentEnds::default();
+        assert_eq!(ends.gaps(dir.path(), true).pop(), Some(0..u64::MAX));
+        ends.insert(&first, Some(5));
+        assert_eq!(ends.gaps(dir.path(), true), [0..0, 5..u64::MAX]);
+        ends.insert(&second, None);
+        assert_eq!(ends.gaps(dir.path(), true), [0..0, 5..7]);
     }
 }
