@@ -11,6 +11,8 @@ use object_store::Error;
 use ringfence_core::tier::TierError;
 
 const MAX_MESSAGE_CHARS: usize = 600;
+const MALFORMED: &str =
+    "an address or a token in the options, the environment, a file of credentials or a response is malformed";
 /// Parts of the error codes with which a store says that another writer has the key.
 const CONFLICT_CODES: [&str; 3] = [
     "AlreadyExists",
@@ -72,6 +74,8 @@ pub(super) fn describe(error: &Error) -> String {
         text += "; name the PEM file of the store's CA in SSL_CERT_FILE or, for S3, in AWS_CA_BUNDLE";
     } else if text.contains("CaUsedAsEndEntity") {
         text += "; reissue the store's certificate with `-addext basicConstraints=critical,CA:FALSE`";
+    } else if text.contains("Invalid URI") || text.contains("Invalid Header Value") {
+        text = format!("{MALFORMED} ({text})");
     }
     text
 }
@@ -85,7 +89,7 @@ pub(super) fn one_line(text: &str) -> String {
         .collect()
 }
 
-/// The library panics on text that does not fit into a request. Options are checked beforehand, but it also takes such text from
+/// The library can panic on text that does not fit into a request. Options are checked beforehand, but it also takes such text from
 /// key files, token files and responses.
 pub(super) async fn catch_panic<T>(
     request: impl Future<Output = Result<T, TierError>>,
@@ -107,7 +111,7 @@ fn of_panic(panic: &dyn std::any::Any) -> TierError {
         .map(String::as_str)
         .or(panic.downcast_ref::<&str>().copied());
     TierError::Bucket(one_line(&format!(
-        "an address or a token in the options, the environment, a file of credentials or a response is malformed ({})",
+        "{MALFORMED} ({})",
         message.unwrap_or_default()
     )))
 }
