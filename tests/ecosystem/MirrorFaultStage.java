@@ -256,6 +256,7 @@ final class MirrorFaultStage {
     private void createOn(String topic, List<Integer> brokers) throws Exception {
         there.admin.createTopics(List.of(new NewTopic(topic, Map.of(0, brokers)).configs(Map.of("min.insync.replicas", "1")))).all().get();
         there.awaitLeader(topic, brokers.get(0), brokers.size());
+        there.awaitServed(topic);
         there.write(topic, 10);
     }
 

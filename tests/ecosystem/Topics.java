@@ -89,7 +89,12 @@ final class Topics {
     void create(String topic, int partitions, Map<String, String> settings) throws Exception {
         short brokers = (short) admin.describeCluster().nodes().get().size();
         admin.createTopics(List.of(new NewTopic(topic, partitions, brokers).configs(settings))).all().get();
-        Checks.eventually(() -> partitions(topic));
+        awaitServed(topic);
+    }
+
+    /** If Kafka refuses a producer's first batch but takes the second, it never takes the first. */
+    void awaitServed(String topic) throws Exception {
+        Checks.eventually(() -> ends(topic));
     }
 
     Set<String> names() throws Exception {
