@@ -258,9 +258,11 @@ impl Cluster {
         }
     }
 
-    /// Checks that no ISR member lacks committed records, or at most one voter.
+    /// Checks that no ISR member lacks committed records, or at most one voter. The same holds for the log start, and
+    /// that may be another voter, because the winner of a comparison adopts the highest one.
     fn check_synced(&self, at: PartitionId, record: &PartitionRecord, memory: bool) -> Result<(), Violation> {
-        let (committed, mut may_lack) = (self.judge.committed(at), record.has_voters());
+        let committed = self.judge.committed(at);
+        let [mut may_lack_records, mut may_lack_start] = [record.has_voters(); 2];
         for node in complete_replicas(record) {
             let host = &self.hosts[&node];
             let process = host.process.as_ref();
@@ -280,8 +282,11 @@ impl Cluster {
                     .map(|span| span.start.0),
                 false => Some(0),
             };
+            let lacks_records = synced < committed;
             // The skipped voter may copy the batch in which the log starts.
-            let start = match remote.filter(|_| record.isr.contains(&node)) {
+            let start = match remote
+                .filter(|_| record.isr.contains(&node) || (lacks_records && record.has_voters()))
+            {
                 Some(remote) => self.check_start(
                     at,
                     node,
@@ -292,10 +297,13 @@ impl Cluster {
                 ),
                 None => Ok(()),
             };
-            if (synced < committed || start.is_err()) && !std::mem::take(&mut may_lack) {
-                return start.and(Err(Violation(format!(
+            if start.is_err() && !std::mem::take(&mut may_lack_start) {
+                return start;
+            }
+            if lacks_records && !std::mem::take(&mut may_lack_records) {
+                return Err(Violation(format!(
                     "{at}: node {node} is in sync with {synced} records, and {committed} are committed: {record:?}"
-                ))));
+                )));
             }
         }
         Ok(())
