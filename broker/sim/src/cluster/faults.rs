@@ -249,7 +249,9 @@ impl Cluster {
             && self.isolated.is_empty()
             && self.topics().iter().all(|topic| {
                 topic.partitions.iter().all(|record| {
-                    let others = record.isr.iter().filter(|other| **other != node).count();
+                    // The controller may not have stored yet that another member was wiped.
+                    let is_intact = |other: &&NodeId| **other != node && !self.data_lost.contains(other);
+                    let others = record.isr.iter().filter(is_intact).count();
                     let min_isr = topic.settings.min_insync_replicas as usize;
                     !record.replicas.contains(&node)
                         || others >= min_isr.max(1 + usize::from(record.has_voters()))
