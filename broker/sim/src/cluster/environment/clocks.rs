@@ -31,6 +31,8 @@ pub(in crate::cluster) struct Clocks {
     slightly_wrong: BTreeSet<NodeId>,
     /// Those that started behind, without an earlier time. Only a majority of right clocks can correct them.
     in_the_past: BTreeSet<NodeId>,
+    /// There has been such a one. Other new brokers keep its time also after it has restarted.
+    has_had_past: bool,
     boots_wrong: bool,
 }
 
@@ -40,6 +42,7 @@ impl Clocks {
             wrong: BTreeMap::new(),
             slightly_wrong: BTreeSet::new(),
             in_the_past: BTreeSet::new(),
+            has_had_past: false,
             boots_wrong,
         }
     }
@@ -78,8 +81,7 @@ impl Cluster {
     pub(in crate::cluster) fn is_in_the_past(&self, node: NodeId) -> bool {
         let clocks = &self.environment.clocks;
         let is_new = self.hosts[&node].persisted.last_time_ms.is_none();
-        (clocks.in_the_past.contains(&node) && clocks.error_ms(node) < 0)
-            || (is_new && !clocks.in_the_past.is_empty())
+        (clocks.in_the_past.contains(&node) && clocks.error_ms(node) < 0) || (is_new && clocks.has_had_past)
     }
 
     pub(super) fn step_clock(&mut self, node: NodeId, until: u64) {
@@ -131,6 +133,7 @@ impl Cluster {
             until: self.now + environment.rng.between(100, 20_000) * MS,
         };
         let is_in_the_past = is_new && step.error_ms < 0;
+        environment.clocks.has_had_past |= is_in_the_past;
         environment
             .clocks
             .in_the_past
