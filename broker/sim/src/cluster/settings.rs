@@ -148,6 +148,7 @@ impl Variety {
                     | Scenario::QuorumFailover
                     | Scenario::Drives
                     | Scenario::ElectedInBackoff
+                    | Scenario::Unchosen
             )
         ) {
             flags.insert("leader.replication.throttled.rate", "0");
