@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ringfence_core::metadata::records::PartitionRecord;
 use ringfence_engine::io::DiskError;
 use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::sim::Crash;
@@ -172,6 +173,9 @@ fn fill_all(workload: &mut impl Workload, at: PartitionId) -> Result<(), Violati
     };
     cluster.crash(leader, Crash::Kill);
     workload.expect("another full replica takes over", |cluster| {
+        // A follower that has only just run out of space can leave the ISR before the controller learns of the crash.
+        let was_left_alone = |it: PartitionRecord| it.leader == Some(leader) && it.isr == [leader];
         cluster.leader_of(at).is_some_and(|node| node != leader)
+            || cluster.record(at).is_some_and(was_left_alone)
     })
 }
