@@ -219,10 +219,13 @@ fn the_admin_port_responds_without_descriptors() {
         .arg(format!("--nofile={limit}:"))
         .status();
     assert!(limited.expect("util-linux is there").success());
-    let idle: Vec<_> = (0..50)
-        .map(|_| std::net::TcpStream::connect(f.broker.setup.native).expect("the kernel takes it"))
-        .collect();
-    ringfence_tests::process::wait_until("all descriptors are in use", || free() >= limit);
+    let connect = || std::net::TcpStream::connect(f.broker.setup.native).expect("the kernel takes it");
+    let mut idle: Vec<_> = (0..50).map(|_| connect()).collect();
+    // The ring accepts by the limit that it started with, so no connection is left waiting for a descriptor that a file frees.
+    ringfence_tests::process::wait_until("all descriptors are in use", || {
+        idle.push(connect());
+        free() >= limit
+    });
     for _ in 0..5 {
         assert_eq!(f.broker.admin("/livez"), "ok\n");
     }
