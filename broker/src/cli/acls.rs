@@ -156,6 +156,7 @@ impl Rule {
                 Api::CreateAcls.header(VERSION),
                 CreateAclsRequest {
                     acls: self.bindings(),
+                    source: None,
                 },
             )
             .await?;
@@ -183,6 +184,7 @@ impl Rule {
             host: Some(host),
             operation,
             permission,
+            with_sources: None,
         };
         let request = DeleteAclsRequest {
             filters: self.bindings().into_iter().map(filter).collect(),
@@ -215,6 +217,7 @@ async fn list(remote: &Remote, principal: Option<String>) -> Result<Vec<AclBindi
         host: None,
         operation: ANY,
         permission: ANY,
+        with_sources: None,
     };
     let response: DescribeAclsResponse = remote.call(Api::DescribeAcls.header(VERSION), filter).await?;
     CliError::check(response.error, response.message.as_ref())?;

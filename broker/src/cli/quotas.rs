@@ -173,7 +173,7 @@ impl Whom {
     ) -> Result<(), CliError> {
         let request = AlterQuotasRequest {
             entries: vec![QuotaChange { entity, operations }],
-            validate_only: false,
+            ..AlterQuotasRequest::default()
         };
         let response: AlterQuotasResponse = self
             .remote

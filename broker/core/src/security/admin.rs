@@ -13,7 +13,7 @@ use ringfence_protocol::scram::{ITERATIONS, Verifier};
 use super::acl::{Acl, MAX_TEXT_BYTES, check_filter, first_candidate, selects};
 use super::registry::{Edit, write_revocation};
 use super::room::Room;
-use super::state::{Write, write_acl, write_user};
+use super::state::{Sources, Write, write_acl, write_user};
 use super::{Access, SecurityState};
 use crate::budget::Budget;
 use crate::settings::memory::StateKind;
@@ -220,6 +220,7 @@ fn describe_acls(state: Given<'_>, filter: &AclFilter) -> DescribeAclsResponse {
         host: acl.host.clone(),
         operation: acl.operation,
         permission: acl.permission,
+        sources: described(filter.with_sources, || Some(state.ok()?.acl_sources(acl))),
     };
     let resources = selected
         .chunk_by(|a, b| {
@@ -256,11 +257,38 @@ pub(super) fn push(
         .ok_or(NO_MEMORY)
 }
 
+/// The sources of an ACL or a quota in a response.
+pub(super) fn described(
+    is_asked: Option<bool>,
+    sources: impl FnOnce() -> Option<Sources>,
+) -> Option<Vec<String>> {
+    is_asked.filter(|it| *it)?;
+    Some(sources()?.into_iter().collect())
+}
+
+/// The sources of an ACL or a quota that is set again. What an operator sets is the cluster's own.
+pub(super) fn sources_after(mut known: Sources, source: Option<&String>) -> Result<Sources, Failure> {
+    let Some(source) = source else {
+        return Ok(Sources::new());
+    };
+    known.insert(source.clone());
+    let fits = known.iter().map(String::len).sum::<usize>() <= MAX_TEXT_BYTES;
+    fits.then_some(known).ok_or(invalid(
+        "it is a copy from too many clusters; remove it, and the mirror copies it again",
+    ))
+}
+
 fn create_acls(state: Given<'_>, request: &CreateAclsRequest, writes: &mut Edits<'_>) -> CreateAclsResponse {
     let results = request.acls.iter().map(|binding| {
         let (error, message) = status(&state.and_then(|state| {
             let acl = Acl::try_from(binding.clone()).map_err(invalid)?;
-            push(state, writes, write_acl(&acl, true), !state.acls().contains(&acl))
+            let sources = sources_after(state.acl_sources(&acl), request.source.as_ref())?;
+            push(
+                state,
+                writes,
+                write_acl(&acl, Some(sources)),
+                !state.acls().contains(&acl),
+            )
         }));
         AclResult { error, message }
     });
@@ -305,7 +333,7 @@ fn delete_acls(state: Given<'_>, request: &DeleteAclsRequest, writes: &mut Edits
     let results = results.collect();
     writes
         .list
-        .extend(deleted.into_iter().map(|acl| write_acl(acl, false).into()));
+        .extend(deleted.into_iter().map(|acl| write_acl(acl, None).into()));
     DeleteAclsResponse {
         throttle_ms: 0,
         results,

@@ -11,9 +11,11 @@ use ringfence_protocol::kafka::security::{
 use serde::{Deserialize, Serialize};
 
 use super::acl::MAX_TEXT_BYTES;
-use super::admin::{Edits, Failure, Given, UNKNOWN_ENTITY_TYPE, invalid, push, status};
+use super::admin::{
+    Edits, Failure, Given, UNKNOWN_ENTITY_TYPE, described, invalid, push, sources_after, status,
+};
 use super::registry::Edit;
-use super::state::{QUOTAS, Write};
+use super::state::{QUOTAS, Sources, Write};
 use crate::metadata::records::encode;
 use crate::quota::{Entity, Limits, Name, Resource};
 
@@ -30,6 +32,9 @@ const ANY: i8 = 2;
 pub(super) struct QuotaRecord {
     pub(super) entity: Entity,
     pub(super) limits: Limits,
+    /// By the key of each limit that is a copy.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) sources: BTreeMap<String, Sources>,
 }
 
 fn to_wire(entity: &Entity) -> Vec<EntityPart> {
@@ -126,6 +131,7 @@ pub(super) fn describe(state: Given<'_>, filter: &DescribeQuotasRequest) -> Desc
                     .map(|(key, value)| QuotaValue {
                         key: key.clone(),
                         value: *value,
+                        sources: described(filter.with_sources, || state.quota_sources(entity).remove(key)),
                     })
                     .collect(),
             });
@@ -164,12 +170,26 @@ fn changed(mut limits: Limits, operations: &[QuotaOperation]) -> Result<Limits, 
     Ok(limits)
 }
 
-fn record(entity: Entity, limits: Limits) -> Write {
-    let id = BASE64_URL_SAFE_NO_PAD.encode(digest::digest(&digest::SHA256, &encode(&entity)));
+fn record(record: QuotaRecord) -> Write {
+    let id = BASE64_URL_SAFE_NO_PAD.encode(digest::digest(&digest::SHA256, &encode(&record.entity)));
     (
         format!("{QUOTAS}{id}"),
-        (!limits.is_empty()).then(|| encode(QuotaRecord { entity, limits })),
+        (!record.limits.is_empty()).then(|| encode(record)),
     )
+}
+
+fn changed_sources(
+    mut all: BTreeMap<String, Sources>,
+    operations: &[QuotaOperation],
+    source: Option<&String>,
+) -> Result<BTreeMap<String, Sources>, Failure> {
+    for operation in operations {
+        let known = all.remove(&operation.key).unwrap_or_default();
+        if source.is_some() && !operation.remove {
+            all.insert(operation.key.clone(), sources_after(known, source)?);
+        }
+    }
+    Ok(all)
 }
 
 pub(super) fn alter(
@@ -193,9 +213,19 @@ pub(super) fn alter(
             let is_new = old.is_empty() && !new.is_empty();
             let keys = Resource::ALL.map(Resource::key).into_iter();
             let named = keys.filter(|key| entry.operations.iter().any(|it| it.key == *key));
+            let sources = changed_sources(
+                state.quota_sources(&entity),
+                &entry.operations,
+                request.source.as_ref(),
+            )?;
             let edit = Edit {
                 named: named.map(str::to_owned).collect(),
-                ..record(entity, new).into()
+                ..record(QuotaRecord {
+                    entity,
+                    limits: new,
+                    sources,
+                })
+                .into()
             };
             push(state, writes, edit, is_new)
         }));

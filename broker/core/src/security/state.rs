@@ -20,7 +20,7 @@ use super::quotas::QuotaRecord;
 use crate::NodeId;
 use crate::metadata::records::{decode, encode};
 use crate::metadata::{MetadataError, Versioned};
-use crate::quota::Quotas;
+use crate::quota::{Entity, Quotas};
 use crate::settings::group::GroupOverrides;
 use crate::settings::live::{Scope, StoredSettings};
 use crate::settings::security::{bootstrap_user, has_authorizer};
@@ -43,6 +43,17 @@ pub(crate) type Write = (String, Option<Vec<u8>>);
 #[derive(Serialize, Deserialize)]
 pub(crate) struct DrainedRecord {
     pub(crate) brokers: BTreeSet<NodeId>,
+}
+
+/// The ids of the clusters that a mirror has copied an ACL or a quota from.
+pub(super) type Sources = BTreeSet<String>;
+
+#[derive(Serialize, Deserialize)]
+struct AclRecord {
+    #[serde(flatten)]
+    acl: Acl,
+    #[serde(default, skip_serializing_if = "Sources::is_empty")]
+    sources: Sources,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -73,7 +84,8 @@ impl ListenersRecord {
     }
 }
 
-pub(super) fn write_acl(acl: &Acl, exists: bool) -> Write {
+/// `None` removes it.
+pub(super) fn write_acl(acl: &Acl, sources: Option<Sources>) -> Write {
     let Acl {
         resource_type,
         name,
@@ -89,7 +101,11 @@ pub(super) fn write_acl(acl: &Acl, exists: bool) -> Write {
         principal.len()
     );
     let id = BASE64_URL_SAFE_NO_PAD.encode(digest::digest(&digest::SHA256, fields.as_bytes()));
-    (format!("{ACLS}{id}"), exists.then(|| encode(acl)))
+    let acl = acl.clone();
+    (
+        format!("{ACLS}{id}"),
+        sources.map(|sources| encode(AclRecord { acl, sources })),
+    )
 }
 
 pub fn write_user(name: &str, hash: Hash, verifier: Option<Verifier>) -> Write {
@@ -146,6 +162,9 @@ pub struct SecurityState {
     pub(super) is_recovering: bool,
     acls: RedBlackTreeSetSync<Arc<Acl>>,
     patterns: BTreeMap<i8, Patterns>,
+    copied_acls: RedBlackTreeMapSync<Arc<Acl>, Sources>,
+    /// By the limit's key.
+    copied_quotas: RedBlackTreeMapSync<Entity, BTreeMap<String, Sources>>,
     users: RedBlackTreeMapSync<String, Credentials>,
     superseded: RedBlackTreeSetSync<(String, Hash)>,
     listeners: RedBlackTreeMapSync<NodeId, ListenersRecord>,
@@ -179,7 +198,7 @@ impl SecurityState {
         self.weight = self.weight + new.map_or(0, weigh) - old.map_or(0, weigh);
         let exists = new.is_some();
         match key.split_inclusive('/').next() {
-            Some(ACLS) => self.set_acl(Arc::new(decode(key, value)?), exists),
+            Some(ACLS) => self.set_acl(decode(key, value)?, exists),
             Some(USERS) => self.set_user(decode(key, value)?, exists),
             Some(LISTENERS) => {
                 let record: ListenersRecord = decode(key, value)?;
@@ -196,10 +215,7 @@ impl SecurityState {
             }
             Some(DRAINED) if exists => self.drained = decode::<DrainedRecord>(key, value)?.brokers,
             Some(DRAINED) => self.drained.clear(),
-            Some(QUOTAS) => match decode(key, value)? {
-                QuotaRecord { entity, limits } if exists => self.quotas.insert(entity, limits),
-                QuotaRecord { entity, .. } => self.quotas.remove(&entity),
-            },
+            Some(QUOTAS) => self.set_quota(decode(key, value)?, exists),
             _ => {}
         }
         Ok(())
@@ -209,7 +225,31 @@ impl SecurityState {
         self.drained.contains(&node)
     }
 
-    fn set_acl(&mut self, acl: Arc<Acl>, exists: bool) {
+    fn set_quota(&mut self, record: QuotaRecord, exists: bool) {
+        let sources = Some(record.sources).filter(|it| exists && !it.is_empty());
+        set(&mut self.copied_quotas, record.entity.clone(), sources);
+        if exists {
+            self.quotas.insert(record.entity, record.limits);
+        } else {
+            self.quotas.remove(&record.entity);
+        }
+    }
+
+    pub(super) fn quota_sources(&self, entity: &Entity) -> BTreeMap<String, Sources> {
+        self.copied_quotas.get(entity).cloned().unwrap_or_default()
+    }
+
+    pub(super) fn acl_sources(&self, acl: &Acl) -> Sources {
+        self.copied_acls.get(acl).cloned().unwrap_or_default()
+    }
+
+    fn set_acl(&mut self, record: AclRecord, exists: bool) {
+        let (acl, sources) = (Arc::new(record.acl), Some(record.sources));
+        set(
+            &mut self.copied_acls,
+            Arc::clone(&acl),
+            sources.filter(|it| exists && !it.is_empty()),
+        );
         if self.acls.contains(&acl) == exists {
             return;
         }

@@ -167,7 +167,7 @@ proptest! {
         let mut authorizer = Authorizer::new(&crate::settings::Config::of(&settings.map(|(key, value)| (key.to_owned(), value)).into()), Arc::default()).unwrap();
         let caller = Arc::new(Caller { principal: "User:u".into(), alias: None, address: [10, 0, 0, 1].into(), listener: 0, is_broker: false });
         prop_assert!(!Access::new(Some(&authorizer), &caller, MonoTime::ZERO).sees(&topic), "nothing is allowed before the ACLs are known");
-        authorizer.update(&Arc::new(state_of(acls.iter().map(|acl| write_acl(acl, true)))));
+        authorizer.update(&Arc::new(state_of(acls.iter().map(|acl| write_acl(acl, Some(Default::default()))))));
         let listed: Vec<_> = acls.iter().filter(|acl| acl.matches(&topic)).collect();
         for &operation in ResourceType::Topic.operations() {
             let own = listed.iter().filter(|acl| acl.principal != "User:v" && !acl.host.starts_with("10.0.0.2") && acl.covers(operation));
@@ -220,7 +220,7 @@ fn equal_filters_do_not_multiply_the_response_to_a_deletion() {
         operation: 3,
         permission: ALLOW,
     };
-    let state = state_of((0..100).map(|index| write_acl(&acl(index), true)));
+    let state = state_of((0..100).map(|index| write_acl(&acl(index), Some(Default::default()))));
     let any = AclFilter {
         resource_type: ANY,
         pattern_type: ANY,

@@ -1,4 +1,4 @@
-//! SASL, ACLs, SCRAM credentials and quotas.
+//! SASL, ACLs, SCRAM credentials and quotas. The tag 10,000 is Ringfence's own: a mirror marks its copies with it.
 
 #![allow(unreachable_pub, reason = "the macro also defines public messages")]
 
@@ -45,6 +45,10 @@ messages! {
         host: Option<String> [0..],
         operation: i8 [0..],
         permission: i8 [0..],
+        @tagged {
+            /// In a request to describe, asks which are copies.
+            10_000 => with_sources: bool [2..],
+        }
     }
 
     struct DescribeAclsResponse {
@@ -66,10 +70,18 @@ messages! {
         host: String [0..],
         operation: i8 [0..],
         permission: i8 [0..],
+        @tagged {
+            /// The ids of the clusters that it was copied from.
+            10_000 => sources: Vec<String> [2..],
+        }
     }
 
     struct CreateAclsRequest {
         acls: Vec<AclBinding> [0..],
+        @tagged {
+            /// The id of the cluster that they are copied from.
+            10_000 => source: String [2..],
+        }
     }
 
     struct CreateAclsResponse {
@@ -168,6 +180,10 @@ messages! {
     struct DescribeQuotasRequest {
         components: Vec<QuotaComponent> [0..],
         strict: bool [0..],
+        @tagged {
+            /// In a request to describe, asks which are copies.
+            10_000 => with_sources: bool [1..],
+        }
     }
 
     struct QuotaComponent {
@@ -197,11 +213,19 @@ messages! {
     struct QuotaValue {
         key: String [0..],
         value: f64 [0..],
+        @tagged {
+            /// The ids of the clusters that it was copied from.
+            10_000 => sources: Vec<String> [1..],
+        }
     }
 
     struct AlterQuotasRequest {
         entries: Vec<QuotaChange> [0..],
         validate_only: bool [0..],
+        @tagged {
+            /// The id of the cluster that they are copied from.
+            10_000 => source: String [1..],
+        }
     }
 
     struct QuotaChange {

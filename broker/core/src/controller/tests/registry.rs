@@ -323,6 +323,7 @@ fn users_and_acls_that_only_a_late_copy_has_can_be_revoked() {
         host: None,
         operation: ANY,
         permission: ANY,
+        with_sources: None,
     };
     for request in [
         AdminRequest::AlterUsers(AlterUsersRequest {

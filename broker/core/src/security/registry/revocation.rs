@@ -23,6 +23,8 @@ struct StoredFilter {
     host: Option<String>,
     operation: i8,
     permission: i8,
+    #[serde(skip)]
+    with_sources: Option<bool>,
 }
 
 #[derive(Serialize, Deserialize)]

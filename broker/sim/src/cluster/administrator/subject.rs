@@ -151,7 +151,7 @@ fn alter_quota(resource: Resource, rate: Value) -> AdminRequest {
     };
     AdminRequest::AlterQuotas(AlterQuotasRequest {
         entries: vec![change],
-        validate_only: false,
+        ..AlterQuotasRequest::default()
     })
 }
 
@@ -188,6 +188,7 @@ fn alter_acl(exists: bool) -> AdminRequest {
                 operation: AclOperation::Read as i8,
                 permission: ALLOW,
             }],
+            source: None,
         }),
         false => AdminRequest::DeleteAcls(DeleteAclsRequest {
             filters: vec![AclFilter {
@@ -198,6 +199,7 @@ fn alter_acl(exists: bool) -> AdminRequest {
                 host: None,
                 operation: ANY,
                 permission: ANY,
+                with_sources: None,
             }],
         }),
     }
