@@ -7,6 +7,7 @@ pub mod conformance;
 #[cfg(test)]
 mod layers;
 pub mod load;
+pub mod mirror;
 pub mod node_files;
 #[doc(hidden)]
 pub mod share;

@@ -458,6 +458,10 @@ pub enum Canary {
     MirrorMissesTombstones,
     /// A group's offset is copied although the copy ends before it.
     MirroredGroupPassesCopy,
+    /// Brokers apply a copy's retention whatever its source keeps.
+    CopyExpiresByItself,
+    /// A mirror deletes what has expired in a copy whatever its source keeps.
+    MirrorExpiresBeyondSource,
 }
 
 #[cfg(feature = "canary")]

@@ -82,8 +82,8 @@ thresholds! {
     InlineChunks = 7, at least 0;
     /// The ISR expansions of a chunk wait while more of its partitions than this are expected to follow.
     Stragglers = 8, at least 0;
-    /// The topics that get a changed default of `min.insync.replicas` at a time, so that elections do not queue behind them.
-    MinIsrRewrites = 64, at least 1;
+    /// The topics whose records follow a changed default at a time, so that elections do not queue behind them.
+    InheritedRewrites = 64, at least 1;
     /// The bytes that a leader may push on one link before the follower returns credit.
     WindowBytes = 16 << 20, at least 2 << 10;
 }

@@ -37,3 +37,19 @@ fn a_missed_tombstone_is_caught() {
 fn a_group_beyond_its_copy_is_caught() {
     assert_caught(Canary::MirroredGroupPassesCopy, "a group passes the copy");
 }
+
+#[test]
+fn a_copy_that_expires_what_its_source_keeps_is_caught() {
+    assert_caught(
+        Canary::CopyExpiresByItself,
+        "lacks records that its source serves",
+    );
+}
+
+#[test]
+fn a_mirror_that_expires_what_its_source_keeps_is_caught() {
+    assert_caught(
+        Canary::MirrorExpiresBeyondSource,
+        "lacks records that its source serves",
+    );
+}

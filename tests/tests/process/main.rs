@@ -37,6 +37,7 @@ mod leaderless;
 mod live_settings;
 mod log_start;
 mod many_cores;
+mod mirroring;
 mod monitoring;
 mod mounts;
 mod networks;

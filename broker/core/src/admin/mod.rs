@@ -229,7 +229,7 @@ impl<S: MetadataStore> AdminService<S> {
     /// When the metadata cannot be read.
     pub fn start(&mut self, commands: &mut Commands) -> Result<(), MetadataError> {
         let mut topics = self.catalog.topics()?;
-        topics.iter_mut().for_each(|topic| self.migrate(topic));
+        topics.iter_mut().for_each(|topic| self.update(topic));
         Self::note_settings(&mut self.catalog, &topics);
         let tombstones = self.catalog.tombstones()?;
         tracing::info!(
@@ -263,7 +263,10 @@ impl<S: MetadataStore> AdminService<S> {
         self.catalog.set_defaults(defaults);
         if self.records.is_none() && self.next_token > 0 {
             match self.catalog.topics() {
-                Ok(topics) => self.send_topics(Job::Start, topics, commands),
+                Ok(mut topics) => {
+                    topics.iter_mut().for_each(|topic| self.update(topic));
+                    self.send_topics(Job::Start, topics, commands);
+                }
                 Err(error) => {
                     tracing::error!(%error, "cannot apply the new defaults to topics; restart the broker");
                 }
@@ -277,16 +280,21 @@ impl<S: MetadataStore> AdminService<S> {
         }
     }
 
-    /// Adds the settings that a topic from an earlier release lacks.
-    fn migrate(&mut self, topic: &mut Arc<Topic>) {
+    /// Adds the settings that a topic from an earlier release lacks, and removes those that no longer stand in for a default.
+    fn update(&mut self, topic: &mut Arc<Topic>) {
         let missing = crate::coordinator::topic::missing_settings(topic);
-        if missing.is_empty() {
+        if missing.is_empty()
+            && topic
+                .config
+                .outdated_stand_ins(self.catalog.defaults())
+                .is_empty()
+        {
             return;
         }
         match self.catalog.alter(&topic.name, missing, []) {
             Ok(altered) => *topic = altered,
             Err(error) => {
-                tracing::warn!(topic = topic.name, %error, "cannot enable compaction; the next start tries again");
+                tracing::warn!(topic = topic.name, %error, "cannot update the topic's settings; the next start tries again");
             }
         }
     }

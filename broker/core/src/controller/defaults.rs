@@ -99,6 +99,17 @@ impl ClusterDefaults {
         &self.agreed
     }
 
+    /// [`Self::agreed`] with those that only the brokers' profiles tell.
+    pub(super) fn all_agreed(&self) -> TopicSettings {
+        let mut all = self.agreed.clone();
+        for rule in EXTRAS.iter().filter_map(|extra| agreement::rule(extra.key)) {
+            if let Some(rank) = self.prevailing(rule.key) {
+                rule.set(&mut all, rank);
+            }
+        }
+        all
+    }
+
     /// Returns whether the settings of topics may have changed.
     pub(super) fn configure(&mut self, live: &LiveSettings) -> bool {
         let (own, stored) = (live.config().topic_defaults.clone(), live.stored().ranks());

@@ -22,6 +22,7 @@ mod deletion;
 mod displaced;
 pub mod elections;
 mod heartbeats;
+mod inherited;
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 mod jobs;
@@ -243,7 +244,7 @@ pub struct Controller {
     holder: Option<NodeId>,
     brokers: Brokers,
     defaults: ClusterDefaults,
-    min_isr_review: min_isr::MinIsrReview,
+    inherited_review: inherited::InheritedReview,
     topics: BTreeMap<TopicId, StoredTopic>,
     names: BTreeMap<String, TopicId>,
     deletions: BTreeMap<TopicId, Deletion>,
@@ -314,7 +315,7 @@ impl Controller {
         let lineage = Lineage::begin(&records, epoch, now.wall_ms)?;
         let mut controller = Controller {
             defaults: ClusterDefaults::new(settings.defaults.clone()),
-            min_isr_review: min_isr::MinIsrReview::default(),
+            inherited_review: inherited::InheritedReview::default(),
             settings,
             topic_budget: TopicBudget::default(),
             topic_weight_bound: 0,
@@ -442,7 +443,7 @@ impl Controller {
             self.writes.commit(transaction, Write::Registry, out);
         }
         self.registrar
-            .set_rewriting_topics(self.min_isr_review.has_pending());
+            .set_rewriting_topics(self.inherited_review.has_pending());
         // A broker that has stopped responding leaves the live ones well before.
         let overdue = now.instant().saturating_sub(2 * self.session_ns());
         let is_live = |node| self.brokers.is_alive(node) && !self.brokers.is_arriving(node);

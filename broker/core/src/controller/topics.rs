@@ -1,5 +1,6 @@
 //! Admin requests about topics: creating, growing, altering and deleting them.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeSet, VecDeque};
 
 use ringfence_protocol::native::{
@@ -23,10 +24,10 @@ use crate::metadata::validation::{
     TopicError, authorize_deletion, check_growth, check_replicas, check_stored_name,
 };
 use crate::metadata::{Transaction, Version};
-use crate::settings::TopicConfig;
 use crate::settings::goal::{Factors, MIN_ISR};
 use crate::settings::held::HoldRequest;
 use crate::settings::tier::{self, TierSupport};
+use crate::settings::{Inherited, TopicConfig};
 use crate::{Canary, NodeId, Now, PartitionId, TopicId, WireError};
 
 const AWAITED_KEYS: [&str; 9] = [
@@ -289,29 +290,33 @@ impl Controller {
             self.refresh_topic_settings();
         }
         self.defaults.note_use(!self.topics.is_empty());
-        self.review_min_isr(may_weaken, out);
+        self.review_inherited(may_weaken, out);
         if let Some(transaction) = self.defaults.poll_write() {
             self.writes.commit(transaction, Write::Defaults, out);
         }
     }
 
-    fn review_min_isr(&mut self, may_lower: bool, out: &mut Outbox) {
-        let outdated = |id| {
+    fn review_inherited(&mut self, may_weaken: bool, out: &mut Outbox) {
+        let defaults = LazyCell::new(|| self.defaults.all_agreed());
+        let updated = |id| {
             let topic = &self.topics.get(&id)?.topic;
-            if topic.config.is_chosen(MIN_ISR) || Canary::MinIsrIgnoresDefault.is_on() {
-                return None;
+            let min_isr = min_isr::due(topic, self.defaults.min_isr(), may_weaken);
+            let yields = may_weaken
+                && topic.config.inherited().values().any(Inherited::is_stand_in)
+                && !topic.config.outdated_stand_ins(&defaults).is_empty();
+            let mut config = (yields || min_isr.is_some()).then(|| topic.config.clone())?;
+            if let Some(replicas) = min_isr {
+                config.derive_min_isr(replicas);
             }
-            let due = min_isr::derive(topic, self.defaults.min_isr());
-            let is_stored = topic.config.inherited().contains_key(MIN_ISR);
-            let current = topic.settings.min_insync_replicas;
-            (!is_stored || due > current || (due < current && may_lower)).then_some(due)
+            if yields {
+                config.follow_defaults(&defaults);
+            }
+            Some(config)
         };
-        for (id, replicas) in self
-            .min_isr_review
-            .poll(&self.changes, &self.tuning, may_lower, outdated)
+        for (id, config) in self
+            .inherited_review
+            .poll(&self.changes, &self.tuning, may_weaken, updated)
         {
-            let mut config = self.topics[&id].topic.config.clone();
-            config.derive_min_isr(replicas);
             self.store_config(None, id, config, out);
         }
     }
@@ -411,6 +416,9 @@ impl Controller {
         let altered = topic.config.alter(set, request.unset.iter().map(String::as_str));
         altered.map_err(|error| refused(error.into()))?;
         self.check_features(&topic.config)?;
+        if self.unreconciled() == 0 {
+            topic.config.follow_defaults(&self.defaults.all_agreed());
+        }
         if topic.config.applied().all(|(key, _)| key != MIN_ISR) {
             let replicas = min_isr::derive(topic, self.defaults.min_isr());
             topic.config.derive_min_isr(replicas);

@@ -302,6 +302,7 @@ impl<S: MetadataStore> Catalog<S> {
             record.settings.serve_hold_request(&request, self.defaults())?;
         } else {
             record.settings.alter(set, unset)?;
+            record.settings.follow_defaults(&self.defaults);
             self.limits.check_change(&stored, &record.settings)?;
             let settings = self.resolve(name, &mut record.settings.clone());
             record

@@ -13,8 +13,8 @@ use super::stamp::Stamp;
 use super::{MetadataError, MetadataStore, Transaction};
 use crate::metadata::topic::Topic;
 use crate::metadata::view::{Records, Update};
+use crate::settings::ValueSource;
 use crate::settings::goal::MIN_ISR;
-use crate::settings::{Inheritance, ValueSource};
 use crate::{NodeId, TopicId, WireError};
 
 const HEAD: &str = "copy/head";
@@ -302,7 +302,9 @@ impl MetadataCopy {
     pub(crate) fn drop_inherited(&mut self) {
         for topic in self.topics.values_mut() {
             let config = &mut topic.record.settings;
-            let inherited = config.replace_inherited(Inheritance::new());
+            let mut stand_ins = config.inherited().clone();
+            stand_ins.retain(|_, it| it.is_stand_in());
+            let inherited = config.replace_inherited(stand_ins);
             if let Some(min_isr) = inherited.get(MIN_ISR) {
                 config.inherit(MIN_ISR, &min_isr.value, ValueSource::Default);
             }

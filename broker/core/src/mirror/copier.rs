@@ -17,6 +17,9 @@ const RETRY_MS: i64 = 200;
 const RECHECK_MS: i64 = 3_000;
 /// The source's end is unknown if it has not been heard of for this long.
 const SILENCE_MS: i64 = 15_000;
+/// Records that only the copy has are checked for expiry at least this often, and more often soon after the source has deleted.
+const EXPIRY_CHECK_MS: i64 = 300_000;
+const LEAST_EXPIRY_PAUSE_MS: i64 = 1_000;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Rules {
@@ -32,6 +35,8 @@ pub enum Step {
     Load,
     /// Read the source's bounds, for [`Outcome::Bounds`].
     FindBounds,
+    /// Look up the first offset that the copy's retention keeps, for [`Outcome::Retained`].
+    FindRetained,
     Import(Vec<u8>),
     /// Delete the copy's records below this offset.
     Trim(Offset),
@@ -48,6 +53,8 @@ pub enum Outcome {
         start: Offset,
         end: Offset,
     },
+    /// `None` if the lookup failed.
+    Retained(Option<Offset>),
     Done,
     Failed,
     /// By this cluster, for a cause that needs an operator.
@@ -80,6 +87,30 @@ pub struct Copier {
     has_advanced: bool,
     /// The source's high watermark, and when it was asked for.
     source_end: Option<(i64, Offset)>,
+    expiry: Expiry,
+}
+
+/// A record expires once the source has deleted it, and the copy's retention does not keep it either.
+#[derive(Debug, Default)]
+struct Expiry {
+    source_start: Offset,
+    moved_ms: i64,
+    due_ms: i64,
+}
+
+impl Expiry {
+    /// Returns whether a check is due.
+    fn on_source_start(&mut self, now_ms: i64, start: Offset) -> bool {
+        if std::mem::replace(&mut self.source_start, start) != start {
+            self.moved_ms = now_ms;
+            self.due_ms = self.due_ms.min(now_ms + LEAST_EXPIRY_PAUSE_MS);
+        }
+        let is_due = self.due_ms <= now_ms;
+        if is_due {
+            self.due_ms = now_ms + (now_ms - self.moved_ms).clamp(LEAST_EXPIRY_PAUSE_MS, EXPIRY_CHECK_MS);
+        }
+        is_due
+    }
 }
 
 impl Copier {
@@ -104,6 +135,7 @@ impl Copier {
             has_caught_up: index < progress.caught_up,
             has_advanced: false,
             source_end: None,
+            expiry: Expiry::default(),
         }
     }
 
@@ -178,6 +210,7 @@ impl Copier {
         match outcome {
             Outcome::Loaded { start, end, last } => self.on_loaded(start, end, last),
             Outcome::Bounds { start, end } => self.on_bounds(now_ms, start, end),
+            Outcome::Retained(first) => self.on_retained(first),
             Outcome::Done => {
                 self.copied = end;
                 self.advance();
@@ -257,8 +290,12 @@ impl Copier {
         self.goal.get_or_insert((asked_ms, offset(fetched.last_stable)));
         converted.runs.into_iter().for_each(|run| self.import(run));
         self.position = Some(converted.end);
-        if self.rules.follows_deletes && self.start < source_start {
-            self.trim(source_start.min(converted.end.offset));
+        if self.start < source_start {
+            if self.rules.follows_deletes {
+                self.trim(source_start.min(converted.end.offset));
+            } else if self.expiry.on_source_start(now_ms, source_start) {
+                self.steps.push_back((Step::FindRetained, converted.end.offset));
+            }
         }
         let detail = |error| format!("offset {}: {error}", converted.end.offset);
         self.pending_stop = converted.error.map(|it| (Stop::Unreadable, detail(it)));
@@ -297,6 +334,17 @@ impl Copier {
                 offset: start,
                 epoch: None,
             });
+            self.trim(start);
+        }
+    }
+
+    fn on_retained(&mut self, first: Option<Offset>) {
+        let deleted = if Canary::MirrorExpiresBeyondSource.is_on() {
+            self.copied
+        } else {
+            self.expiry.source_start.min(self.copied)
+        };
+        if let Some(start) = first.map(|it| it.min(deleted)).filter(|it| *it > self.start) {
             self.trim(start);
         }
     }

@@ -39,6 +39,12 @@ pub struct Source {
     pub partitions: u32,
     /// The source's values of the [followed settings](crate::settings::mirrored), when they were last seen.
     pub settings: Vec<String>,
+    /// A bit for each of these that is only the default of the source's cluster.
+    #[serde(default)]
+    pub defaults: u16,
+    /// Nobody has chosen its `retention.ms`, not even as a default.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub built_in: bool,
 }
 
 /// What the mirror last reported.

@@ -6,7 +6,8 @@
 //! 3. The log is the only record of how far a copy has come. A crashed or duplicate process is harmless.
 //! 4. The mirror never cuts a tail, hides a hole, or writes to the source. What it cannot copy stops that partition.
 //! 5. No producer id or leader epoch of the source takes effect here.
-//! 6. Once a promotion returns, every live broker refuses imports.
+//! 6. A copy's log start passes its source's only by an operator's command or setting.
+//! 7. Once a promotion returns, every live broker refuses imports.
 
 mod convert;
 mod copier;

@@ -1,6 +1,6 @@
 //! The rules that the cluster simulator's model source does not reach.
 
-use std::collections::BTreeMap;
+use std::assert_matches;
 
 use ringfence_engine::formats::batch::{self, BatchBuilder, BatchHeader, NewRecord, field};
 use ringfence_protocol::kafka::records::PartitionFetched;
@@ -9,7 +9,6 @@ use ringfence_protocol::native::MAX_STRING;
 
 use super::*;
 use crate::settings::TopicConfig;
-use crate::settings::mirrored::{SourceSettings, looser, tighter};
 use crate::{BufSlice, LeaderEpoch};
 
 const EPOCH: LeaderEpoch = LeaderEpoch(4);
@@ -92,53 +91,46 @@ fn a_lag_is_unknown_before_the_source_answers_and_once_it_is_silent() {
     assert_eq!((copier.lag(1_000), copier.lag(60_000)), (Some(9), None));
 }
 
-#[test]
-fn only_changes_that_keep_more_are_followed() {
-    let pairs = |all: [(&str, &str); 4]| all.map(|(key, value)| (key.to_owned(), value.to_owned()));
-    let keys = [
-        "retention.ms",
-        "retention.bytes",
-        "cleanup.policy",
-        "compression.type",
-    ];
-    let of = |values: [&str; 4]| {
-        SourceSettings::new(pairs(std::array::from_fn(|at| (keys[at], values[at]))).into_iter())
-    };
-    let before = of(["1000", "-1", "compact,delete", "producer"]);
-    let (seen, own) = (before.values(), before.all());
-    assert_eq!(before.changes(&seen, &BTreeMap::new()), []);
-
-    let relaxed = of(["-1", "-1", "compact", "lz4"]);
-    assert_eq!(relaxed.changes(&seen, &own).len(), 3);
-    assert!(tighter(&relaxed.values(), &relaxed.all()).is_empty());
-    let slip = of(["1", "5", "compact,delete", "producer"]);
-    assert_eq!(slip.changes(&seen, &own), []);
-    assert_eq!(slip.changes(&relaxed.values(), &relaxed.all()).len(), 1);
-    assert_eq!(
-        tighter(&slip.values(), &own),
-        ["retention.ms=1", "retention.bytes=5"]
+/// Has the copier fetch from a source that starts at `log_start`, and answers its lookup, if any. Returns where it trims.
+fn expire(copier: &mut Copier, now_ms: i64, log_start: i64, retained: u64) -> Option<Option<Step>> {
+    let (at, response) = (copier.position(now_ms).unwrap(), fetched(&[]));
+    copier.on_fetched(
+        (now_ms, now_ms),
+        (at, EPOCH),
+        &PartitionFetched {
+            log_start,
+            ..response
+        },
     );
+    assert_eq!(copier.next_step(now_ms)?, Step::FindRetained);
+    copier.on_step(now_ms, Outcome::Retained(Some(Offset(retained))));
+    Some(
+        copier
+            .next_step(now_ms)
+            .inspect(|_| copier.on_step(now_ms, Outcome::Done)),
+    )
 }
 
 #[test]
-fn retention_ends_when_the_source_compacts_instead() {
-    let key = || "cleanup.policy".to_owned();
-    let [before, after] =
-        ["delete", "compact"].map(|it| SourceSettings::new([(key(), it.to_owned())].into_iter()));
+fn a_record_expires_once_neither_the_source_nor_the_copys_retention_keeps_it() {
+    let mut copier = loaded(0);
+    fetch(&mut copier, &fetched(&[0, 3, 6].map(source_batch).concat()));
+    assert_matches!(copier.next_step(0), Some(Step::Import(_)));
+    copier.on_step(0, Outcome::Done);
+    assert_eq!(expire(&mut copier, 0, 0, 9), None);
+    assert_eq!(expire(&mut copier, 0, 3, 9), Some(Some(Step::Trim(Offset(3)))));
+    assert_eq!(expire(&mut copier, 1_000, 3, 9), None);
     assert_eq!(
-        after.changes(&before.values(), &before.all()),
-        [(key(), String::new())]
+        expire(&mut copier, 1_000, 9, 5),
+        Some(Some(Step::Trim(Offset(5))))
     );
-    assert!(
-        !TopicConfig::new([("cleanup.policy", "")])
-            .unwrap()
-            .own_cleanup()
-            .deletes
+    // A copy that keeps more than its source is checked seldom.
+    let checks = (2..3_600).filter_map(|second| expire(&mut copier, second * 1_000, 9, 5));
+    assert_eq!(checks.inspect(|it| assert_eq!(*it, None)).count(), 20);
+    assert_eq!(
+        expire(&mut copier, 4_000_000, 9, 9),
+        Some(Some(Step::Trim(Offset(9))))
     );
-    for own in [before.all(), BTreeMap::new()] {
-        assert_eq!(looser(&after.values(), &own), ["cleanup.policy=compact"]);
-    }
-    assert!(looser(&after.values(), &after.all()).is_empty());
 }
 
 #[test]
@@ -169,6 +161,18 @@ fn stops_of_any_number_fit_a_setting() {
     mark.progress.stopped = Stopped::of((50_000..100_000).zip(stops.into_iter().cycle()));
     assert!(mark.progress_setting().1.len() < MAX_STRING - 100);
     assert!(mark.progress.stopped[0].covers(99_998));
+    mark.source = Source {
+        cluster: "c".repeat(64),
+        topic: "t".repeat(36),
+        created_ms: 1 << 42,
+        bootstrap: "b".repeat(260),
+        brokers: vec![u32::MAX; 24],
+        partitions: 100_000,
+        settings: vec!["9".repeat(14); 14],
+        defaults: u16::MAX,
+        built_in: true,
+    };
+    assert!(mark.source_setting().1.len() <= MAX_STRING);
     let few = Stopped::of([0, 1, 2, 7].map(|it| (it, Diverged)));
     assert_eq!(few[0].partitions(), "partitions 0-2, 7");
 }

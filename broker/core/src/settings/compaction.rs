@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use ringfence_engine::partition::compaction::CompactionPolicy;
 use ringfence_engine::store::LogSettings;
 
+use super::tier::Retention;
 use super::{Durability, TopicConfig, TopicConfigError, TopicSettings};
 
 pub const POLICY: &str = "cleanup.policy";
@@ -80,14 +81,32 @@ impl TopicSettings {
         })
     }
 
-    /// The engine's part. Retention applies only with the policy `delete`.
+    /// The limits apply only with the policy `delete`.
+    pub(crate) fn retention(&self) -> Retention {
+        let deletes = self.cleanup().deletes;
+        Retention {
+            ms: self.retention_ms.filter(|_| deletes),
+            bytes: self.retention_bytes.filter(|_| deletes),
+        }
+    }
+
+    /// Those of the limits that the brokers apply. A copy's mirror applies the others, as far as the source has deleted.
+    pub(crate) fn enforced_retention(&self) -> Retention {
+        if self.is_copy {
+            self.copy_retention
+        } else {
+            self.retention()
+        }
+    }
+
+    /// The engine's part.
     pub fn log(&self, hold: Option<DeletionHold>) -> LogSettings {
-        let deletes = self.cleanup().deletes && hold.is_none();
+        let retention = hold.map_or(self.enforced_retention(), |_| Retention::default());
         LogSettings {
             segment_bytes: self.segment_bytes,
             segment_ms: self.segment_ms,
-            retention_bytes: self.retention_bytes.filter(|_| deletes),
-            retention_ms: self.retention_ms.filter(|_| deletes),
+            retention_bytes: retention.bytes,
+            retention_ms: retention.ms,
             ages_from_append: !self.has_chosen_retention,
             max_message_bytes: self.max_message_bytes,
             timestamp_type: self.timestamp_type,

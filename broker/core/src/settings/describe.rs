@@ -41,6 +41,7 @@ impl Candidate {
             ValueSource::ReplicationFactor => (Origin::Default, "replication factor".to_owned()),
             ValueSource::Journal => (Origin::Broker, "smallest journal".to_owned()),
             ValueSource::InternalTopic => (Origin::Default, "built in".to_owned()),
+            ValueSource::Former { .. } => (Origin::Topic, "default of the former cluster".to_owned()),
         };
         Some(Candidate {
             name: format!("{} ({remark})", Key::defaults_of(topic_key).next()?.name),
@@ -305,6 +306,7 @@ impl<'a> Describer<'a> {
                     origin: Origin::Topic,
                 });
             let fallback = config.fallbacks.get(name).filter(|_| own.is_some());
+            let own = own.filter(|_| !config.inherited().get(name).is_some_and(Inherited::is_stand_in));
             Described {
                 name: name.to_owned(),
                 value: Some(value),

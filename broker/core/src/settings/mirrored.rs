@@ -2,7 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::TopicConfig;
+use ringfence_protocol::origin::Origin;
+
+use super::tier::Retention;
+use super::{TopicConfig, TopicSettings};
+use crate::Canary;
+use crate::mirror::Source;
+
+const RETENTION_MS: &str = "retention.ms";
 
 /// Which change of a setting deletes more.
 #[derive(Clone, Copy)]
@@ -13,9 +20,9 @@ enum Tightens {
     Never,
 }
 
-/// A [`Source`](crate::mirror::Source) stores their values in this order, so new ones go last.
+/// A [`Source`] stores their values in this order, so new ones go last. Those that decide about deletion are followed first.
 const FOLLOWED: [(&str, Tightens); 14] = [
-    ("retention.ms", Tightens::Lower),
+    (RETENTION_MS, Tightens::Lower),
     ("retention.bytes", Tightens::Lower),
     ("cleanup.policy", Tightens::MorePolicies),
     ("delete.retention.ms", Tightens::Lower),
@@ -48,91 +55,385 @@ impl Tightens {
             Tightens::Never => false,
         }
     }
+
+    /// As much of the source's `value` as a copy with the value `own` can take without deleting more.
+    fn followed(self, own: &str, value: &str) -> Option<String> {
+        match self {
+            _ if !self.by(own, value) => Some(value.to_owned()),
+            // From `delete` to `compact`, retention must end here too.
+            Tightens::MorePolicies if self.by(value, own) => {
+                Some(Vec::from_iter(&words(own) & &words(value)).join(","))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// One setting that has changed at the source.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Change {
+    pub key: &'static str,
+    /// The copy's new value, unless it keeps its own.
+    pub value: Option<String>,
+    at: usize,
+    seen: String,
+}
+
+impl Change {
+    /// Notes the source's value. The mark must be stored together with `value`, or the copy's value would pass for an operator's choice.
+    pub fn note_in(&self, source: &mut Source) {
+        source
+            .settings
+            .resize(FOLLOWED.len().max(source.settings.len()), String::new());
+        source.settings[self.at].clone_from(&self.seen);
+    }
 }
 
 /// The effective settings of a topic at the source.
 #[derive(Debug, Clone, Default)]
-pub struct SourceSettings(BTreeMap<String, String>);
+pub struct SourceSettings {
+    values: BTreeMap<String, String>,
+    defaults: BTreeSet<String>,
+    is_retention_built_in: bool,
+}
 
 impl SourceSettings {
-    pub fn new(described: impl Iterator<Item = (String, String)>) -> SourceSettings {
-        // As a copy stores them, so that another spelling is no change.
-        let stored = |(key, value): (String, String)| {
+    /// Takes each setting's name, value and [`Origin`].
+    pub fn new(described: impl Iterator<Item = (String, String, i8)>) -> SourceSettings {
+        let mut settings = SourceSettings::default();
+        for (key, value, origin) in
+            described.filter(|(key, ..)| FOLLOWED.iter().any(|(known, _)| known == key))
+        {
+            // As a copy stores it, so that another spelling is no change.
             let config = TopicConfig::new([(&*key, &*value)]).ok();
-            let stored = config.and_then(|it| it.overrides().next().map(|(_, it)| it.to_owned()));
-            (key, stored.unwrap_or(value))
+            let stored = config.and_then(|it| it.chosen(&key).map(str::to_owned));
+            settings.is_retention_built_in |= key == RETENTION_MS && origin == Origin::Default as i8;
+            if origin > Origin::Topic as i8 {
+                settings.defaults.insert(key.clone());
+            }
+            settings.values.insert(key, stored.unwrap_or(value));
+        }
+        settings
+    }
+
+    /// Those that the mirror last saw.
+    pub fn seen(source: &Source) -> SourceSettings {
+        let mut settings = SourceSettings {
+            is_retention_built_in: source.built_in,
+            ..SourceSettings::default()
         };
-        let followed = described.filter(|(key, _)| FOLLOWED.iter().any(|(known, _)| known == key));
-        SourceSettings(followed.map(stored).collect())
+        for (at, ((key, _), value)) in FOLLOWED.iter().zip(&source.settings).enumerate() {
+            if !value.is_empty() {
+                settings.values.insert((*key).to_owned(), value.clone());
+            }
+            if source.defaults & 1 << at != 0 {
+                settings.defaults.insert((*key).to_owned());
+            }
+        }
+        settings
     }
 
     /// Those of a new copy. They include the source's defaults, because this cluster's could delete more.
-    pub fn all(&self) -> BTreeMap<String, String> {
-        self.0.clone()
+    pub fn all(&self) -> &BTreeMap<String, String> {
+        &self.values
     }
 
-    /// The inverse of [`SourceSettings::values`].
-    pub fn of_values(values: &[String]) -> SourceSettings {
-        let pairs = FOLLOWED.iter().zip(values).filter(|(_, value)| !value.is_empty());
-        SourceSettings(
-            pairs
-                .map(|((key, _), value)| ((*key).to_owned(), value.clone()))
-                .collect(),
-        )
-    }
-
+    /// For [`Source::settings`].
     pub fn values(&self) -> Vec<String> {
-        Vec::from_iter(FOLLOWED.map(|(key, _)| self.0.get(key).cloned().unwrap_or_default()))
+        FOLLOWED
+            .map(|(key, _)| self.values.get(key).cloned().unwrap_or_default())
+            .into()
     }
 
-    /// What has changed since the values `seen`, and does not make a copy with the settings `own` delete more.
-    pub fn changes(&self, seen: &[String], own: &BTreeMap<String, String>) -> Vec<(String, String)> {
-        let changed = (FOLLOWED.iter().enumerate()).filter_map(|(at, (key, tightens))| {
-            let value = self.0.get(*key).filter(|it| seen.get(at) != Some(it))?;
-            let own = own.get(*key).map_or("", String::as_str);
-            let followed = match tightens {
-                _ if !tightens.by(own, value) => value.clone(),
-                // From `delete` to `compact`, retention must end here too.
-                Tightens::MorePolicies if tightens.by(value, own) => {
-                    Vec::from_iter(&words(own) & &words(value)).join(",")
-                }
-                _ => return None,
-            };
-            Some(((*key).to_owned(), followed))
+    /// Notes which are only defaults, unless an operator has chosen them for the copy.
+    pub fn note_defaults(&self, source: &mut Source, is_chosen: impl Fn(&str) -> bool) {
+        let keys = FOLLOWED.iter().map(|(key, _)| *key).enumerate();
+        let defaults = keys.filter(|(_, key)| self.defaults.contains(*key) && !is_chosen(key));
+        source.defaults = defaults.map(|(at, _)| 1 << at).sum();
+        source.built_in = self.is_retention_built_in;
+    }
+
+    /// What has changed since `source` was noted, for a copy with the settings `own`. Each change stands by itself.
+    pub fn changes(&self, source: &Source, own: &BTreeMap<String, String>) -> Vec<Change> {
+        let changed = FOLLOWED.iter().enumerate().filter_map(|(at, (key, tightens))| {
+            let seen = self
+                .values
+                .get(*key)
+                .filter(|it| source.settings.get(at) != Some(it))?;
+            Some(Change {
+                key,
+                value: tightens.followed(own.get(*key).map_or("", String::as_str), seen),
+                at,
+                seen: seen.clone(),
+            })
         });
         changed.collect()
     }
 
     /// How long a compacted topic keeps its tombstones.
     pub fn tombstone_ms(&self) -> Option<i64> {
-        let is_compacted = self.0.get("cleanup.policy")?.contains("compact");
-        self.0
+        let is_compacted = self.values.get("cleanup.policy")?.contains("compact");
+        self.values
             .get("delete.retention.ms")
             .filter(|_| is_compacted)?
             .parse()
             .ok()
     }
+
+    fn retention(&self) -> Retention {
+        let deletes = self
+            .values
+            .get("cleanup.policy")
+            .is_some_and(|it| it.contains("delete"));
+        let limit = |key: &str| self.values.get(key).filter(|_| deletes)?.parse().ok();
+        Retention {
+            ms: limit(RETENTION_MS),
+            bytes: limit("retention.bytes"),
+        }
+    }
+
+    /// The settings by which the source deletes more than a copy with the settings `own`; as `KEY=VALUE`.
+    pub fn tighter(&self, own: &BTreeMap<String, String>) -> Vec<String> {
+        self.differing(|key, tightens, value| own.get(key).is_some_and(|it| tightens.by(it, value)))
+    }
+
+    /// Those by which it deletes less, or may do so because the copy has lost its own value.
+    pub fn looser(&self, own: &BTreeMap<String, String>) -> Vec<String> {
+        self.differing(|key, tightens, value| match own.get(key) {
+            Some(own) => tightens.by(value, own),
+            None => !matches!(tightens, Tightens::Never),
+        })
+    }
+
+    fn differing(&self, differs: impl Fn(&str, Tightens, &str) -> bool) -> Vec<String> {
+        let pairs = FOLLOWED.iter().filter_map(|(key, tightens)| {
+            let value = self.values.get(*key).filter(|it| differs(key, *tightens, it))?;
+            Some(format!("{key}={value}"))
+        });
+        pairs.collect()
+    }
 }
 
-/// The settings by which the source, with the values `seen`, deletes more than its copy; as `KEY=VALUE`.
-pub fn tighter(seen: &[String], own: &BTreeMap<String, String>) -> Vec<String> {
-    differing(seen, |key, tightens, value| {
-        own.get(key).is_some_and(|it| tightens.by(it, value))
-    })
+impl TopicConfig {
+    /// The limits of a copy that apply whatever its source keeps: those that an operator has set below the source's.
+    ///
+    /// Any other would delete records that the source still has, because segments, clocks and rules differ there.
+    pub(super) fn retention_below(&self, source: &Source, settings: &TopicSettings) -> Retention {
+        let (own, theirs) = (settings.retention(), SourceSettings::seen(source).retention());
+        let below = |key: &str, own: Option<u64>, theirs: Option<u64>| {
+            let is_below = self.is_chosen(key) && theirs.is_none_or(|it| own < Some(it));
+            own.filter(|_| is_below || Canary::CopyExpiresByItself.is_on())
+        };
+        Retention {
+            ms: below(RETENTION_MS, own.ms, theirs.ms),
+            bytes: below("retention.bytes", own.bytes, theirs.bytes),
+        }
+    }
+
+    /// At a promotion, the settings that were only the source's defaults begin to stand in for this cluster's.
+    pub(super) fn promote(&mut self, source: &Source) {
+        let seen = SourceSettings::seen(source);
+        for key in &seen.defaults {
+            if self.chosen(key) == seen.values.get(key).map(String::as_str) {
+                self.stand_in(key, key == RETENTION_MS && seen.is_retention_built_in);
+            }
+        }
+    }
 }
 
-/// Those by which it deletes less, or may do so because the copy has lost its own value.
-pub fn looser(seen: &[String], own: &BTreeMap<String, String>) -> Vec<String> {
-    differing(seen, |key, tightens, value| match own.get(key) {
-        Some(own) => tightens.by(value, own),
-        None => !matches!(tightens, Tightens::Never),
-    })
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mirror::{Mark, PROGRESS, SOURCE};
+    use crate::settings::Config;
 
-fn differing(seen: &[String], differs: impl Fn(&str, Tightens, &str) -> bool) -> Vec<String> {
-    let pairs = FOLLOWED
-        .iter()
-        .zip(seen)
-        .filter(|((key, tightens), value)| !value.is_empty() && differs(key, *tightens, value));
-    pairs.map(|((key, _), value)| format!("{key}={value}")).collect()
+    fn pairs(text: &str) -> impl Iterator<Item = (&str, &str)> {
+        text.split(' ').filter_map(|it| it.split_once('='))
+    }
+
+    fn source(origin: Origin, text: &str) -> SourceSettings {
+        SourceSettings::new(pairs(text).map(|(key, value)| (key.to_owned(), value.to_owned(), origin as i8)))
+    }
+
+    fn mark(settings: &SourceSettings) -> Mark {
+        let mut mark = Mark::default();
+        mark.source.settings = settings.values();
+        settings.note_defaults(&mut mark.source, |_| false);
+        mark
+    }
+
+    /// A new copy, after an operator has set `own`.
+    fn copy(settings: &SourceSettings, own: &str) -> TopicConfig {
+        let (key, value) = mark(settings).source_setting();
+        let all = settings.all().iter().chain([(&key, &value)]);
+        let mut config = TopicConfig::new(all.map(|(key, value)| (&**key, &**value))).unwrap();
+        config.alter(pairs(own), []).unwrap();
+        config
+    }
+
+    fn defaults(text: &str) -> TopicSettings {
+        Config::of(
+            &pairs(text)
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .collect(),
+        )
+        .topic_defaults
+    }
+
+    /// The values that a copy of `before` takes.
+    fn followed(before: &SourceSettings, after: &SourceSettings) -> Vec<String> {
+        let changes = after.changes(&mark(before).source, before.all()).into_iter();
+        changes
+            .filter_map(|it| Some(format!("{}={}", it.key, it.value?)))
+            .collect()
+    }
+
+    #[test]
+    fn only_changes_that_keep_more_are_followed_and_those_about_deletion_first() {
+        let of = |text| source(Origin::Topic, text);
+        let before = of(
+            "retention.ms=1000 retention.bytes=-1 cleanup.policy=compact,delete compression.type=producer",
+        );
+        let relaxed = of("retention.ms=-1 retention.bytes=-1 cleanup.policy=compact compression.type=lz4");
+        let slip =
+            of("retention.ms=1 retention.bytes=5 cleanup.policy=compact,delete compression.type=producer");
+        assert_eq!(before.changes(&mark(&before).source, &BTreeMap::new()), []);
+        assert_eq!(
+            followed(&before, &relaxed),
+            [
+                "retention.ms=-1",
+                "cleanup.policy=compact",
+                "compression.type=lz4"
+            ]
+        );
+        assert!(relaxed.tighter(relaxed.all()).is_empty());
+        assert!(followed(&before, &slip).is_empty());
+        assert_eq!(followed(&relaxed, &slip), ["compression.type=producer"]);
+        assert_eq!(
+            slip.tighter(before.all()),
+            ["retention.ms=1", "retention.bytes=5"]
+        );
+    }
+
+    #[test]
+    fn retention_ends_when_the_source_compacts_instead() {
+        let [before, after] =
+            ["cleanup.policy=delete", "cleanup.policy=compact"].map(|it| source(Origin::Topic, it));
+        assert_eq!(followed(&before, &after), ["cleanup.policy="]);
+        assert!(
+            !TopicConfig::new([("cleanup.policy", "")])
+                .unwrap()
+                .own_cleanup()
+                .deletes
+        );
+        for own in [before.all(), &BTreeMap::new()] {
+            assert_eq!(after.looser(own), ["cleanup.policy=compact"]);
+        }
+        assert!(after.looser(after.all()).is_empty());
+    }
+
+    #[test]
+    fn brokers_apply_only_the_limits_that_an_operator_has_set_below_the_sources() {
+        const LIMITED: &str = "retention.ms=1000 retention.bytes=500 cleanup.policy=delete";
+        for (theirs, own, applied) in [
+            (LIMITED, "", (None, None)),
+            (LIMITED, "retention.ms=2000 retention.bytes=-1", (None, None)),
+            (LIMITED, "retention.ms=999", (Some(999), None)),
+            (LIMITED, "retention.bytes=499", (None, Some(499))),
+            (
+                "retention.ms=-1 cleanup.policy=delete",
+                "retention.ms=5",
+                (Some(5), None),
+            ),
+            (
+                "retention.ms=5 cleanup.policy=compact",
+                "cleanup.policy=delete",
+                (Some(5), None),
+            ),
+            ("cleanup.policy=delete", "", (None, None)),
+        ] {
+            let log = copy(&source(Origin::Topic, theirs), own)
+                .over(&defaults("log.retention.ms=1"))
+                .log(None);
+            assert_eq!(
+                (log.retention_ms, log.retention_bytes),
+                applied,
+                "{theirs}; {own}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_default_of_the_source_stands_in_until_this_clusters_is_as_good() {
+        const WEEK: &str = "retention.ms=604800000";
+        for (origin, theirs, own, ours, stays) in [
+            (Origin::Default, WEEK, "", "", false),
+            (Origin::Default, WEEK, "", "log.retention.hours=168", true),
+            (Origin::Default, WEEK, "", "log.retention.hours=169", false),
+            (Origin::Broker, WEEK, "", "log.retention.hours=168", false),
+            (Origin::Broker, WEEK, "", "log.retention.hours=1", true),
+            (Origin::Broker, WEEK, "retention.ms=5", "", true),
+            (Origin::Topic, WEEK, "", "log.retention.ms=-1", true),
+            (Origin::DynamicCluster, "retention.ms=-1", "", "", true),
+            (
+                Origin::Broker,
+                "cleanup.policy=compact",
+                "",
+                "log.cleanup.policy=",
+                true,
+            ),
+            (
+                Origin::Broker,
+                "cleanup.policy=compact",
+                "",
+                "log.cleanup.policy=compact",
+                false,
+            ),
+            (
+                Origin::Default,
+                "max.message.bytes=1048588",
+                "",
+                "message.max.bytes=2000000",
+                false,
+            ),
+            (Origin::Default, "delete.retention.ms=9", "", "", false),
+            (
+                Origin::Default,
+                "compression.type=producer",
+                "",
+                "compression.type=lz4",
+                true,
+            ),
+        ] {
+            let (mut config, ours) = (copy(&source(origin, theirs), own), defaults(ours));
+            config.follow_defaults(&ours);
+            assert_eq!(config.overrides().count(), 2, "a copy keeps all");
+            config.alter([], [SOURCE, PROGRESS]).unwrap();
+            config.follow_defaults(&ours);
+            assert_eq!(
+                config.overrides().count(),
+                usize::from(stays),
+                "{origin:?} {theirs}; {own}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_stand_in_counts_a_records_age_as_its_source_did_until_an_operator_chooses() {
+        let (short, long) = (defaults("log.retention.hours=1"), defaults("log.retention.ms=-1"));
+        for (origin, ages_from_append) in [(Origin::Default, true), (Origin::Broker, false)] {
+            let mut config = copy(&source(origin, "retention.ms=604800000"), "");
+            config.alter([], [SOURCE]).unwrap();
+            assert_eq!(config.over(&short).log(None).ages_from_append, ages_from_append);
+            assert_eq!(config.outdated_stand_ins(&long), ["retention.ms"]);
+            let mut removed = config.clone();
+            removed.alter([], ["retention.ms"]).unwrap();
+            assert_eq!(removed, TopicConfig::default());
+            config.alter(pairs("retention.ms=604800000"), []).unwrap();
+            assert!(
+                config.outdated_stand_ins(&long).is_empty()
+                    && !config.over(&short).log(None).ages_from_append
+            );
+        }
+    }
 }

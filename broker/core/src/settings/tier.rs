@@ -183,7 +183,7 @@ pub struct TierOptions {
 }
 
 /// Limits by age and by size; `None` is unlimited.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Retention {
     pub ms: Option<u64>,
     pub bytes: Option<u64>,

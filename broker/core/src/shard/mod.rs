@@ -38,6 +38,7 @@ mod produce;
 mod repair;
 mod reporter;
 mod resources;
+mod retained;
 mod roles;
 mod session;
 mod shares;

@@ -5,12 +5,13 @@ use ringfence_engine::formats::epochs::EpochOf;
 use ringfence_engine::store::{Store, Unread};
 use ringfence_protocol::native::{
     EpochEnd, EpochLookup, Isolation, OffsetFound, OffsetLookup, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST,
-    TIMESTAMP_NEWEST,
+    TIMESTAMP_NEWEST, TIMESTAMP_RETAINED,
 };
 
 use super::epochs::EpochLookupWaiter;
 use super::partition::Partition;
 use super::partitions::Partitions;
+use super::retained::Retained;
 use super::shutdown::RunState;
 use super::{Shard, StoreCall, Task};
 use crate::call::CallRef;
@@ -247,10 +248,14 @@ impl Shard {
         out: &mut Outbox,
     ) {
         let id = lookup.partition;
+        let timestamp = match lookup.timestamp {
+            TIMESTAMP_RETAINED => self.retained(now, id).since(self.store.wall_time(now).earliest()),
+            timestamp => timestamp,
+        };
         let known = self.leading(id, lookup.current).and_then(|state| {
             let leader = state.leader().ok_or(WireError::LeaderNotAvailable)?;
             let view = self.store.view(id).ok_or(WireError::UnknownTopicOrPartition)?;
-            if lookup.timestamp == TIMESTAMP_LATEST && !leader.is_high_watermark_current() {
+            if timestamp == TIMESTAMP_LATEST && !leader.is_high_watermark_current() {
                 return Err(WireError::OffsetNotAvailable);
             }
             let end = match isolation {
@@ -268,14 +273,14 @@ impl Shard {
                     match self
                         .tier
                         .history(now, &self.store, id, log_start)
-                        .look_up(lookup.timestamp)
+                        .look_up(timestamp)
                     {
                         Ok(None) => {}
                         Ok(found) => return self.settle_lookup(now, task, part, Ok(found), Some(epoch), out),
                         Err(miss) => return self.await_bucket(now, (task, part), miss, out),
                     }
                 }
-                let at_once = match lookup.timestamp {
+                let at_once = match timestamp {
                     TIMESTAMP_LATEST => Some(end),
                     EARLIEST_LOCAL | TIMESTAMP_EARLIEST => Some(log_start),
                     _ => None,
@@ -290,7 +295,7 @@ impl Shard {
                     log_start,
                 });
                 let (store, disk) = (&mut self.store, &mut out.disk);
-                match lookup.timestamp {
+                match timestamp {
                     TIMESTAMP_NEWEST => store.offset_of_max_timestamp(now, token, id, end, disk),
                     // Nothing is in the bucket. A time after everything gives no offset, and no error.
                     LATEST_TIERED | EARLIEST_PENDING_UPLOAD => {
@@ -342,15 +347,39 @@ impl Shard {
         self.settle_lookup(now, task, part, result, epoch, out);
     }
 
+    fn retained(&self, now: Now, at: PartitionId) -> Retained {
+        Retained::of(
+            now,
+            self.metadata.topic(at.topic).map(|it| &**it),
+            &self.store,
+            &self.tier,
+        )
+    }
+
+    /// `young` is the first record that is young enough, if there is one.
+    fn first_retained(&self, now: Now, at: PartitionId, young: Option<Offset>) -> Option<Offset> {
+        let by_age = young.or(led_high_watermark(&self.partitions, at));
+        by_age.max(self.retained(now, at).by_size(at, &self.store, &self.tier))
+    }
+
     fn settle_lookup(
         &mut self,
         now: Now,
         key: u64,
         part: u32,
-        result: Result<Option<(Offset, i64)>, WireError>,
+        mut result: Result<Option<(Offset, i64)>, WireError>,
         epoch: Option<LeaderEpoch>,
         out: &mut Outbox,
     ) {
+        if let (Some(Task::Lookup(task)), Ok(found)) = (self.tasks.get(key), &mut result)
+            && let Some(lookup) = task.lookups.get(part as usize)
+            && lookup.timestamp == TIMESTAMP_RETAINED
+        {
+            let young = found.map(|(offset, _)| offset);
+            *found = self
+                .first_retained(now, lookup.partition, young)
+                .map(|it| (it, -1));
+        }
         let Some(Task::Lookup(task)) = self.tasks.get_mut(key) else {
             return;
         };

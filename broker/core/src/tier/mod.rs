@@ -416,6 +416,22 @@ impl Tier {
     }
 
     /// Of a tiered partition that this shard leads.
+    /// The end of the last object without which the history still has `limit` bytes.
+    pub(crate) fn start_by_size(
+        &self,
+        id: PartitionId,
+        limit: u64,
+        local_bytes_from: impl Fn(Offset) -> u64,
+    ) -> Option<Offset> {
+        let manifest = self.manifest(id).ok()?;
+        let end = manifest.end_position() + local_bytes_from(Offset(manifest.end()));
+        let surplus = manifest
+            .entries
+            .iter()
+            .take_while(|it| end - (it.position + it.bytes) >= limit);
+        surplus.last().map(|it| Offset(it.next))
+    }
+
     fn manifest(&self, id: PartitionId) -> Result<&Manifest, Miss> {
         self.logs.get(&id).ok_or(Miss::Failed)?.accepted()
     }

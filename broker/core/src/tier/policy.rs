@@ -50,15 +50,8 @@ impl Policy {
             env.metadata.settings(),
         );
         let (config, settings) = (&topic.config, &topic.settings);
-        let total = match settings.cleanup().deletes {
-            true => Retention {
-                ms: settings.retention_ms,
-                bytes: settings.retention_bytes,
-            },
-            false => Retention::default(),
-        };
         let (local, uploads) = (
-            config.local_retention(total, &broker.tier),
+            config.local_retention(settings.retention(), &broker.tier),
             !config.tier().is_copy_disabled,
         );
         let may_delete =
@@ -90,7 +83,11 @@ impl Policy {
             ages_from_upload: !settings.has_chosen_retention,
             may_delete,
             grace_ms: grace::of_topic(env.metadata, topic),
-            total: if may_delete { total } else { Retention::default() },
+            total: if may_delete {
+                settings.enforced_retention()
+            } else {
+                Retention::default()
+            },
             local: if may_delete && uploads {
                 local
             } else {

@@ -61,6 +61,7 @@ pub use metadata::{
 pub use offsets::{
     EpochEnd, EpochLookup, OffsetFound, OffsetLookup, PartitionProducers, ProducerAssigned, ProducerStatus,
     RecordDeletion, RecordsDeleted, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST, TIMESTAMP_NEWEST,
+    TIMESTAMP_RETAINED,
 };
 pub use produce::{Acks, ProduceBatch, ProduceRequest, ProduceResponse, ProducedPartition};
 pub use request::Request;

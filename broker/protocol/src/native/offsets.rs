@@ -14,6 +14,9 @@ pub const TIMESTAMP_EARLIEST: i64 = -2;
 /// In an [`OffsetLookup`], selects the record with the largest timestamp.
 pub const TIMESTAMP_NEWEST: i64 = -3;
 
+/// In an [`OffsetLookup`], selects the first offset that the topic's retention keeps. It is far from Kafka's numbers.
+pub const TIMESTAMP_RETAINED: i64 = -100;
+
 layout! {
     /// Requests the end offset of a leader epoch (Kafka's OffsetForLeaderEpoch).
     pub struct EpochLookup {
@@ -43,7 +46,7 @@ layout! {
         pub partition: PartitionId,
         /// The leader epoch the requester knows; `None` accepts any.
         pub current: Option<LeaderEpoch>,
-        /// Milliseconds since 1970, [`TIMESTAMP_EARLIEST`], [`TIMESTAMP_LATEST`] or [`TIMESTAMP_NEWEST`].
+        /// Milliseconds since 1970, or a constant such as [`TIMESTAMP_EARLIEST`].
         pub timestamp: i64,
     }
 

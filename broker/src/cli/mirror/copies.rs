@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_client::{Client, ClientError, PartitionId, TopicId};
 use ringfence_core::mirror::{Mark, SOURCE, Stop, Stopped};
+use ringfence_core::settings::mirrored::SourceSettings;
 use ringfence_protocol::kafka::metadata::MetadataTopic;
 use ringfence_protocol::native::TopicInfo;
 
@@ -105,6 +106,11 @@ impl TopicCopy {
             topic: self.id,
             index,
         }
+    }
+
+    /// The source's settings, when the mirror last followed them.
+    pub(super) fn seen(&self) -> SourceSettings {
+        SourceSettings::seen(&self.mark.source)
     }
 
     /// Fails unless this is the very cluster that it was copied from.

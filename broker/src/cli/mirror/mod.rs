@@ -2,6 +2,7 @@
 
 mod access;
 mod copies;
+mod deleted;
 mod fetcher;
 mod log;
 mod metrics;
@@ -12,6 +13,7 @@ mod promote;
 mod resync;
 mod run;
 mod site;
+mod starts;
 mod status;
 mod topics;
 mod verify;

@@ -10,7 +10,7 @@ use ringfence_client::{
     Client, ClientError, LeaderEpoch, Offset, PartitionId, TopicId, WireError, name_topic,
 };
 use ringfence_core::mirror::{Copier, Outcome, Step};
-use ringfence_protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
+use ringfence_protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST, TIMESTAMP_RETAINED};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::AbortHandle;
 
@@ -147,6 +147,11 @@ impl Partition {
             Step::FindBounds => {
                 let _turn = shared.lookups.acquire().await;
                 return self.find_bounds(shared).await.unwrap_or(Outcome::Failed);
+            }
+            Step::FindRetained => {
+                let _turn = shared.loads.acquire().await;
+                let found = client.offset_for(self.copy, TIMESTAMP_RETAINED).await;
+                return Outcome::Retained(found.ok().flatten());
             }
             Step::Import(run) => {
                 let bytes = run.len() as u64;

@@ -3,7 +3,7 @@
 use ringfence_core::settings::mirrored::SourceSettings;
 use serde_json::{Value, json};
 
-use super::access;
+use super::access::Sites;
 use super::copies::{Inventory, TopicCopy};
 use super::offsets::GroupOffsets;
 use super::partition::Shared;
@@ -18,6 +18,7 @@ pub(super) struct Preview<'a> {
     /// The source's.
     pub(super) layout: &'a Layout,
     pub(super) inventory: &'a Inventory,
+    pub(super) with_access: bool,
 }
 
 /// What the mirror would do with one topic.
@@ -36,7 +37,16 @@ impl Preview<'_> {
         let rows = self.rows(&names).await?;
         let offsets = GroupOffsets::read(source, self.layout, &names.into_iter().cloned().collect()).await;
         let mut notes = Vec::from_iter(offsets.error);
-        notes.extend(access::differences(source, &self.shared.target.site).await);
+        let (cluster, target) = (&self.layout.cluster, &self.shared.target.site);
+        let access = Sites {
+            source,
+            cluster,
+            target,
+        }
+        .compare()
+        .await;
+        notes.extend(access.of_acls().filter(|_| !self.with_access));
+        notes.extend(access.notes(true));
         let groups = Vec::from_iter(offsets.groups.into_keys());
         match as_json {
             true => {
@@ -46,7 +56,10 @@ impl Preview<'_> {
             false => output::line(&text(&rows, groups.len(), notes))?,
         }
         match rows.iter().filter(|it| it.verdict.is_err()).count() {
-            0 => Ok(()),
+            0 => access
+                .obstacle
+                .filter(|_| self.with_access)
+                .map_or(Ok(()), |it| Err(CliError::failed(it))),
             count => Err(CliError::failed(format!(
                 "{count} topic(s) would not be copied, for the reasons above"
             ))),

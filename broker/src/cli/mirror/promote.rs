@@ -3,17 +3,20 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use futures_util::{StreamExt, stream};
 use ringfence_client::groups::Positions;
 use ringfence_core::mirror::{COPIED_OFFSET, FINAL_OFFSET, PROGRESS, SOURCE};
 use serde_json::json;
 
+use super::access::{Differences, Sites};
 use super::copies::{Inventory, TopicCopy};
+use super::deleted::Deleted;
 use super::offsets::{Committer, GroupOffsets};
 use super::site::{self, Bound, Layout, Site, SiteError};
+use super::starts::Starts;
 use super::status::{lag, settings_notes};
-use super::{Selection, SourceArgs, Target, access, some_of};
+use super::{Selection, SourceArgs, Target, some_of};
 use crate::cli::Remote;
 use crate::cli::confirmation::{Confirmation, ask};
 use crate::cli::output::{self, CliError, Table};
@@ -31,6 +34,12 @@ pub(super) struct Promote {
     /// Promote although the source is unreachable, ahead or in use. What it has beyond the copies is not copied
     #[arg(long)]
     force: bool,
+    /// What becomes of records that the source has deleted, and that a copy still has
+    #[arg(long, value_name = "WHAT")]
+    deleted: Option<DeletedRecords>,
+    /// Promote although this cluster's ACLs differ from the source's
+    #[arg(long)]
+    own_acls: bool,
     /// Only check, and show what stands in the way
     #[arg(long)]
     dry_run: bool,
@@ -40,6 +49,26 @@ pub(super) struct Promote {
     source: SourceArgs,
     #[command(flatten)]
     remote: Remote,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum DeletedRecords {
+    /// Delete them here too
+    Trim,
+    /// Serve them again
+    Keep,
+}
+
+/// What the checks have found.
+#[derive(Default)]
+struct Findings {
+    /// `None` if the source cannot be read.
+    reading: Option<Reading>,
+    ends: Positions,
+    deleted: Deleted,
+    access: Differences,
+    objections: Vec<String>,
+    notes: Vec<String>,
 }
 
 /// The state of the source's topics at one time.
@@ -104,7 +133,7 @@ impl Reading {
     }
 
     /// Why copies with these ends do not have all of this.
-    fn objections(&self, copies: &[TopicCopy], here: &Positions) -> Vec<String> {
+    fn objections(&self, copies: &[TopicCopy], here: &Positions, starts: &Starts) -> Vec<String> {
         let mut all = Vec::from_iter(self.groups.error.clone());
         for copy in copies {
             let (name, stopped) = (&copy.name, copy.stopped(Some(&self.layout)));
@@ -112,7 +141,8 @@ impl Reading {
             let Ok(original) = copy.original(&self.layout) else {
                 continue;
             };
-            match lag(copy, &self.layout, &self.ends, here) {
+            all.extend(starts.describe_lacking(copy));
+            match starts.lacking(copy).and(lag(copy, &self.layout, &self.ends, here)) {
                 Some(0) if original.partitions.len() as u32 == copy.partitions => {}
                 Some(0) => all.push(format!("'{name}' has fewer partitions than its source; wait for `ringfence mirror run`")),
                 Some(lag) => all.push(format!("'{name}' lacks {lag} offset(s) of its source; wait for `ringfence mirror run`")),
@@ -285,42 +315,16 @@ impl Promote {
             copies,
             layout,
         };
-        let (reading, mut notes) = match read_twice(&source, &promotion).await {
-            Ok((reading, changes, notes)) => (Ok((reading, changes)), notes),
-            Err(error) => (Err(error), Vec::new()),
-        };
-        let ends = promotion.ends().await;
-        let objections = match &reading {
-            Ok((reading, changes)) => {
-                let uncopied = self
-                    .uncopied(&inventory, (&source, &reading.layout), &promotion.target)
-                    .await?;
-                notes.extend(promotion.groups_only_here(&reading.groups).await);
-                [
-                    changes.clone(),
-                    reading.objections(&promotion.copies, &ends),
-                    uncopied,
-                ]
-                .concat()
-            }
-            Err(error) => vec![format!("what the copies lack is unknown: {error}")],
-        };
-        notes.extend(promotion.copies.iter().flat_map(settings_notes));
-        self.decide(&objections)?;
+        let found = self.check(&source, &promotion, &inventory).await?;
+        let choices = self.open_choices(&found);
+        self.decide(&[&found.objections[..], &choices].concat())?;
+        let mut notes = [&found.objections[..], &found.notes, &self.accepted(&found)].concat();
         if self.dry_run {
-            return self.report(false, &ends, &[objections, notes].concat());
+            return self.report(false, &found.ends, &notes);
         }
-        let reading = reading.ok().map(|(reading, _)| reading);
-        let (ends, late) = self
-            .carry_out(
-                &promotion,
-                (&source, reading),
-                (ends, objections.is_empty()),
-                &mut notes,
-            )
-            .await?;
+        let (ends, late) = self.carry_out(&promotion, &source, found, &mut notes).await?;
         notes.extend(late.iter().filter(|_| self.force).cloned());
-        self.report(true, &ends, &[objections, notes].concat())?;
+        self.report(true, &ends, &notes)?;
         match late.is_empty() || self.force {
             true => Ok(()),
             false => Err(CliError::failed(format!(
@@ -328,6 +332,74 @@ impl Promote {
                 late.join("; ")
             ))),
         }
+    }
+
+    async fn check(
+        &self,
+        source: &Site,
+        promotion: &Promotion,
+        inventory: &Inventory,
+    ) -> site::Result<Findings> {
+        let (
+            Promotion {
+                target,
+                copies,
+                layout,
+            },
+            read,
+        ) = (promotion, read_twice(source, promotion).await);
+        let mut found = read.unwrap_or_else(|error| Findings {
+            objections: vec![format!("what the copies lack is unknown: {error}")],
+            ..Findings::default()
+        });
+        found.ends = promotion.ends().await;
+        if let Some(reading) = &found.reading {
+            let starts = Starts::read((source, &reading.layout), (&target.site, layout), copies.iter()).await;
+            found.deleted = Deleted::find(&target.client, copies.iter(), &starts, &found.ends).await;
+            found
+                .objections
+                .extend(reading.objections(copies, &found.ends, &starts));
+            found.objections.extend(
+                self.uncopied(inventory, (source, &reading.layout), target)
+                    .await?,
+            );
+            found
+                .notes
+                .extend(promotion.groups_only_here(&reading.groups).await);
+        }
+        let reachable = found.reading.as_ref().map(|_| source);
+        found
+            .notes
+            .extend(settings_notes(reachable, &copies.iter().collect::<Vec<_>>()).await);
+        Ok(found)
+    }
+
+    /// The objections that an option of their own answers.
+    fn open_choices(&self, found: &Findings) -> Vec<String> {
+        let deleted = found
+            .deleted
+            .describe()
+            .filter(|_| self.deleted.is_none())
+            .map(|it| {
+                format!("{it}, which would be served again; choose with --deleted trim or --deleted keep")
+            });
+        let acls = found.access.of_acls().filter(|_| !self.own_acls);
+        let acls = acls.map(|it| format!("{it}, or pass --own-acls if this cluster has rules of its own"));
+        deleted.into_iter().chain(acls).collect()
+    }
+
+    /// What comes of those choices.
+    fn accepted(&self, found: &Findings) -> Vec<String> {
+        let fate = match self.deleted {
+            Some(DeletedRecords::Trim) => "which go here too",
+            Some(DeletedRecords::Keep) | None => "which stay here; `ringfence topics trim` deletes them",
+        };
+        let deleted = found.deleted.describe().map(|it| format!("{it}, {fate}"));
+        let access = found
+            .access
+            .of_acls_after_promotion()
+            .chain(found.access.notes(self.dry_run));
+        deleted.into_iter().chain(access).collect()
     }
 
     /// Names the selected topics of the source that have no copy.
@@ -368,10 +440,11 @@ impl Promote {
     async fn carry_out(
         &self,
         promotion: &Promotion,
-        (source, reading): (&Site, Option<Reading>),
-        (ends, is_complete): (Positions, bool),
+        source: &Site,
+        found: Findings,
         notes: &mut Vec<String>,
     ) -> Result<(Positions, Vec<String>), CliError> {
+        let (reading, ends, is_complete) = (found.reading, found.ends, found.objections.is_empty());
         // Before, in case that this command is interrupted. And afterwards, because a mirror's late commit may come between.
         if let Some(reading) = &reading {
             let copied = promotion
@@ -386,6 +459,9 @@ impl Promote {
                 )));
             }
         }
+        let takes_all = self.deleted == Some(DeletedRecords::Trim);
+        let trimmed = found.deleted.delete(&promotion.target.client, takes_all).await;
+        trimmed.map_err(|error| CliError::failed(format!("nothing was promoted: {error}")))?;
         promotion.remove_marks().await?;
         let ends = if is_complete {
             ends
@@ -443,23 +519,32 @@ impl Promote {
     }
 }
 
-/// Returns the second reading, what has changed since the first, and what else an operator should know.
-async fn read_twice(
-    source: &Site,
-    promotion: &Promotion,
-) -> site::Result<(Reading, Vec<String>, Vec<String>)> {
+/// Objects to what changes between two readings.
+async fn read_twice(source: &Site, promotion: &Promotion) -> site::Result<Findings> {
     let first = Reading::take(source, &promotion.copies).await?;
-    let (mut notes, ()) = tokio::join!(
-        access::differences(source, &promotion.target.site),
+    let (cluster, target) = (&first.layout.cluster, &promotion.target.site);
+    let (access, ()) = tokio::join!(
+        Sites {
+            source,
+            cluster,
+            target
+        }
+        .compare(),
         tokio::time::sleep(QUIET)
     );
     let second = Reading::take(source, &promotion.copies).await?;
-    let (changes, active) = (second.changes(&first), &second.groups.active);
-    notes.extend((!active.is_empty()).then(|| {
+    let active = &second.groups.active;
+    let members = (!active.is_empty()).then(|| {
         format!(
             "these groups still have members at the source, whose later commits are not copied: {}",
             some_of(active)
         )
-    }));
-    Ok((second, changes, notes))
+    });
+    Ok(Findings {
+        objections: second.changes(&first),
+        notes: members.into_iter().collect(),
+        reading: Some(second),
+        access,
+        ..Findings::default()
+    })
 }

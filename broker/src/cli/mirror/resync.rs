@@ -18,7 +18,7 @@ use crate::cli::Remote;
 use crate::cli::confirmation::{Confirmation, ask};
 use crate::cli::output::{self, CliError, Done};
 
-/// Copy a stopped partition or topic again. Shows first which records of the copy that deletes
+/// Copy a partition or topic again that has stopped or lacks records. Shows first which records of the copy that deletes
 #[derive(Debug, Args)]
 pub(super) struct Resync {
     topic: String,
@@ -69,18 +69,27 @@ impl Resync {
         let here = |bound| target.site.bounds(&own_layout, [name].into_iter(), bound);
         let there = Spans::of(&there(Bound::Start).await, &there(Bound::End).await);
         let here = Spans::of(&here(Bound::Start).await, &here(Bound::End).await);
-        let stopped = self.selected_stops(&copy, copy.stopped(Some(&layout)))?;
+        let lacks =
+            |(index, (start, _)): (&u32, &(i64, i64))| there.0.get(index).is_some_and(|it| it.0 < *start);
+        let lacks_records = copy.original(&layout).is_ok() && here.0.iter().any(lacks);
+        let stopped = match self.selected_stops(&copy, copy.stopped(Some(&layout))) {
+            Err(_) if lacks_records => Vec::new(),
+            stopped => stopped?,
+        };
         if here.0.len() as u32 != copy.partitions || there.0.len() != layout.topics[name].partitions.len() {
             return Err(CliError::failed(
                 "a partition's leader does not answer, so nothing was changed; retry",
             ));
         }
-        match stopped.iter().find(|it| it.stop != Stop::MissedRecords) {
-            Some(stopped) => {
-                self.replace_topic(&target, &copy, stopped.stop, (&here, &there))
-                    .await
-            }
-            None => self.skip_missed(&target, &copy, (&here, &there)).await,
+        // Skipping deletes less, so it goes first.
+        let stop = stopped
+            .iter()
+            .map(|it| it.stop)
+            .find(|it| *it != Stop::MissedRecords);
+        if stop.is_some() || stopped.is_empty() {
+            self.replace_topic(&target, &copy, stop, (&here, &there)).await
+        } else {
+            self.skip_missed(&target, &copy, (&here, &there)).await
         }
     }
 
@@ -99,7 +108,7 @@ impl Resync {
                 others[0].describe(&copy.name)
             ))),
             _ => Err(CliError::failed(format!(
-                "no selected partition of '{}' has stopped; see `ringfence mirror status`",
+                "no selected partition of '{}' has stopped or lacks records; see `ringfence mirror status`",
                 copy.name
             ))),
         }
@@ -137,29 +146,32 @@ impl Resync {
         &self,
         target: &Target,
         copy: &TopicCopy,
-        stop: Stop,
+        stop: Option<Stop>,
         (here, there): (&Spans, &Spans),
     ) -> Result<(), CliError> {
-        let (name, cause) = (&copy.name, stop.cause());
+        let name = &copy.name;
+        let cause = stop.map_or("has deleted records that its source still has".to_owned(), |it| {
+            format!("has stopped, because {}", it.cause())
+        });
         let offsets: i64 = here.0.values().map(|(start, end)| end - start).sum();
         let older = here
             .0
             .iter()
             .filter_map(|(index, (start, end))| Some((there.0.get(index)?.0.min(*end) - start).max(0)));
         let lost = match stop {
-            Stop::Recreated => "The source has none of them".to_owned(),
+            Some(Stop::Recreated) => "The source has none of them".to_owned(),
             _ => format!(
                 "{} of them lie below the source's log start, and cannot be copied again",
                 older.sum::<i64>()
             ),
         };
         let preview = format!(
-            "'{name}' has stopped, because {cause}.\nThis deletes the whole copy with its groups' offsets: {} partition(s) with {offsets} offset(s). {lost}.\nStop its consumers first, or they may create a writable topic of that name.",
+            "'{name}' {cause}.\nThis deletes the whole copy with its groups' offsets: {} partition(s) with {offsets} offset(s). {lost}.\nStop its consumers first, or they may create a writable topic of that name.",
             copy.partitions
         );
         if !self.partition.is_empty() && (0..copy.partitions).any(|it| !self.is_selected(it)) {
             return Err(CliError::failed(format!(
-                "{preview}\nA partition cannot be copied again alone after this stop; leave out --partition"
+                "{preview}\nA partition cannot be copied again alone in this case; leave out --partition"
             )));
         }
         if !self.confirm(preview)? {

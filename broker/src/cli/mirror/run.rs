@@ -14,7 +14,7 @@ use ringfence_core::mirror::COPIED_OFFSET;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::access::AccessFollower;
+use super::access::Sites;
 use super::copies::Inventory;
 use super::fetcher::Fetcher;
 use super::offsets::{Committer, GroupOffsets};
@@ -73,6 +73,12 @@ pub(super) struct Choices {
     pub(super) source_moved: bool,
 }
 
+impl Choices {
+    pub(super) fn has_setting(&self, key: &str) -> bool {
+        self.config.iter().any(|(chosen, _)| chosen == key)
+    }
+}
+
 impl Run {
     pub(super) async fn run(self) -> Result<(), CliError> {
         let missing =
@@ -96,6 +102,7 @@ impl Run {
             choices: &self.choices,
             layout: &layout,
             inventory: &inventory,
+            with_access: self.access,
         };
         preview.show(self.remote.json).await
     }
@@ -172,19 +179,32 @@ async fn follow_topics(shared: Rc<Shared>, choices: Choices) {
 
 /// Once all copies are promoted, this cluster's rules are its own.
 async fn follow_access(shared: Rc<Shared>, cluster: String) {
-    const WHAT: &str = "ACLs and quotas";
-    let mut follower = AccessFollower::new(cluster);
+    const ACLS: &str = "ACLs";
+    const QUOTAS: &str = "quotas";
+    let sites = Sites {
+        source: &shared.source,
+        cluster: &cluster,
+        target: &shared.target.site,
+    };
+    let mut idle_since = Some(Instant::now());
     loop {
         let began = Instant::now();
         if shared.partitions.borrow().is_empty() {
-            shared.log.forget(WHAT);
+            shared.log.forget(ACLS);
+            shared.log.forget(QUOTAS);
+            if idle_since.take_if(|it| it.elapsed() > ACCESS_PAUSE).is_some() {
+                shared.log.tell(
+                    "ACLs and quotas are followed only while a selected topic is a copy, and none is; \
+                     after a promotion, use `ringfence acls` and `ringfence quotas`",
+                );
+            }
             tokio::time::sleep(SHORTEST_PAUSE).await;
             continue;
         }
-        shared
-            .log
-            .note(WHAT, follower.follow(&shared.source, &shared.target.site).await);
+        shared.log.note(ACLS, sites.follow_acls().await);
+        shared.log.note(QUOTAS, sites.follow_quotas().await);
         tokio::time::sleep(pause_after(began, ACCESS_PAUSE)).await;
+        idle_since = Some(Instant::now());
     }
 }
 

@@ -348,7 +348,7 @@ impl Site {
                 let values = topic
                     .settings
                     .into_iter()
-                    .filter_map(|it| Some((it.name, it.value?)));
+                    .filter_map(|it| Some((it.name, it.value?, it.source)));
                 all.insert(topic.name, checked.map(|()| SourceSettings::new(values)));
             }
         }

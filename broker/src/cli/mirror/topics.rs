@@ -34,7 +34,7 @@ pub(super) fn new_copy(
     settings: &SourceSettings,
 ) -> NewTopic {
     let (created_ms, partitions) = (wall_clock_ms(), original.partitions.len() as u32);
-    let mark = Mark {
+    let mut mark = Mark {
         source: Source {
             cluster: layout.cluster.clone(),
             topic: original.id.to_string(),
@@ -43,10 +43,12 @@ pub(super) fn new_copy(
             brokers: broker_sums(layout),
             partitions,
             settings: settings.values(),
+            ..Source::default()
         },
         progress: Progress::first(created_ms, REPORT_MS),
     };
-    let mut all = settings.all();
+    settings.note_defaults(&mut mark.source, |key| choices.has_setting(key));
+    let mut all = settings.all().clone();
     all.extend(
         choices
             .config
@@ -208,17 +210,10 @@ impl Topics {
                 .await;
         };
         let settings = self.settings_of(&copy.name)?;
-        self.run_partitions(copy, original, settings);
-        let (client, partitions) = (&self.shared.target.client, original.partitions.len() as u32);
-        let mut mark = Mark {
-            source: Source {
-                bootstrap: bootstrap(&self.shared),
-                partitions: partitions.max(copy.partitions),
-                settings: settings.values(),
-                ..copy.mark.source.clone()
-            },
-            progress: self.progress(copy, REPORT_MS.max(copies * REPORT_MS_PER_COPY)),
-        };
+        let partitions = original.partitions.len() as u32;
+        let mut mark = copy.mark.clone();
+        mark.source.bootstrap = bootstrap(&self.shared);
+        mark.source.partitions = partitions.max(copy.partitions);
         // A broker that is down for a while is no reason to write.
         if broker_sums(layout)
             .iter()
@@ -226,43 +221,80 @@ impl Topics {
         {
             mark.source.brokers = broker_sums(layout);
         }
-        let mut set = Vec::from_iter((mark.progress != copy.mark.progress).then(|| mark.progress_setting()));
-        let reported = self.alter(copy, std::mem::take(&mut set)).await;
-        if mark.source != copy.mark.source {
-            set = settings.changes(&copy.mark.source.settings, &copy.settings);
-            set.retain(|(key, _)| self.choices.config.iter().all(|(chosen, _)| chosen != key));
-            set.push(mark.source_setting());
-        }
-        self.alter(copy, set).await?;
+        settings.note_defaults(&mut mark.source, |key| self.choices.has_setting(key));
+        let noted = self
+            .alter(copy, (mark != copy.mark).then(|| mark.source_setting()))
+            .await;
+        // Before more records arrive, which the former settings might compact.
+        let followed = self.follow_settings(copy, &mut mark, settings).await;
+        self.run_partitions(copy, original, settings);
+        mark.progress = self.progress(copy, REPORT_MS.max(copies * REPORT_MS_PER_COPY));
+        let report = (mark.progress != copy.mark.progress).then(|| mark.progress_setting());
+        let reported = self.alter(copy, report).await;
         if partitions > copy.partitions {
-            client.add_partitions(&copy.name, partitions).await?;
+            self.shared
+                .target
+                .client
+                .add_partitions(&copy.name, partitions)
+                .await?;
             self.shared.outdated.notify_one();
         }
-        Ok(reported?)
+        noted.and(reported)?;
+        followed
     }
 
-    async fn alter(&self, copy: &TopicCopy, set: Vec<(String, String)>) -> Result<(), ClientError> {
-        match set.is_empty() {
-            true => Ok(()),
-            false => {
-                self.shared
-                    .target
-                    .client
-                    .alter_topic(&copy.name, set, Vec::new())
-                    .await
+    /// One that is refused does not hold up the others.
+    async fn follow_settings(
+        &self,
+        copy: &TopicCopy,
+        mark: &mut Mark,
+        settings: &SourceSettings,
+    ) -> site::Result<()> {
+        let mut result = Ok(());
+        for change in settings.changes(&mark.source, &copy.settings) {
+            let (key, mut changed) = (change.key, mark.clone());
+            change.note_in(&mut changed.source);
+            let value = change.value.filter(|_| !self.choices.has_setting(key));
+            let set = value
+                .map(|it| (key.to_owned(), it))
+                .into_iter()
+                .chain([changed.source_setting()]);
+            match self.alter(copy, set).await {
+                Ok(()) => *mark = changed,
+                Err(error) if error.wire().is_some_and(|it| !it.retriable()) => {
+                    result = result.and(Err(SiteError(format!(
+                        "the source's {key} is not followed: {error}"
+                    ))));
+                }
+                // It may have been stored, which the next change must not undo in the mark.
+                Err(error) => return Err(error.into()),
             }
         }
+        result
+    }
+
+    async fn alter(
+        &self,
+        copy: &TopicCopy,
+        set: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<(), ClientError> {
+        let set: Vec<_> = set.into_iter().collect();
+        if set.is_empty() {
+            return Ok(());
+        }
+        self.shared
+            .target
+            .client
+            .alter_topic(&copy.name, set, Vec::new())
+            .await
     }
 
     async fn stop_whole(&self, copy: &TopicCopy, stop: Stop) -> site::Result<()> {
         let mut mark = copy.mark.clone();
         mark.progress.stopped.retain(|it| it.stop.is_final());
         mark.progress.stopped.extend(copy.stopped_whole(stop));
-        self.alter(
-            copy,
-            Vec::from_iter((mark != copy.mark).then(|| mark.progress_setting())),
-        )
-        .await?;
+        self.alter(copy, (mark != copy.mark).then(|| mark.progress_setting()))
+            .await?;
         Err(SiteError(format!(
             "it has stopped, because {}; {}",
             stop.cause(),
@@ -276,7 +308,7 @@ impl Topics {
             tombstone_ms: settings.tombstone_ms(),
         };
         let earlier = Rules {
-            tombstone_ms: SourceSettings::of_values(&copy.mark.source.settings).tombstone_ms(),
+            tombstone_ms: SourceSettings::seen(&copy.mark.source).tombstone_ms(),
             ..rules
         };
         let mut all = self.shared.partitions.borrow_mut();

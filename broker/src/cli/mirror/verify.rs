@@ -14,6 +14,7 @@ use serde_json::json;
 use super::copies::{Inventory, TopicCopy};
 use super::fetcher::{fetch, wanted};
 use super::site::{self, Bound, Layout, Site, SiteError};
+use super::starts::Starts;
 use super::{Selection, SourceArgs, Target};
 use crate::cli::Remote;
 use crate::cli::output::{self, CliError, Table, progress_bar};
@@ -25,7 +26,7 @@ const MAX_EMPTY_FETCHES: usize = 15;
 const MAX_PLAIN_BYTES: usize = 1 << 30;
 const PARTITIONS_AT_ONCE: usize = 4;
 
-/// Compare the records of each copy with its source's, as far as both have them
+/// Compare the records of each copy with its source's. Fails too if a copy has deleted records that its source has
 #[derive(Debug, Args)]
 pub(super) struct Verify {
     #[command(flatten)]
@@ -210,6 +211,10 @@ impl Verify {
         copies
             .iter()
             .try_for_each(|it| it.check_source(&there.layout, false))?;
+        let starts = Starts {
+            there: there.starts.clone(),
+            here: here.starts.clone(),
+        };
         let bar = progress_bar(
             copies.iter().map(|it| u64::from(it.partitions)).sum(),
             "{wide_bar} {pos}/{len} partitions",
@@ -224,6 +229,7 @@ impl Verify {
             let partitions = copy
                 .original(&there.layout)
                 .map_err(|stop| failures.push(format!("{name}: {}", stop.cause())));
+            failures.extend(partitions.ok().and_then(|_| starts.describe_lacking(copy)));
             let indexes = stream::iter(0..partitions.map_or(0, |_| copy.partitions));
             let mut results = indexes
                 .map(async |index| (index, compare([&there, &here], copy, index).await))

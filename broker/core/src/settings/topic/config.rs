@@ -129,6 +129,8 @@ impl TopicConfig {
         }
         self.note_min_isr(key, true);
         let was_set = self.overrides.remove(key).is_some();
+        self.inherited
+            .retain(|other, it| other != key || !it.is_stand_in());
         self.parse_tier();
         Ok(was_set)
     }
@@ -140,6 +142,11 @@ impl TopicConfig {
         unset: impl IntoIterator<Item = &'a str>,
     ) -> Result<(), TopicConfigError> {
         for key in unset {
+            if key == SOURCE
+                && let Some(mark) = self.mark()
+            {
+                self.promote(&mark.source);
+            }
             self.unset(key)?;
             self.release(key);
             self.end_stand_in(key)?;
@@ -245,7 +252,17 @@ impl TopicConfig {
             }
         }
         settings.has_chosen_retention |= self.is_chosen("retention.ms");
+        if let Some(ValueSource::Former { is_built_in }) =
+            self.inherited.get("retention.ms").map(|it| it.source)
+        {
+            settings.has_chosen_retention = !is_built_in;
+        }
         settings.is_copy = self.is_chosen(SOURCE);
+        if settings.is_copy
+            && let Some(mark) = self.mark()
+        {
+            settings.copy_retention = self.retention_below(&mark.source, &settings);
+        }
         settings
     }
 

@@ -1,5 +1,6 @@
 //! Values that apply to a topic although nobody chose them for it, and that a broker's own defaults do not give.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use ringfence_protocol::topic_name::is_internal_topic;
@@ -7,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{TopicConfig, TopicKey, TopicSettings};
 use crate::NodeId;
+use crate::settings::agreement;
 
 pub const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 /// Extreme defaults for these would keep an internal topic from being compacted or read, or give each commit a segment.
@@ -17,6 +19,9 @@ const BUILT_IN_FOR_INTERNAL: [&TopicKey; 5] = [
     TopicKey::named("max.compaction.lag.ms"),
     TopicKey::named("min.cleanable.dirty.ratio"),
 ];
+
+/// No value of these includes another.
+const UNORDERED: [&str; 3] = ["cleanup.policy", "message.timestamp.type", "compression.type"];
 
 /// By topic setting.
 pub(crate) type Inheritance = BTreeMap<String, Inherited>;
@@ -46,6 +51,12 @@ pub(crate) enum ValueSource {
     /// The largest batch that every replica's journal takes.
     Journal,
     InternalTopic,
+    /// The default of the cluster that the topic was copied from. It is among the topic's own settings too, where it
+    /// *stands in* until this cluster's default keeps as much.
+    Former {
+        /// As the built-in `retention.ms`, it counts from a record's write at the earliest.
+        is_built_in: bool,
+    },
     /// The default that this broker has too. A source that a later release adds is read as this one.
     #[serde(other)]
     Default,
@@ -72,7 +83,48 @@ impl ValueSource {
     }
 }
 
+impl Inherited {
+    pub(crate) fn is_stand_in(&self) -> bool {
+        matches!(self.source, ValueSource::Former { .. })
+    }
+
+    /// Whether it stands in for a default that has become as good.
+    fn is_needless(&self, key: &str, defaults: &TopicSettings) -> bool {
+        let (ValueSource::Former { is_built_in }, Some(rule)) = (self.source, agreement::rule(key)) else {
+            return false;
+        };
+        let is_ordered = !UNORDERED.contains(&key);
+        match rule.rank_of(&self.value).map(|own| own.cmp(&rule.get(defaults))) {
+            Some(Ordering::Equal) => !(is_built_in && defaults.has_chosen_retention),
+            Some(Ordering::Less) => is_ordered,
+            _ => false,
+        }
+    }
+}
+
 impl TopicConfig {
+    /// Lets one of its own settings [stand in](ValueSource::Former) for a default.
+    pub(in crate::settings) fn stand_in(&mut self, key: &str, is_built_in: bool) {
+        if let Some(value) = self.chosen(key).map(str::to_owned) {
+            self.inherit(key, value, ValueSource::Former { is_built_in });
+        }
+    }
+
+    /// The stand-ins that these defaults can replace.
+    pub(crate) fn outdated_stand_ins(&self, defaults: &TopicSettings) -> Vec<String> {
+        let needless = self
+            .inherited()
+            .iter()
+            .filter(|(key, it)| it.is_needless(key, defaults));
+        needless.map(|(key, _)| key.clone()).collect()
+    }
+
+    pub(crate) fn follow_defaults(&mut self, defaults: &TopicSettings) {
+        for key in self.outdated_stand_ins(defaults) {
+            self.unset(&key).expect("it has a rule");
+        }
+    }
+
     /// Nothing is ever deleted, because brokers have or had different cleanup policies.
     pub(crate) fn has_disputed_policy(&self) -> bool {
         self.inherited()

@@ -8,7 +8,7 @@ use ringfence_engine::formats::batch::TimestampType;
 use super::value::{CommitRule, Compression, NO_RECORD_LIMIT, Ratio};
 use super::{TOPIC_KEYS, TopicKey};
 use crate::settings::compaction::Cleanup;
-use crate::settings::tier::TierOptions;
+use crate::settings::tier::{Retention, TierOptions};
 
 static DEFAULTS: LazyLock<TopicSettings> = LazyLock::new(|| {
     let mut settings = TopicSettings::blank();
@@ -68,6 +68,8 @@ pub struct TopicSettings {
     pub tier: TierOptions,
     /// Only a [mirror](crate::mirror) writes the topic.
     pub is_copy: bool,
+    /// The limits of a copy that do not wait for its source to delete.
+    pub copy_retention: Retention,
 }
 
 impl Default for TopicSettings {
@@ -91,6 +93,7 @@ impl TopicSettings {
             durability: Durability::Sync,
             protected: false,
             is_copy: false,
+            copy_retention: Retention::default(),
             unclean: false,
             cleanup_policy: Cleanup::DELETE,
             compression: Compression::default(),

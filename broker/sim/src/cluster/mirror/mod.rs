@@ -2,21 +2,23 @@
 
 mod checks;
 mod process;
+mod settings;
 mod source;
 
-use ringfence_core::mirror::{Copier, Mark, PROGRESS, Progress, Rules, SOURCE, Stop, Stopped, cap};
+use ringfence_core::mirror::{Copier, Progress, Rules, Stop, Stopped, cap};
 use ringfence_engine::formats::batch::import::{Origin, push_fillers};
 use ringfence_engine::formats::batch::{BatchBuilder, NewRecord};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::{Offset, PartitionId, TopicId};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::{AlterTopic, Request, Response};
+use ringfence_protocol::native::{Request, Response};
 
 use super::judge::from_offset;
-use super::{CONVERGENCE_NS, Cluster, MS, SECOND, load, sickness};
+use super::{CONVERGENCE_NS, Cluster, MS, SECOND, sickness};
 use crate::Violation;
 use process::{Call, Process, batches_of};
+use settings::Settings;
 use source::{Source, TOMBSTONE_MS};
 
 const TOPIC: TopicId = TopicId([230; 16]);
@@ -30,6 +32,8 @@ pub(super) const PARTITIONS: u32 = 3;
 enum Habit {
     Compacts,
     Trims,
+    /// It deletes its oldest records, which a copy that keeps up has.
+    Expires,
     /// It trims, and its copy follows that.
     Purges,
     Truncates,
@@ -52,6 +56,7 @@ impl Partition {
             Habit::Compacts,
             Habit::Compacts,
             Habit::Trims,
+            Habit::Expires,
             Habit::Purges,
             Habit::Truncates,
         ]);
@@ -83,6 +88,7 @@ impl Partition {
             (250..255, _) => self.source.elect(),
             (255..275, Habit::Compacts) => self.source.compact((now / MS).cast_signed()),
             (255, Habit::Trims) | (255..265, Habit::Purges) => self.source.trim(rng),
+            (255..260, Habit::Expires) => self.source.expire(rng),
             (255..259, Habit::Truncates) => self.source.truncate(rng),
             (300..310, _) => self.report(rng.index(MIRRORS)),
             _ => {}
@@ -112,6 +118,7 @@ impl Partition {
 struct Run {
     rng: Rng,
     partitions: Vec<Partition>,
+    settings: Settings,
     /// A producer that tries to write to the copy.
     intruder: Option<Call>,
 }
@@ -120,6 +127,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     let mut rng = Rng::new(cluster.plan.seed ^ 0x0031_770b);
     let partitions = Vec::from_iter((0..PARTITIONS).map(|index| Partition::new(index, &mut rng)));
     let mut run = Run {
+        settings: Settings::new(&mut rng),
         rng,
         partitions,
         intruder: None,
@@ -206,17 +214,9 @@ impl Run {
     fn step(&mut self, cluster: &mut Cluster, is_source_active: bool) -> Result<(), Violation> {
         let first = self.partitions[0].at;
         if cluster.record(first).is_none() && self.rng.odds(1, 10) {
-            let (key, mark) = Mark::default().source_setting();
-            let settings = [
-                (&*key, &*mark),
-                ("retention.ms", "-1"),
-                ("segment.bytes", "20000"),
-            ];
-            load::administer(
-                cluster,
-                Request::CreateTopic(load::topic(NAME, self.partitions.len() as u32, &settings)),
-                TOPIC,
-            );
+            self.settings.create_copy(cluster);
+        } else if is_source_active && cluster.record(first).is_some() {
+            self.settings.act(cluster, &mut self.rng);
         }
         cluster.run_for(STEP_NS)?;
         let arrivals = std::mem::take(&mut cluster.mirror_arrivals);
@@ -225,12 +225,16 @@ impl Run {
                 partition.act(cluster.now, &mut self.rng);
             }
             for process in &mut partition.processes {
-                if partition.habit == Habit::Purges || !process.copier.has_caught_up() {
+                if self.settings.may_expire
+                    || partition.habit == Habit::Purges
+                    || !process.copier.has_caught_up()
+                {
                     partition.may_start_at = partition.source.start;
                 }
                 process.drive(cluster, &partition.source, &arrivals, &mut self.rng)?;
             }
             check_group(cluster, partition)?;
+            check_start(cluster, partition)?;
         }
         match self.intruder.as_mut().map(|it| it.poll(cluster, &arrivals)) {
             Some(Some(Some(Response::Produce(it)))) if it.partitions[0].error.is_none() => {
@@ -304,11 +308,6 @@ impl Run {
     }
 
     fn promote(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
-        let request = AlterTopic {
-            name: NAME.to_owned(),
-            set: Vec::new(),
-            unset: vec![SOURCE.to_owned(), PROGRESS.to_owned()],
-        };
         let (at, mut filler) = (self.partitions[0].at, Vec::new());
         push_fillers(
             Offset(1 << 50)..Offset(1 << 50).plus(1),
@@ -316,7 +315,7 @@ impl Run {
             &mut filler,
         );
         for _ in 0..20 {
-            load::administer(cluster, Request::AlterTopic(request.clone()), TOPIC);
+            settings::promote(cluster);
             cluster.run_for(500 * MS)?;
             if error_of(cluster, at, Request::Import(batches_of(at, &filler)))?
                 == Some(WireError::InvalidTopic)
@@ -345,6 +344,22 @@ fn error_of(
             None => {}
         }
     }
+}
+
+/// No replica lacks a record that the source still serves.
+fn check_start(cluster: &mut Cluster, partition: &Partition) -> Result<(), Violation> {
+    let (at, source) = (partition.at, partition.source.start);
+    for node in cluster.record(at).map(|it| it.replicas).unwrap_or_default() {
+        if let Some(view) = cluster.process(node).and_then(|it| it.view(at))
+            && view.log_start.0 > source
+        {
+            return Err(Violation(format!(
+                "{at} on node {node} lacks records that its source serves: it starts at {}, and the source at {source}",
+                view.log_start
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// A group that has read all of the source gets no offset beyond what the copy's leader has committed.

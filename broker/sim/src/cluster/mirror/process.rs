@@ -10,7 +10,7 @@ use ringfence_protocol::kafka::records::PartitionFetched;
 use ringfence_protocol::native::{
     Acks, FetchPartition, FetchRequest, Frame, Header, HelloRequest, Isolation, OffsetLookup, ProduceBatch,
     ProduceRequest, READS_SPARSE_BATCHES, RecordDeletion, Request, Response, TIMESTAMP_EARLIEST,
-    TIMESTAMP_LATEST,
+    TIMESTAMP_LATEST, TIMESTAMP_RETAINED,
 };
 
 use super::source::Source;
@@ -173,6 +173,14 @@ impl Process {
                 });
                 self.send(cluster, Request::ListOffsets(lookups.into()));
             }
+            Some(Step::FindRetained) => {
+                let lookup = OffsetLookup {
+                    partition: self.at,
+                    current: None,
+                    timestamp: TIMESTAMP_RETAINED,
+                };
+                self.send(cluster, Request::ListOffsets(vec![lookup]));
+            }
             Some(Step::Import(run)) => self.send(cluster, Request::Import(batches_of(self.at, &run))),
             Some(Step::Trim(start)) => {
                 let (partition, before) = (self.at, Some(start));
@@ -201,6 +209,12 @@ impl Process {
     ) -> Result<(), Violation> {
         let (start, end) = self.bounds;
         let outcome = match response {
+            Some(Response::ListOffsets(found)) if found.len() == 1 => {
+                cluster.count("copy checked for expiry");
+                Ok(Outcome::Retained(
+                    found[0].offset.filter(|_| found[0].error.is_none()),
+                ))
+            }
             Some(Response::ListOffsets(found)) => match (
                 found[0].offset.filter(|_| found[0].error.is_none()),
                 found[1].offset.filter(|_| found[1].error.is_none()),

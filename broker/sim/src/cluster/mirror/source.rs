@@ -14,7 +14,8 @@ use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::records::{Aborted, DivergingEpoch, PartitionFetched};
 use ringfence_protocol::kafka::wire::Records;
 
-const FIRST_TIMESTAMP: i64 = 1_700_000_000_000;
+/// Years before the run, as in a backfill.
+const FIRST_TIMESTAMP: i64 = 1_500_000_000_000;
 const KEYS: u64 = 23;
 const PRODUCERS: u64 = 3;
 const LAST_OFFSET_DELTA: usize = field::ATTRIBUTES + 2;
@@ -204,7 +205,16 @@ impl Source {
     }
 
     pub(super) fn trim(&mut self, rng: &mut Rng) {
-        self.start = rng.between(self.start, self.stable().max(self.start));
+        self.delete_below(rng.between(self.start, self.stable().max(self.start)));
+    }
+
+    pub(super) fn expire(&mut self, rng: &mut Rng) {
+        let kept = rng.between(200, 500);
+        self.delete_below(self.stable().saturating_sub(kept).max(self.start));
+    }
+
+    fn delete_below(&mut self, start: u64) {
+        self.start = start;
         self.batches.retain(|it| it.next > self.start);
     }
 
