@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# In the guest: the package and its units, from 0.6.0 through an upgrade, a reboot, a hard reset and a mirror to a purge; then the tarball.
+# In the guest: the package and its units, from 0.7.0 through an upgrade, a reboot, a hard reset and a mirror to a purge; then the tarball.
 source tests/hosts/checks.sh
 config=/etc/ringfence/ringfence.toml
 dirs=/var/lib/ringfence,/mnt/nvme0
@@ -43,7 +43,7 @@ upgrade() {
     check "that restarts nothing" test "$(property MainPID)" = "$pid"
     check "the manual's upgrade" manual operations.md $'wait\nsystemctl restart'
     check "the new binary runs" cmp "/proc/$(property MainPID)/exe" /usr/bin/ringfence
-    check "the records of 0.6.0 are there" has 100
+    check "the records of 0.7.0 are there" has 100
 }
 
 judge_service() {
@@ -136,9 +136,9 @@ purge_and_install_tarball() {
 case $BOOT in
 1)
     add_late_drive
-    check "0.6.0 installs and starts" install_last_release
+    check "0.7.0 installs and starts" install_last_release
     check "a topic on both drives" ringfence topics create orders --partitions 4
-    check "0.6.0 takes records" put 1 100
+    check "0.7.0 takes records" put 1 100
     upgrade
     judge_service
     try_other_directories

@@ -34,10 +34,11 @@ enum Release {
     Fifth,
     Sixth,
     Seventh,
+    Eighth,
 }
 
 impl Release {
-    const ALL: [Release; 7] = [
+    const ALL: [Release; 8] = [
         Release::First,
         Release::Second,
         Release::Third,
@@ -45,6 +46,7 @@ impl Release {
         Release::Fifth,
         Release::Sixth,
         Release::Seventh,
+        Release::Eighth,
     ];
 
     fn commit(self) -> &'static str {
@@ -56,6 +58,7 @@ impl Release {
             Release::Fifth => "80b86ff",
             Release::Sixth => "445eb68",
             Release::Seventh => "07365a2",
+            Release::Eighth => "2808eae",
         }
     }
 
@@ -107,7 +110,7 @@ macro_rules! for_releases {
 }
 
 for_releases! {
-    [first: First, second: Second, third: Third, fourth: Fourth, fifth: Fifth, sixth: Sixth, seventh: Seventh]
+    [first: First, second: Second, third: Third, fourth: Fourth, fifth: Fifth, sixth: Sixth, seventh: Seventh, eighth: Eighth]
     a_stopped_node_opens_whole: |release| upgrade_single_node(release, |old| assert!(old.stop().success()), Setup::small_server);
     a_killed_node_opens_whole: |release| upgrade_single_node(release, Broker::kill, Setup::small_server);
     a_killed_node_opens_whole_on_fewer_shards: |release| upgrade_single_node(release, Broker::kill, |setup| setup.cores("1"));
@@ -116,7 +119,7 @@ for_releases! {
 
 // Only the previous release shares a cluster with this one.
 for_releases! {
-    [seventh: Seventh]
+    [eighth: Eighth]
     a_cluster_upgrades_one_broker_at_a_time_under_load: upgrade_under_load;
     an_upgrade_keeps_settings_users_and_acls_throughout: registry::upgrade_cluster;
     a_tiered_cluster_upgrades_one_broker_at_a_time: tiering::upgrade_tiered_cluster;
@@ -136,7 +139,7 @@ for_releases! {
 }
 
 for_releases! {
-    [sixth: Sixth, seventh: Seventh]
+    [sixth: Sixth, seventh: Seventh, eighth: Eighth]
     a_release_replays_the_current_journal: downgrade::replay_journal;
     a_release_opens_a_stopped_replica: downgrade::open_stopped_replica;
     a_release_ignores_stored_revocations: downgrade::ignore_revocations;

@@ -3,6 +3,7 @@
 //! `STORE_RELEASE=COMMIT scripts/compat --newest` has a new release write its archives. They never change afterwards.
 
 mod library;
+mod mirror;
 mod tiered;
 
 use std::fs;
@@ -135,9 +136,13 @@ impl Archive {
     fn assert_format(&self, release: Release, of_fifth: u32) {
         let format = match release {
             Release::Fifth => of_fifth,
-            Release::Sixth | Release::Seventh => 6,
+            Release::Sixth | Release::Seventh | Release::Eighth => 6,
             _ => return,
         };
+        self.assert_cluster_record(format);
+    }
+
+    fn assert_cluster_record(&self, format: u32) {
         let file = fs::read(self.path("1/metadata.redb")).expect("readable");
         let record = format!(r#"{{"format":{format},"cluster_id""#);
         assert!(String::from_utf8_lossy(&file).contains(&record), "{record}");

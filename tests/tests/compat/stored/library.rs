@@ -62,7 +62,7 @@ fn a_library_directory_of_every_release_opens_whole() {
 }
 
 #[test]
-fn release_0_6_refuses_a_directory_that_has_been_converted() {
+fn the_seventh_release_refuses_a_directory_that_has_been_converted() {
     let archive = Archive::open(Release::Seventh, "library", store);
     let engine = Engine::open(archive.path("logs")).expect("it opens");
     engine.close().expect("it closes");
