@@ -12,7 +12,7 @@ use crate::partition::log::Log;
 use crate::partition::segment::{CacheKey, Segment};
 use crate::types::Pos;
 
-/// The buffers that may wait to be copied. Beyond that the host has no idle CPU, and nothing is cached until they are done.
+/// The buffers that may wait to be copied. Beyond that, nothing is cached until they are done.
 const MAX_PENDING_BYTES: u64 = 32 << 20;
 /// A reader that was behind the tails is likely to be followed by others for this long.
 const DEMAND_NS: u64 = 60_000_000_000;
@@ -122,7 +122,7 @@ impl Cache {
         self.memory.end_loans();
     }
 
-    /// Even an idle CPU takes memory bandwidth, and a hypervisor's time, from producers that saturate the drive. That pays only
+    /// The copy takes memory bandwidth, and a hypervisor's time, from producers that saturate the drive. That pays only
     /// if it keeps readers off the drive.
     pub(super) fn takes_written(&self) -> bool {
         let is_saturated = self.load.is_write_back_behind || self.backlog >= SATURATED_BYTES;

@@ -34,3 +34,28 @@ fn an_explicit_memory_setting_is_a_limit() {
     });
     assert!(f.broker.metric("ringfence_cache_bytes") == 0.0);
 }
+
+/// Such a thread would keep a killed broker's ports and lock for as long as other programs want its CPU.
+#[test]
+fn no_thread_has_a_smaller_share_of_a_busy_cpu_than_the_others() {
+    const SCHED_IDLE: &str = "5";
+    let f = Fixture::with(|setup| setup.without("log.memory.bytes"));
+    // The name, nice value and policy of each.
+    let threads = || -> Vec<[String; 3]> {
+        let tasks = std::fs::read_dir(format!("/proc/{}/task", f.broker.pid())).expect("it runs");
+        let describe = |task: std::fs::DirEntry| {
+            let stat = std::fs::read_to_string(task.path().join("stat")).ok()?;
+            let (name, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
+            let fields: Vec<_> = rest.split(' ').collect();
+            Some([name, fields[16], fields[38]].map(str::to_owned))
+        };
+        tasks.flatten().filter_map(describe).collect()
+    };
+    wait_until("the cache's thread has chosen its policy", || {
+        let mut threads = threads().into_iter();
+        threads.any(|[name, _, policy]| name == "cache" && policy != "0")
+    });
+    let threads = threads();
+    let has_its_share = |[_, nice, policy]: &[String; 3]| *nice == threads[0][1] && policy != SCHED_IDLE;
+    assert!(threads.iter().all(has_its_share), "{threads:?}");
+}

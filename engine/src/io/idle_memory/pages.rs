@@ -2,7 +2,7 @@
 //!
 //! Its pages are marked with `MADV_FREE`. They count as available, are never swapped, and read as zeros once they are reclaimed.
 //! A write to a page removes its mark, which is how a page is kept while it is lent.
-//! A thread that runs only on idle CPUs fills them, so that no shard waits for a page fault or spends time on the copy.
+//! A thread of their own fills them, so that no shard waits for a page fault or spends time on the copy.
 //! They are small pages: in a virtual machine the first touch of a huge one can hold a CPU for milliseconds.
 
 #![allow(unsafe_code)]
@@ -23,8 +23,7 @@ use crate::io::probe::page_size;
 /// Pages are marked once so many bytes are written, or after a pause, because each call interrupts the other threads.
 const MARK_BYTES: usize = 4 << 20;
 const MARK_PAUSE: Duration = Duration::from_millis(2);
-/// A paced copy sleeps after working this long. The thread's priority does not count against the threads of other
-/// control groups, such as the kernel's workers that complete a journal write.
+/// A paced copy sleeps after working this long, which leaves its CPU to shards and to the kernel's workers that complete a journal write.
 const BURST: Duration = Duration::from_micros(100);
 const STEP_BYTES: usize = 16 << 10;
 
@@ -132,17 +131,13 @@ impl Drop for Loan {
     }
 }
 
-/// A write, and whether it needs new pages. A socket may refer to a page long after its loan has ended.
-type Job = (Write, bool);
-
 /// The kernel's [`IdleMemory`].
 #[derive(Debug)]
 pub struct LazyPages {
     mapping: Arc<Mapping>,
-    jobs: Sender<Job>,
-    /// The number of each page's loans, and whether it has had one since it was written.
+    jobs: Sender<Write>,
+    /// The number of each page's loans.
     loans: Vec<u32>,
-    was_lent: Vec<bool>,
     ended: (Sender<Range<usize>>, Receiver<Range<usize>>),
 }
 
@@ -169,7 +164,6 @@ impl LazyPages {
         Ok(LazyPages {
             jobs,
             loans: vec![0; mapping.pages],
-            was_lent: vec![false; mapping.pages],
             ended: channel(),
             mapping,
         })
@@ -184,7 +178,7 @@ impl LazyPages {
             // The page is read only once it can no longer be replaced.
             std::sync::atomic::compiler_fence(Ordering::SeqCst);
         }
-        (self.loans[page], self.was_lent[page]) = (self.loans[page] + 1, true);
+        self.loans[page] += 1;
         // SAFETY: a page with a loan is neither marked nor written. Its witness was stored before its write completed.
         unsafe { (*self.mapping.witness(page)).confirms(self.mapping.page(page)) }
     }
@@ -212,12 +206,7 @@ impl IdleMemory for LazyPages {
 
     fn write(&mut self, write: Write) {
         assert!(write.at.is_multiple_of(self.page_bytes()) && !self.is_lent(write.range()));
-        let was_lent = &mut self.was_lent[self.mapping.pages_of(&write.range())];
-        let needs_new_pages = was_lent.contains(&true);
-        if needs_new_pages {
-            was_lent.fill(false);
-        }
-        _ = self.jobs.send((write, needs_new_pages));
+        _ = self.jobs.send(write);
     }
 
     fn completed_bytes(&mut self) -> u64 {
@@ -250,8 +239,8 @@ impl IdleMemory for LazyPages {
     }
 }
 
-/// The thread's side of [`LazyPages`]. It takes no lock that a shard could wait for while the thread has no CPU, so it
-/// does not populate pages by a system call either.
+/// The thread's side of [`LazyPages`]. It does not populate pages by a system call, which would hold a lock of the
+/// address space for long.
 struct Filler {
     mapping: Arc<Mapping>,
     /// The pages that are written and not yet reclaimable. Their writes complete when they are.
@@ -261,9 +250,11 @@ struct Filler {
 }
 
 impl Filler {
-    fn run(mut self, jobs: &Receiver<Job>) -> io::Result<()> {
+    fn run(mut self, jobs: &Receiver<Write>) -> io::Result<()> {
+        // A batch thread preempts nobody when it wakes, but gets its share of a busy CPU. With less, it could starve while it holds
+        // a lock, or while it frees the memory of a killed process.
         // SAFETY: zeros are a valid parameter, which is read only during the call.
-        unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &std::mem::zeroed::<libc::sched_param>()) };
+        unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &std::mem::zeroed::<libc::sched_param>()) };
         loop {
             let next = match self.unmarked.is_empty() {
                 true => jobs.recv().map_err(RecvTimeoutError::from),
@@ -277,11 +268,8 @@ impl Filler {
         }
     }
 
-    fn write(&mut self, (write, needs_new_pages): Job) -> io::Result<()> {
+    fn write(&mut self, write: Write) -> io::Result<()> {
         let pages = self.mapping.pages_of(&write.range());
-        if needs_new_pages {
-            self.mapping.advise(pages.clone(), libc::MADV_DONTNEED)?;
-        }
         self.unmarked_bytes += write.range().len();
         self.copy(write, pages.start);
         for page in pages.clone() {
@@ -335,6 +323,12 @@ impl LazyPages {
             std::thread::sleep(Duration::from_millis(1));
         }
     }
+
+    /// Like memory pressure, it takes only marked pages that nothing else refers to.
+    pub(in crate::io) fn reclaim(&self) {
+        let mapping = &self.mapping;
+        mapping.advise(0..mapping.pages, libc::MADV_PAGEOUT).unwrap();
+    }
 }
 
 #[cfg(test)]
@@ -343,12 +337,6 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    /// Like memory pressure, it takes only marked pages.
-    fn reclaim(pages: &LazyPages) {
-        let mapping = &pages.mapping;
-        mapping.advise(0..mapping.pages, libc::MADV_PAGEOUT).unwrap();
-    }
-
     #[test]
     fn the_kernel_reclaims_without_swap_all_but_what_is_lent() {
         let (mut pages, bytes) = (LazyPages::new(8 * MIB).unwrap(), vec![7; 4 * MIB]);
@@ -356,7 +344,7 @@ mod tests {
         let (first, second) = (pages.lend(100..2 * MIB), pages.lend(MIB..3 * MIB - 1));
         std::thread::scope(|scope| _ = scope.spawn(|| drop(first)));
         pages.end_loans();
-        reclaim(&pages);
+        pages.reclaim();
         assert!(*second.clone().unwrap() == bytes[MIB..3 * MIB - 1]);
         let lent = [0, 1, 2, 3].map(|it| pages.is_lent(it * MIB..(it + 1) * MIB));
         assert_eq!(lent, [false, true, true, false]);
@@ -365,7 +353,7 @@ mod tests {
         drop(second);
         pages.end_loans();
         assert!(!pages.is_lent(0..8 * MIB));
-        reclaim(&pages);
+        pages.reclaim();
         assert!(pages.lend(MIB..2 * MIB).is_none());
     }
 

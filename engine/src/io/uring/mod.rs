@@ -28,7 +28,6 @@ mod ring;
 mod short_turns;
 mod slab;
 mod socket;
-mod splice;
 mod syncs;
 
 use std::collections::VecDeque;

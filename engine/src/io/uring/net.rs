@@ -22,7 +22,6 @@ use super::recv_buffers::RecvBuffers;
 use super::request::{ReadyCall, Request};
 use super::ring::{Cqe, Kind, Ring, Tag};
 use super::slab::{Key, Slab};
-use super::splice::{Part, Splicer};
 use super::{clock, socket};
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::io::{ConnId, NetEvent, NetOp, Socket};
@@ -134,26 +133,23 @@ impl SendQueue {
         })
     }
 
-    /// The next bytes to send.
-    fn parts(&self, max_bytes: usize) -> impl Iterator<Item = Part<'_>> + Clone {
-        let bufs = self.bufs.iter().take(MAX_SLICES);
-        bufs.scan((self.skip, max_bytes), |(skip, left), buf| {
-            let rest = &buf[std::mem::take(skip)..];
-            let (bytes, is_lent) = (&rest[..rest.len().min(*left)], buf.is_lent());
-            *left -= bytes.len();
-            (!bytes.is_empty()).then_some(Part { bytes, is_lent })
-        })
-    }
-
     /// Points the vector at the next bytes to send; false when there are none.
     fn fill(&mut self, max_bytes: usize) -> bool {
-        let mut iovecs = std::mem::take(&mut self.iovecs);
-        iovecs.clear();
-        iovecs.extend(self.parts(max_bytes).map(|part| libc::iovec {
-            iov_base: part.bytes.as_ptr().cast_mut().cast(),
-            iov_len: part.bytes.len(),
-        }));
-        self.iovecs = iovecs;
+        self.iovecs.clear();
+        let (mut skip, mut bytes) = (self.skip, 0);
+        for buf in self.bufs.iter().take(MAX_SLICES) {
+            let rest = &buf[skip..];
+            skip = 0;
+            let len = rest.len().min(max_bytes - bytes);
+            self.iovecs.push(libc::iovec {
+                iov_base: rest.as_ptr().cast_mut().cast(),
+                iov_len: len,
+            });
+            bytes += len;
+            if bytes == max_bytes {
+                break;
+            }
+        }
         self.message.msg_iov = self.iovecs.as_mut_ptr();
         self.message.msg_iovlen = self.iovecs.len();
         !self.iovecs.is_empty()
@@ -252,7 +248,6 @@ struct Listener {
 enum Ready {
     Adopted { conn: ConnId, tag: u64 },
     HungUp { conn: ConnId, unread: usize },
-    Sent { conn: ConnId, bytes: usize },
     Closed { conn: ConnId },
     Released { conn: ConnId, socket: Socket },
 }
@@ -269,7 +264,6 @@ pub(super) struct NetDriver {
     to_send: Vec<Key>,
     large_sends: VecDeque<Key>,
     send_bytes: usize,
-    splicer: Splicer,
     /// See [`super::Reactor::report_eof`].
     reports_eof: bool,
     /// See [`super::Reactor::hand_out_connections`].
@@ -303,7 +297,6 @@ impl NetDriver {
             to_send: Vec::new(),
             large_sends: VecDeque::new(),
             send_bytes: SEND_BYTES,
-            splicer: Splicer::default(),
             reports_eof: false,
             handed_out: None,
         }
@@ -343,28 +336,9 @@ impl NetDriver {
         {
             if let Some(conn) = self.conns.get_mut(key) {
                 budget = budget.saturating_sub(conn.send.next_bytes(self.send_bytes));
-                self.start_large_send(ring, key);
+                arm_send(ring, key, conn, self.send_bytes);
             }
         }
-    }
-
-    fn start_large_send(&mut self, ring: &mut Ring, key: Key) {
-        let Some(conn) = self.conns.get_mut(key) else {
-            return;
-        };
-        let Some(spliced) = self.splicer.send(&conn.fd, conn.send.parts(self.send_bytes)) else {
-            return arm_send(ring, key, conn, self.send_bytes);
-        };
-        conn.send.advance(spliced.bytes);
-        conn.send.is_listed = false;
-        self.ready.push_back(Ready::Sent {
-            conn: conn_id(key),
-            bytes: spliced.bytes,
-        });
-        if !spliced.is_complete {
-            arm_send(ring, key, conn, self.send_bytes);
-        }
-        self.reconcile(ring, key);
     }
 
     /// The number of open connections.
@@ -387,7 +361,6 @@ impl NetDriver {
             handler(match ready {
                 Ready::Adopted { conn, tag } => NetEvent::Adopted { conn, tag },
                 Ready::HungUp { conn, unread } => NetEvent::HungUp { conn, unread },
-                Ready::Sent { conn, bytes } => NetEvent::Sent { conn, bytes },
                 Ready::Closed { conn } => NetEvent::Closed { conn },
                 Ready::Released { conn, socket } => NetEvent::Released { conn, socket },
             });

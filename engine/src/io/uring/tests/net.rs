@@ -664,3 +664,32 @@ fn lent_pages_arrive_as_they_were_although_the_cache_reuses_them() {
     drop(reactor);
     assert!(reader.join().unwrap() == expected);
 }
+
+#[test]
+fn a_peer_that_reads_nothing_holds_no_page_of_the_cache() {
+    use crate::io::idle_memory::{IdleMemory, LazyPages};
+
+    const LEN: usize = 60_000;
+    let dir = TempDir::new().unwrap();
+    let mut reactor = Reactor::new(&config(&dir)).unwrap();
+    let (conn, mut client) = accept_one(&mut reactor);
+    let (mut pages, payload) = (LazyPages::new(4 << 20).unwrap(), pattern(1, 4 << 20));
+    pages.store(&payload);
+    let bufs = vec![pages.lend(0..LEN).unwrap()];
+    reactor.submit_net(NetOp::Send { conn, bufs });
+    while pages.is_lent(0..LEN) {
+        turn(&mut reactor);
+        pages.end_loans();
+    }
+    // The kernel skips a page that another CPU has yet to put on its lists.
+    let is_reclaimed = |_| {
+        pages.reclaim();
+        let is_lost = pages.lend(0..LEN).is_none();
+        pages.end_loans();
+        is_lost
+    };
+    assert!((0..100).any(is_reclaimed));
+    let mut got = vec![0; LEN];
+    client.read_exact(&mut got).unwrap();
+    assert!(got == payload[..LEN]);
+}
