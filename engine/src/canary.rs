@@ -168,6 +168,8 @@ pub enum Canary {
     JournalKeepsDeleted,
     /// Erasure also zeroes journal files that recovery still needs.
     ErasesUsedJournalFile,
+    /// Snapshots keep the deleted records in the last block of an active segment that has others too.
+    SnapshotsKeepTrimmed,
 }
 
 #[cfg(any(test, feature = "canary"))]

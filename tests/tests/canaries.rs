@@ -199,8 +199,10 @@ fn freeing_too_little_or_too_much_is_caught() {
 
 #[test]
 fn an_erasure_that_does_too_little_or_too_much_is_caught() {
-    let violation = violation_with(Canary::JournalKeepsDeleted, Script::Erase);
-    assert!(violation.contains("deleted records are still in"), "{violation}");
+    for canary in [Canary::JournalKeepsDeleted, Canary::SnapshotsKeepTrimmed] {
+        let violation = violation_with(canary, Script::Erase);
+        assert!(violation.contains("deleted records are still in"), "{violation}");
+    }
     assert_power_cuts_catch(Script::Erase, &[Canary::ErasesUsedJournalFile]);
 }
 

@@ -2,13 +2,13 @@
 //!
 //! A *run* begins `file.delete.delay.ms` after a deletion. It ends when no journal file has bytes from before it, and every
 //! snapshot file was rewritten. A busy store gets there by itself, except for the skipped ends of its journal files. A quiet one
-//! zeroes its free files, leaves the current file, frees that with checkpoints, and zeroes it too.
+//! zeroes its free files, leaves the current file, frees that with checkpoints, and zeroes it too. All this overwrites allocated
+//! blocks, so it goes on while the disk is full.
 //!
 //! Only bytes that recovery no longer reads are zeroed, and a file's header last, so a file without a header is all zeros.
 
 use crate::canary::Canary;
 use crate::journal::commit::{Commit, Residue};
-use crate::names::SNAPSHOT_FILES;
 use crate::types::{Lsn, Now};
 
 /// The journal's rate is measured over this time.
@@ -25,8 +25,8 @@ struct Run {
     /// Bytes that were written below this must go.
     below: Lsn,
     began_ms: i64,
-    /// The count of checkpoints at which every snapshot file is from this run.
-    checkpoints: u64,
+    /// The number of its first checkpoint.
+    first_checkpoint: u64,
 }
 
 /// What the store has to do.
@@ -42,6 +42,8 @@ pub(crate) enum Need {
 pub(crate) struct Checkpoints {
     pub(crate) begun: u64,
     pub(crate) completed: u64,
+    /// No snapshot file has bytes from before the checkpoint with this number.
+    pub(crate) oldest_on_disk: u64,
 }
 
 #[derive(Debug, Default)]
@@ -56,6 +58,8 @@ pub(crate) struct Erasure {
     window: (u64, u64),
     is_busy: bool,
     is_writing: bool,
+    /// After a write of zeros has found no space, the monotonic time of the next attempt.
+    retries_at: u64,
     closes_by: Option<u64>,
 }
 
@@ -76,15 +80,31 @@ impl Erasure {
         self.run.is_some()
     }
 
+    /// Whether the checkpoint with this number is the first of a run.
+    pub(crate) fn begins_with(&self, checkpoint: u64) -> bool {
+        self.run.is_some_and(|run| run.first_checkpoint == checkpoint)
+    }
+
+    /// Whether the run is done with the journal and the snapshots, which leaves only a library's pack.
+    pub(crate) fn has_cleaned_journal(&self, commit: &Commit, counts: Checkpoints) -> bool {
+        self.run.is_some_and(|run| {
+            !commit.has_bytes_below(run.below) && counts.oldest_on_disk >= run.first_checkpoint
+        })
+    }
+
+    pub(crate) fn is_refused(&self, now: Now) -> bool {
+        now.mono < self.retries_at
+    }
+
     /// Times from before and after a step of the clock cannot be compared.
     pub(crate) fn forget_time(&mut self) {
         self.erased_before_ms = 0;
     }
 
-    /// Notes a deletion of records whose last append was at `appended_ms`, if that is known.
-    pub(crate) fn on_deleted(&mut self, now: Now, appended_ms: Option<i64>, delay_ms: u64, commit: &Commit) {
+    /// Notes a deletion of records that no frame or snapshot has taken after `copied_ms`, if that is known.
+    pub(crate) fn on_deleted(&mut self, now: Now, copied_ms: Option<i64>, delay_ms: u64, commit: &Commit) {
         let is_erased =
-            appended_ms.is_some_and(|ms| ms.saturating_add_unsigned(REST_MS) < self.erased_before_ms);
+            copied_ms.is_some_and(|ms| ms.saturating_add_unsigned(REST_MS) < self.erased_before_ms);
         if is_erased || self.due.is_some() || Canary::JournalKeepsDeleted.is_on() {
             return;
         }
@@ -133,7 +153,7 @@ impl Erasure {
         let run = *self.run.get_or_insert(Run {
             below: commit.next_lsn(),
             began_ms: now.wall_ms,
-            checkpoints: counts.begun + SNAPSHOT_FILES.len() as u64,
+            first_checkpoint: counts.begun + 1,
         });
         if self.is_writing || !may_write {
             return None;
@@ -142,8 +162,7 @@ impl Erasure {
             self.is_writing = true;
             return Some(Need::Zero(residue));
         }
-        let is_clean = !commit.has_bytes_below(run.below) && !is_in_pack(run.below);
-        if is_clean && counts.completed >= run.checkpoints {
+        if self.has_cleaned_journal(commit, counts) && !is_in_pack(run.below) {
             (self.run, self.erased_before_ms) = (None, run.began_ms);
             self.rests_until = now.after_ms(REST_MS);
             // So that the next start need not repeat it.
@@ -158,6 +177,10 @@ impl Erasure {
 
     pub(crate) fn on_written(&mut self) {
         self.is_writing = false;
+    }
+
+    pub(crate) fn on_refused(&mut self, now: Now) {
+        (self.is_writing, self.retries_at) = (false, now.after_ms(REST_MS));
     }
 
     fn measure(&mut self, now: Now, commit: &Commit) {

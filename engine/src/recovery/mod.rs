@@ -41,6 +41,7 @@ use crate::partition::log::Log;
 use crate::partition::packed::PackSpan;
 use crate::partition::snapshot::{Entry, SnapshotHeader, decode_entries, plain_body};
 use crate::store::checkpoint::{Checkpointer, INITIAL_SNAPSHOT_BYTES};
+use crate::store::erasure::needs_sealing;
 use crate::store::{Ops, Pending, Store};
 use crate::types::{Lsn, Now, Owner, PartitionId, Term};
 
@@ -412,6 +413,7 @@ impl Store {
         let commit = Commit::new(&cfg, grain, checkpoint_lsn, resume);
         let Files { disk, ops } = files;
         let mut store = Store::assemble(cfg, commit, ops, snapshots.checkpointer(), disk.secret());
+        let has_deletions = has_deletions || logs.iter().any(needs_sealing);
         for log in logs {
             store.adopt(log);
         }

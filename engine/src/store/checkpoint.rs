@@ -19,6 +19,7 @@ use crate::io::scheduler::{IoClass, IoScheduler, Preparing};
 use crate::io::{DiskError, DiskOp, Done, FileId};
 use crate::journal::commit::Commit;
 use crate::limits::BLOCK;
+use crate::maintenance::erasure::Checkpoints;
 use crate::names::SNAPSHOT_FILES;
 use crate::partition::append_times;
 use crate::partition::log::Log;
@@ -86,6 +87,8 @@ pub(crate) struct Checkpointer {
     allocated: [u64; SNAPSHOT_FILES.len()],
     /// In each file, only zeros follow this position.
     written: [u64; SNAPSHOT_FILES.len()],
+    /// For each file, the last checkpoint of this run that left no earlier bytes in it.
+    replaced_by: [u64; SNAPSHOT_FILES.len()],
     /// Which file holds the newer valid snapshot.
     newer: usize,
     number: u64,
@@ -175,6 +178,7 @@ impl Checkpointer {
             } else {
                 allocated
             },
+            replaced_by: [0; SNAPSHOT_FILES.len()],
             newer,
             number,
             newer_lsn: lsn,
@@ -389,6 +393,14 @@ impl Checkpointer {
         self.completed + u64::from(self.phase != Phase::Idle)
     }
 
+    pub(super) fn counts(&self) -> Checkpoints {
+        Checkpoints {
+            begun: self.begun(),
+            completed: self.completed,
+            oldest_on_disk: self.replaced_by.into_iter().min().unwrap_or(0),
+        }
+    }
+
     /// Requests a checkpoint that a clean shutdown waits for.
     pub(crate) fn require(&mut self) {
         self.wanted = true;
@@ -521,8 +533,9 @@ impl Checkpointer {
     /// Begins to write the snapshot. With `wipes`, it also overwrites the rest of the file's earlier, longer ones.
     fn begin_writing(&mut self, wipes: bool) {
         let target = self.target();
-        if wipes {
-            let stale = self.written[target].min(self.allocated[target]) as usize;
+        // After a refusal for space, the snapshot itself comes first.
+        if wipes && !self.full {
+            let stale = self.written[target] as usize;
             self.body
                 .resize(self.body_bytes.max(stale.saturating_sub(BLOCK)), 0);
         }
@@ -680,6 +693,7 @@ impl Checkpointer {
         self.newer = self.target();
         if self.written[self.newer] == (BLOCK + self.body.len()) as u64 {
             self.written[self.newer] = (BLOCK + self.body_bytes) as u64;
+            self.replaced_by[self.newer] = self.completed + 1;
         }
         self.number += 1;
         self.older_lsn = older;
@@ -727,6 +741,7 @@ impl Store {
             }
             Phase::Idle | Phase::Syncing | Phase::Flushing | Phase::Closing => {}
             Phase::Capturing { next } => {
+                self.seal_for_erasure(next..next + SLICE, out);
                 self.checkpoint.capture(
                     next,
                     &self.cfg,
@@ -839,8 +854,7 @@ impl Store {
             }
             (Phase::Flushing, Ok(_)) => {
                 self.close_synced(out);
-                let wipes = self.erasure.is_running() && !self.is_disk_full();
-                self.checkpoint.begin_writing(wipes);
+                self.checkpoint.begin_writing(self.erasure.is_running());
                 self.write_snapshot(out);
             }
             (Phase::Writing, Ok(_)) => {

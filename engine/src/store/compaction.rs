@@ -163,11 +163,12 @@ impl Store {
         if let Some(segment) = segment {
             let offsets = segment.base..segment.next;
             let replaced = log.replace_segments(segment);
+            let copied_ms = super::erasure::last_copied_ms(log, offsets.end);
+            self.note_deleted(now, copied_ms);
             self.scrub.restart_in(no, &offsets);
             self.files().write_seal(no, offsets.start, out);
             self.indexes.measure(&self.logs, (no, offsets.start));
             for old in replaced {
-                self.note_deleted(now, super::erasure::appended_ms(&old));
                 self.write_back.remove(Usage::memory(old.tail.memory()));
                 self.open_files.note_closed(no, old.base);
                 if let FileState::Open(file) = old.file {

@@ -1,32 +1,68 @@
 //! Tells the [erasure](crate::maintenance::erasure) of deletions, and carries out its steps.
 
+use std::ops::Range;
+
+use crate::canary::Canary;
 use crate::error::FenceReason;
 use crate::io::buf::AppendBuf;
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, DiskOp, Done};
 use crate::journal::commit::Residue;
-use crate::maintenance::erasure::{Checkpoints, Need};
-use crate::partition::log::Log;
-use crate::partition::segment::Segment;
+use crate::maintenance::erasure::Need;
+use crate::partition::log::{Log, LogState};
 use crate::store::{Outbox, Pending, Store};
-use crate::types::{LogNo, Now};
+use crate::types::{LogNo, Now, Offset, Owner};
 
 const MAX_WRITE_BYTES: u64 = 1 << 20;
 
-/// The time of a segment's last append, if it is known.
-pub(super) fn appended_ms(segment: &Segment) -> Option<i64> {
-    Some(segment.last_append_ms).filter(|ms| *ms > 0)
+/// The time after which nothing has copied the records below `end` from the segments that they fill, if it is known. Snapshots
+/// hold a segment's last block until the next segment begins.
+pub(super) fn last_copied_ms(log: &Log, end: Offset) -> Option<i64> {
+    let next = log.segments.partition_point(|it| it.base < end);
+    Some(log.segments.get(next)?.first_append_ms).filter(|ms| *ms > 0)
+}
+
+/// Whether every snapshot may repeat deleted records in the active segment's last block, until that segment is sealed. A library's
+/// logs are trimmed too often for that.
+pub(crate) fn needs_sealing(log: &Log) -> bool {
+    log.owner == Owner::Broker
+        && log.active().base < log.durable_start
+        && log.fenced.is_none()
+        && log.state == LogState::Open
+        && !Canary::SnapshotsKeepTrimmed.is_on()
 }
 
 impl Store {
-    pub(super) fn note_deleted(&mut self, now: Now, appended_ms: Option<i64>) {
+    pub(super) fn note_deleted(&mut self, now: Now, copied_ms: Option<i64>) {
         self.erasure
-            .on_deleted(now, appended_ms, self.cfg.delete_delay_ms, &self.commit);
+            .on_deleted(now, copied_ms, self.cfg.delete_delay_ms, &self.commit);
+    }
+
+    /// Prepares the logs that a checkpoint is about to capture.
+    pub(super) fn seal_for_erasure(&mut self, logs: Range<usize>, out: &mut Outbox) {
+        if !self.erasure.begins_with(self.checkpoint.begun()) {
+            return;
+        }
+        for no in logs.map(|no| LogNo(no as u32)) {
+            if self.log(no).is_some_and(needs_sealing) {
+                self.roll(no, out);
+            }
+        }
+    }
+
+    /// Whether the erasure's next step has just been refused. A new pack needs space, and so do blocks that a copy shares.
+    fn erasure_lacks_space(&self, now: Now) -> bool {
+        let awaits_pack = self.checkpoint.pack().is_some_and(|it| it.lacks_space(now))
+            && self
+                .erasure
+                .has_cleaned_journal(&self.commit, self.checkpoint.counts());
+        awaits_pack || self.erasure.is_refused(now)
     }
 
     /// Erases at once, for a program that may never stay open for long. Returns whether nothing is left to wait for.
     pub(crate) fn finish_erasure(&mut self, now: Now, out: &mut Outbox) -> bool {
-        if self.is_halted() || self.is_disk_full() || !self.erasure.hurry(now) {
+        let is_stuck = self.checkpoint.is_blocked() || self.erasure_lacks_space(now);
+        if self.is_halted() || is_stuck || !self.erasure.hurry(now) {
             return true;
         }
         let mut is_left = self.erasure.stored().is_none() || !self.removal.is_idle();
@@ -49,14 +85,10 @@ impl Store {
 
     #[cold]
     fn advance_erasure(&mut self, now: Now, out: &mut Outbox) {
-        let counts = Checkpoints {
-            begun: self.checkpoint.begun(),
-            completed: self.checkpoint.completed(),
-        };
+        let (stamped, counts) = (self.stamped(now), self.checkpoint.counts());
         // Freeing space is more urgent.
-        let (stamped, pack) = (self.stamped(now), self.checkpoint.pack());
-        let may_write =
-            !self.is_disk_full() && !self.removal.is_removing() && pack.is_none_or(|it| !it.lacks_space(now));
+        let may_write = !self.removal.is_removing() && !self.erasure_lacks_space(now);
+        let pack = self.checkpoint.pack();
         let is_in_pack = |lsn| pack.is_some_and(|it| it.has_bytes_below(lsn));
         match self
             .erasure
@@ -100,8 +132,7 @@ impl Store {
                     self.advance_erasure(now, out);
                 }
             }
-            // A copy shares the file's blocks. The next start unshares them, and erases them then.
-            Err(DiskError::NoSpace) => {}
+            Err(DiskError::NoSpace) => self.erasure.on_refused(now),
             // Every write to a journal file is synced, so this is a failed sync.
             Err(_) => self.fence_shard(FenceReason::JournalFailed, out),
         }

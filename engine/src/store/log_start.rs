@@ -8,7 +8,7 @@ use crate::journal::{Body, RedoRecord};
 use crate::maintenance::spares::Reuse;
 use crate::partition::log::Log;
 use crate::partition::segment::{FileState, Segment, SegmentState};
-use crate::store::erasure::appended_ms;
+use crate::store::erasure::last_copied_ms;
 use crate::store::writeback::Usage;
 use crate::store::{Outbox, Store, StoreEvent};
 use crate::types::{LogNo, Now, Offset, PartitionId};
@@ -103,9 +103,8 @@ impl Store {
         log.durable_start = before.max(start.min(log.log_start));
         let (partition, start) = (log.id, log.durable_start);
         if before < start {
-            let last = log.segment_at(Offset(start.0 - 1));
-            let appended_ms = last.and_then(|at| appended_ms(&log.segments[at]));
-            self.note_deleted(now, appended_ms);
+            let copied_ms = last_copied_ms(log, start);
+            self.note_deleted(now, copied_ms);
         }
         out.events.push(StoreEvent::LogStart { partition, start });
         if let Some(token) = token {

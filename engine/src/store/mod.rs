@@ -33,7 +33,7 @@ pub mod compaction;
 mod damage;
 mod deletion;
 mod descriptors;
-mod erasure;
+pub(crate) mod erasure;
 pub(crate) mod extent;
 mod files;
 mod first_writes;

@@ -69,7 +69,7 @@ pub enum Script {
     Trim,
     /// The active segment's file is missing at a start, and returns after more appends.
     PutBack,
-    /// A drop and a trim on a quiet store, whose records must then be in no file.
+    /// A drop and trims on a quiet store, whose records must then be in no file but a segment that has others.
     Erase,
 }
 
@@ -291,22 +291,26 @@ fn put_back(runner: &mut Runner) -> Result<(), Violation> {
 
 fn erase(runner: &mut Runner) -> Result<(), Violation> {
     const SECRET: &[u8] = b"the number of a credit card";
+    const BESIDE_OTHERS: &[u8] = b"a record whose segment stays";
     let dropped = runner.create_as("a", settings())?;
     let (trimmed, kept) = (
         runner.create_as("b", settings())?,
         runner.create_as("c", settings())?,
     );
+    runner.append_values(kept, &[BESIDE_OTHERS.to_vec()], -1)?;
     for id in [dropped, trimmed] {
         runner.append_values(id, &[SECRET.to_vec()], -1)?;
-        runner.append_values(kept, &[bytes(5_000, 0)], -1)?;
+        runner.append_values(kept, &[bytes(500, 0)], -1)?;
         runner.drain()?;
         runner.checkpoint()?;
     }
     runner.drop_partition(dropped)?;
+    runner.raise_log_start(kept, runner.end_of(kept).min(1))?;
     runner.raise_log_start(trimmed, runner.end_of(trimmed))?;
     runner.append_values(kept, &[bytes(500, 1)], -1)?;
     runner.drain()?;
-    runner.check_erased(&[dropped, trimmed], SECRET)?;
+    runner.check_erased(&[dropped, trimmed], "", SECRET)?;
+    runner.check_erased(&[kept], "journal", BESIDE_OTHERS)?;
     runner.append_values(kept, &[bytes(500, 2)], -1)?;
     runner.drain()
 }

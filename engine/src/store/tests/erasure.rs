@@ -1,6 +1,9 @@
 //! Deleted records leave the journal and the snapshots too, and a store without deletions does nothing for that.
 
 use super::*;
+use crate::canary::Canary;
+use crate::io::FileClass;
+use crate::io::fault::{Fault, FaultKind, OpKind, When};
 use crate::partition::compaction::CompactionPolicy;
 
 const SECRET: &[u8] = b"the number of a credit card";
@@ -38,6 +41,28 @@ impl Rig {
         assert_eq!(self.done(3), Ok(()));
     }
 
+    fn trim_secret(&mut self) {
+        self.call(|store, now, out| store.set_log_start(now, 3, P, Offset(1), out));
+    }
+
+    /// Until the store refuses an append.
+    fn fill_disk(&mut self) {
+        self.disk.set_capacity(Some(self.disk.used()));
+        self.append_to(Q, &[0; 100_000]);
+        self.settle();
+        assert!(self.store.is_disk_full());
+    }
+
+    /// Like a producer that retries, it keeps the store's shortage from ending.
+    fn pass_on_full_disk(&mut self, ms: u64) {
+        for _ in 0..ms / 500 {
+            self.disk.set_capacity(Some(0));
+            self.append_to(Q, &[0; 100_000]);
+            self.pass(500);
+            assert!(self.store.is_disk_full());
+        }
+    }
+
     #[track_caller]
     fn assert_erased(mut self, way: &str) {
         self.pass(ERASING_MS);
@@ -59,9 +84,7 @@ type Deletion = fn(&mut Rig);
 
 const WAYS: [(&str, Deletion); 5] = [
     ("drop", Rig::drop_secret),
-    ("trim", |rig| {
-        rig.call(|store, now, out| store.set_log_start(now, 3, P, Offset(1), out));
-    }),
+    ("trim", Rig::trim_secret),
     ("truncation", |rig| {
         rig.put_keyed(b"later");
         rig.call(|store, now, out| store.truncate(now, 3, P, Offset(0), out));
@@ -99,6 +122,95 @@ fn a_quiet_store_erases_what_was_deleted_in_any_way_also_across_a_restart() {
         }
         rig.assert_erased(way);
     }
+}
+
+#[test]
+fn a_full_disk_is_erased_too() {
+    // Compaction writes a new file.
+    for (way, delete) in WAYS.into_iter().filter(|(way, _)| *way != "compaction") {
+        let mut rig = Rig::with_secret();
+        rig.fill_disk();
+        delete(&mut rig);
+        rig.pass_on_full_disk(ERASING_MS);
+        assert_eq!(rig.disk.files_with("", SECRET), [""; 0], "{way}");
+        rig.disk.set_capacity(None);
+        rig.assert_erased(way);
+    }
+}
+
+/// A copy-on-write file system can refuse a write to allocated space.
+#[test]
+fn an_erasure_goes_on_after_a_write_that_found_no_space() {
+    for class in [FileClass::Journal, FileClass::Checkpoint] {
+        let mut rig = Rig::with_secret();
+        // It leaves a free journal file to zero, and the secret beyond the end of later snapshots.
+        rig.append_to(Q, &[1; 3_000]);
+        (0..3).for_each(|_| rig.checkpoint());
+        assert!(rig.store.commit.leave_file());
+        rig.settle();
+        rig.call(|store, now, out| store.truncate(now, 4, Q, Offset(1), out));
+        rig.drop_secret();
+        rig.pass(100);
+        (0..2).for_each(|_| rig.checkpoint());
+        while !rig.store.erasure.is_running() {
+            rig.disk.pass_time(rig.disk.now() + 1_000_000);
+            rig.turn();
+        }
+        let full = Fault::new(FaultKind::Error(DiskError::NoSpace), When::From(0));
+        rig.disk
+            .add_fault(full.kind(OpKind::Write).class(class).at_most(1));
+        rig.pass(ERASING_MS);
+        assert_eq!(rig.disk.fired().values().sum::<u64>(), 1);
+        rig.assert_erased(&class.to_string());
+    }
+}
+
+#[test]
+fn trimmed_records_stay_only_in_the_segment_that_has_others() {
+    let nothing: Deletion = |_| ();
+    // An earlier erasure has run since the secret was appended.
+    let erase_earlier: Deletion = |rig| {
+        rig.pass(ERASING_MS);
+        rig.call(|store, now, out| store.truncate(now, 4, Q, Offset(1), out));
+        rig.pass(ERASING_MS);
+    };
+    for (case, prepare) in [nothing, erase_earlier, Rig::fill_disk].into_iter().enumerate() {
+        let mut rig = Rig::with_secret();
+        rig.put_keyed(b"later");
+        prepare(&mut rig);
+        rig.trim_secret();
+        rig.pass(ERASING_MS);
+        assert_eq!(rig.disk.files_with("journal", SECRET), [""; 0], "case {case}");
+        rig.disk.set_capacity(None);
+        let (values, _) = rig.restart(Crash::Power).survey(P);
+        assert_eq!(values, [(1, b"later".to_vec())]);
+    }
+}
+
+#[test]
+fn a_start_erases_the_trimmed_records_that_the_canary_has_left_in_the_snapshots() {
+    let mut rig = Rig::with_secret();
+    rig.put_keyed(b"later");
+    Canary::set(Some(Canary::SnapshotsKeepTrimmed));
+    rig.trim_secret();
+    rig.pass(ERASING_MS);
+    Canary::set(None);
+    assert_eq!(rig.disk.files_with("journal", SECRET).len(), 3);
+    let mut rig = rig.restart(Crash::Power);
+    rig.pass(ERASING_MS);
+    assert_eq!(rig.disk.files_with("journal", SECRET), [""; 0]);
+}
+
+#[test]
+fn a_segment_that_was_active_long_after_its_last_append_leaves_the_snapshots() {
+    let mut rig = Rig::with_secret();
+    rig.pass(ERASING_MS);
+    rig.call(|store, now, out| store.truncate(now, 4, Q, Offset(1), out));
+    rig.pass(ERASING_MS);
+    rig.call(|store, _, out| _ = store.begin_segment(P, out));
+    rig.put_keyed(b"later");
+    rig.trim_secret();
+    rig.assert_erased("trim");
 }
 
 #[test]

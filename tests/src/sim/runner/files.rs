@@ -79,10 +79,12 @@ impl Runner {
         self.check_blocks()
     }
 
-    /// Checks that no file has `bytes`, which were only in the partitions `ids`. A planned crash may have undone their deletion.
+    /// Checks that no file below `dir` has `bytes`, which were only at offset 0 of the partitions `ids`. A planned crash may have
+    /// undone their deletion.
     pub(in crate::sim) fn check_erased(
         &mut self,
         ids: &[PartitionId],
+        dir: &str,
         bytes: &[u8],
     ) -> Result<(), Violation> {
         let mut files = Vec::new();
@@ -90,8 +92,8 @@ impl Runner {
             self.let_files_be_tended()?;
             let node = self.node()?;
             let mut views = ids.iter().filter_map(|id| node.store_of(*id).view(*id));
-            files = node.disk.files_with("", bytes);
-            if files.is_empty() || views.any(|view| view.log_start < view.log_end) {
+            files = node.disk.files_with(dir, bytes);
+            if files.is_empty() || views.any(|view| view.log_start == Offset(0) && view.log_end > Offset(0)) {
                 return Ok(());
             }
         }
