@@ -5,6 +5,16 @@ use thiserror::Error;
 use crate::limits::{BLOCK, MAX_BATCH_BYTES};
 use crate::types::{Owner, ShardId, Term};
 
+/// What recovery does if journal frames are lost together with their directories, so that any log may lack any change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UnnamedLoss {
+    /// Fences the logs whose end no later record shows.
+    Fence,
+    /// Fails. No later record vouches for a library's value, and only the journal knows which of its logs exist.
+    Refuse,
+    Accept,
+}
+
 /// Settings of one shard's store.
 #[derive(Debug, Clone)]
 pub struct StoreConfig {
@@ -24,6 +34,7 @@ pub struct StoreConfig {
     pub journal_files: usize,
     /// Whether startup recreates journals whose size differs from these settings. Otherwise it keeps their size.
     pub resize_journal: bool,
+    pub unnamed_loss: UnnamedLoss,
     /// A commit group is split into frames of about this size.
     pub frame_bytes: usize,
     /// Nanoseconds that a commit group waits for more records (default 0).
@@ -104,6 +115,7 @@ impl StoreConfig {
             journal_file_bytes: 64 << 20,
             journal_files: 16,
             resize_journal: false,
+            unnamed_loss: UnnamedLoss::Fence,
             frame_bytes: 1 << 20,
             linger_ns: 0,
             checkpoint_bytes: 256 << 20,

@@ -3,9 +3,9 @@
 use std::fs::{self, File, TryLockError};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::AcqRel};
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::{fmt, io};
 
@@ -50,6 +50,7 @@ pub(super) struct Commands {
     /// The engine's thread will wake up by itself before it could write another small append.
     is_syncing: Arc<AtomicBool>,
     learned: Learned,
+    engine_life: Weak<()>,
     pub(super) backlog: Backlog,
     pub(super) max_batch_bytes: usize,
 }
@@ -62,16 +63,23 @@ impl fmt::Debug for Commands {
 
 impl Commands {
     pub(super) fn new(waker: Waker, sequencer: &mut Sequencer) -> (Arc<Commands>, Receiver<Command>) {
-        let ((sender, receiver), (backlog, learned)) = (channel(), sequencer.counters());
+        let ((sender, receiver), (backlog, learned, engine_life)) = (channel(), sequencer.shared());
         let commands = Commands {
             sender,
             waker,
             is_syncing: Arc::default(),
             learned,
+            engine_life,
             backlog,
             max_batch_bytes: sequencer.store().max_batch_bytes(),
         };
         (Arc::new(commands), receiver)
+    }
+
+    /// The result of a call that has nothing to ask of the engine's thread.
+    pub(super) fn at_once<T>(&self, value: T) -> Pending<T> {
+        let is_open = self.engine_life.strong_count() > 0;
+        Pending::of(is_open.then_some(value).ok_or(EngineError::Closed))
     }
 
     /// After the close the command is dropped, which fails its [`Pending`].
@@ -226,6 +234,10 @@ pub(super) fn recover(disk: &mut dyn Disk, options: &Options, now: Now) -> Resul
         now,
     )?;
     tracing::info!(?report, "engine recovered");
+    if report.damaged_frames > 0 {
+        // The next open must not meet a loss that this one has accepted.
+        store.checkpoint.require();
+    }
     upkeep::begin(&mut store);
     store.commit.balance_frames();
     let backlog = Backlog::new(options.backlog_bytes());
@@ -361,7 +373,7 @@ impl Driver {
         match command {
             Command::Call(call) => self.sequencer.submit(now, call),
             Command::AwaitRoom(reply) => self.sequencer.await_room(reply),
-            Command::List(topic, reply) => reply.send(Ok(self.sequencer.logs_of(topic))),
+            Command::List(topic, reply) => self.sequencer.list(now, topic, reply),
             Command::Stats(reply) => reply.send(Ok(self.sequencer.stats())),
             Command::SetFaults(faults, reply) => reply.send(set_faults(&mut self.reactor, faults)),
             Command::Close => return false,
@@ -380,10 +392,11 @@ impl Driver {
     }
 
     fn wait(&mut self, until: Option<u64>) -> Result<(), EngineError> {
-        Ok(self.reactor.turn(until, &mut |event| {
+        let turned = self.reactor.turn(until, &mut |event| {
             if let IoEvent::Disk(completion) = event {
                 self.sequencer.complete(now(), completion);
             }
-        })?)
+        });
+        Ok(turned.inspect_err(|_| self.sequencer.on_ring_failed(now()))?)
     }
 }

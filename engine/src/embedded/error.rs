@@ -54,7 +54,7 @@ pub enum EngineError {
     Upgrade(u32, Box<EngineError>),
     #[error("the value that an earlier release has stored for log {0} is damaged; set it again")]
     ValueLost(u32),
-    /// The operation may or may not have become durable.
+    /// The log or the whole engine takes no more changes. One that was under way may or may not have become durable.
     #[error("{}", explain_fence(*.0))]
     Fenced(FenceReason),
     #[error("log {0} was deleted; `Engine::log` creates an empty one")]
@@ -76,12 +76,22 @@ macro_rules! wraps {
     )*};
 }
 
-wraps!(Ring(RingError), Read(ReadError), Fenced(FenceReason));
+wraps!(Ring(RingError), Fenced(FenceReason));
+
+impl From<ReadError> for EngineError {
+    fn from(error: ReadError) -> EngineError {
+        match error {
+            ReadError::UnknownPartition(id) => EngineError::Deleted(id.index),
+            error => EngineError::Read(error),
+        }
+    }
+}
 
 impl From<AppendError> for EngineError {
     fn from(error: AppendError) -> EngineError {
         match error {
             AppendError::UnknownPartition(id) => EngineError::Deleted(id.index),
+            AppendError::Fenced(reason) => EngineError::Fenced(reason),
             error => EngineError::Append(error),
         }
     }
@@ -91,6 +101,8 @@ impl From<CommandError> for EngineError {
     fn from(error: CommandError) -> EngineError {
         match error {
             CommandError::Fenced(reason) => EngineError::Fenced(reason),
+            CommandError::UnknownPartition(id) => EngineError::Deleted(id.index),
+            CommandError::Unreadable(error) => error.into(),
             error => EngineError::Command(error),
         }
     }
@@ -140,7 +152,6 @@ fn explain_fence(reason: FenceReason) -> String {
 
 fn explain_append(error: &AppendError) -> String {
     match error {
-        AppendError::Fenced(reason) => explain_fence(*reason),
         AppendError::TooLarge { size, max } => {
             format!(
                 "the batch, value or write has {size} bytes, and the limit is {max}; split it, or raise `Options::journal_bytes`"
@@ -148,7 +159,7 @@ fn explain_append(error: &AppendError) -> String {
         }
         AppendError::NotNext { base, log_end } => {
             format!(
-                "the batch was to begin at {base}, but the log ends at {log_end}; an earlier append may have failed"
+                "the batch was to begin at {base}, but the log ends at {log_end}; check `LogHandle::status`"
             )
         }
         AppendError::NoSpace => DISK_FULL.to_owned(),
@@ -179,9 +190,6 @@ fn explain_command(error: &CommandError) -> String {
         CommandError::NoSpace => DISK_FULL.to_owned(),
         CommandError::TooLarge { .. } => {
             format!("{error}; raise `Options::journal_bytes`, or truncate between two batches")
-        }
-        CommandError::Unreadable(error) => {
-            format!("cannot find the place to truncate at: {}", explain_read(error))
         }
         other => other.to_string(),
     }

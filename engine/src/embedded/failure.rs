@@ -1,11 +1,13 @@
-//! Tells whether a change was submitted before the program had learned of an earlier one's failure.
+//! Cancels the changes that were submitted before the program had learned of an earlier one's failure in the same log.
 //!
 //! That the error is ready is not enough: a writer with many appends in flight submits more before it gets to look at it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
-use super::EngineError;
+use foldhash::HashMap;
+
+use crate::types::PartitionId;
 
 /// How many failures the program had learned of when it submitted a change.
 #[derive(Debug, Clone, Copy)]
@@ -21,34 +23,105 @@ impl Learned {
     }
 }
 
-/// The failure of a change, which the changes that it has cancelled share.
+/// The failure of a change in one log, which the changes that it has cancelled there share.
 #[derive(Debug)]
-pub(super) struct Failure {
-    cause: String,
+struct Failure {
+    cause: Arc<str>,
     learned: Learned,
     /// The first stamp after the program has received one of its errors.
     known_from: AtomicU64,
 }
 
 impl Failure {
-    pub(super) fn new(error: &EngineError, learned: &Learned) -> Arc<Failure> {
-        Arc::new(Failure {
-            cause: error.to_string(),
-            learned: learned.clone(),
-            known_from: AtomicU64::new(u64::MAX),
-        })
-    }
-
-    pub(super) fn on_received(&self) {
-        self.known_from
-            .fetch_min(self.learned.0.fetch_add(1, SeqCst) + 1, SeqCst);
-    }
-
-    pub(super) fn cancels(&self, stamp: Stamp) -> bool {
+    fn cancels(&self, stamp: Stamp) -> bool {
         stamp.0 < self.known_from.load(SeqCst)
     }
+}
 
-    pub(super) fn cancellation(&self) -> EngineError {
-        EngineError::Cancelled(self.cause.clone())
+/// The failures that an error tells the program of: one for each log of its change.
+#[derive(Debug, Default)]
+pub(super) struct Notice(Box<[Arc<Failure>]>);
+
+impl Notice {
+    pub(super) fn on_received(self) {
+        for failure in self.0 {
+            let next = failure.learned.0.fetch_add(1, SeqCst) + 1;
+            failure.known_from.fetch_min(next, SeqCst);
+        }
+    }
+}
+
+/// A log's failure outlasts its deletion, because `Engine::log` may create it again before the program has learned of it.
+#[derive(Default)]
+pub(super) struct Failures {
+    by_log: HashMap<PartitionId, Arc<Failure>>,
+    learned: Learned,
+    sweeps_at: usize,
+}
+
+impl Failures {
+    pub(super) fn learned(&self) -> &Learned {
+        &self.learned
+    }
+
+    /// Why the next change of these logs is cancelled, if it is.
+    pub(super) fn cancelling(&mut self, logs: &[PartitionId], stamp: Stamp) -> Option<Arc<str>> {
+        let mut cause = None;
+        for id in logs {
+            match self.by_log.get(id) {
+                Some(failure) if failure.cancels(stamp) => {
+                    _ = cause.get_or_insert(Arc::clone(&failure.cause));
+                }
+                Some(_) => _ = self.by_log.remove(id),
+                None => {}
+            }
+        }
+        cause
+    }
+
+    /// Notes that the next change of these logs has failed, or was cancelled.
+    pub(super) fn add(&mut self, logs: &[PartitionId], cause: &Arc<str>) -> Notice {
+        let new = || {
+            Arc::new(Failure {
+                cause: Arc::clone(cause),
+                learned: self.learned.clone(),
+                known_from: AtomicU64::new(u64::MAX),
+            })
+        };
+        let of_log = |id: &PartitionId| Arc::clone(self.by_log.entry(*id).or_insert_with(new));
+        Notice(logs.iter().map(of_log).collect())
+    }
+
+    /// Now and then forgets the failures that were known at `stamp`, unless an earlier change of their log may be waiting.
+    /// Those of deleted logs would otherwise pile up.
+    pub(super) fn sweep(&mut self, stamp: Stamp, is_busy: impl Fn(PartitionId) -> bool) {
+        if self.by_log.len() >= self.sweeps_at {
+            self.by_log.retain(|id, it| it.cancels(stamp) || is_busy(*id));
+            self.sweeps_at = 2 * self.by_log.len() + 1;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::embedded::log_id;
+
+    #[test]
+    fn only_the_failures_that_can_still_cancel_a_change_are_kept() {
+        let (mut failures, cause) = (Failures::default(), Arc::from("cause"));
+        let first = failures.learned().stamp();
+        drop(failures.add(&[log_id(0)], &cause));
+        for number in 1..1_000 {
+            failures.sweep(failures.learned().stamp(), |id| id == log_id(1));
+            failures.add(&[log_id(number)], &cause).on_received();
+        }
+        assert!(failures.by_log.len() < 10);
+        assert!(
+            failures
+                .cancelling(&[log_id(0)], failures.learned().stamp())
+                .is_some()
+        );
+        assert!(failures.cancelling(&[log_id(1)], first).is_some());
     }
 }

@@ -52,14 +52,15 @@ pub struct LogStatus {
 /// # Errors
 ///
 /// A change that fails has changed nothing, unless the error is [`EngineError::Fenced`]. The log's later changes then fail with
-/// [`EngineError::Cancelled`], until the program has received one of these errors from a [`Pending`]. So a log never has a gap.
+/// [`EngineError::Cancelled`], until the program has received the error of one of that log's changes from a [`Pending`]. So a log never has a gap.
 ///
 /// | Error | Cause |
 /// |---|---|
 /// | [`Append`](EngineError::Append) | A batch or value is too large, the disk is full, or the batch would get another offset |
 /// | [`Command`](EngineError::Command) | An offset or epoch is not possible for this log, or the disk is full |
-/// | [`Read`](EngineError::Read) | The offset is outside the log, or the records are damaged or unreadable |
-/// | [`Fenced`](EngineError::Fenced) | A write or sync has failed. Open the directory again to see what is durable |
+/// | [`EpochTooLarge`](EngineError::EpochTooLarge), [`OffsetTooLarge`](EngineError::OffsetTooLarge) | It is not possible for any log |
+/// | [`Read`](EngineError::Read) | The offset is outside the log, or the records to read or truncate are damaged or unreadable |
+/// | [`Fenced`](EngineError::Fenced) | A write or sync has failed, or the log is damaged as a whole. Its records can still be read, and the error says what to do |
 /// | [`Deleted`](EngineError::Deleted), [`Closed`](EngineError::Closed) | The log or its engine is gone |
 #[derive(Debug, Clone)]
 pub struct LogHandle {
@@ -121,11 +122,12 @@ impl LogHandle {
     }
 
     /// Resolves when the engine has room for another append. Writers that await this before each one keep about a quarter of
-    /// [`Options::memory_bytes`](super::Options::memory_bytes) queued at most, plus a batch each.
+    /// [`Options::memory_bytes`](super::Options::memory_bytes) queued at most, plus a batch each. Its only error is
+    /// [`EngineError::Closed`].
     pub fn ready(&self) -> Pending<()> {
         match self.commands.backlog.is_full() {
             true => self.commands.call(Command::AwaitRoom),
-            false => Pending::of(Ok(())),
+            false => self.commands.at_once(()),
         }
     }
 
@@ -187,16 +189,23 @@ impl LogHandle {
     /// Replaces the small value that is kept beside the records, such as a vote. It is durable no sooner than the earlier
     /// changes, and no later than the next ones. Only [`delete`](Self::delete) removes it.
     pub fn set_value(&self, value: impl AsRef<[u8]>) -> Pending<()> {
-        let value = value.as_ref();
+        self.change(self.write_of(value.as_ref()))
+    }
+
+    /// Like [`set_value`](Self::set_value), for the one that an earlier release has stored.
+    pub(super) fn convert_value(&self, value: &[u8]) -> Pending<()> {
+        self.change(match self.write_of(value) {
+            ChangeKind::Write(parts) => ChangeKind::Convert(parts),
+            refused => refused,
+        })
+    }
+
+    fn write_of(&self, value: &[u8]) -> ChangeKind {
         let part = Part {
             value: Some(value.into()),
             ..Part::new(self.id)
         };
-        self.change(write::checked(
-            SmallVec::from([part]),
-            value.len(),
-            &self.commands,
-        ))
+        write::checked(SmallVec::from([part]), value.len(), &self.commands)
     }
 
     /// The last value that was [set](Self::set_value). One that was damaged when its directory was converted gives
@@ -205,7 +214,7 @@ impl LogHandle {
         self.query(Query::Value)
     }
 
-    /// Deletes the log, durably. Waits and later calls fail with [`EngineError::Deleted`], until
+    /// Deletes the log, durably, even if it is fenced. Waits and later calls fail with [`EngineError::Deleted`], until
     /// [`Engine::log`](super::Engine::log) creates an empty log with this number.
     pub fn delete(&self) -> Pending<()> {
         self.change(ChangeKind::Delete)

@@ -58,7 +58,7 @@ impl Engine {
     ///
     /// # Errors
     /// When the directory is in use, belongs to a broker or cannot be recovered, a new one has no space for its journal,
-    /// or the kernel refuses io_uring.
+    /// or the kernel refuses io_uring. For a damaged journal, see [`Options::accept_loss`].
     pub fn open_with(dir: impl AsRef<Path>, options: Options) -> Result<Engine, EngineError> {
         options.check()?;
         let memory = MemoryShare::new(options.buffer_bytes());
@@ -96,7 +96,7 @@ impl Engine {
         self.commands.max_batch_bytes
     }
 
-    /// The numbers of the logs that exist, ascending.
+    /// The numbers of the logs that exist after the earlier calls, ascending.
     pub fn logs(&self) -> Pending<Vec<u32>> {
         self.commands.call(|reply| Command::List(LOGS, reply))
     }
@@ -111,10 +111,11 @@ impl Engine {
         self.commands.call(|reply| Command::SetFaults(faults, reply))
     }
 
-    /// Completes everything submitted so far, erases deleted records from the journal and unlocks the directory. Blocks. Handles fail from then on.
+    /// Completes everything submitted so far, erases deleted records from the journal, makes a checkpoint and unlocks the directory. Blocks. Handles fail from then on.
     ///
     /// # Errors
-    /// If the journal or the ring had failed. Acknowledged records are still durable.
+    /// [`EngineError::Fenced`] if the engine or one of its logs is fenced, or the error of a ring that has failed.
+    /// Acknowledged records are still durable.
     pub fn close(mut self) -> Result<(), EngineError> {
         self.join()
     }

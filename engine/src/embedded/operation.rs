@@ -1,12 +1,11 @@
 //! What handles ask of the [sequencer](super::sequencer).
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use smallvec::SmallVec;
 
 use super::backlog::Charge;
-use super::failure::{Failure, Stamp};
+use super::failure::{Notice, Stamp};
 use super::pending::Reply;
 use super::waiter::Waiter;
 use super::{EngineError, Fetched, LogHandle, LogStatus};
@@ -27,7 +26,7 @@ pub(super) enum Scope {
 }
 
 pub(super) struct Change {
-    /// Only a write can have several. They are distinct.
+    /// They are distinct. Only a write or a listing can have several, and only a listing none.
     pub(super) logs: LogIds,
     pub(super) kind: ChangeKind,
     pub(super) stamp: Stamp,
@@ -40,7 +39,11 @@ pub(super) enum ChangeKind {
     Open {
         creates: bool,
     },
+    /// Adds those of its logs that exist to its reply.
+    List,
     Write(SmallVec<Part, 1>),
+    /// Sets the value that an earlier release has stored, which even a fenced log takes.
+    Convert(SmallVec<Part, 1>),
     StartEpoch(LeaderEpoch),
     Truncate(Offset),
     Trim(Offset),
@@ -51,11 +54,15 @@ pub(super) enum ChangeKind {
 }
 
 impl ChangeKind {
-    /// Whether the store shows it before it is durable, so that queries have to wait.
+    /// Whether it neither cancels other changes nor is cancelled.
+    pub(super) fn is_lookup(&self) -> bool {
+        matches!(self, ChangeKind::Open { .. } | ChangeKind::List)
+    }
+
+    /// Whether the store shows its records before they are durable, so that queries have to wait.
     pub(super) fn is_visible_early(&self) -> bool {
         match self {
             ChangeKind::Write(parts) => parts.iter().any(|it| it.value.is_some()),
-            ChangeKind::Open { .. } => false,
             _ => true,
         }
     }
@@ -69,6 +76,7 @@ pub(super) enum Ack {
     Offsets(Reply<Vec<Offset>>, Vec<(usize, usize)>, Vec<Offset>),
     Opened(Reply<LogHandle>, LogHandle),
     Found(Reply<Option<LogHandle>>, Option<LogHandle>),
+    Listed(Reply<Vec<u32>>, Vec<u32>),
 }
 
 impl Ack {
@@ -79,7 +87,15 @@ impl Ack {
         match self {
             Ack::Offset(_, offset) => *offset = base((0, 0)),
             Ack::Offsets(_, places, offsets) => offsets.extend(places.drain(..).map(base)),
-            Ack::Done(_) | Ack::Opened(..) | Ack::Found(..) => {}
+            Ack::Done(_) | Ack::Opened(..) | Ack::Found(..) | Ack::Listed(..) => {}
+        }
+    }
+
+    /// Completes a listing with these logs.
+    pub(super) fn note_logs<'a>(&mut self, logs: impl Iterator<Item = &'a PartitionId>) {
+        if let Ack::Listed(_, numbers) = self {
+            numbers.extend(logs.map(|id| id.index));
+            numbers.sort_unstable();
         }
     }
 
@@ -92,16 +108,18 @@ impl Ack {
             Ack::Offsets(reply, _, offsets) => reply.store(Ok(offsets)),
             Ack::Opened(reply, log) => reply.store(Ok(log)),
             Ack::Found(reply, log) => reply.store(Ok(log)),
+            Ack::Listed(reply, numbers) => reply.store(Ok(numbers)),
         }
     }
 
-    pub(super) fn fail(self, error: EngineError, failure: Option<Arc<Failure>>) {
+    pub(super) fn fail(self, error: EngineError, notice: Notice) {
         match self {
-            Ack::Done(reply) => reply.fail(error, failure),
-            Ack::Offset(reply, _) => reply.fail(error, failure),
-            Ack::Offsets(reply, ..) => reply.fail(error, failure),
-            Ack::Opened(reply, _) => reply.fail(error, failure),
-            Ack::Found(reply, _) => reply.fail(error, failure),
+            Ack::Done(reply) => reply.fail(error, notice),
+            Ack::Offset(reply, _) => reply.fail(error, notice),
+            Ack::Offsets(reply, ..) => reply.fail(error, notice),
+            Ack::Opened(reply, _) => reply.fail(error, notice),
+            Ack::Found(reply, _) => reply.fail(error, notice),
+            Ack::Listed(reply, _) => reply.fail(error, notice),
         }
     }
 }

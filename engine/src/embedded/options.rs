@@ -1,7 +1,7 @@
 //! Settings of the embedded engine.
 
 use super::EngineError;
-use crate::config::StoreConfig;
+use crate::config::{StoreConfig, UnnamedLoss};
 use crate::io::fault::Fault;
 use crate::io::probe::descriptor_limit;
 use crate::io::uring::Driver;
@@ -21,6 +21,7 @@ pub struct Options {
     memory_bytes: u64,
     segment_bytes: u64,
     open_files: Option<usize>,
+    accepts_loss: bool,
     pub(super) driver: Option<Driver>,
     pub(super) faults: Option<(u64, Vec<Fault>)>,
 }
@@ -32,6 +33,7 @@ impl Default for Options {
             memory_bytes: 256 * MIB,
             segment_bytes: 256 * MIB,
             open_files: None,
+            accepts_loss: false,
             driver: None,
             faults: None,
         }
@@ -74,6 +76,12 @@ impl Options {
             driver: Some(driver),
             ..self
         }
+    }
+
+    /// Opens a directory whose journal has lost changes that cannot be identified, which is otherwise refused. Any log may then
+    /// be missing, lack records, or have an earlier value, an earlier epoch or records that were removed.
+    pub fn accept_loss(self, accepts_loss: bool) -> Options {
+        Options { accepts_loss, ..self }
     }
 
     /// Injects disk faults, from recovery on. They can destroy data: for tests only.
@@ -123,6 +131,11 @@ impl Options {
             journal_files: files as usize,
             journal_file_bytes: self.journal_bytes / files / MIB * MIB,
             resize_journal: true,
+            unnamed_loss: if self.accepts_loss {
+                UnnamedLoss::Accept
+            } else {
+                UnnamedLoss::Refuse
+            },
             checkpoint_bytes: defaults.checkpoint_bytes.min(self.journal_bytes / 4),
             memory_bytes: self.memory_bytes,
             dirty_bytes,

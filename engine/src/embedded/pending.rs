@@ -9,13 +9,13 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use super::EngineError;
-use super::failure::Failure;
+use super::failure::Notice;
 use super::waiter::{Seat, Waiter};
 
 #[derive(Debug)]
 enum State<T> {
     Waiting(Option<Waiter>),
-    Done(Result<T, EngineError>, Option<Arc<Failure>>),
+    Done(Result<T, EngineError>, Notice),
 }
 
 #[derive(Debug)]
@@ -43,7 +43,7 @@ impl<T> Pending<T> {
     }
 
     pub(super) fn of(result: Result<T, EngineError>) -> Pending<T> {
-        Pending(Slot::new(State::Done(result, None)))
+        Pending(Slot::new(State::Done(result, Notice::default())))
     }
 
     /// Blocks this thread until the operation completes.
@@ -80,8 +80,8 @@ impl<T> Pending<T> {
 
     fn take(&self, waiter: impl FnOnce() -> Waiter) -> Poll<Result<T, EngineError>> {
         match &mut *self.0.lock() {
-            State::Done(result, failure) => {
-                failure.take().inspect(|it| it.on_received());
+            State::Done(result, notice) => {
+                std::mem::take(notice).on_received();
                 Poll::Ready(std::mem::replace(result, Err(EngineError::Closed)))
             }
             State::Waiting(known) => {
@@ -111,23 +111,20 @@ impl<T> Reply<T> {
     /// Like [`send`](Self::send), but leaves it to the caller to wake the receiver.
     #[must_use]
     pub(super) fn store(mut self, result: Result<T, EngineError>) -> Option<Waiter> {
-        self.finish(result, None)
+        self.finish(result, Notice::default())
     }
 
-    /// The `failure` learns when the program receives the error.
-    pub(super) fn fail(mut self, error: EngineError, failure: Option<Arc<Failure>>) {
-        self.finish(Err(error), failure)
-            .into_iter()
-            .for_each(Waiter::wake);
+    pub(super) fn fail(mut self, error: EngineError, notice: Notice) {
+        self.finish(Err(error), notice).into_iter().for_each(Waiter::wake);
     }
 
     pub(super) fn is_abandoned(&self) -> bool {
         self.0.as_ref().is_none_or(|slot| Arc::strong_count(slot) == 1)
     }
 
-    fn finish(&mut self, result: Result<T, EngineError>, failure: Option<Arc<Failure>>) -> Option<Waiter> {
+    fn finish(&mut self, result: Result<T, EngineError>, notice: Notice) -> Option<Waiter> {
         let slot = self.0.take()?;
-        let before = std::mem::replace(&mut *slot.lock(), State::Done(result, failure));
+        let before = std::mem::replace(&mut *slot.lock(), State::Done(result, notice));
         match before {
             State::Waiting(waiter) => waiter,
             State::Done(..) => unreachable!("only the reply stores a result, and only once"),
@@ -137,7 +134,7 @@ impl<T> Reply<T> {
 
 impl<T> Drop for Reply<T> {
     fn drop(&mut self) {
-        self.finish(Err(EngineError::Closed), None)
+        self.finish(Err(EngineError::Closed), Notice::default())
             .into_iter()
             .for_each(Waiter::wake);
     }

@@ -2,12 +2,10 @@
 
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
-use std::sync::Arc;
 
 use foldhash::HashMap;
 
 use super::EngineError;
-use super::failure::{Failure, Stamp};
 use super::operation::{Ack, Change, ChangeKind, Query};
 use super::pending::Reply;
 use crate::types::{Offset, PartitionId};
@@ -38,7 +36,6 @@ pub(super) struct Queue {
     pub(super) held: VecDeque<(Offset, Ack)>,
     /// Each waits until the log is durable beyond its offset.
     pub(super) waiters: Vec<(Offset, Reply<()>)>,
-    failures: Vec<Arc<Failure>>,
 }
 
 impl Queue {
@@ -54,8 +51,12 @@ impl Queue {
         is_free && !self.is_halted
     }
 
+    fn is_busy(&self) -> bool {
+        !self.waiting.is_empty() || self.is_halted
+    }
+
     fn has_calls(&self) -> bool {
-        !(self.waiting.is_empty() && self.held.is_empty()) || self.is_halted || self.reads + self.unsynced > 0
+        self.is_busy() || !self.held.is_empty() || self.reads + self.unsynced > 0
     }
 
     /// Replies to the waiters whose offsets are below `end`.
@@ -68,18 +69,6 @@ impl Queue {
         self.waiters
             .drain(..)
             .for_each(|(_, reply)| reply.send(Err(error())));
-    }
-
-    /// The failure that cancels a change with this stamp.
-    pub(super) fn cancelling(&mut self, stamp: Stamp) -> Option<Arc<Failure>> {
-        self.failures.retain(|it| it.cancels(stamp));
-        self.failures.first().cloned()
-    }
-
-    pub(super) fn note_failure(&mut self, failure: &Arc<Failure>) {
-        if !self.failures.iter().any(|it| Arc::ptr_eq(it, failure)) {
-            self.failures.push(Arc::clone(failure));
-        }
     }
 }
 
@@ -157,7 +146,7 @@ impl Queues {
         if !queue.is_listed && queue.waiting.front().is_some_and(|next| queue.admits(next)) {
             queue.is_listed = true;
             self.runnable.push_back(id);
-        } else if !queue.has_calls() && queue.waiters.is_empty() && queue.failures.is_empty() {
+        } else if !queue.has_calls() && queue.waiters.is_empty() {
             entry.remove();
         }
         result
@@ -175,6 +164,11 @@ impl Queues {
 
     pub(super) fn logs(&self) -> Vec<PartitionId> {
         self.by_log.keys().copied().collect()
+    }
+
+    /// Whether the store has yet to take a call of the log.
+    pub(super) fn is_busy(&self, id: PartitionId) -> bool {
+        self.by_log.get(&id).is_some_and(Queue::is_busy)
     }
 
     pub(super) fn has_runnable(&self) -> bool {

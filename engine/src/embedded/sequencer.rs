@@ -4,24 +4,24 @@
 //! truncation that waits for appends or has files to rename, hold back the later calls of their log.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Poll, ready};
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 
 use super::backlog::Backlog;
-use super::failure::{Failure, Learned};
-use super::operation::{Ack, Change, ChangeKind, LogIds, Query, Scope, Span};
+use super::failure::{Failures, Learned, Notice};
+use super::operation::{Ack, Change, ChangeKind, LOGS, LogIds, Query, Scope, Span};
 use super::pending::Reply;
 use super::queues::{Call, Queues};
 use super::waiter::{Waiter, wake_all};
 use super::{EngineError, EngineStats, Fetched, LogStatus, upgrade};
 use crate::canary::Canary;
-use crate::error::{AppendError, CommandError, FenceReason};
+use crate::error::{CommandError, FenceReason};
 use crate::formats::epochs::EpochOf;
 use crate::io::{Completion, DiskOp, OpId};
 use crate::limits::BLOCK;
-use crate::partition::log::PartitionView;
+use crate::partition::log::{Log, PartitionView};
 use crate::partition::requests::ReadRequest;
 use crate::partition::settings::LogSettings;
 use crate::store::write::{Begun, Part};
@@ -60,7 +60,13 @@ pub(super) struct Sequencer {
     backlog: Backlog,
     /// They wait for the backlog to shrink.
     writers: Vec<Reply<()>>,
-    learned: Learned,
+    failures: Failures,
+    /// Logs that show a change which the store's fence has left with an unknown outcome.
+    uncertain: HashSet<PartitionId>,
+    /// The journal's last record before any call.
+    recovered_seq: u64,
+    /// Handles see by it that the engine has ended.
+    life: Arc<()>,
     /// The batches and values that were written, and their bytes.
     written: (u64, u64),
     /// Changes that were acknowledged since [`Sequencer::acknowledge`].
@@ -74,6 +80,7 @@ impl Sequencer {
         Sequencer {
             // Each call may open a file beyond the limit.
             max_calls: MAX_CALLS.min(store.cfg.open_files / 4),
+            recovered_seq: store.commit.taken(),
             store,
             out: Outbox::default(),
             settings,
@@ -85,19 +92,13 @@ impl Sequencer {
             unsynced: VecDeque::new(),
             backlog,
             writers: Vec::new(),
-            learned: Learned::default(),
+            failures: Failures::default(),
+            uncertain: HashSet::default(),
+            life: Arc::default(),
             written: (0, 0),
             acknowledged: 0,
             callers: Vec::new(),
         }
-    }
-
-    /// The numbers of the topic's logs, ascending.
-    pub(super) fn logs_of(&self, topic: TopicId) -> Vec<u32> {
-        let ids = self.store.partitions().map(|(id, _)| id);
-        let mut numbers = Vec::from_iter(ids.filter(|it| it.topic == topic).map(|it| it.index));
-        numbers.sort_unstable();
-        numbers
     }
 
     pub(super) fn store(&mut self) -> &mut Store {
@@ -105,8 +106,12 @@ impl Sequencer {
     }
 
     /// What it shares with the handles.
-    pub(super) fn counters(&self) -> (Backlog, Learned) {
-        (self.backlog.clone(), self.learned.clone())
+    pub(super) fn shared(&self) -> (Backlog, Learned, Weak<()>) {
+        (
+            self.backlog.clone(),
+            self.failures.learned().clone(),
+            Arc::downgrade(&self.life),
+        )
     }
 
     pub(super) fn stats(&self) -> EngineStats {
@@ -119,6 +124,31 @@ impl Sequencer {
             true => self.start(now, call),
             false => self.queues.push(call),
         }
+    }
+
+    /// Replies with the numbers of the topic's logs, as the earlier calls leave them.
+    pub(super) fn list(&mut self, now: Now, topic: TopicId, reply: Reply<Vec<u32>>) {
+        let is_busy = |id: &PartitionId| id.topic == topic && self.queues.is_busy(*id);
+        let ids = self.store.partitions().map(|(id, _)| id);
+        let idle = ids.filter(|id| id.topic == topic && !is_busy(id));
+        let change = Change {
+            logs: self.queues.logs().into_iter().filter(is_busy).collect(),
+            kind: ChangeKind::List,
+            stamp: self.failures.learned().stamp(),
+            ack: Ack::Listed(reply, idle.map(|id| id.index).collect()),
+            _charge: None,
+        };
+        if change.logs.is_empty() {
+            self.start(now, Call::Change(change));
+        } else {
+            self.queues.push(Call::Change(change));
+        }
+    }
+
+    /// No completion will follow, so the changes in flight have an unknown outcome.
+    pub(super) fn on_ring_failed(&mut self, now: Now) {
+        self.store.fence_shard(FenceReason::JournalFailed, &mut self.out);
+        self.handle_events(now);
     }
 
     /// Replies once the backlog is below its limit.
@@ -162,13 +192,23 @@ impl Sequencer {
     pub(super) fn close(&mut self, now: Now) -> Option<Result<(), EngineError>> {
         if self.unsynced.is_empty()
             && !self.queues.has_calls()
+            && !self.store.stop.has_begun()
             && self.store.finish_erasure(now, &mut self.out)
         {
+            // If only the journal had the last changes, damage there would pass for a crash before they were durable.
+            if self.store.commit.taken() > self.recovered_seq {
+                self.store.checkpoint.require();
+            }
             self.store.begin_stop();
         }
-        self.store
-            .is_stopped()
-            .then(|| self.store.fenced().map_or(Ok(()), |reason| Err(reason.into())))
+        self.store.is_stopped().then(|| {
+            let mut logs = self.store.views().filter(|(id, _)| id.topic == LOGS);
+            let fence = self
+                .store
+                .fenced()
+                .or_else(|| logs.find_map(|(_, view)| view.fenced));
+            fence.map_or(Ok(()), |reason| Err(reason.into()))
+        })
     }
 
     fn has_room(&self) -> bool {
@@ -207,12 +247,12 @@ impl Sequencer {
     }
 
     fn change(&mut self, now: Now, mut change: Change) {
-        if let Some(failure) = self.cancelling(&change) {
-            let error = self.why_cancelled(&change, &failure);
-            return self.cancel(change, error, &failure);
+        if let Some(error) = self.refusal(&change) {
+            return self.fail(change, error);
         }
+        let before = self.store.commit.taken();
         let begun = match self.begin(now, &mut change) {
-            Poll::Ready(Ok(Begun::Recorded)) => return self.await_sync(change),
+            Poll::Ready(Ok(Begun::Recorded)) => return self.await_sync(change, before),
             Poll::Ready(Err(error)) => return self.fail(change, error),
             begun => begun,
         };
@@ -225,43 +265,41 @@ impl Sequencer {
         }
     }
 
-    fn cancelling(&mut self, change: &Change) -> Option<Arc<Failure>> {
-        if matches!(change.kind, ChangeKind::Open { .. }) || Canary::FailureCancelsNothing.is_on() {
-            return None;
+    /// Why the state of its logs rules a change out. A lasting state says more than a cancellation.
+    fn refusal(&mut self, change: &Change) -> Option<EngineError> {
+        if change.kind.is_lookup() {
+            let is_unknown =
+                matches!(change.kind, ChangeKind::List) || self.uncertain.contains(&change.logs[0]);
+            return self.store.fenced().filter(|_| is_unknown).map(EngineError::from);
         }
-        let mut logs = change.logs.iter();
-        logs.find_map(|id| {
-            self.queues
-                .update_existing(*id, |it| it.cancelling(change.stamp))?
-        })
-    }
-
-    /// The error that the change would have got anyway, if that says more.
-    fn why_cancelled(&self, change: &Change, failure: &Failure) -> EngineError {
-        let own = || match &change.kind {
-            ChangeKind::Write(parts) => {
-                let (base, log_end) = (
-                    parts[0].appends.first()?.base?,
-                    self.store.view(parts[0].partition)?.log_end,
-                );
-                (base != log_end).then(|| AppendError::NotNext { base, log_end }.into())
-            }
-            _ => None,
-        };
-        let fence = self.store.fenced().map(EngineError::from);
-        fence.or_else(own).unwrap_or_else(|| failure.cancellation())
+        let cause = self.failures.cancelling(&change.logs, change.stamp);
+        let passes_fence = matches!(change.kind, ChangeKind::Delete | ChangeKind::Convert(_));
+        let state = change.logs.iter().find_map(|id| match self.store.find(*id) {
+            Ok(log) => (self.store.fenced().or(log.fenced.filter(|_| !passes_fence))).map(EngineError::from),
+            Err(_) => Some(EngineError::Deleted(id.index)),
+        });
+        let cause = cause.filter(|_| !Canary::FailureCancelsNothing.is_on());
+        state.or_else(|| Some(EngineError::Cancelled(cause?.to_string())))
     }
 
     fn begin(&mut self, now: Now, change: &mut Change) -> Poll<Result<Begun, EngineError>> {
-        let (id, token, out) = (change.logs[0], self.last_token, &mut self.out);
+        let id = change.logs.first().copied().unwrap_or_default();
+        let (token, out) = (self.last_token, &mut self.out);
         let log_end = |store: &Store| store.view(id).map(|it| it.log_end);
         let begun = match change.kind {
             ChangeKind::Open { creates } => return self.open(now, id, creates, &mut change.ack),
-            ChangeKind::Write(ref mut parts) => return self.write(now, parts, &mut change.ack),
+            ChangeKind::List => {
+                change
+                    .ack
+                    .note_logs(change.logs.iter().filter(|id| self.store.has_partition(**id)));
+                Poll::Ready(Ok(Begun::Recorded))
+            }
+            ChangeKind::Write(ref mut parts) | ChangeKind::Convert(ref mut parts) => {
+                return self.write(now, parts, &mut change.ack);
+            }
             ChangeKind::Refused(ref mut error) => {
                 return Poll::Ready(Err(std::mem::replace(error, EngineError::Closed)));
             }
-            _ if log_end(&self.store).is_none() => return Poll::Ready(Err(EngineError::Deleted(id.index))),
             ChangeKind::StartEpoch(epoch) if i32::try_from(epoch.0).is_err() => {
                 return Poll::Ready(Err(EngineError::EpochTooLarge));
             }
@@ -323,18 +361,20 @@ impl Sequencer {
         Poll::Ready(Ok(Begun::Recorded))
     }
 
-    fn await_sync(&mut self, change: Change) {
+    /// The change's records, if it has any, follow the sequence number `before`.
+    fn await_sync(&mut self, change: Change, before: u64) {
         let Change {
             mut logs, kind, ack, ..
         } = change;
         self.resume(&logs);
-        if !kind.is_visible_early() {
-            let id = logs[0];
+        if !kind.is_visible_early() && self.store.is_holding(logs[0]) {
+            let end = self.store.view(logs[0]).map(|it| it.log_end).unwrap_or_default();
+            return self
+                .queues
+                .update(logs[0], |queue| queue.held.push_back((end, ack)));
+        }
+        if !kind.is_visible_early() || self.store.commit.taken() == before {
             logs.clear();
-            if matches!(kind, ChangeKind::Write(_)) && self.store.is_holding(id) {
-                let end = self.store.view(id).map(|it| it.log_end).unwrap_or_default();
-                return self.queues.update(id, |queue| queue.held.push_back((end, ack)));
-            }
         }
         for id in &logs {
             self.queues.update(*id, |queue| queue.unsynced += 1);
@@ -354,26 +394,25 @@ impl Sequencer {
         }
     }
 
+    /// Fails a change, and has the later ones of its logs fail too.
     fn fail(&mut self, change: Change, error: EngineError) {
-        match change.kind {
-            ChangeKind::Open { .. } => {
-                self.resume(&change.logs);
-                change.ack.fail(error, None);
-            }
-            _ => {
-                let failure = Failure::new(&error, &self.learned);
-                self.cancel(change, error, &failure);
-            }
+        self.resume(&change.logs);
+        if change.kind.is_lookup() {
+            return change.ack.fail(error, Notice::default());
         }
+        let cause = match &error {
+            EngineError::Cancelled(cause) => Arc::from(&**cause),
+            own => Arc::from(own.to_string()),
+        };
+        self.failures.sweep(change.stamp, |id| self.queues.is_busy(id));
+        change.ack.fail(error, self.failures.add(&change.logs, &cause));
     }
 
-    /// Fails a change, and has the later ones of its logs fail too.
-    fn cancel(&mut self, change: Change, error: EngineError, failure: &Arc<Failure>) {
-        self.resume(&change.logs);
-        for id in change.logs.iter().filter(|id| self.store.has_partition(**id)) {
-            self.queues.update(*id, |queue| queue.note_failure(failure));
-        }
-        change.ack.fail(error, Some(Arc::clone(failure)));
+    /// The fence of a log whose offsets, epochs and value may not be the durable ones.
+    fn doubt(&self, id: PartitionId, view: PartitionView) -> Option<FenceReason> {
+        let is_damaged = |log: &Log| log.fenced == Some(FenceReason::Damaged);
+        view.fenced
+            .filter(|_| self.uncertain.contains(&id) || self.store.find(id).is_ok_and(is_damaged))
     }
 
     fn query(&mut self, now: Now, id: PartitionId, view: PartitionView, query: Query) {
@@ -382,11 +421,14 @@ impl Sequencer {
             Scope::Durable => view.durable_end,
             Scope::Pending => view.log_end,
         };
+        let finds_records = matches!(&query, Query::Read(span, _) if span.offsets.start < end(span.scope));
+        if let Some(reason) = self.doubt(id, view).filter(|_| !finds_records) {
+            return query.fail(reason.into());
+        }
         match query {
             Query::WaitFor(offset, reply) => return self.wait_for(id, view, offset, reply),
             Query::Value(reply) => {
                 let value = self.store.find(id).ok().and_then(|log| log.value.as_deref());
-                // After a failed sync it may not be durable.
                 let fence = self.store.fenced().map(EngineError::from);
                 let is_lost = value.is_none() && self.store.has_partition(upgrade::value_of(id));
                 let error = fence.or(is_lost.then_some(EngineError::ValueLost(id.index)));
@@ -504,7 +546,10 @@ impl Sequencer {
             StoreEvent::Done { token, result, .. } => match (self.end_call(token), result) {
                 (Some(Call::Change(change)), Ok(())) => self.end_change(change),
                 (Some(Call::Change(change)), Err(CommandError::Busy)) => self.blocked.push(change),
-                (Some(Call::Change(change)), Err(error)) => self.fail(change, error.into()),
+                (Some(Call::Change(change)), Err(error)) => {
+                    self.uncertain.extend(self.store.fenced().map(|_| change.logs[0]));
+                    self.fail(change, error.into());
+                }
                 (Some(Call::Query(..)) | None, _) => {}
             },
             StoreEvent::PartitionFenced { partition, reason } => {
@@ -550,8 +595,9 @@ impl Sequencer {
     }
 
     fn fail_unsynced(&mut self, reason: FenceReason) {
-        for Unsynced { ack, .. } in std::mem::take(&mut self.unsynced) {
-            ack.fail(reason.into(), None);
+        for Unsynced { ack, logs, .. } in std::mem::take(&mut self.unsynced) {
+            self.uncertain.extend(logs);
+            ack.fail(reason.into(), Notice::default());
         }
         for id in self.queues.logs() {
             self.queues.update(id, |queue| {
@@ -559,7 +605,7 @@ impl Sequencer {
                 queue
                     .held
                     .drain(..)
-                    .for_each(|(_, ack)| ack.fail(reason.into(), None));
+                    .for_each(|(_, ack)| ack.fail(reason.into(), Notice::default()));
                 queue.fail_waiters(|| reason.into());
             });
         }

@@ -1,11 +1,14 @@
 //! Tests of the embedded engine on real files.
 
 mod files;
+mod journal_damage;
 mod model;
 mod simulated;
 mod small_logs;
+mod states;
 mod swarm;
 
+use std::assert_matches;
 use std::pin::Pin;
 use std::task::{Context, Waker};
 
@@ -392,13 +395,14 @@ fn a_failure_cancels_the_later_changes_of_its_logs_until_the_program_knows_of_it
     third.append("unaffected").wait().and(first.wait()).unwrap();
     let error = later.wait().unwrap_err();
     assert!(matches!(&error, EngineError::Cancelled(cause) if cause.contains("journal_bytes")));
+    assert_eq!(other.append("b").wait().unwrap(), Offset(0));
+    assert_matches!(log.append("gap").wait(), Err(EngineError::Cancelled(_)));
     assert_eq!(log.append("b").wait().unwrap(), Offset(1));
     assert!(matches!(write.wait(), Err(EngineError::Cancelled(_))));
     assert!(matches!(
         refused.wait(),
         Err(EngineError::Append(AppendError::TooLarge { .. }))
     ));
-    assert_eq!(other.append("b").wait().unwrap(), Offset(0));
     assert_eq!(values(&log), [b"a", b"b"]);
 }
 
@@ -515,6 +519,13 @@ fn a_write_with_a_log_of_another_engine_leaves_no_gap() {
     let (first, second) = (engine.write(write), log.append("second"));
     assert!(matches!(first.wait(), Err(EngineError::OtherEngine)));
     assert!(matches!(second.wait(), Err(EngineError::Cancelled(_))));
+    // The log that has the foreign one's number is not in the write.
+    let mut write = WriteBatch::new();
+    write
+        .set_value(&engine.log(8).wait().unwrap(), "")
+        .set_value(&foreign, "");
+    drop(engine.write(write));
+    assert_eq!(log.append("first").wait().unwrap(), Offset(0));
 }
 
 #[test]

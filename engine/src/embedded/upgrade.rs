@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::driver::{Command, Commands};
 use super::operation::LOGS;
 use super::{Batch, EngineError, Fetched, LogHandle, LogStatus, Pending};
-use crate::error::ReadError;
+use crate::error::{FenceReason, ReadError};
 use crate::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
 /// Its last record is the log's value.
@@ -68,14 +68,19 @@ fn read(commands: &Arc<Commands>, topic: TopicId, numbers: &[u32]) -> Result<Vec
     let ids = |topic| numbers.iter().map(move |&index| PartitionId { topic, index });
     let logs = wait_for_all(numbers, ids(LOGS).map(|id| LogHandle::find(id, commands)))?;
     let partitions = wait_for_all(numbers, ids(topic).map(|id| LogHandle::open(id, commands)))?;
-    let ends = wait_for_all(numbers, partitions.iter().map(LogHandle::status))?;
-    let read = |(partition, status): (&LogHandle, LogStatus)| match topic {
-        VALUES => partition.read_one(Offset(status.end.0.saturating_sub(1))),
+    let ends: Vec<_> = partitions.iter().map(LogHandle::status).collect();
+    let read = |(partition, status): (&LogHandle, Pending<LogStatus>)| match (topic, status.wait()) {
+        (VALUES, Ok(status)) => partition.read_one(Offset(status.end.0.saturating_sub(1))),
+        (VALUES, Err(error)) => Pending::of(Err(error)),
         _ => partition.read(Offset(0), 1),
     };
     let reads = Vec::from_iter(partitions.iter().zip(ends).map(read));
     let unless_damaged = |read: Pending<Fetched>| match read.wait() {
-        Err(EngineError::Read(ReadError::Damaged { .. })) if topic == VALUES => Pending::of(Ok(None)),
+        Err(EngineError::Read(ReadError::Damaged { .. }) | EngineError::Fenced(FenceReason::Damaged))
+            if topic == VALUES =>
+        {
+            Pending::of(Ok(None))
+        }
         result => Pending::of(result.map(Some)),
     };
     let batches = wait_for_all(numbers, reads.into_iter().map(unless_damaged))?;
@@ -97,7 +102,7 @@ fn wait_for_all<T>(numbers: &[u32], calls: impl Iterator<Item = Pending<T>>) -> 
 
 fn move_value(saved: &Fetched, log: &LogHandle) -> Pending<()> {
     match saved.records().next() {
-        Some(Ok(record)) => log.set_value(record.value.unwrap_or_default()),
+        Some(Ok(record)) => log.convert_value(record.value.unwrap_or_default()),
         other => Pending::of(other.transpose().map(drop)),
     }
 }

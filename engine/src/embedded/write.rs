@@ -31,7 +31,8 @@ use crate::types::{Offset, PartitionId};
 #[derive(Debug, Default)]
 pub struct WriteBatch {
     parts: SmallVec<Part, 1>,
-    positions: HashMap<PartitionId, usize>,
+    /// Of each part, by its position in `engines` and its log.
+    positions: HashMap<(usize, PartitionId), usize>,
     /// Each append's part, and its position there.
     appends: Vec<(usize, usize)>,
     /// The engines that its handles belong to.
@@ -70,23 +71,35 @@ impl WriteBatch {
     }
 
     fn part_of(&mut self, log: &LogHandle) -> usize {
-        if !self.engines.iter().any(|it| Arc::ptr_eq(it, log.commands())) {
+        let engine = self.position_of(log.commands()).unwrap_or_else(|| {
             self.engines.push(Arc::clone(log.commands()));
-        }
-        *self.positions.entry(log.id()).or_insert_with(|| {
+            self.engines.len() - 1
+        });
+        *self.positions.entry((engine, log.id())).or_insert_with(|| {
             self.parts.push(Part::new(log.id()));
             self.parts.len() - 1
         })
     }
 
+    fn position_of(&self, engine: &Arc<Commands>) -> Option<usize> {
+        self.engines.iter().position(|it| Arc::ptr_eq(it, engine))
+    }
+
     pub(super) fn submit(self, commands: &Arc<Commands>) -> Pending<Vec<Offset>> {
         if self.parts.is_empty() {
-            return Pending::of(Ok(Vec::new()));
+            return commands.at_once(Vec::new());
         }
-        let logs = self.parts.iter().map(|it| it.partition).collect();
+        let Some(own) = self.position_of(commands) else {
+            return Pending::of(Err(EngineError::OtherEngine));
+        };
+        let is_own = |(at, part): &(usize, &Part)| {
+            self.engines.len() == 1 || self.positions.get(&(own, part.partition)) == Some(at)
+        };
+        let own_parts = self.parts.iter().enumerate().filter(is_own);
+        let logs = own_parts.map(|(_, part)| part.partition).collect();
         let records: usize = self.parts.iter().map(Part::records).sum();
         let size = self.parts.iter().map(Part::bytes).sum::<usize>() + records * RECORD_BYTES;
-        let kind = if !self.engines.iter().all(|it| Arc::ptr_eq(it, commands)) {
+        let kind = if self.engines.len() > 1 {
             ChangeKind::Refused(EngineError::OtherEngine)
         } else if records > MAX_RECORDS {
             ChangeKind::Refused(EngineError::TooManyChanges(MAX_RECORDS))

@@ -12,7 +12,7 @@ use super::spill::Spill;
 use super::unproven::Unproven;
 use super::{Files, RecoverError, RecoveryReport, Snapshots, incarnation};
 use crate::canary::Canary;
-use crate::config::StoreConfig;
+use crate::config::{StoreConfig, UnnamedLoss};
 use crate::error::FenceReason;
 use crate::formats::batch::{BatchHeader, batches, peek, verify_crc};
 use crate::formats::epochs::EpochTable;
@@ -692,8 +692,7 @@ impl Replay<'_> {
             }
         };
         if known.is_none() {
-            self.state
-                .suspect_loss_below(resume_at.lsn, resume_at.lsn.0 - at.0);
+            self.note_unnamed_loss(resume_at.lsn)?;
         }
         let last = last.filter(|(lsn, _)| *lsn > at && *lsn < resume_at.lsn);
         for (lsn, records) in known.map(|records| (at, records)).into_iter().chain(last) {
@@ -709,6 +708,20 @@ impl Replay<'_> {
         }
         self.cursor = resume_at;
         Ok(true)
+    }
+
+    /// The frames from the cursor up to `end` are lost, and nothing tells what they held.
+    fn note_unnamed_loss(&mut self, end: Lsn) -> Result<(), RecoverError> {
+        let bytes = end.0 - self.cursor.lsn.0;
+        if self.cfg.unnamed_loss == UnnamedLoss::Refuse {
+            let path = &self.ring.files[self.cursor.file].path;
+            return Err(self.damaged(format!(
+                "{path} has lost up to {bytes} bytes, which may have changed any log. Restore the directory, or open it once \
+                 with `Options::accept_loss` to go on without those changes"
+            )));
+        }
+        self.state.suspect_loss_below(end, bytes);
+        Ok(())
     }
 
     /// Scans every grain after the cursor for the highest `durable_lsn` and the first valid frame.
@@ -1002,7 +1015,11 @@ impl State {
 
     fn finish(self) -> Vec<Log> {
         let State {
-            logs, suspect, now, ..
+            cfg,
+            logs,
+            suspect,
+            now,
+            ..
         } = self;
         let mut logs: Vec<Log> = logs.into_values().map(|(log, _)| log).collect();
         logs.sort_by_key(|log| log.id);
@@ -1015,7 +1032,7 @@ impl State {
             // Only committed records are compacted.
             let compacted = log.compaction.progress.horizon().removed;
             log.high_watermark = log.high_watermark.max(compacted).clamp(log.log_start, end);
-            if suspect.contains(&log.id) {
+            if suspect.contains(&log.id) && cfg.unnamed_loss != UnnamedLoss::Accept {
                 log.fenced = Some(FenceReason::Damaged);
             }
             if log.fenced.is_none() {

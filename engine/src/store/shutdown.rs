@@ -86,9 +86,10 @@ impl Store {
             let until = now.mono.saturating_add(CHECKPOINT_TIMEOUT_NS);
             self.stop = ShutdownPhase::Checkpointing { until };
         }
+        let is_hopeless = self.fenced.is_some() || self.checkpoint.is_blocked();
         if let ShutdownPhase::Checkpointing { until } = self.stop
             && !captures
-            && (!self.checkpoint.is_required() || self.fenced.is_some() || now.mono >= until)
+            && (!self.checkpoint.is_required() || is_hopeless || now.mono >= until)
         {
             self.stop = ShutdownPhase::Finishing(Finishing {
                 next: 0,

@@ -46,21 +46,28 @@ impl Node {
         Node::open(SimDisk::new(seed, SimConfig::default()), options)
     }
 
-    pub(super) fn open(mut disk: SimDisk, options: Options) -> Node {
+    pub(super) fn open(disk: SimDisk, options: Options) -> Node {
+        Node::try_open(disk, options).map_err(|it| it.0).unwrap()
+    }
+
+    pub(super) fn try_open(mut disk: SimDisk, options: Options) -> Result<Node, Box<(EngineError, SimDisk)>> {
         let now = now(&disk);
-        let mut sequencer = driver::recover(&mut disk, &options, now).unwrap();
+        let mut sequencer = match driver::recover(&mut disk, &options, now) {
+            Ok(sequencer) => sequencer,
+            Err(error) => return Err(Box::new((error, disk))),
+        };
         // The real sample is of a disk with ample space.
         upkeep::report_space(sequencer.store(), Some((1 << 40, 1 << 39)));
         let waker = mesh::<()>(1, 1).unwrap()[0].waker();
         let (commands, receiver) = Commands::new(waker, &mut sequencer);
-        Node {
+        Ok(Node {
             disk,
             sequencer,
             commands,
             receiver,
             options,
             patience_ms: 4_000,
-        }
+        })
     }
 
     pub(super) fn crash(self, kind: Crash, seed: u64) -> Node {
@@ -94,12 +101,22 @@ impl Node {
         write.submit(&self.commands)
     }
 
+    pub(super) fn logs(&self) -> Pending<Vec<u32>> {
+        self.commands.call(|reply| Command::List(LOGS, reply))
+    }
+
+    pub(super) fn fail_ring(&mut self) {
+        self.turn();
+        self.sequencer.on_ring_failed(now(&self.disk));
+    }
+
     fn turn(&mut self) {
         for command in self.receiver.try_iter() {
             match command {
                 Command::Call(call) => self.sequencer.submit(now(&self.disk), call),
                 Command::AwaitRoom(reply) => self.sequencer.await_room(reply),
-                _ => unreachable!("a log's handle sends no other"),
+                Command::List(topic, reply) => self.sequencer.list(now(&self.disk), topic, reply),
+                _ => unreachable!("only an `Engine` sends it"),
             }
         }
         let ops = self.sequencer.turn_end(now(&self.disk));
@@ -147,14 +164,15 @@ impl Node {
     }
 
     pub(super) fn close(&mut self) {
+        self.try_close().unwrap();
+    }
+
+    pub(super) fn try_close(&mut self) -> Result<(), EngineError> {
         let end = now(&self.disk).after_ms(self.patience_ms);
-        while self
-            .sequencer
-            .close(now(&self.disk))
-            .transpose()
-            .unwrap()
-            .is_none()
-        {
+        loop {
+            if let Some(outcome) = self.sequencer.close(now(&self.disk)) {
+                return outcome;
+            }
             self.turn();
             self.sleep(now(&self.disk).after_ms(1));
             assert!(self.disk.now() < end, "the close hangs");
@@ -211,8 +229,8 @@ fn an_acknowledged_deletion_survives_power_cuts() {
         let log = node.log(0);
         node.wait(log.append([1; 900]));
         node.wait(log.delete());
-        let node = node.crash(Crash::Power, seed);
-        assert!(node.sequencer.logs_of(LOGS).is_empty(), "seed {seed}");
+        let mut node = node.crash(Crash::Power, seed);
+        assert!(node.wait(node.logs()).is_empty(), "seed {seed}");
     }
 }
 
@@ -227,7 +245,7 @@ fn a_new_log_has_no_value_after_a_crash_in_the_deletion_of_the_old_one() {
         drop(log.delete());
         (0..steps).for_each(|_| node.step());
         let mut node = node.crash(Crash::Power, steps);
-        let is_deleted = node.sequencer.logs_of(LOGS).is_empty();
+        let is_deleted = node.wait(node.logs()).is_empty();
         deleted += usize::from(is_deleted);
         let value = node.log(0).value();
         assert_eq!(node.wait(value).is_none(), is_deleted, "after {steps} steps");

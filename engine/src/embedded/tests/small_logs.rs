@@ -262,3 +262,21 @@ fn a_full_disk_takes_no_more_logs_and_values_than_its_snapshots_hold() {
     checkpoint(&mut node);
     assert!(node.store().stats().checkpoints > before);
 }
+
+#[test]
+fn a_close_on_a_full_disk_erases_all_but_the_pack() {
+    let mut node = Node::new(1, small());
+    let logs = open_all(&mut node);
+    node.wait(logs[0].append("the number of a credit card"));
+    append_to_all(&mut node, &logs[1..], 0);
+    checkpoint(&mut node);
+    node.fill_disk(0);
+    assert!(node.result(logs[1].append([0; 40_000])).is_err());
+    node.wait(logs[0].delete());
+    node.close();
+    assert_eq!(node.disk.files_with("", b"credit card"), PACKS[..1]);
+    node.disk.set_capacity(None);
+    let mut node = node.crash(Crash::Power, 1);
+    node.close();
+    assert_eq!(node.disk.files_with("", b"credit card"), [""; 0]);
+}

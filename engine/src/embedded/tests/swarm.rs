@@ -43,6 +43,7 @@ enum Call {
     Read(usize, u64),
     Status(usize),
     Value(usize),
+    Logs,
 }
 
 /// A log's states after each change of a round that did not fail, each with the number of that call.
@@ -186,6 +187,10 @@ impl Run {
         let (log, state) = (self.handles[at].with_pending(), &self.expected[at]);
         let offset = self.rng.between(state.start, state.end());
         self.calls.push(match self.rng.below(4) {
+            0 if offset % 2 == 1 => (
+                Call::Logs,
+                outcome(self.node.logs(), |it| it.into_iter().map(u64::from).collect()),
+            ),
             0 => (
                 Call::Status(at),
                 outcome(log.status(), |it| vec![it.start.0, it.end.0, it.epoch.0.into()]),
@@ -216,10 +221,7 @@ impl Run {
             EngineError::Append(AppendError::NoSpace) | EngineError::Command(CommandError::NoSpace) => {
                 self.was_full
             }
-            EngineError::Read(ReadError::Damaged { .. })
-            | EngineError::Command(CommandError::Unreadable(ReadError::Damaged { .. })) => {
-                self.has_lost_writes
-            }
+            EngineError::Read(ReadError::Damaged { .. }) => self.has_lost_writes,
             // The log's deletion was followed by an open that found no space.
             EngineError::Deleted(_) => self.was_full,
             _ => false,
@@ -257,7 +259,7 @@ impl Run {
         for (log, state) in after {
             let log = &mut logs[log];
             if !is_valid || is_cancelled || matches!(answer, Some(Err(_))) {
-                log.has_failed |= !is_open && log.last().exists;
+                log.has_failed |= !is_open;
                 continue;
             }
             log.states.push((number, state));
@@ -269,7 +271,9 @@ impl Run {
 
     fn check_query(&self, call: &Call, answer: &Answer, logs: &[History]) {
         let (Call::Read(log, _) | Call::Status(log) | Call::Value(log)) = *call else {
-            unreachable!()
+            let existing = (0..).zip(logs).filter(|(_, log)| log.last().exists);
+            let numbers: Vec<u64> = existing.map(|(number, _)| number).collect();
+            return assert_eq!(answer.as_ref().ok(), Some(&numbers));
         };
         let state = logs[log].last();
         let expected = match *call {
