@@ -152,7 +152,8 @@ impl Claim {
         (self.id, number)
     }
 
-    fn sites(&self) -> impl Iterator<Item = &Site> {
+    /// Where the holders run.
+    pub fn sites(&self) -> impl Iterator<Item = &Site> {
         self.brokers.values().filter_map(|it| it.site.as_ref())
     }
 

@@ -24,6 +24,12 @@ pub(super) struct Source {
     /// The topics [default: all]
     #[arg(value_name = "NAME|ID")]
     pub(super) names: Vec<String>,
+    /// Only the topics of the cluster with this id, if several share the bucket
+    #[arg(long, value_name = "CLUSTER")]
+    owner: Option<String>,
+    /// The other cluster that has the topics in this very bucket is lost, or is to give them up for good
+    #[arg(long)]
+    pub(super) holder_is_gone: bool,
     #[command(flatten)]
     location: Location,
 }
@@ -104,6 +110,8 @@ async fn numbered(requests: &Requests, directory: String) -> Result<Vec<u32>, Ti
 pub(super) struct Archive {
     pub(super) url: BucketUrl,
     pub(super) requests: Requests,
+    /// The topics of other clusters are left out.
+    owner: Option<String>,
 }
 
 impl From<TierError> for CliError {
@@ -114,7 +122,10 @@ impl From<TierError> for CliError {
 
 impl Archive {
     pub(super) fn open(source: &Source) -> Result<Archive, CliError> {
-        Archive::open_at(&source.location)
+        Ok(Archive {
+            owner: source.owner.clone(),
+            ..Archive::open_at(&source.location)?
+        })
     }
 
     pub(super) fn open_at(source: &Location) -> Result<Archive, CliError> {
@@ -131,6 +142,7 @@ impl Archive {
             Some(url) => Ok(Archive {
                 url,
                 requests: Requests::new(Bucket::open(&config)?),
+                owner: None,
             }),
             None => Err(CliError::Usage(
                 "name the bucket with --url, or a file that has remote.storage.url with --broker-config"
@@ -154,6 +166,12 @@ impl Archive {
                     Err(error) => problems.push(format!("{id}: {error}")),
                 }
             }
+        }
+        if let Some(owner) = &self.owner {
+            topics.retain(|it| it.descriptor.cluster == *owner);
+            problems.extend(topics.is_empty().then(|| {
+                format!("no topic in the bucket belongs to cluster {owner}; `ringfence topics restore` without --owner shows their owners")
+            }));
         }
         topics.sort_by(|a, b| a.descriptor.name.cmp(&b.descriptor.name));
         Ok(topics)

@@ -3,6 +3,7 @@
 mod archive;
 mod discards;
 mod expiry;
+mod holders;
 mod partitions;
 mod positions;
 mod purge;
@@ -17,6 +18,7 @@ use futures_util::future::join_all;
 use ringfence_engine::types::TopicId;
 
 use self::archive::{Archive, ArchivedTopic, Source, TOPICS_AT_ONCE};
+use self::holders::Holders;
 use self::partitions::{Action, Partitions, Task};
 pub(super) use self::purge::Purge;
 pub(super) use self::rebuild::Rebuild;
@@ -38,18 +40,22 @@ use ringfence_server::control::random_id;
 const EPOCH_MARGIN: u32 = 1_000;
 const UNLIMITED_RETENTION: [(&str, &str); 2] = [("retention.ms", "-1"), ("retention.bytes", "-1")];
 const NOT_RESTORED: &str = "Not in the bucket: records from END on, topics that were not tiered, offsets of groups, users, ACLs and quotas.\nA cluster keeps the offsets in a topic that it has deleted. A transaction near the end may be restored only in part.";
-const UNCHANGED: &str = "Nothing was changed. With --execute, this cluster takes the topics over from their owner, even if that still runs.";
-const UNDO: &str = "To undo this, run the same command on the former owner. Deleting a topic here before that deletes its objects.";
+const UNCHANGED: &str =
+    "Nothing was changed. With --execute, this cluster takes the topics over from their owner.";
+const IF_HOLDER_LIVES: &str =
+    "A restore would take them from it, so rehearse on a copy of the bucket, or copy a topic with --as NAME";
+const UNDO: &str = "To undo this, run the same command with --holder-is-gone on the former owner. Deleting a topic here before that deletes its objects.";
 
 /// Bring tiered topics back from their bucket: into a new cluster, into their former one, or after a deletion
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence topics restore --broker-config /etc/ringfence/ringfence.toml
-  ringfence topics restore orders --url s3://logs/prod --config retention.ms=-1 --execute
+  ringfence topics restore orders --url s3://logs/prod --config retention.ms=-1 --holder-is-gone --execute
   ringfence topics restore orders --url s3://logs/prod --as orders-restored --execute
 
 Without --as, no records are copied, and the cluster that had the topics loses the use of their objects.
-To undo that, run this command on that cluster. A deleted topic is restored only if it is named.")]
+If that is another cluster, and this is not a copy of its bucket, the command needs --holder-is-gone.
+To undo a restore, run this command on that cluster. A deleted topic is restored only if it is named.")]
 pub(super) struct Restore {
     #[command(flatten)]
     source: Source,
@@ -99,15 +105,17 @@ impl Restore {
         }
         let topics = archive.select(&self.source.names, &mut report).await?;
         let mismatch = target.mismatch(archive).await?;
-        if let Some(cause) = &mismatch {
-            let refusal = format!(
-                "{cause}, so nothing can be restored; give this command the configuration file of one of its brokers, and try that with `ringfence doctor --config FILE`"
-            );
+        let taken = if self.copy_name.is_some() {
+            &[]
+        } else {
+            &topics[..]
+        };
+        let holders = Holders::of(archive, Some(target.id()), taken).await?;
+        if let Some(refusal) = self.refusal(mismatch.as_deref(), &holders) {
+            report.refuse(refusal, self.execute);
             if self.execute {
-                report.problems.push(refusal);
                 return report.finish(self.remote.json, &[]);
             }
-            report.warnings.push(refusal);
         }
         self.check_names(target, &topics)?;
         let context = |writes| Context {
@@ -118,11 +126,8 @@ impl Restore {
             writes,
         };
         if self.execute && self.confirmation.is_needed(self.remote.json) {
-            confirm(
-                &self
-                    .restore_all(context(false), &topics, Report::of(target))
-                    .await?,
-            )?;
+            let preview = self.restore_all(context(false), &topics, Report::of(target));
+            confirm(&preview.await?, &holders)?;
         }
         let mut report = self.restore_all(context(self.execute), &topics, report).await?;
         if self.execute {
@@ -137,6 +142,15 @@ impl Restore {
             (true, true) => &[],
         };
         report.finish(self.remote.json, footer)
+    }
+
+    fn refusal(&self, mismatch: Option<&str>, holders: &Holders) -> Option<String> {
+        match mismatch {
+            Some(cause) => Some(format!(
+                "{cause}, so nothing can be restored; give this command the configuration file of one of its brokers, and try that with `ringfence doctor --config FILE`"
+            )),
+            None => holders.refusal(self.source.holder_is_gone, IF_HOLDER_LIVES),
+        }
     }
 
     fn check_names(&self, target: &Target, topics: &[ArchivedTopic]) -> Result<(), CliError> {
@@ -358,16 +372,20 @@ impl Restore {
     }
 }
 
-/// Asks unless no record would go.
-fn confirm(preview: &Report) -> Result<(), CliError> {
-    match preview.losses() {
-        0 => Ok(()),
-        records => {
-            preview.show()?;
-            eprintln!("Up to {records} records would be deleted.");
-            ask("Restore all the same?")
-        }
+/// Asks if records would go, or another cluster would lose its topics.
+fn confirm(preview: &Report, holders: &Holders) -> Result<(), CliError> {
+    let (records, taken) = (preview.losses(), holders.description());
+    if records == 0 && taken.is_none() {
+        return Ok(());
     }
+    preview.show()?;
+    if let Some(taken) = taken {
+        eprintln!("warning: {taken}. It could then neither change nor keep their objects.");
+    }
+    if records > 0 {
+        eprintln!("Up to {records} records would be deleted.");
+    }
+    ask("Restore all the same?")
 }
 
 /// A new topic for a copy of this one's objects.

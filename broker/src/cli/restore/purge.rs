@@ -5,10 +5,14 @@ use ringfence_core::tier::{LISTING_KEYS, Op};
 use serde_json::json;
 
 use super::archive::{Archive, ArchivedTopic, Source};
+use super::holders::Holders;
+use super::report::Report;
 use super::target::Target;
 use crate::cli::Remote;
 use crate::cli::confirmation::{Confirmation, ask};
 use crate::cli::output::{self, CliError, Table, line};
+
+const IF_HOLDER_LIVES: &str = "That cluster could then no longer restore them, so run this against it, or leave its topics out with --owner CLUSTER";
 
 /// Delete the objects of a deleted tiered topic now, instead of after their grace period
 #[derive(Debug, Args)]
@@ -32,7 +36,19 @@ pub(in crate::cli) struct Purge {
 impl Purge {
     pub(in crate::cli) async fn run(self) -> Result<(), CliError> {
         let archive = Archive::open(&self.source)?;
-        let topics = self.select(&archive).await?;
+        if self.source.names.is_empty() {
+            return Err(CliError::Usage(
+                "name the topics; `ringfence topics restore` lists the deleted ones".to_owned(),
+            ));
+        }
+        let target = Target::of(self.remote.connect().await?).await?;
+        let topics = self.select(&archive, &target).await?;
+        let holders = Holders::of(&archive, Some(target.id()), &topics).await?;
+        if let Some(refusal) = holders.refusal(self.source.holder_is_gone, IF_HOLDER_LIVES) {
+            let mut report = Report::default();
+            report.refuse(refusal, self.execute);
+            report.finish(false, &[])?;
+        }
         let (mut table, mut found, mut all) =
             (Table::new(&["TOPIC", "ID", "OBJECTS"]), Vec::new(), Vec::new());
         for topic in &topics {
@@ -63,13 +79,7 @@ impl Purge {
     }
 
     /// The named topics that are marked as deleted, or that their own cluster no longer has.
-    async fn select(&self, archive: &Archive) -> Result<Vec<ArchivedTopic>, CliError> {
-        if self.source.names.is_empty() {
-            return Err(CliError::Usage(
-                "name the topics; `ringfence topics restore` lists the deleted ones".to_owned(),
-            ));
-        }
-        let target = Target::of(self.remote.connect().await?).await?;
+    async fn select(&self, archive: &Archive, target: &Target) -> Result<Vec<ArchivedTopic>, CliError> {
         if let Some(cause) = target.mismatch(archive).await? {
             return Err(CliError::failed(format!("{cause}, so nothing was deleted")));
         }

@@ -6,11 +6,14 @@ use clap::Args;
 use futures_util::future::join_all;
 
 use super::archive::{Archive, ArchivedTopic, Source, TOPICS_AT_ONCE};
+use super::holders::Holders;
 use super::partitions::{Action, Partitions, Task};
 use super::report::{Outcome, PartitionReport, Report};
 use super::target::Target;
 use crate::cli::Remote;
 use crate::cli::output::CliError;
+
+const IF_HOLDER_LIVES: &str = "Only that cluster knows what the manifests must hold, so run this against it, or leave its topics out with --owner CLUSTER";
 
 /// Rebuild the missing, corrupt or stale manifests of tiered topics from their objects
 #[derive(Debug, Args)]
@@ -34,6 +37,13 @@ impl Rebuild {
         let (archive, mut report) = (Archive::open(&self.source)?, Report::default());
         let target = self.target(&archive, &mut report).await?;
         let topics = archive.select(&self.source.names, &mut report).await?;
+        let holders = Holders::of(&archive, target.as_ref().map(Target::id), &topics).await?;
+        if let Some(refusal) = holders.refusal(self.source.holder_is_gone, IF_HOLDER_LIVES) {
+            report.refuse(refusal, self.execute);
+            if self.execute {
+                return report.finish(self.remote.json, &[]);
+            }
+        }
         let partitions = Partitions::new(&archive.requests, &topics);
         for some in topics.chunks(TOPICS_AT_ONCE) {
             let outcomes = join_all(
@@ -65,7 +75,7 @@ impl Rebuild {
             }
         };
         report.warnings.push(format!(
-            "the bucket is treated as a copy, and is not compared with what its brokers remember: {cause}"
+            "the bucket is not compared with what its brokers remember: {cause}"
         ));
         Ok(None)
     }

@@ -215,6 +215,16 @@ impl Report {
         }
     }
 
+    /// A preview warns of what stops the command.
+    pub(super) fn refuse(&mut self, refusal: String, executes: bool) {
+        if executes {
+            self.problems.push(format!("nothing was changed: {refusal}"));
+        } else {
+            self.warnings
+                .push(format!("--execute would be refused: {refusal}"));
+        }
+    }
+
     /// Missing objects become warnings.
     pub(super) fn downgrade_damage(&mut self) {
         self.problems.retain(|it| !self.damage.contains(it));

@@ -6,17 +6,19 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::future::join_all;
 use ringfence_core::tier::TierError;
-use ringfence_core::tier::claim::{Claim, Site};
+use ringfence_core::tier::claim::Claim;
 use ringfence_core::tuning::TierTuning;
 
 use super::archive::{Archive, ArchivedTopic, Location, TOPICS_AT_ONCE};
-use super::discards;
 use super::partitions::{Action, Partitions, Task};
 use super::report::{Outcome, Report};
-use super::target::{Target, normalize};
+use super::target::Target;
+use super::{discards, holders};
 use crate::cli::Remote;
 use crate::cli::confirmation::{Confirmation, ask};
 use crate::cli::output::{CliError, line};
+
+const IF_HOLDER_LIVES: &str = "Give a staging copy a copy of the bucket under another URL. Only if that cluster is lost or has stopped for good, add --holder-is-gone";
 
 /// Let this cluster write to a bucket that a copy of it, or its original, holds
 #[derive(Debug, Args)]
@@ -76,12 +78,16 @@ impl TakeOver {
                 "{url} is the very bucket that {holder} uses, which could then neither write to it nor delete from it."
             )
         };
-        if self.execute && !is_copy && !self.holder_is_gone {
+        let refusal = (!is_copy && !self.holder_is_gone).then_some(IF_HOLDER_LIVES);
+        if let Some(refusal) = refusal.filter(|_| self.execute) {
             return Err(CliError::failed(format!(
-                "{effect} Nothing was changed. Give a staging copy a copy of the bucket under another URL. Only if that cluster is lost or has stopped for good, add --holder-is-gone"
+                "{effect} Nothing was changed. {refusal}"
             )));
         }
         if !self.execute || !preview.problems.is_empty() {
+            if let Some(refusal) = refusal {
+                preview.refuse(refusal.to_owned(), false);
+            }
             eprintln!("Nothing was changed. {effect}");
             return preview.finish(self.remote.json, &[]);
         }
@@ -228,20 +234,12 @@ impl TakeOver {
     }
 }
 
-/// Whether the holder uses another bucket, of which this is a copy. One that is idle or down shows no life, so its URL decides.
+/// Whether the holder uses another bucket, of which this is a copy. If the claim does not say, the manifests do.
 fn is_copy_of_bucket(archive: &Archive, target: &Target, claim: &Claim, preview: &Report) -> bool {
-    let own = normalize(&archive.url.to_string());
-    let mut locations = preview.locations().peekable();
-    let was_written_elsewhere = locations.peek().is_some() && !locations.any(|it| target.has_location(it));
-    let is_elsewhere = |site: &Site| {
-        site.url
-            .as_ref()
-            .map_or(was_written_elsewhere, |it| normalize(it) != own)
-    };
-    claim
-        .sites_without(&target.incarnations())
-        .into_iter()
-        .all(is_elsewhere)
+    holders::is_copy(archive, &claim.sites_without(&target.incarnations())).unwrap_or_else(|| {
+        let mut locations = preview.locations().peekable();
+        locations.peek().is_some() && !locations.any(|it| target.has_location(it))
+    })
 }
 
 /// The latest generation of each of the cluster's topics, even if the other cluster has deleted it.

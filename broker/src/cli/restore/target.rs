@@ -298,7 +298,7 @@ fn lookup(name: &str, indexes: &[u32], timestamp: i64) -> ListOffsetsRequest {
 }
 
 /// Without surplus slashes and symbolic links.
-pub(super) fn normalize(url: &str) -> std::path::PathBuf {
+fn normalize(url: &str) -> std::path::PathBuf {
     url.strip_prefix("file://")
         .and_then(|path| std::fs::canonicalize(path).ok())
         .unwrap_or_else(|| url.into())

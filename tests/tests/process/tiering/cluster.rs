@@ -118,7 +118,7 @@ fn a_topic_is_restored_from_the_bucket_alone_and_its_old_cluster_is_fenced() {
     };
     let (old, mut old_client) = filled(bucket.path(), 30, |setup| setup);
     let (restore, broker) = (
-        format!("topics restore --url {}", url(bucket.path())),
+        format!("topics restore --holder-is-gone --url {}", url(bucket.path())),
         &cluster.brokers[0],
     );
     let preview = broker.run(&restore, "");

@@ -208,7 +208,7 @@ fn a_restore_asks_before_records_are_deleted_or_given_up() {
         ("retention.ms=31536000", "Up to 20 records"),
         ("retention.bytes=1", "retention deletes offsets 0 to"),
     ] {
-        let restore = format!("restore --config {setting}");
+        let restore = format!("restore --holder-is-gone --config {setting}");
         assert_eq!(
             topic(&new.broker, &restore, bucket.path())["partitions"][0]["expired"]["start"],
             0
@@ -220,10 +220,14 @@ fn a_restore_asks_before_records_are_deleted_or_given_up() {
         );
     }
     assert_eq!(files(bucket.path(), "/0/"), before);
-    let (code, shown) = on_terminal(&new.broker, &command("restore --execute", bucket.path()), "");
-    assert!(code == 0 && !shown.contains("[y/N]"), "{shown}");
+    let restore = command("restore --holder-is-gone --execute", bucket.path());
+    let (code, shown) = on_terminal(&new.broker, &restore, "y\n");
+    assert!(code == 0 && !shown.contains("would be deleted"), "{shown}");
     assert_continues(&new.broker, 0, 20);
-    let undo = command("restore --execute --discard-uploads", bucket.path());
+    let undo = command(
+        "restore --holder-is-gone --execute --discard-uploads",
+        bucket.path(),
+    );
     assert_asks(&old.broker, &undo, "has uploaded offsets 20 to");
 }
 

@@ -5,6 +5,7 @@ mod cluster;
 mod copies;
 mod deletions;
 mod grace;
+mod holders;
 mod listings;
 mod mock;
 mod options;

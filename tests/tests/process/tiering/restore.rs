@@ -13,6 +13,8 @@ use tempfile::TempDir;
 use super::{assert_reads, await_local_start, files, filled, in_directory, kafka, produce, time, url};
 use crate::{Fixture, assert_refused};
 
+const TAKE: &str = "restore --holder-is-gone --execute";
+
 pub(super) fn command(words: &str, bucket: &Path) -> String {
     format!("topics {words} --url {}", url(bucket))
 }
@@ -26,7 +28,7 @@ pub(super) fn empty(bucket: &Path) -> Fixture {
     Fixture::with(|setup| in_directory(setup, bucket))
 }
 
-fn copy(from: &Path, left_out: &[PathBuf]) -> TempDir {
+pub(super) fn copy(from: &Path, left_out: &[PathBuf]) -> TempDir {
     let to = scratch();
     for file in files(from, "").iter().filter(|it| !left_out.contains(it)) {
         let path = to.path().join(file.strip_prefix(from).expect("it is inside"));
@@ -166,7 +168,7 @@ fn an_incomplete_copy_is_restored_up_to_a_stated_offset() {
     let late = fs::read(&objects[2]).expect("an object");
     remove(&[&manifests, &objects[2..3]].concat());
     let gap = format!("lacks offsets {} to {}", at(2), at(3) - 1);
-    assert_refused(&f.broker, &command("restore --execute", bucket.path()), &gap);
+    assert_refused(&f.broker, &command(TAKE, bucket.path()), &gap);
     assert_reads(&mut kafka(&f.broker), at(3)..40);
     fs::write(&objects[2], late).expect("it is writable");
     assert_eq!(
@@ -182,7 +184,7 @@ fn a_restore_needs_the_clusters_own_bucket_and_can_be_undone() {
     let bucket = dir.path();
     let began = std::time::UNIX_EPOCH.elapsed().expect("a time").as_millis() as u64;
     let (old, mut client) = filled(bucket, 20, |setup| setup);
-    let (restore, before) = (command("restore --execute", bucket), files(bucket, "/topic/"));
+    let (restore, before) = (command(TAKE, bucket), files(bucket, "/topic/"));
     assert_refused(
         &empty(elsewhere.path()).broker,
         &restore,
@@ -191,7 +193,7 @@ fn a_restore_needs_the_clusters_own_bucket_and_can_be_undone() {
     assert_eq!(files(bucket, "/topic/"), before);
 
     let new = empty(bucket);
-    let found = topic(&new.broker, "restore --execute", bucket);
+    let found = topic(&new.broker, TAKE, bucket);
     let preview = crate::json(&old.broker, &command("restore", bucket));
     assert!(
         found["owner"] == preview["cluster"] && found["last_upload_ms"].as_u64() >= Some(began),
@@ -200,7 +202,7 @@ fn a_restore_needs_the_clusters_own_bucket_and_can_be_undone() {
     assert_eq!(preview["topics"][0]["state"], "returnable");
     assert_reads(&mut kafka(&new.broker), 0..20);
     for broker in [&old.broker, &new.broker] {
-        assert_eq!(topic(broker, "restore --execute", bucket)["state"], "returned");
+        assert_eq!(topic(broker, TAKE, bucket)["state"], "returned");
     }
 
     let other = batch::build(&[&b"other"[..]; 5], time(20), Producer::NONE);
@@ -208,7 +210,7 @@ fn a_restore_needs_the_clusters_own_bucket_and_can_be_undone() {
     await_local_start(&mut kafka(&new.broker), 25);
     produce(&mut client, 20..23);
     assert_refused(&old.broker, &restore, "has uploaded offsets 20 to 24");
-    let found = topic(&old.broker, "restore --execute --discard-uploads", bucket);
+    let found = topic(&old.broker, &format!("{TAKE} --discard-uploads"), bucket);
     assert_eq!(
         found["partitions"][0]["discarded"],
         json!({"start": 20, "end": 25})
@@ -275,7 +277,7 @@ fn a_restored_topic_keeps_its_former_default_until_the_new_one_keeps_as_much() {
         text.and_then(|it| it.parse::<u64>().ok()).expect("a number") / DAY_MS
     };
     let mut new = Fixture::with(|setup| with_days(in_directory(setup, bucket.path()), 7));
-    new.broker.run(&command("restore --execute", bucket.path()), "");
+    new.broker.run(&command(TAKE, bucket.path()), "");
     assert_eq!(days(&new.broker, "t"), 30);
     for default in [365, 40] {
         new.broker.kill();
