@@ -442,6 +442,18 @@ fn deleted_records_stay_for_their_grace_period_and_can_be_restored() {
 }
 
 #[test]
+fn a_deleted_topic_is_uploaded_past_an_abandoned_transaction() {
+    for seed in 1..=2 {
+        let plan = Plan::new(seed, 0)
+            .with_tiering(true)
+            .with_groups(true)
+            .with_transactions(Some(Transactions::Failovers));
+        run(plan.with_variants(&["last upload"]))
+            .unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+    }
+}
+
+#[test]
 fn a_backup_deletes_nothing_by_its_outdated_retention() {
     told(Scenario::OutdatedRetention, 2);
 }

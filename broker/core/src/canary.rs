@@ -402,6 +402,8 @@ pub enum Canary {
     DeletedTopicGoesAtOnce,
     /// A tiered topic is deleted before its newest records are uploaded.
     DeletionSkipsUpload,
+    /// The deletion of a tiered topic leaves a transaction open, which holds back its last upload.
+    DeletionLeavesTransactionOpen,
     /// DeleteRecords deletes records of a tiered topic before they are uploaded.
     TrimSkipsUpload,
     /// Metadata from a backup deletes by its own settings, although the bucket has newer ones.

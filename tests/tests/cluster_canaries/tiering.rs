@@ -62,7 +62,19 @@ fn an_open_transaction_in_tiered_storage_is_caught() {
     let plan = TIERED
         .with_groups(true)
         .with_transactions(Some(Transactions::Random));
-    assert_tiering_catches(&[(Canary::UploadPassesStableOffset, plan, "abort")]);
+    let deleting = Plan::new(1, 0)
+        .with_tiering(true)
+        .with_groups(true)
+        .with_transactions(Some(Transactions::Failovers))
+        .with_variants(&["last upload"]);
+    assert_tiering_catches(&[
+        (Canary::UploadPassesStableOffset, plan, "abort"),
+        (
+            Canary::DeletionLeavesTransactionOpen,
+            deleting,
+            "before their upload",
+        ),
+    ]);
 }
 
 fn assert_tiering_catches(cases: &[(Canary, Plan, &str)]) {

@@ -11,7 +11,7 @@ use super::topic::Topic;
 use crate::settings::tier::ClosingId;
 use crate::{Canary, TopicId};
 
-/// How long a deletion waits while no leader uploads. That covers a failover, a restart or a short transaction.
+/// How long a deletion waits while no leader uploads. That covers a failover or a restart.
 pub(crate) const PATIENCE_MS: u64 = 15_000;
 
 /// What a shard says about a closed topic, again and again until that is gone.
@@ -108,7 +108,7 @@ impl Closings {
             tracing::warn!(
                 topic = topic.name,
                 partitions,
-                "deleting a topic without its last upload, for a failing bucket, a missing leader or an open transaction; a restore may lack the newest records"
+                "deleting a topic without its last upload, for a failing bucket, or a missing leader, replica or transaction coordinator; a restore may lack the newest records"
             );
             closing.is_over = true;
         }

@@ -139,7 +139,7 @@ impl Shard {
                     }),
                 );
             }
-            Ok(Tail::Stuck(_)) if now.instant() < upload.gives_up_at => return,
+            Ok(Tail::Stuck(_) | Tail::InTransaction(_)) if now.instant() < upload.gives_up_at => return,
             _ => set_upload(&mut self.tasks, task, part, None),
         }
         self.follower_sessions.parked_deletions.remove(&(id, task, part));

@@ -123,6 +123,11 @@ impl Shard {
                 call: NO_CALL,
                 request: Box::new(Request::AlterTopic(change)),
             }),
+            Output::AbortTransactions(id) => {
+                for key in super::transactions::open_in(&self.partitions, &self.store, id) {
+                    self.with_transactions(now, out, |it, cx| it.abort_if_open(cx, key));
+                }
+            }
             Output::Applied(command) => self.commands.on_applied(command, out),
         }
     }

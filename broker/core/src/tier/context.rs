@@ -147,6 +147,8 @@ pub(crate) enum Output {
     /// The hold on the topic's retention has begun or ended.
     Retention(TopicId),
     Alter(AlterTopic),
+    /// The partition's open transactions hold back its last upload.
+    AbortTransactions(PartitionId),
     /// The control command with this token need not wait any longer.
     Applied(u64),
 }

@@ -76,6 +76,10 @@ impl Jobs {
         self.awaiting_room.push(job);
     }
 
+    pub(super) fn awaits_room(&self, job: Job) -> bool {
+        self.awaiting_room.members.contains(&job)
+    }
+
     pub(super) fn uploads(&self) -> usize {
         self.uploads
     }

@@ -610,8 +610,10 @@ impl Tier {
         let is_displaced = self.identity.displacement().is_some();
         self.rollback
             .review(env, self.tuning, is_displaced, &mut self.outputs);
-        self.outputs
-            .extend(self.closed.review(env, &mut self.logs, self.is_first_shard));
+        self.outputs.extend(
+            self.closed
+                .review(env, &mut self.logs, &self.jobs, self.is_first_shard),
+        );
         self.queue_dependents();
         let first_broker = env.metadata.brokers().keys().next();
         self.is_searcher =

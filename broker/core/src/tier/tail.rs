@@ -6,16 +6,21 @@ use ringfence_engine::store::Store;
 
 use super::context::{Env, Output};
 use super::grace::{self, elapsed_ms};
+use super::jobs::{Job, Jobs};
 use super::remote_log::RemoteLog;
 use crate::metadata::closing::TailReport;
 use crate::metadata::topic::Topic;
 use crate::metadata_cache::MetadataCache;
 use crate::settings::tier::ClosingId;
-use crate::{Now, Offset, PartitionId, TopicId};
+use crate::{Canary, Now, Offset, PartitionId, TopicId};
 
 const REPORT_MS: u64 = 1_000;
-/// A bucket that takes longer for an object counts as failing.
-const SLOWEST_UPLOAD_MS: u64 = 30_000;
+/// A limit on the traffic or a slow link can take minutes for an object. A failing bucket shows sooner, by its errors.
+const SLOWEST_UPLOAD_MS: u64 = 600_000;
+/// A transaction gets so long to end by itself, once nothing else is left to wait for.
+const ABORT_AFTER_MS: u64 = 5_000;
+/// Its coordinator may have to fail over.
+const SLOWEST_ABORT_MS: u64 = 30_000;
 /// So many fit into the value of a setting.
 const REPORTED_PARTITIONS: usize = 2_048;
 
@@ -24,9 +29,11 @@ const REPORTED_PARTITIONS: usize = 2_048;
 pub(crate) enum Tail {
     /// The bucket has them, or is not meant to get them.
     Settled,
-    /// Both have the offset that is uploaded next.
+    /// This and the following have the offset that is uploaded next.
     Uploading(Offset),
-    /// The bucket fails, or a transaction is open.
+    /// A transaction is open there.
+    InTransaction(Offset),
+    /// The bucket fails, or the records are not committed.
     Stuck(Offset),
 }
 
@@ -41,18 +48,32 @@ impl Tail {
         let confirmed = log.accepted().map_or(span.end, |it| Offset(it.end()));
         let next = confirmed.max(span.start).max(view.log_start);
         let is_wanted = !topic.config.tier().is_copy_disabled && grace::of_topic(metadata, topic) > 0;
-        let stable = store.stable_offset(id, view.high_watermark).unwrap_or_default();
-        match next < end && is_wanted && !log.is_shut_out() {
-            false => Tail::Settled,
-            true if log.has_failed() || stable <= next => Tail::Stuck(next),
-            true => Tail::Uploading(next),
+        if end <= next || !is_wanted || log.is_shut_out() {
+            return Tail::Settled;
+        }
+        match store
+            .stable_offset(id, view.high_watermark)
+            .filter(|_| !log.has_failed())
+        {
+            Some(stable) if next < stable => Tail::Uploading(next),
+            Some(_) if next < view.high_watermark => Tail::InTransaction(next),
+            _ => Tail::Stuck(next),
         }
     }
 
     pub(crate) fn next(self) -> Option<Offset> {
         match self {
             Tail::Settled => None,
-            Tail::Uploading(next) | Tail::Stuck(next) => Some(next),
+            Tail::Uploading(next) | Tail::InTransaction(next) | Tail::Stuck(next) => Some(next),
+        }
+    }
+
+    /// For how long it may stand still, and yet count as an upload that is under way.
+    fn patience_ms(self) -> u64 {
+        match self {
+            Tail::Uploading(_) => SLOWEST_UPLOAD_MS,
+            Tail::InTransaction(_) => SLOWEST_ABORT_MS,
+            Tail::Settled | Tail::Stuck(_) => 0,
         }
     }
 }
@@ -60,7 +81,7 @@ impl Tail {
 #[derive(Debug)]
 struct Closed {
     id: ClosingId,
-    /// The sum of the offsets that are uploaded next, and since when.
+    /// A sum that changes whenever the uploads advance, and since when it has this value.
     position: Option<(u64, Now)>,
     /// The number of settled partitions in the last report, and its time.
     reported: Option<(usize, Now)>,
@@ -94,14 +115,15 @@ impl ClosedTopics {
         self.0.remove(&topic);
     }
 
-    /// Has their logs upload all records, and returns the reports that are due. The first shard reports even without a log.
+    /// Has their logs upload all records, and returns the reports and aborts that are due. The first shard reports even without a log.
     pub(super) fn review(
         &mut self,
         env: &Env<'_>,
         logs: &mut BTreeMap<PartitionId, RemoteLog>,
+        jobs: &Jobs,
         is_first_shard: bool,
     ) -> Vec<Output> {
-        let mut reports = Vec::new();
+        let mut outputs = Vec::new();
         for (&topic, closed) in &mut self.0 {
             let [first, last] = [0, u32::MAX].map(|index| PartitionId { topic, index });
             let tails = Vec::from_iter(logs.range_mut(first..=last).filter_map(|(id, log)| {
@@ -114,27 +136,39 @@ impl ClosedTopics {
                 .topic(topic)
                 .filter(|_| is_first_shard || !tails.is_empty())
             {
-                reports.extend(
-                    closed
-                        .reports(env.now, &tails)
-                        .iter()
-                        .map(|it| Output::tail(topic, it)),
-                );
+                let id = |index| PartitionId { index, ..first };
+                let is_queued = tails.iter().any(|(index, tail)| {
+                    matches!(tail, Tail::Uploading(_)) && jobs.awaits_room(Job::Log(id(*index)))
+                });
+                let others = if is_queued {
+                    env.stats.remote_uploaded_bytes.get()
+                } else {
+                    0
+                };
+                let reports = closed.reports(env.now, &tails, others);
+                if !reports.is_empty() {
+                    let aborts = closed.aborts(env.now, &tails);
+                    outputs.extend(aborts.map(id).map(Output::AbortTransactions));
+                }
+                outputs.extend(reports.iter().map(|it| Output::tail(topic, it)));
             }
         }
-        reports
+        outputs
     }
 }
 
 impl Closed {
-    fn reports(&mut self, now: Now, tails: &[(u32, Tail)]) -> Vec<TailReport> {
+    /// `others` grows with the uploads of other topics, behind which these wait for their turn.
+    fn reports(&mut self, now: Now, tails: &[(u32, Tail)], others: u64) -> Vec<TailReport> {
         let position = tails
             .iter()
             .filter_map(|(_, it)| it.next())
-            .fold(0u64, |sum, it| sum.wrapping_add(it.0));
+            .fold(others, |sum, it| sum.wrapping_add(it.0));
         let has_moved = self.position.take_if(|(known, _)| *known != position).is_some();
         let (_, moved_at) = *self.position.get_or_insert((position, now));
-        let is_busy = tails.iter().any(|(_, it)| matches!(it, Tail::Uploading(_)));
+        let is_busy = tails
+            .iter()
+            .any(|(_, it)| elapsed_ms(moved_at, now) < it.patience_ms());
         let settled = Vec::from_iter(
             tails
                 .iter()
@@ -152,9 +186,21 @@ impl Closed {
         let report = |part: &[u32]| TailReport {
             closing: self.id,
             settled: part.to_vec(),
-            is_uploading: has_moved || (is_busy && elapsed_ms(moved_at, now) < SLOWEST_UPLOAD_MS),
+            is_uploading: has_moved || is_busy,
         };
         parts.map(report).collect()
+    }
+
+    /// The partitions whose transactions have had their time.
+    fn aborts(&self, now: Now, tails: &[(u32, Tail)]) -> impl Iterator<Item = u32> {
+        let is_due = self
+            .position
+            .is_some_and(|(_, since)| ABORT_AFTER_MS <= elapsed_ms(since, now))
+            && !Canary::DeletionLeavesTransactionOpen.is_on();
+        let held = tails
+            .iter()
+            .filter(move |(_, it)| is_due && matches!(it, Tail::InTransaction(_)));
+        held.map(|(index, _)| *index)
     }
 }
 
@@ -162,31 +208,61 @@ impl Closed {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_leader_holds_up_a_deletion_only_while_its_uploads_advance() {
+    /// Each step has its second, the tail, what other topics have uploaded, and whether the deletion waits and aborts.
+    fn check(steps: &[(u64, Tail, u64, bool, bool)]) {
         let mut closed = Closed {
             id: ClosingId::default(),
             position: None,
             reported: None,
         };
-        for (seconds, tail, is_uploading) in [
-            (0, Tail::Stuck(Offset(5)), false),
-            (1, Tail::Uploading(Offset(5)), true),
-            (29, Tail::Uploading(Offset(5)), true),
-            (30, Tail::Uploading(Offset(5)), false),
-            (31, Tail::Stuck(Offset(6)), true),
-            (32, Tail::Stuck(Offset(6)), false),
-        ] {
+        for &(seconds, tail, others, waits, aborts) in steps {
             let now = Now {
                 mono: seconds * 1_000_000_000,
                 wall_ms: 0,
             };
-            let reports = closed.reports(now, &[(0, Tail::Settled), (1, tail)]);
+            let tails = [(0, Tail::Settled), (1, tail)];
+            let reports = closed.reports(now, &tails, others);
             assert_eq!(
                 (&reports[0].settled[..], reports[0].is_uploading),
-                (&[0][..], is_uploading),
+                (&[0][..], waits),
                 "{seconds} s"
             );
+            assert!(closed.aborts(now, &tails).eq(aborts.then_some(1)), "{seconds} s");
         }
+    }
+
+    #[test]
+    fn a_leader_holds_up_a_deletion_only_while_its_uploads_advance() {
+        check(&[
+            (0, Tail::Stuck(Offset(5)), 0, false, false),
+            (1, Tail::Uploading(Offset(5)), 0, true, false),
+            (599, Tail::Uploading(Offset(5)), 0, true, false),
+            (600, Tail::Uploading(Offset(5)), 0, false, false),
+            (601, Tail::Stuck(Offset(6)), 0, true, false),
+            (602, Tail::Stuck(Offset(6)), 0, false, false),
+        ]);
+    }
+
+    #[test]
+    fn an_upload_may_wait_behind_those_of_other_topics() {
+        check(&[
+            (0, Tail::Uploading(Offset(5)), 1, true, false),
+            (500, Tail::Uploading(Offset(5)), 2, true, false),
+            (1_000, Tail::Uploading(Offset(5)), 2, true, false),
+            (1_100, Tail::Uploading(Offset(5)), 2, false, false),
+        ]);
+    }
+
+    #[test]
+    fn a_transaction_is_aborted_only_once_it_alone_has_held_back_the_upload_for_a_while() {
+        check(&[
+            (0, Tail::Uploading(Offset(5)), 0, true, false),
+            (20, Tail::InTransaction(Offset(9)), 0, true, false),
+            (24, Tail::InTransaction(Offset(9)), 0, true, false),
+            (25, Tail::InTransaction(Offset(9)), 0, true, true),
+            (26, Tail::Stuck(Offset(9)), 0, false, false),
+            (49, Tail::InTransaction(Offset(9)), 0, true, true),
+            (50, Tail::InTransaction(Offset(9)), 0, false, true),
+        ]);
     }
 }

@@ -3,6 +3,7 @@
 
 mod auditor;
 mod hoarder;
+mod last_upload;
 mod ledger;
 mod members;
 mod scenarios;
@@ -96,6 +97,9 @@ impl GroupRun<'_> {
         }
         if let Some(scenario) = run.cluster.plan.transactions {
             run.run_transactions(scenario)?;
+            if run.cluster.plan.insists_on("last upload") {
+                return run.delete_behind_transaction();
+            }
             return run.fill_budget(Hoard::TransactionalIds);
         }
         for _ in 0..run.cluster.plan.faults {

@@ -9,12 +9,13 @@ use super::silent_host::{self, Incident};
 use super::{Plan, Scenario, crowd};
 
 /// What a plan of any kind can insist on. Otherwise these are drawn where they take effect.
-const FEATURES: [&str; 7] = [
+const FEATURES: [&str; 8] = [
     "scarce space",
     "quorum commit",
     "full disks",
     "lowered limits",
     "deleted records",
+    "last upload",
     "store restores",
     "changing settings",
 ];

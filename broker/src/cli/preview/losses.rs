@@ -41,6 +41,8 @@ pub(super) struct Loss {
     /// Those of a tiered topic's `at_most` that the bucket does not have now, and those of them that it will not get.
     pub(super) not_uploaded: u64,
     pub(super) unrestorable: u64,
+    /// The partitions in which the deletion would abort a transaction that stays open.
+    pub(super) partitions_in_transaction: u32,
 }
 
 /// A partition as its leader reports it.
@@ -240,8 +242,15 @@ pub(super) async fn estimate(
         for (status, log) in partitions {
             let log = log.map(|log| usage.map_or(log, |usage| log.with_bucket(usage, records)));
             let stable_end = stable_ends.get(&(name.clone(), status.partition.index.cast_signed()));
+            let committed = status
+                .leader
+                .and_then(|it| view.replica(status.partition, it)?.high_watermark);
+            let is_held = stable_end
+                .zip(committed)
+                .is_some_and(|(stable, committed)| stable.unsigned_abs() < committed.0);
+            loss.partitions_in_transaction += u32::from(is_held);
             let found = Found {
-                restorable_end: stable_end.map_or(0, |it| it.unsigned_abs()),
+                restorable_end: committed.filter(|_| uploads).map_or(0, |it| it.0),
                 ..found.get(&status.partition).copied().unwrap_or_default()
             };
             loss.add(change, status, log, found);
@@ -251,7 +260,7 @@ pub(super) async fn estimate(
     Ok(losses)
 }
 
-/// An open transaction holds back the upload of all later records.
+/// Where the first open transaction of each partition begins.
 async fn stable_ends(client: &Client, topic: &str, partitions: usize) -> Positions {
     let all = Vec::from_iter((0..partitions as i32).map(|index| (topic.to_owned(), index)));
     let found = crate::cli::groups::connect(client)

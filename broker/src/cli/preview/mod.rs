@@ -333,6 +333,10 @@ impl Report {
                 "{pending} records are uploaded first. If the bucket fails meanwhile, they cannot be brought back.\n"
             );
         }
+        if with_grace().any(|it| it.partitions_in_transaction > 0) {
+            text +=
+                "A transaction is open. Unless it ends within seconds, it is aborted in all its topics.\n";
+        }
         text
     }
 

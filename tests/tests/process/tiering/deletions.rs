@@ -160,19 +160,38 @@ fn a_failing_bucket_delays_a_deletion_briefly_and_no_group_is_left_beyond_the_en
 }
 
 #[test]
-fn an_open_transaction_holds_back_only_the_records_from_its_start_on() {
+fn a_deletion_aborts_an_open_transaction_and_all_other_records_return() {
     let bucket = scratch();
     let f = with_tail(bucket.path());
-    let _producer = begin(&f.broker, "open", "t", "never committed");
+    f.broker.run("topics create other --partitions 1", "");
+    let mut producer = begin(&f.broker, "open", "t", "never committed");
+    producer.send("other", 0, "nor this").expect("an acknowledgement");
     produce(&mut kafka(&f.broker), 11..13);
-    assert_asks(
-        &f.broker,
-        "topics delete t",
-        "Up to 3 records are not in the bucket",
-    );
+    for words in ["13 records are uploaded first", "it is aborted in all its topics"] {
+        assert_asks(&f.broker, "topics delete t", words);
+    }
     f.broker.run("topics delete t", "");
+    assert!(producer.commit().is_err());
+    f.broker.run("produce other", "later\n");
+    assert_eq!(f.broker.run("consume other", ""), "later\n");
+
     let restored = topic(&f.broker, "restore t --execute", bucket.path());
-    assert_eq!(restored["partitions"][0]["end"], 10);
+    assert_eq!(restored["partitions"][0]["end"], 14);
+    assert_eq!(unread(&f.broker), (0..10).chain(11..13).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_deletion_without_a_grace_period_aborts_nothing() {
+    let bucket = scratch();
+    let f = with_tail(bucket.path());
+    f.broker.run("topics create other --partitions 1", "");
+    let mut producer = begin(&f.broker, "open", "other", "kept");
+    producer.send("t", 0, "deleted").expect("an acknowledgement");
+    f.broker
+        .run(&format!("topics alter t --config {}=0", super::GRACE), "");
+    f.broker.run("topics delete t", "");
+    producer.commit().expect("the transaction is still open");
+    wait_until("the commit", || f.broker.run("consume other", "") == "kept\n");
 }
 
 #[test]

@@ -10,7 +10,24 @@ use crate::stats::ShardStats;
 use crate::transaction::{
     OpenTransaction, Participation, TransactionRequest, TransactionResponse, TransactionResult,
 };
-use crate::{Canary, Now};
+use crate::{Canary, Now, PartitionId};
+
+/// The open transactions of a partition that this shard leads.
+pub(in crate::shard) fn open_in(
+    partitions: &Partitions,
+    store: &Store,
+    partition: PartitionId,
+) -> Vec<Participation> {
+    let Some(leader) = partitions.get(&partition).and_then(|it| it.leader()) else {
+        return Vec::new();
+    };
+    let key = |(_, producer_id)| Participation {
+        partition,
+        leader_epoch: leader.epoch(),
+        producer_id,
+    };
+    store.open_transactions(partition).map(key).collect()
+}
 
 impl ShardTransactions {
     /// Notes which last stable offsets lag, and sets the metrics.
@@ -69,6 +86,19 @@ impl ShardTransactions {
             .open
             .filter(|_| !log.is_changing && !Canary::LeadersNeverInquire.is_on())?;
         self.inquire(cx, key, open, None)
+    }
+
+    /// Has the coordinator abort the transaction in all its partitions, unless it is committed.
+    pub(in crate::shard) fn abort_if_open(
+        &mut self,
+        cx: &mut Context<'_>,
+        key: Participation,
+    ) -> Option<Action> {
+        cx.marker_epoch(key.partition, Some(key.leader_epoch)).ok()?;
+        let log = cx.producer_log(key);
+        let open = log.open.filter(|_| !log.is_changing)?;
+        tracing::warn!(partition = %key.partition, key.producer_id, "aborting a transaction that holds back the last upload of a topic that is being deleted");
+        self.inquire(cx, key, open, Some(Ticket::unclaimed(cx.shard)))
     }
 
     pub(super) fn inquire(

@@ -28,6 +28,7 @@ use crate::transaction::{
 use crate::{GroupError, LeaderEpoch, Now, PartitionId, ShardId};
 use calls::{Outgoing, Purpose};
 pub(super) use gate::{GatedWrite, HeldWrite, for_group};
+pub(super) use inquiries::open_in;
 
 /// What the shard has to do.
 #[derive(Debug)]

@@ -30,6 +30,8 @@ pub(super) const STATE_ID: TopicId = TopicId([98; 16]);
 pub(super) const STATE_PARTITIONS: u32 = 2;
 /// Shorter than some faults, so that transactions time out.
 const TIMEOUT_MS: i32 = 3_000;
+/// Longer than a run.
+const PATIENT_TIMEOUT_MS: i32 = 900_000;
 
 pub(super) fn is_retriable(error: i16) -> bool {
     matches!(error, 3 | 5..=7 | 14..=16 | 19 | 20 | 51 | 56 | 78 | 88)
@@ -82,14 +84,27 @@ pub(super) struct Writer {
     /// A write has had no success, and the writer aborts rather than repeating it.
     gives_up: bool,
     scenario: Transactions,
+    timeout_ms: i32,
     pub(super) is_done: bool,
 }
 
 impl Writer {
     pub(super) fn all(scenario: Transactions) -> impl Iterator<Item = Writer> {
-        (0..4).map(move |writer| Writer {
+        (0..4).map(move |writer| Writer::new(writer, writer >= 2, scenario))
+    }
+
+    /// A further one, whose transactions do not time out.
+    pub(super) fn patient(seed: u64) -> Writer {
+        Writer {
+            timeout_ms: PATIENT_TIMEOUT_MS,
+            ..Writer::new(4, seed % 2 == 1, Transactions::Failovers)
+        }
+    }
+
+    fn new(writer: u8, is_modern: bool, scenario: Transactions) -> Writer {
+        Writer {
             writer,
-            is_modern: writer >= 2,
+            is_modern,
             stage: Stage::Init,
             producer: (-1, -1),
             sequences: Default::default(),
@@ -99,8 +114,14 @@ impl Writer {
             late_end: None,
             gives_up: false,
             scenario,
+            timeout_ms: TIMEOUT_MS,
             is_done: false,
-        })
+        }
+    }
+
+    /// Its transaction has records in all partitions of the ledger.
+    pub(super) fn has_written(&self) -> bool {
+        matches!(self.stage, Stage::AddOffsets | Stage::CommitOffset)
     }
 
     /// It sends its next request at once, so that it meets the markers of its last transaction.
@@ -158,7 +179,7 @@ impl Writer {
         match self.stage {
             Stage::Init => {
                 let request = InitProducerIdRequest::default().with_transactional_id(Some(name.into()));
-                encode(version, &request.with_transaction_timeout_ms(TIMEOUT_MS))
+                encode(version, &request.with_transaction_timeout_ms(self.timeout_ms))
             }
             Stage::ReadOffset => {
                 let topic = OffsetFetchRequestTopic::default()

@@ -93,7 +93,11 @@ fn outrun_bucket(cluster: &mut Cluster, id: PartitionId) -> Result<u64, Violatio
 }
 
 /// The grace period covers all that a command deletes.
-fn check_restorable(cluster: &Cluster, id: PartitionId, end: u64) -> Result<(), Violation> {
+pub(in crate::cluster) fn check_restorable(
+    cluster: &Cluster,
+    id: PartitionId,
+    end: u64,
+) -> Result<(), Violation> {
     match end == 0 || cluster.tiering.bucket.has_record(id, end - 1) {
         true => Ok(()),
         false => Err(Violation(format!(

@@ -58,6 +58,7 @@ fn delete_delay(plan: Plan) -> Option<&'static str> {
         Some(Scenario::RestoredTopic) => Some(mistakes::GRACE_MS),
         Some(Scenario::OrdinaryDay) => Some("1500"),
         Some(_) => Some("0"),
+        None if plan.insists_on("last upload") => None,
         None => [Some("0"), Some("1500"), None][(plan.seed / 3 % 3) as usize],
     }
 }
