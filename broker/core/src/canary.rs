@@ -86,6 +86,10 @@ pub enum Canary {
     CandidateBeatsLaterEpoch,
     /// The winner of a comparison keeps its own log start.
     WinnerKeepsLogStart,
+    /// A comparison of tiered logs knows only their local starts.
+    ComparisonIgnoresRemoteStart,
+    /// A replica of a tiered log joins the ISR once it has the leader's local start.
+    JoinsBelowRemoteStart,
     /// The only candidate is elected unverified while other replicas are down.
     LoneCandidateLeads,
     /// Restored metadata is used without the brokers' copies.

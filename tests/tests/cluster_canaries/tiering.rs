@@ -58,6 +58,16 @@ fn bugs_in_deletions_of_tiered_storage_are_caught() {
 }
 
 #[test]
+fn a_replica_that_is_in_sync_without_a_trim_of_the_bucket_is_caught() {
+    let returning = scripted(Scenario::MissedTrim, &["returning follower"]);
+    let restored = scripted(Scenario::MissedTrim, &["restored replica"]);
+    assert_tiering_catches(&[
+        (Canary::JoinsBelowRemoteStart, returning, "were deleted"),
+        (Canary::ComparisonIgnoresRemoteStart, restored, "were deleted"),
+    ]);
+}
+
+#[test]
 fn an_open_transaction_in_tiered_storage_is_caught() {
     let plan = TIERED
         .with_groups(true)

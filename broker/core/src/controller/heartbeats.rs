@@ -19,7 +19,7 @@ use crate::metadata::page::{MetadataPage, TopicUpdate};
 use crate::metadata::silence::Suspect;
 use crate::tuning::Threshold;
 use crate::wire::{Heartbeat, LogRequest, Update};
-use crate::{Canary, MonoTime, NodeId, Offset, PartitionId, TopicId};
+use crate::{Canary, MonoTime, NodeId, PartitionId, TopicId};
 
 /// Time for ISR requests that leaders sent before a decision to reach the controller.
 const QUIET_PERIOD_NS: u64 = 100_000_000;
@@ -51,8 +51,8 @@ pub(super) struct Sessions {
     parked: BTreeMap<NodeId, ParkedHeartbeat>,
     /// What is on its way to each broker. Sending it again would use up the spares.
     sent: BTreeMap<NodeId, SentPage>,
-    /// Replicas that brokers shall report on, when they were asked, and the log start to adopt first.
-    asked: BTreeMap<(NodeId, PartitionId), (MonoTime, Option<Offset>)>,
+    /// Replicas that brokers shall report on, when they were asked, and what they must adopt first.
+    asked: BTreeMap<(NodeId, PartitionId), (MonoTime, LogRequest)>,
     /// The revision at which each broker's last full update of this term began.
     full_update_at: BTreeMap<NodeId, u64>,
     /// Per broker, the last reported revision that could not be updated incrementally. If the full update is lost, the
@@ -97,12 +97,17 @@ impl Sessions {
 
     /// Requests a report on a replica's log.
     pub(super) fn request_report(&mut self, node: NodeId, at: PartitionId) {
-        self.asked.entry((node, at)).or_default().1 = None;
+        let request = LogRequest::new(at);
+        self.asked
+            .entry((node, at))
+            .or_insert((MonoTime::ZERO, request))
+            .1 = request;
     }
 
     /// Requests that a broker raise a replica's log start and report again.
-    pub(super) fn demand_start(&mut self, node: NodeId, at: PartitionId, start: Offset) {
-        self.asked.insert((node, at), (MonoTime::ZERO, Some(start)));
+    pub(super) fn demand_start(&mut self, node: NodeId, demand: LogRequest) {
+        self.asked
+            .insert((node, demand.partition), (MonoTime::ZERO, demand));
     }
 
     /// Removes the request for a report that has arrived.
@@ -114,7 +119,7 @@ impl Sessions {
     fn mark_unsent(&mut self, node: NodeId, requests: &[LogRequest]) {
         for request in requests {
             self.asked
-                .insert((node, request.partition), (MonoTime::ZERO, request.start));
+                .insert((node, request.partition), (MonoTime::ZERO, *request));
         }
     }
 
@@ -130,12 +135,9 @@ impl Sessions {
         };
         let requested = self.asked.range_mut((node, first)..=(node, last));
         let due = requested.filter(|(_, (at, _))| *at == MonoTime::ZERO || now >= *at + REPORT_RETRY_NS);
-        due.map(|((_, partition), (at, start))| {
+        due.map(|(_, (at, request))| {
             *at = now.max(MonoTime(1));
-            LogRequest {
-                partition: *partition,
-                start: *start,
-            }
+            *request
         })
         .collect()
     }

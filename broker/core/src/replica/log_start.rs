@@ -63,8 +63,9 @@ struct FollowerStart {
 /// The leader's view of its followers' log start offsets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LogStarts {
-    /// The minimum log start for joining the ISR.
+    /// The minimum log start for joining the ISR, and that of a tiered log's span.
     required: Offset,
+    required_remote: Offset,
     /// Of the session in which each follower has fetched last.
     followers: BTreeMap<NodeId, FollowerStart>,
     /// Of the session before that. It is the live one if that fetch was a late one, and its report would not be repeated.
@@ -205,12 +206,14 @@ impl LogStarts {
             || Canary::TrimAwaitsOutsider.is_on()
     }
 
-    pub(crate) fn require(&mut self, start: Offset) {
+    pub(crate) fn require(&mut self, start: Offset, span: Option<RemoteSpan>) {
         self.required = start;
+        self.required_remote = span.unwrap_or_default().start;
     }
 
     pub(super) fn may_join(&self, node: NodeId) -> bool {
-        self.of(node) >= self.required
+        let has_remote = self.remote_of(node).unwrap_or_default() >= self.required_remote;
+        self.of(node) >= self.required && (has_remote || Canary::JoinsBelowRemoteStart.is_on())
     }
 }
 
@@ -284,7 +287,7 @@ mod tests {
     #[test]
     fn a_follower_that_restarts_at_a_batch_reports_again_before_it_joins() {
         let mut starts = LogStarts::default();
-        starts.require(Offset(50));
+        starts.require(Offset(50), None);
         starts.reported(session(1), Offset(50));
         starts.shipped(session(1), Offset(40));
         assert!(!starts.may_join(NodeId(2)));
@@ -295,6 +298,18 @@ mod tests {
         );
         starts.reported(session(1), Offset(50));
         assert!(starts.may_join(NodeId(2)));
+    }
+
+    #[test]
+    fn a_replica_of_a_tiered_log_joins_only_with_both_starts() {
+        let (mut starts, mut span) = (LogStarts::default(), RemoteSpan::default());
+        span.delete_below(Offset(30));
+        starts.require(Offset(50), Some(span));
+        starts.reported(session(1), Offset(50));
+        for (start, may_join) in [(29, false), (30, true)] {
+            starts.reported_remote(session(1), Offset(start));
+            assert_eq!(starts.may_join(NodeId(2)), may_join);
+        }
     }
 
     #[test]

@@ -195,7 +195,9 @@ impl Shard {
         if (leader.is_under_replicated() || leader.has_voters())
             && let Some(view) = self.store.view(id)
         {
-            leader.log_starts.require(view.log_start);
+            leader
+                .log_starts
+                .require(view.log_start, self.store.remote_span(id));
         }
         has_advanced |= leader.review_joiner(now.instant());
         let is_isolated = may_be_isolated

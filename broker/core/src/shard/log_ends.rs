@@ -12,7 +12,7 @@ use crate::drives::ShardKind;
 use crate::event::Outbox;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata_cache::MetadataCache;
-use crate::wire::{LogPosition, LogReport, LogRequest};
+use crate::wire::{LogPosition, LogReport, LogRequest, RemoteStart};
 use crate::{LeaderEpoch, Now, Offset, PartitionId};
 
 /// Ends of earlier epochs in one heartbeat, over all partitions: well within the control port's frame limit.
@@ -48,24 +48,25 @@ impl Shard {
         if self.kind != ShardKind::Owner {
             return;
         }
-        for (id, start) in requests.iter().filter_map(|it| Some((it.partition, it.start?))) {
-            self.adopt_start(now, id, start, out);
+        for request in requests {
+            if !is_leaderless(&self.partitions, request.partition) {
+                continue;
+            }
+            if let Some(start) = request.remote_start {
+                self.adopt_remote_start(now, request.partition, start, out);
+            }
+            if let Some(start) = request.start {
+                self.adopt_start(now, request.partition, start, out);
+            }
         }
         self.report_log_ends(now, &Vec::from_iter(requests.iter().map(|it| it.partition)), out);
     }
 
     /// Raises the log start of a replica that is about to be elected. Another replica has that start, so all below it is committed.
     fn adopt_start(&mut self, now: Now, id: PartitionId, start: Offset, out: &mut Outbox) {
-        let follower = self
-            .partitions
-            .get(&id)
-            .filter(|state| state.role() == Role::Following)
-            .and_then(Partition::follower);
-        if follower.is_some_and(|follower| follower.leader().is_none())
-            && self.store.view(id).is_some_and(|view| view.log_start < start)
-        {
+        if self.store.view(id).is_some_and(|view| view.log_start < start) {
             self.store.set_high_watermark(id, start);
-            // Only its manifest can tell the next leader which of these records are deleted, and which are in the bucket.
+            // These records have only left another disk, and go from this one once the manifest shows them.
             if let Some(state) = self.partitions.get_mut(&id).filter(|it| it.is_tiered())
                 && self.store.view(id).is_some_and(|view| start <= view.log_end)
             {
@@ -74,6 +75,28 @@ impl Shard {
             }
             let token = self.store_calls.insert(StoreCall::AdoptStart);
             self.store.set_log_start(now, token, id, start, &mut out.disk);
+        }
+    }
+
+    /// Deletes the records of a tiered log that another replica has deleted.
+    fn adopt_remote_start(&mut self, now: Now, id: PartitionId, start: RemoteStart, out: &mut Outbox) {
+        let span = self
+            .store
+            .remote_span(id)
+            .filter(|it| it.generation == start.generation);
+        let Some(mut span) = span.filter(|it| it.start < start.offset) else {
+            return;
+        };
+        span.delete_below(start.offset);
+        // The controller sees from the report if the store has refused it.
+        if self.store.set_remote_span(now, id, span).is_ok()
+            && let Some(state) = self.partitions.get_mut(&id)
+        {
+            state.pending += 1;
+            self.store.set_high_watermark(id, start.offset);
+            let token = self.store_calls.insert(StoreCall::AdoptRemoteStart);
+            self.store
+                .set_log_start(now, token, id, start.offset, &mut out.disk);
         }
     }
 
@@ -112,6 +135,15 @@ impl Shard {
     }
 }
 
+fn is_leaderless(partitions: &Partitions, id: PartitionId) -> bool {
+    let following = partitions
+        .get(&id)
+        .filter(|state| state.role() == Role::Following);
+    following
+        .and_then(Partition::follower)
+        .is_some_and(|it| it.leader().is_none())
+}
+
 fn log_report(
     metadata: &MetadataCache,
     store: &Store,
@@ -122,7 +154,17 @@ fn log_report(
 ) -> Option<LogReport> {
     let has_voters = metadata.partition(id).is_some_and(PartitionRecord::has_voters);
     let follower = partitions.get(&id).and_then(Partition::follower);
+    let span = store.remote_span(id);
+    // A span is durable only once the command that follows it is.
+    if span.is_some() && partitions.get(&id).is_some_and(|it| it.pending > 0) {
+        return None;
+    }
     Some(LogReport {
+        remote_start: span.map(|it| RemoteStart {
+            generation: it.generation,
+            offset: it.start,
+            is_inherited: it.is_start_inherited,
+        }),
         partition: id,
         positions: positions(
             store,

@@ -60,6 +60,8 @@ pub(super) enum StoreCall {
     Preload,
     /// A log start that the controller demands before an election.
     AdoptStart,
+    /// The same for the start of a tiered log's span. It counts as a pending change of the log.
+    AdoptRemoteStart,
     /// A restart at a tiered leader's local start, with the producers of the records before it.
     StartAtTail(BufSlice),
     /// A read for an upload, or a new local start, with the tier's token.
@@ -169,6 +171,12 @@ impl Shard {
                 self.with_repairs(now, out, |it, cx| it.on_repaired(cx, task, part, result));
             }
             Some(StoreCall::AdoptStart) if result.is_ok() => self.report_log_ends(now, &[id], out),
+            Some(StoreCall::AdoptRemoteStart) => {
+                self.on_log_changed(now, id, &result, out);
+                if result.is_ok() {
+                    self.report_log_ends(now, &[id], out);
+                }
+            }
             Some(StoreCall::Restore) => self.with_repairs(now, out, |it, cx| it.on_restored(cx, id, &result)),
             Some(StoreCall::DeleteRecords { task, part }) => {
                 self.on_records_deleted(now, (task, part), result, out);

@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfence_protocol::native::ControllerEpoch;
 use serde::{Deserialize, Serialize};
 
-use super::{Heartbeat, Reach, Update};
+use super::{Heartbeat, Reach, RemoteStart, Update};
 use crate::clock::{AgreedTime, ClockVote};
 use crate::metadata::handovers::{HandoverId, Phase, PlannedHandover};
 use crate::metadata::silence::{SilentPeer, Suspect};
 use crate::metadata::unreached::UnreachedBrokers;
 use crate::settings::held::HeldChange;
 use crate::settings::tier::ClosingId;
-use crate::{LeaderEpoch, NodeId, PartitionId, TopicId};
+use crate::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -36,6 +36,49 @@ pub(super) struct HeartbeatExtension {
     silent_peer: Option<SilentPeer>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_rejoining: bool,
+    /// Of the logs that it reports.
+    #[serde(skip_serializing_if = "RemoteStarts::is_empty")]
+    remote_starts: RemoteStarts,
+}
+
+/// Partition number, generation, offset, and whether that is inherited.
+type StartRow = (u32, u32, u64, bool);
+
+/// By topic. A message may have thousands, so each is a short list.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct RemoteStarts(Vec<([u8; 16], Vec<StartRow>)>);
+
+impl RemoteStarts {
+    fn of(starts: impl Iterator<Item = (PartitionId, Option<RemoteStart>)>) -> RemoteStarts {
+        let mut topics = BTreeMap::<_, Vec<StartRow>>::new();
+        for (id, start) in starts.filter_map(|(id, start)| Some((id, start?))) {
+            let row = (id.index, start.generation, start.offset.0, start.is_inherited);
+            topics.entry(id.topic.0).or_default().push(row);
+        }
+        RemoteStarts(topics.into_iter().collect())
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn by_partition(self) -> BTreeMap<PartitionId, RemoteStart> {
+        let mut starts = BTreeMap::new();
+        for (topic, rows) in self.0 {
+            starts.extend(rows.into_iter().map(|(index, generation, offset, is_inherited)| {
+                let (topic, offset) = (TopicId(topic), Offset(offset));
+                (
+                    PartitionId { topic, index },
+                    RemoteStart {
+                        generation,
+                        offset,
+                        is_inherited,
+                    },
+                )
+            }));
+        }
+        starts
+    }
 }
 
 impl HeartbeatExtension {
@@ -46,6 +89,7 @@ impl HeartbeatExtension {
             ready_handovers,
             keeps_spares,
             clock,
+            logs,
             ..
         }: &Heartbeat,
     ) -> HeartbeatExtension {
@@ -61,6 +105,7 @@ impl HeartbeatExtension {
             is_draining: latencies.is_draining,
             silent_peer: latencies.silent_peer,
             is_rejoining: latencies.is_rejoining,
+            remote_starts: RemoteStarts::of(logs.iter().map(|it| (it.partition, it.remote_start))),
         }
     }
 
@@ -74,6 +119,10 @@ impl HeartbeatExtension {
         heartbeat.latencies.is_draining = self.is_draining;
         heartbeat.latencies.silent_peer = self.silent_peer;
         heartbeat.latencies.is_rejoining = self.is_rejoining;
+        let starts = self.remote_starts.by_partition();
+        for log in &mut heartbeat.logs {
+            log.remote_start = starts.get(&log.partition).copied();
+        }
     }
 }
 
@@ -94,6 +143,9 @@ pub(super) struct UpdateExtension {
     time: Option<AgreedTime>,
     #[serde(skip_serializing_if = "Option::is_none")]
     deposable: Option<Deposable>,
+    /// Of its log requests.
+    #[serde(skip_serializing_if = "RemoteStarts::is_empty")]
+    remote_starts: RemoteStarts,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -139,6 +191,7 @@ impl UpdateExtension {
             metadata: page,
             time,
             deposable,
+            log_requests,
             ..
         }: &Update,
     ) -> Option<UpdateExtension> {
@@ -155,8 +208,12 @@ impl UpdateExtension {
         let by_topic = page
             .handovers
             .chunk_by(|a, b| a.partition.topic == b.partition.topic);
-        let is_empty =
-            page.unreached.is_empty() && held.is_empty() && closing.is_empty() && page.handovers.is_empty();
+        let remote_starts = RemoteStarts::of(log_requests.iter().map(|it| (it.partition, it.remote_start)));
+        let is_empty = remote_starts.is_empty()
+            && page.unreached.is_empty()
+            && held.is_empty()
+            && closing.is_empty()
+            && page.handovers.is_empty();
         (!is_empty || slow_broker_keeps_rack || time.is_some() || deposable.is_some()).then(|| {
             UpdateExtension {
                 deposable: deposable.map(|it| Deposable {
@@ -167,6 +224,7 @@ impl UpdateExtension {
                 handovers: by_topic.map(TopicHandovers::of).collect(),
                 held,
                 closing,
+                remote_starts,
                 slow_broker_keeps_rack,
                 unreached: page.unreached.clone(),
             }
@@ -179,10 +237,15 @@ impl UpdateExtension {
             metadata: page,
             time,
             deposable,
+            log_requests,
             ..
         }: &mut Update,
     ) {
         *time = self.time;
+        let starts = self.remote_starts.by_partition();
+        for request in log_requests {
+            request.remote_start = starts.get(&request.partition).copied();
+        }
         *deposable = self.deposable.map(|it| Suspect {
             node: it.node,
             epoch: ControllerEpoch(it.epoch),
@@ -209,7 +272,7 @@ mod tests {
 
     #[test]
     fn the_fields_keep_their_names_and_unknown_ones_are_skipped() {
-        let known = r#""reach":{"is_reached":true,"connected":[{"node":2,"id":9}]},"lossy_peers":[3],"is_catching_up":true,"congested_peers":[4],"lacks_cpu":true,"ready_handovers":[5],"is_draining":true,"keeps_spares":true,"silent_peer":{"node":6,"patience_ns":7},"is_rejoining":true"#;
+        let known = r#""reach":{"is_reached":true,"connected":[{"node":2,"id":9}]},"lossy_peers":[3],"is_catching_up":true,"congested_peers":[4],"lacks_cpu":true,"ready_handovers":[5],"is_draining":true,"keeps_spares":true,"silent_peer":{"node":6,"patience_ns":7},"is_rejoining":true,"remote_starts":[[[1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1],[[2,3,4,false]]]]"#;
         let heartbeat: HeartbeatExtension =
             serde_json::from_str(&format!(r#"{{{known},"later":1}}"#)).unwrap();
         assert_eq!(serde_json::to_string(&heartbeat).unwrap(), format!("{{{known}}}"));

@@ -135,4 +135,15 @@ pub struct LogReport {
     pub(crate) accepted: LeaderEpoch,
     /// The leaderless epoch in which a voter made the report.
     pub(crate) fenced_in: Option<LeaderEpoch>,
+    /// `None` unless the log is tiered. Brokers before 0.8.0 report none.
+    pub(crate) remote_start: Option<RemoteStart>,
+}
+
+/// Where a tiered log begins for its clients. Its local start says nothing of that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RemoteStart {
+    pub(crate) generation: u32,
+    pub(crate) offset: Offset,
+    /// Nothing shows that the earlier records were deleted on purpose.
+    pub(crate) is_inherited: bool,
 }

@@ -56,6 +56,7 @@ mod tests;
 mod update;
 pub(crate) mod v1;
 
+pub(crate) use heartbeat::RemoteStart;
 pub use heartbeat::{Heartbeat, IsrChange, IsrRequest, LogPosition, LogReport, Reach, ShardHealth};
 pub(crate) use profile::Profile;
 pub use update::{LogRequest, Update};

@@ -100,6 +100,30 @@ fn request() -> SessionRequest {
 }
 
 #[test]
+fn the_start_of_a_tiered_log_crosses_the_wire_in_both_directions() {
+    let start = Some(RemoteStart {
+        generation: 2,
+        offset: Offset(7),
+        is_inherited: true,
+    });
+    let mut heartbeat = Heartbeat::from(request());
+    heartbeat.logs[0].remote_start = start;
+    assert_eq!(
+        Heartbeat::from(SessionRequest::from(heartbeat)).logs[0].remote_start,
+        start
+    );
+    let demand = LogRequest {
+        remote_start: start,
+        ..LogRequest::new(PARTITION)
+    };
+    let update = Update {
+        log_requests: vec![demand],
+        ..Update::default()
+    };
+    assert_eq!(Update::from(SessionResponse::from(update)).log_requests, [demand]);
+}
+
+#[test]
 fn a_heartbeat_keeps_its_reserved_values() {
     let heartbeat = Heartbeat::from(request());
     let of_voter = LogReport {
@@ -107,6 +131,7 @@ fn a_heartbeat_keeps_its_reserved_values() {
         positions: vec![(None, Offset(10)), (Some(LeaderEpoch(7)), Offset(20))],
         accepted: LeaderEpoch(8),
         fenced_in: Some(LeaderEpoch(9)),
+        remote_start: None,
     };
     assert_eq!(heartbeat.logs, [of_voter]);
     let latencies = Latencies {
@@ -295,8 +320,8 @@ fn an_update_keeps_its_reserved_values() {
     assert_eq!(
         update.log_requests,
         [LogRequest {
-            partition: PARTITION,
-            start: Some(Offset(12))
+            start: Some(Offset(12)),
+            ..LogRequest::new(PARTITION)
         }]
     );
     assert!(update.counts.iter().eq([(6, 50)]));

@@ -33,4 +33,17 @@ pub struct LogRequest {
     pub(crate) partition: PartitionId,
     /// The replica first raises its log start to this offset.
     pub(crate) start: Option<Offset>,
+    /// A tiered one first deletes its records below this, also those that are only in the bucket.
+    pub(crate) remote_start: Option<super::RemoteStart>,
+}
+
+impl LogRequest {
+    /// It only asks.
+    pub(crate) fn new(partition: PartitionId) -> LogRequest {
+        LogRequest {
+            partition,
+            start: None,
+            remote_start: None,
+        }
+    }
 }

@@ -333,6 +333,7 @@ pub(crate) fn decode_logs(ends: &[ReplicaEnd]) -> Vec<LogReport> {
             accepted: LeaderEpoch(accepted.map_or(0, |(_, epoch)| epoch.0 as u32)),
             positions,
             fenced_in: fenced_in.take(),
+            remote_start: None,
         });
     }
     reports
@@ -564,10 +565,7 @@ pub(crate) fn decode_log_requests(asked: &[PartitionId]) -> Vec<LogRequest> {
     for &partition in asked {
         match (split(partition.topic), requests.last_mut()) {
             ((LOG_START, start), Some(last)) => last.start = Some(Offset(start)),
-            _ => requests.push(LogRequest {
-                partition,
-                start: None,
-            }),
+            _ => requests.push(LogRequest::new(partition)),
         }
     }
     requests

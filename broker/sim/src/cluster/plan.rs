@@ -161,6 +161,7 @@ impl Plan {
                     | Scenario::RestoredBesideBucket
                     | Scenario::CopiedCluster
                     | Scenario::RestoredTopic
+                    | Scenario::MissedTrim
                     | Scenario::OutdatedRetention
             )
         )

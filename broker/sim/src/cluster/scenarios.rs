@@ -164,6 +164,8 @@ pub enum Scenario {
     CopiedCluster,
     /// A tiered topic is trimmed, deleted and restored. Its objects stay for their grace period, also across restarts.
     RestoredTopic,
+    /// A replica misses a trim of records that are only in the bucket, and returns while that does not respond.
+    MissedTrim,
     /// All disks and the store return from a backup whose retention is shorter than the one in the bucket.
     OutdatedRetention,
     /// A healthy cluster is restarted, rebalanced or extended under a steady load. Producers must hardly notice.
@@ -230,6 +232,7 @@ impl Cluster {
             Scenario::DeposedUploader => tiering::scenario::deposed_uploader(self),
             Scenario::RestoredBesideBucket => tiering::backups::run(self),
             Scenario::CopiedCluster => tiering::mistakes::copied_cluster(self),
+            Scenario::MissedTrim => tiering::missed_trim::run(self),
             Scenario::RestoredTopic => tiering::mistakes::restored_topic(self),
             Scenario::OutdatedRetention => tiering::mistakes::outdated_retention(self),
             Scenario::Unmounted => super::unmounted::run(self),

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use crate::controller::brokers::Brokers;
 use crate::metadata::records::{PartitionRecord, awaited_replicas};
-use crate::wire::{LogPosition, LogReport};
+use crate::wire::{LogPosition, LogReport, LogRequest, RemoteStart};
 use crate::{Canary, LeaderEpoch, MonoTime, NodeId, Offset, PartitionId};
 
 impl LogReport {
@@ -42,6 +42,16 @@ impl LogReport {
             .max()
             .unwrap_or_default()
             .min(other.start())
+    }
+
+    /// The same for a tiered log. Its records below the local start still exist, and only those that follow tell their epoch.
+    fn remote_start_by(&self, other: &LogReport) -> Option<Offset> {
+        let (own, its) = (self.remote_start?, other.remote_start?);
+        (own.generation == its.generation && !its.is_inherited).then_some(())?;
+        let accepted = other.rank().0;
+        let is_known = |epoch: &Option<LeaderEpoch>| epoch.unwrap_or(self.rank().0) <= accepted;
+        let known = self.positions.iter().filter(|(epoch, _)| is_known(epoch));
+        Some(known.map(|(_, end)| *end).max()?.min(its.offset))
     }
 }
 
@@ -81,17 +91,49 @@ impl Reports {
     }
 
     /// The log start that `node` must have to lead, if it lacks it. A log that is disregarded lacks none.
-    pub(super) fn missing_start(&self, node: NodeId) -> Option<Offset> {
+    fn missing_start(&self, node: NodeId) -> Option<Offset> {
         let log = self.0.get(&node).filter(|log| !log.positions.is_empty())?;
         let start = self.0.values().map(|other| log.start_by(other)).max()?;
         (start > log.start() && !Canary::WinnerKeepsLogStart.is_on()).then_some(start)
+    }
+
+    fn missing_remote_start(&self, node: NodeId) -> Option<RemoteStart> {
+        let log = self.0.get(&node)?;
+        let offset = self
+            .0
+            .values()
+            .filter_map(|other| log.remote_start_by(other))
+            .max()?;
+        let own = log.remote_start?;
+        (offset > own.offset && !Canary::ComparisonIgnoresRemoteStart.is_on()).then_some(RemoteStart {
+            offset,
+            is_inherited: false,
+            ..own
+        })
+    }
+
+    /// What `node` must delete before it leads, if anything.
+    pub(super) fn demand(&self, node: NodeId) -> Option<LogRequest> {
+        let demand = LogRequest {
+            partition: self.0.get(&node)?.partition,
+            start: self.missing_start(node),
+            remote_start: self.missing_remote_start(node),
+        };
+        (demand != LogRequest::new(demand.partition)).then_some(demand)
     }
 
     /// The best replicas. Of equal logs, those with the highest log start come first, then candidates.
     pub(super) fn winners(&self, record: &PartitionRecord) -> Vec<NodeId> {
         let is_biased = Canary::CandidateBeatsLaterEpoch.is_on() && !record.has_no_candidate();
         let mut best = self.greatest(|node| !is_biased || is_candidate(record, node));
-        let flaws = |node: NodeId| (self.missing_start(node).is_some(), !is_candidate(record, node));
+        let flaws = |node: NodeId| {
+            let lacks_start = self.missing_start(node).is_some();
+            (
+                self.missing_remote_start(node).is_some(),
+                lacks_start,
+                !is_candidate(record, node),
+            )
+        };
         let least = best.iter().map(|node| flaws(*node)).min();
         best.retain(|node| Some(flaws(*node)) == least);
         best
@@ -224,5 +266,50 @@ mod tests {
         assert_eq!(missing((8, 5, &[(5, 14)])), None);
         // After an unclean election, epoch 9 wrote other records from offset 3 on.
         assert_eq!(missing((0, 9, &[(5, 3), (9, 30)])), Some(Offset(3)));
+    }
+
+    /// Node 1 starts at offset 2 in the bucket, and node 2 at 8.
+    fn tiered(winner: Log<'_>, generation: u32, is_inherited: bool) -> Reports {
+        let mut reports = reports([winner, (10, 5, &[(5, 12)])]);
+        let starts = [(0, Offset(2), false), (generation, Offset(8), is_inherited)];
+        for (log, (generation, offset, is_inherited)) in reports.0.values_mut().zip(starts) {
+            log.remote_start = Some(RemoteStart {
+                generation,
+                offset,
+                is_inherited,
+            });
+        }
+        reports
+    }
+
+    #[test]
+    fn the_winner_adopts_the_start_of_a_tiered_log_only_where_records_were_deleted() {
+        let missing = |reports: Reports| Some(reports.demand(NodeId(1))?.remote_start?.offset.0);
+        let longer = (10, 5, &[(5, 14)][..]);
+        assert_eq!(missing(tiered(longer, 0, false)), Some(8));
+        assert_eq!(missing(tiered((14, 5, &[]), 0, false)), Some(8));
+        assert_eq!(missing(tiered((10, 6, &[(5, 12), (6, 14)]), 0, false)), Some(8));
+        assert_eq!(missing(tiered(longer, 1, false)), None);
+        assert_eq!(missing(tiered(longer, 0, true)), None);
+        // After an unclean election, the bucket may have other records at these offsets.
+        assert_eq!(missing(tiered((20, 9, &[(9, 30)]), 0, false)), None);
+        assert_eq!(missing(tiered((30, 9, &[]), 0, false)), None);
+        assert_eq!(missing(tiered((2, 9, &[(5, 3), (9, 30)]), 0, false)), Some(3));
+
+        let mut of_old_broker = tiered(longer, 0, false);
+        of_old_broker
+            .0
+            .entry(NodeId(1))
+            .and_modify(|it| it.remote_start = None);
+        assert_eq!(of_old_broker.demand(NodeId(1)), None);
+    }
+
+    #[test]
+    fn of_equal_tiered_logs_only_those_with_every_deletion_win() {
+        let record = PartitionRecord::without_leader(vec![NodeId(1), NodeId(2)]);
+        for local_start in [10, 11] {
+            let reports = tiered((local_start, 5, &[(5, 12)]), 0, false);
+            assert_eq!(reports.winners(&record), [NodeId(2)]);
+        }
     }
 }

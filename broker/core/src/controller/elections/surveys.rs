@@ -9,8 +9,8 @@ use super::{Context, Elections};
 use crate::controller::{ChunkId, MS, chunk_of};
 use crate::metadata::records::{CHUNK, PartitionRecord};
 use crate::settings::{Durability, TopicSettings};
-use crate::wire::LogReport;
-use crate::{MonoTime, NodeId, Offset, PartitionId};
+use crate::wire::{LogReport, LogRequest};
+use crate::{MonoTime, NodeId, PartitionId};
 
 /// How long replicas have to report.
 const SURVEY_TIMEOUT_NS: u64 = 2_000 * MS;
@@ -39,7 +39,7 @@ pub(super) struct LogComparison {
     reports: Reports,
     until: MonoTime,
     /// The winner and the log start that it was told to adopt.
-    demanded: Option<(NodeId, Offset)>,
+    demanded: Option<(NodeId, LogRequest)>,
 }
 
 impl LogComparison {
@@ -318,10 +318,10 @@ impl Elections {
         let Some(winner) = survey.reports.winners(&record).pop() else {
             return true;
         };
-        if let Some(start) = survey.reports.missing_start(winner) {
-            if survey.demanded.replace((winner, start)) != Some((winner, start)) {
+        if let Some(demand) = survey.reports.demand(winner) {
+            if survey.demanded.replace((winner, demand)) != Some((winner, demand)) {
                 survey.until = cx.now + SURVEY_TIMEOUT_NS;
-                cx.sessions.demand_start(winner, at, start);
+                cx.sessions.demand_start(winner, demand);
             }
             // Only an unclean election goes ahead if the winner fails to adopt the log start in time.
             if cx.now < survey.until || survey.scope != SurveyScope::Responding {

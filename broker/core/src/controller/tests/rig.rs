@@ -345,6 +345,7 @@ impl Rig {
                 ],
                 accepted: LeaderEpoch(1),
                 fenced_in: None,
+                remote_start: None,
             });
         }
     }

@@ -64,6 +64,7 @@ pub(super) struct Nodes {
     pub(super) partitions: usize,
     results: Vec<WorkResult>,
     pub(super) ready_handovers: Vec<HandoverId>,
+    pub(super) log_reports: Vec<crate::wire::LogReport>,
     /// Packets for this node wait.
     pub(super) stalled: Option<u32>,
 }
@@ -100,6 +101,7 @@ impl Nodes {
             partitions: 1,
             results: Vec::new(),
             ready_handovers: Vec::new(),
+            log_reports: Vec::new(),
             stalled: None,
         };
         all.catch_up();
@@ -270,6 +272,7 @@ impl Nodes {
                     self.command(node, command);
                 }
                 Message::ShardEvent(ShardEvent::ReadyToHandOver(ids)) => self.ready_handovers.extend(ids),
+                Message::ShardEvent(ShardEvent::LogEnds(reports)) => self.log_reports.extend(reports),
                 Message::WorkDone(done) => self.results.push(done.result),
                 _ => {}
             }

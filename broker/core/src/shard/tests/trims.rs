@@ -1,10 +1,13 @@
-//! DeleteRecords beside a live replica that does not delete.
+//! DeleteRecords beside a replica that does not delete.
 
 use ringfence_protocol::native::RecordDeletion;
 
 use super::replicas::{Nodes, partition};
 use super::rig::MS;
 use crate::Offset;
+use crate::command::ControlCommand;
+use crate::settings::tier::{ENABLE, STATE, TierState};
+use crate::wire::{LogRequest, RemoteStart};
 use crate::work::{WorkKind, WorkResult};
 
 /// Node 3 has copied five records, and then hears nothing more.
@@ -55,4 +58,50 @@ fn a_trim_waits_once_for_a_replica_outside_the_isr() {
 #[test]
 fn a_trim_never_skips_a_member_of_the_isr() {
     assert_eq!(timeouts(&mut with_stalled_follower(&[1, 2, 3]), 2), None);
+}
+
+/// The bucket never responds, so the manifest cannot tell the winner what is deleted.
+#[test]
+fn the_winner_of_a_comparison_durably_deletes_what_it_has_missed_of_a_tiered_log() {
+    let state = TierState {
+        is_created: true,
+        ..TierState::default()
+    };
+    let mut nodes = Nodes::new(2);
+    nodes
+        .settings
+        .extend([(ENABLE, "true"), (STATE, &*state.to_string().leak())]);
+    nodes.lead(1, 1, &[1, 2], &[1, 2]);
+    nodes.write(1, 5, 100);
+    nodes.run(50 * MS);
+    (nodes.record.leader, nodes.record.leader_epoch) = (None, 2);
+    nodes.restart(2, |_| {});
+
+    let remote_start = Some(RemoteStart {
+        generation: 0,
+        offset: Offset(3),
+        is_inherited: false,
+    });
+    let demand = LogRequest {
+        partition: partition(),
+        start: Some(Offset(4)),
+        remote_start,
+    };
+    nodes.command(2, ControlCommand::ReportLogEnds(vec![demand]));
+    assert_eq!(nodes.log_reports, []);
+    nodes.run_until("it reports", |it| !it.log_reports.is_empty());
+    let report = &nodes.log_reports[0];
+    assert_eq!(
+        (report.remote_start, report.positions[0].1),
+        (remote_start, Offset(4))
+    );
+
+    // Offset 3 has only left the other disk.
+    nodes.restart(2, |_| {});
+    let store = nodes.store(2);
+    let starts = store.remote_span(partition()).zip(store.view(partition()));
+    assert_eq!(
+        starts.map(|(span, view)| [span.start, view.log_start]),
+        Some([Offset(3); 2])
+    );
 }

@@ -6,6 +6,7 @@ pub(super) mod checks;
 pub(super) mod faults;
 pub(super) mod inherited;
 mod ledger;
+pub(super) mod missed_trim;
 pub(super) mod mistakes;
 pub(super) mod scenario;
 mod service;
