@@ -113,8 +113,19 @@ impl Certificate {
     /// Checks the peer's own certificate.
     pub(super) fn check_as_leaf(&self, role: Role, now: UnixTime) -> Result<(), CertificateError> {
         self.check_validity(now)?;
+        if role == Role::Client {
+            self.check_as_login()?;
+        }
         self.check_handshake_use()?;
         Ok(self.check_purpose(&[role.purpose()])?)
+    }
+
+    /// `openssl req -x509` makes a CA by default. Whoever trusts it for one client must notice that it admits every name.
+    pub(super) fn check_as_login(&self) -> Result<(), Violation> {
+        if self.is_authority() {
+            return Err(Violation::AuthorityAsClient(self.name()));
+        }
+        Ok(())
     }
 
     /// The rules for a leaf that depend on neither role nor time. In all our cipher suites, its key signs the handshake.

@@ -9,6 +9,7 @@ use x509_cert::certificate::TbsCertificate;
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 
+use super::certificate::Certificate;
 use super::principal::{former_form, java_form};
 use super::{Material, TlsError, parse};
 
@@ -37,12 +38,14 @@ impl BrokerNames {
         })
     }
 
-    /// Checks that a broker's own certificate names it.
+    /// Checks that a broker's own certificate names it, and that other brokers let it log in.
     pub fn require(&self, material: &Material, node: u32) -> Result<(), TlsError> {
-        let own = material.chain.first().and_then(parse);
-        match own.and_then(|own| self.node(&own)) == Some(node) {
-            true => Ok(()),
-            false => Err(TlsError::Setting(format!(
+        let own = material.chain.first().and_then(Certificate::parse);
+        match own.filter(|own| self.node(&own.fields) == Some(node)) {
+            Some(own) => own
+                .check_as_login()
+                .map_err(|it| TlsError::Setting(it.to_string())),
+            None => Err(TlsError::Setting(format!(
                 "the certificate of broker {node} needs the subject alternative name URI:{}",
                 self.uri(node)
             ))),

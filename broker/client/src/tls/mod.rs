@@ -418,7 +418,9 @@ pub fn explain(error: &std::io::Error) -> Option<String> {
         }
         AlertReceived(
             Alert::UnknownCA | Alert::BadCertificate | Alert::CertificateUnknown | Alert::DecryptError,
-        ) => "the peer does not trust our certificate; check its names, and the peer's truststore",
+        ) => {
+            "the peer does not trust our certificate; check its names, that it does not have CA:TRUE, and the peer's truststore"
+        }
         AlertReceived(Alert::CertificateRequired) | NoCertificatesPresented => {
             "this port requires a client certificate; set ssl.keystore.location in the client"
         }

@@ -44,6 +44,11 @@ pub enum Violation {
     )]
     AuthorityAsLeaf,
     #[error(
+        "the certificate {0} is a CA's, so its holder could issue one for any name, and may not log in with it; reissue it with \
+         `-addext basicConstraints=critical,CA:FALSE`, and take the old one out of the truststore"
+    )]
+    AuthorityAsClient(String),
+    #[error(
         "a certificate of X.509 version 1 works only for a client whose issuer is in the truststore; reissue it with \
          `openssl x509 -req -extfile <(echo subjectAltName=DNS:HOST)`"
     )]

@@ -103,12 +103,38 @@ fn an_entry_that_is_no_ca_admits_its_holder_and_nobody_else() {
             }
         }
     }
-    assert!(admits(&[&ca], &[], &ca));
     assert!(admits(
         &[&ca],
         &[],
         &issue(params("bob", 3, IsCa::NoCa), Some(&ca))
     ));
+}
+
+#[test]
+fn a_ca_may_serve_with_its_own_certificate_but_not_log_in() {
+    let root = issue(params("root", 1, CA), None);
+    let below = issue(params("below", 2, CA), Some(&root));
+    for (trusted, peer, expected) in [
+        (&root, &root, [false, true]),
+        (&below, &below, [false, true]),
+        (&root, &below, [false; 2]),
+    ] {
+        assert_eq!(roles(&material(&[trusted], &[]), peer, "localhost"), expected);
+    }
+    for (is_ca, is_refused) in [(CA, true), (IsCa::ExplicitNoCa, false)] {
+        let mut broker = params("broker", 3, is_ca);
+        let uri = "urn:ringfence:broker:1".try_into().unwrap();
+        broker.subject_alt_names.push(rcgen::SanType::URI(uri));
+        let own = Material {
+            chain: vec![issue(broker, None).der().clone()],
+            ..material(&[&root], &[])
+        };
+        let error = BrokerNames::of_cluster(None).require(&own, 1).err();
+        assert_eq!(
+            error.map(|it| it.to_string().contains("CA:FALSE")),
+            is_refused.then_some(true)
+        );
+    }
 }
 
 #[test]
