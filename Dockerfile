@@ -18,6 +18,9 @@ FROM debian:bookworm-slim
 # For an identity provider or a bucket whose certificate comes from a public CA.
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -r /var/lib/apt/lists/*
 RUN useradd --system --uid 999 --user-group ringfence && install -d -m 750 -o ringfence -g ringfence /var/lib/ringfence
+# Outside the volume, the broker remembers which file system that is. The container may run as another user.
+RUN install -d -m 1777 /var/lib/ringfence-host
+ENV XDG_STATE_HOME=/var/lib/ringfence-host
 COPY --from=build /out/ /usr/bin/
 COPY packaging/healthcheck /usr/bin/ringfence-healthcheck
 USER 999

@@ -58,6 +58,7 @@ def check_broker():
     check("the broker is healthy, as user 999", "Uid:\t999\t999" in Path(f"/proc/{pid}/status").read_text())
     run(*broker.exec, "ringfence", "topics", "create", "t", "--partitions=1")
     run(*broker.exec, "ringfence", "produce", "t", input=RECORDS)
+    check("it remembers its volume", broker.succeeds(["sh", "-c", "ls /var/lib/ringfence-host/ringfence-mounts/*.json"]))
     os.kill(pid, signal.SIGKILL)
     broker.process.wait(60)
     check("a killed broker is unhealthy", not broker.succeeds(health))

@@ -144,6 +144,7 @@ spec:
             {{- end }}
           volumeMounts:
             - { name: config, mountPath: /config }
+            - { name: state, mountPath: /var/lib/ringfence-host }
             {{- range $volumes }}
             - { name: data-{{ . }}, mountPath: /data/{{ . }} }
             {{- end }}
@@ -156,6 +157,9 @@ spec:
       volumes:
         - name: config
           configMap: { name: {{ .Release.Name }} }
+        # The image's state directory. It goes with the pod, so a replaced claim is accepted.
+        - name: state
+          emptyDir: {}
         {{- with .Values.tls.secret }}
         - name: tls
           secret: { secretName: {{ quote . }}, defaultMode: 0440 }

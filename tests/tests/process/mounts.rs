@@ -68,6 +68,8 @@ fn a_separate_metadata_directory_guards_a_single_drive() {
     replacing.start().run("topics create t", "");
     unmount(data);
     assert!(replacing.refused().1.contains("acts only once"));
+    assert!(setup.refused().1.contains("--replace-dir"));
+    replacing.start().run("topics create t", "");
 }
 
 /// The steps of "Add a drive" in `docs/reference/drives.md`.

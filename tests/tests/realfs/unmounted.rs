@@ -63,6 +63,11 @@ fn a_single_node_starts_only_on_its_own_drive() {
         assert_has_its_record(&replacing);
         new.unmount();
         assert_refused(&replacing, "acts only once");
+        own.mount();
+        fs::remove_dir_all(&setup.data).expect("it is ours");
+        assert_refused(&replacing, "one start without that flag");
+        assert_refused(&setup, "log.dirs.disposable=true");
+        write_a_record(&replacing);
     }
 }
 
@@ -100,6 +105,12 @@ fn several_drives_that_are_all_unmounted_are_not_taken_for_new_ones() {
     assert_refused(&setup, "mount that drive");
     volumes.iter_mut().for_each(Volume::mount);
     assert_has_its_record(&setup);
+
+    volumes.iter_mut().for_each(Volume::unmount);
+    let [a, b] = volumes.each_ref().map(|it| it.path().display().to_string());
+    let flags = ["--replace-dir", &a, "--replace-dir", &b];
+    assert_refused(&setup.clone().args(&flags[..2]), &flags.join(" "));
+    write_a_record(&setup.args(&flags));
 }
 
 #[test]
@@ -140,11 +151,23 @@ fn the_memory_is_outside_the_data_or_there_is_none() {
             .clone()
             .wrapper(&["env", "-u", "XDG_STATE_HOME", "-u", "HOME"]),
     );
-    assert_has_its_record(
-        &setup
-            .clone()
-            .wrapper(&["env", "-u", "XDG_STATE_HOME", "HOME=/proc/none"]),
-    );
+    const WARNING: &str = "no state directory";
+    let home = format!("HOME={}", dir.path().join("a-file").display());
+    fs::write(dir.path().join("a-file"), "").expect("a scratch file");
+    for (variable, is_warned) in [
+        (home, true),
+        (format!("XDG_STATE_HOME={}", dir.path().display()), false),
+    ] {
+        let wrapper = ["env", "-u", "XDG_STATE_HOME", "-u", "STATE_DIRECTORY", &variable];
+        let mut doctor = std::process::Command::new(wrapper[0]);
+        doctor.args(&wrapper[1..]).arg(&setup.program);
+        let found = doctor.args(["doctor", "--data-dir"]).arg(&setup.data).output();
+        let found = String::from_utf8(found.expect("it runs").stdout).expect("text");
+        assert_eq!(found.contains(WARNING), is_warned, "{found}");
+        let broker = setup.clone().wrapper(&wrapper).start();
+        assert_eq!(broker.run("consume t", ""), "kept\n");
+        assert_eq!(broker.output().contains(WARNING), is_warned);
+    }
     // As under the systemd unit.
     let state = format!(
         "STATE_DIRECTORY={}:{}/host",

@@ -116,7 +116,7 @@ pub enum Outage {
     )]
     Stale,
     #[error(
-        "its directory does not hold it, and --replace-dir acts only once; mount the drive, or start once without that flag before you use it again"
+        "its directory does not hold it, and --replace-dir acts only once; mount the drive. If it has been replaced again, try one start without that flag, and then one with it"
     )]
     RequestSpent,
     #[error("{0}; fix that and restart, or put an empty drive there and name it with --replace-dir")]

@@ -76,6 +76,8 @@ fn only_a_new_request_replaces_a_drive() {
     for _ in 0..2 {
         assert_eq!(host.second(Content::Empty, true), Err(Outage::RequestSpent));
     }
+    assert_eq!(host.second(Content::Empty, false), Err(Outage::Empty));
+    assert_ne!(host.second(Content::Empty, true).unwrap(), new);
 }
 
 #[test]

@@ -33,9 +33,14 @@ pub enum DrivesError {
     NotListed(PathBuf),
     #[error(
         "{dir} was on the file system at {mount}, and is on another one now; mount that drive. If it has been replaced, and what it \
-         held is lost or copied, start once with --replace-dir {dir}"
+         held is lost or copied, start once with {flags}. For data that need not outlast a run, set log.dirs.disposable=true"
     )]
-    OtherMount { dir: PathBuf, mount: String },
+    OtherMount {
+        dir: PathBuf,
+        mount: String,
+        /// For every directory that would be refused.
+        flags: String,
+    },
     #[error("{dir} was on the file system at {mount}, but {}", Outage::RequestSpent)]
     OtherMountAgain { dir: PathBuf, mount: String },
     #[error(

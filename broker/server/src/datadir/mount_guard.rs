@@ -28,6 +28,29 @@ pub struct MountGuard {
 }
 
 impl MountGuard {
+    fn new(
+        node: NodeId,
+        dir: &Path,
+        metadata: Option<&Path>,
+        replacements: &[PathBuf],
+    ) -> Option<MountGuard> {
+        let metadata = metadata.filter(|it| !absolute(it).starts_with(absolute(dir)))?;
+        Some(MountGuard {
+            home: metadata.join(HOME),
+            file: format!("node-{node}.json"),
+            record: Record {
+                was_requested: !replacements.is_empty(),
+            },
+        })
+    }
+
+    /// Lets `--replace-dir` act again after a start without it, even one that is refused.
+    pub(crate) fn forget_request(node: NodeId, dir: &Path, metadata: Option<&Path>) {
+        let guard = MountGuard::new(node, dir, metadata, &[]);
+        let has_run = |it: &MountGuard| it.stored().is_ok_and(|stored| stored.is_some());
+        guard.filter(has_run).iter().for_each(MountGuard::arm);
+    }
+
     /// Refuses a directory that is empty although the broker has run before. Changes nothing.
     pub fn check(
         node: NodeId,
@@ -39,15 +62,8 @@ impl MountGuard {
         if let Some(path) = replacements.iter().find(|path| absolute(path) != dir) {
             return Err(DrivesError::NotListed(path.clone()));
         }
-        let Some(metadata) = metadata.filter(|it| !absolute(it).starts_with(&dir)) else {
+        let Some(guard) = MountGuard::new(node, &dir, metadata, replacements) else {
             return Ok(None);
-        };
-        let guard = MountGuard {
-            home: metadata.join(HOME),
-            file: format!("node-{node}.json"),
-            record: Record {
-                was_requested: !replacements.is_empty(),
-            },
         };
         if may_exist(&dir.join(NODE_META)) {
             return Ok(Some(guard));

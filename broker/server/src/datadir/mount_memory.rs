@@ -12,13 +12,18 @@ use std::{env, thread};
 use ringfence_core::metadata::records::{decode, encode};
 use ringfence_core::settings::Config;
 use ringfence_engine::io::probe::file_system_name;
-use rustix::fs::statvfs;
+use rustix::fs::{Access, access, statvfs};
 use serde::{Deserialize, Serialize};
 
 use super::drives::{DrivesError, LABEL, absolute};
 use super::{NODE_META, make_dirs, may_exist, replace};
 
 const FOLDER: &str = "ringfence-mounts";
+/// The cause, and what to do about it.
+pub const UNGUARDED: [&str; 2] = [
+    "no state directory outside the data is writable, so a start without the data's mount would not be noticed",
+    "set XDG_STATE_HOME or metadata.log.dir to a writable directory on another disk",
+];
 /// An entry whose mount point no longer exists is removed at this age.
 const ORPHAN_AGE: Duration = Duration::from_secs(90 * 86_400);
 
@@ -129,11 +134,20 @@ pub struct MountMemory {
     folders: Vec<PathBuf>,
     replacements: Vec<PathBuf>,
     is_member: bool,
+    /// `metadata.log.dir` reveals a missing mount too.
+    has_other_guard: bool,
 }
 
 impl MountMemory {
     pub fn new(config: &Config, replacements: &[PathBuf]) -> MountMemory {
+        let is_outside = |it: &Path| {
+            !config
+                .data_dirs
+                .iter()
+                .any(|dir| absolute(it).starts_with(absolute(dir)))
+        };
         MountMemory {
+            has_other_guard: config.metadata_dir.as_deref().is_some_and(is_outside),
             folders: folders(&config.data_dirs),
             replacements: replacements.iter().map(|it| absolute(it)).collect(),
             is_member: config.is_clustered(),
@@ -148,28 +162,57 @@ impl MountMemory {
         })
     }
 
-    /// Refuses a directory that is not on the file system that held it. Changes nothing.
-    pub fn check(&self, dir: &Path) -> Result<(), DrivesError> {
-        let dir = absolute(dir);
-        let entry = self.entries(&dir).find_map(|(_, entry)| entry);
-        let Some((entry, now)) = entry.and_then(|entry| Some((entry, Place::of(&dir)?))) else {
+    /// The entry of a directory that is not on the file system that held it.
+    fn objection(&self, dir: &Path) -> Option<Entry> {
+        let entry = self.entries(dir).find_map(|(_, entry)| entry)?;
+        entry.refuses(&Place::of(dir)?, self.is_member).then_some(entry)
+    }
+
+    /// Refuses directories that are not on the file systems that held them. Changes nothing.
+    pub fn check<'a>(&self, dirs: impl IntoIterator<Item = &'a Path>) -> Result<(), DrivesError> {
+        let dirs = dirs.into_iter().map(absolute);
+        let moved: Vec<_> = dirs
+            .filter_map(|dir| Some((self.objection(&dir)?, dir)))
+            .collect();
+        let is_named = |dir: &PathBuf| self.replacements.contains(dir);
+        let Some((entry, dir)) = moved
+            .iter()
+            .find(|(entry, dir)| entry.was_requested || !is_named(dir))
+        else {
             return Ok(());
         };
-        let replaces = self.replacements.contains(&dir);
-        if !entry.refuses(&now, self.is_member) || (replaces && !entry.was_requested) {
-            return Ok(());
+        let (dir, mount) = (dir.clone(), entry.file_system.mount.clone());
+        if is_named(&dir) {
+            return Err(DrivesError::OtherMountAgain { dir, mount });
         }
-        let mount = entry.file_system.mount;
-        Err(match replaces {
-            true => DrivesError::OtherMountAgain { dir, mount },
-            false => DrivesError::OtherMount { dir, mount },
-        })
+        let flags = moved
+            .iter()
+            .map(|(_, dir)| format!("--replace-dir {}", dir.display()));
+        let flags = flags.collect::<Vec<_>>().join(" ");
+        Err(DrivesError::OtherMount { dir, mount, flags })
+    }
+
+    /// Lets `--replace-dir` act again after a start without it, even one that is refused.
+    pub(crate) fn forget_request(&self, dir: &Path) {
+        let dir = absolute(dir);
+        for (folder, entry) in self.entries(&dir).filter(|_| !self.replacements.contains(&dir)) {
+            if let Some(entry) = entry.filter(|it| it.was_requested) {
+                let entry = Entry {
+                    was_requested: false,
+                    ..entry
+                };
+                if let Err(error) = replace(folder, &file_name(&dir), &encode(entry)) {
+                    tracing::warn!(%error, "--replace-dir cannot act again until this file is writable or deleted");
+                }
+            }
+        }
     }
 
     /// To be called once the directory has its identity, and before the broker serves. Writes only what has changed.
     pub(crate) fn note(&self, dir: &Path) {
         let dir = absolute(dir);
         let Some(now) = Place::of(&dir) else { return };
+        let is_needed = self.is_needed(&now);
         let entry = Entry {
             path: dir.display().to_string(),
             file_system: now.file_system,
@@ -179,17 +222,28 @@ impl MountMemory {
         let store = |(folder, stored): (&Path, Option<Entry>)| {
             stored.as_ref() == Some(&entry) || write(folder, &file_name(&dir), &entry)
         };
-        if self
-            .entries(&dir)
-            .map(store)
-            .filter(|is_stored| *is_stored)
-            .count()
-            == 0
-        {
-            // No warning: a container has no such directory, and its volume is never missing.
-            tracing::info!(path = %dir.display(),
-                "no state directory outside the data is writable, so only metadata.log.dir can reveal a start without its mount");
+        let copies = self.entries(&dir).map(store).filter(|is_stored| *is_stored);
+        if copies.count() == 0 && is_needed {
+            tracing::warn!(path = %dir.display(), "{}", UNGUARDED.join("; "));
         }
+    }
+
+    /// Whether a start would warn that it cannot [note](Self::note) the directory. Changes nothing.
+    pub fn is_unguarded(&self, dir: &Path) -> bool {
+        let dir = absolute(dir);
+        let is_writable = |folder: &Path| {
+            let nearest = folder.ancestors().find(|it| it.exists());
+            nearest.is_some_and(|it| it.is_dir() && access(it, Access::WRITE_OK).is_ok())
+        };
+        Place::of(&dir).is_some_and(|now| self.is_needed(&now))
+            && !self
+                .entries(&dir)
+                .any(|(folder, entry)| entry.is_some() || is_writable(folder))
+    }
+
+    /// The root file system is never missing.
+    fn is_needed(&self, now: &Place) -> bool {
+        !self.has_other_guard && now.file_system.mount != "/"
     }
 }
 

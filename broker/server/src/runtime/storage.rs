@@ -115,13 +115,18 @@ impl Storage {
         memory: Option<MountMemory>,
         check_host: impl FnOnce(&DataDir) -> Result<(), ServeError>,
     ) -> Result<Storage, ServeError> {
-        let check_mount = |dir: &Path| memory.iter().try_for_each(|it| it.check(dir)).map_err(refusal);
+        if let Some(memory) = &memory {
+            config.data_dirs.iter().for_each(|dir| memory.forget_request(dir));
+        }
         if config.data_dirs.len() > 1 {
             let survey = Survey::of(&config.data_dirs, config.metadata_dir.as_deref(), replacements)
                 .map_err(refusal)?;
             // A refused start must leave nothing on an empty mount point.
             survey.record(config.node_id.0, 0).map_err(refusal)?;
-            survey.unvouched().try_for_each(check_mount)?;
+            memory
+                .iter()
+                .try_for_each(|it| it.check(survey.unvouched()))
+                .map_err(refusal)?;
             let home = DataDir::open(&survey.home)?;
             check_host(&home)?;
             layout::check_home(&home).map_err(bad_layout)?;
@@ -129,8 +134,14 @@ impl Storage {
         }
         let (dir, metadata) = (&config.data_dir, config.metadata_dir.as_deref());
         drives::check_alone(dir, metadata).map_err(refusal)?;
+        if replacements.is_empty() {
+            MountGuard::forget_request(config.node_id, dir, metadata);
+        }
         let guard = MountGuard::check(config.node_id, dir, metadata, replacements).map_err(refusal)?;
-        check_mount(dir)?;
+        memory
+            .iter()
+            .try_for_each(|it| it.check([dir.as_path()]))
+            .map_err(refusal)?;
         let home = Arc::new(DataDir::open(&config.data_dir)?);
         check_host(&home)?;
         let drives = vec![Some(OpenDrive::of(Arc::clone(&home), dir, config)?)];

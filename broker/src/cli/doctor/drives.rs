@@ -7,7 +7,7 @@ use ringfence_engine::io::probe::{Finding, Verdict};
 
 use ringfence_server::datadir::drives::{DrivesError, Survey};
 use ringfence_server::datadir::mount_guard::MountGuard;
-use ringfence_server::datadir::mount_memory::MountMemory;
+use ringfence_server::datadir::mount_memory::{MountMemory, UNGUARDED};
 use ringfence_server::datadir::{layout, volatile};
 
 pub(super) fn examine_single(config: &Config, dir: &Path) -> Option<Finding> {
@@ -27,10 +27,9 @@ pub(super) fn examine_durability(config: &Config, dirs: &[PathBuf]) -> Vec<Findi
         .and_then(|()| linked.into_iter().try_for_each(|it| volatile::check(&it)));
     let memory = MountMemory::new(config, &[]);
     let unmounted = match dirs {
-        [dir] => memory.check(dir),
-        _ => Survey::of(dirs, config.metadata_dir.as_deref(), &[]).map_or(Ok(()), |survey| {
-            survey.unvouched().try_for_each(|dir| memory.check(dir))
-        }),
+        [dir] => memory.check([dir.as_path()]),
+        _ => Survey::of(dirs, config.metadata_dir.as_deref(), &[])
+            .map_or(Ok(()), |survey| memory.check(survey.unvouched())),
     };
     let errors = [
         in_memory.err().map(|it| it.to_string()),
@@ -42,6 +41,18 @@ pub(super) fn examine_durability(config: &Config, dirs: &[PathBuf]) -> Vec<Findi
             .flatten()
             .map(|error| Finding::fail("drives", error, "")),
     )
+}
+
+/// For a broker with this command's user and environment.
+pub(super) fn examine_state_directory(config: &Config, dirs: &[PathBuf]) -> Option<Finding> {
+    let (memory, [found, fix]) = (MountMemory::new(config, &[]), UNGUARDED);
+    (!config.is_disposable && dirs.iter().any(|dir| memory.is_unguarded(dir))).then(|| {
+        Finding::warn(
+            "drives",
+            found,
+            format!("{fix}; the systemd unit has a state directory of its own"),
+        )
+    })
 }
 
 pub(super) fn examine(dirs: &[PathBuf], metadata: Option<&Path>, is_member: bool) -> Vec<Finding> {

@@ -189,6 +189,8 @@ impl Doctor {
                 .flat_map(|dir| examine_layout(dir)),
         );
         findings.extend(examine_drives(config, &dirs, settings.metadata_dir.as_deref()));
+        let own = config.filter(|_| process.is_own());
+        findings.extend(own.and_then(|it| drives::examine_state_directory(it, &dirs)));
         let tuned = probed.iter().flat_map(|dir| file_systems(dir)).chain(journal);
         let tuned = Vec::from_iter(tuned.filter_map(|dir| Directory::at(&dir)));
         findings.extend(tuning::examine(host, &tuned, &chosen));

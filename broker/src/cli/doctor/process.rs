@@ -46,6 +46,11 @@ impl Process {
         })
     }
 
+    /// Whether the broker is taken to run as this command does.
+    pub(super) fn is_own(&self) -> bool {
+        self.pid.is_none() && self.user.is_none()
+    }
+
     pub(super) fn machine(&self) -> Machine {
         self.machine
     }

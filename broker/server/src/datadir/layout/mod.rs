@@ -42,6 +42,11 @@ pub enum LayoutError {
     )]
     OtherOwner { path: PathBuf },
     #[error(
+        "{path} belongs to another data directory, and this one is new; mount the drive with its data, or give each broker its own \
+         --journal-dir. If that data was deleted or lost, empty the journal directory"
+    )]
+    OrphanedJournal { path: PathBuf },
+    #[error(
         "{path} belongs to another data directory, {owner}, whose records this broker would overwrite; give each broker its own \
          --journal-dir and links, and make copies with `cp -aL`. If this directory replaces that one, first rename that"
     )]

@@ -44,10 +44,16 @@ pub(super) fn move_journal(
     if is_same(&journal, target)? || (generation.is_none() && holds_journal(&journal)?) {
         return Ok(false);
     }
+    let is_new = generation.is_none();
     let files = generation.map_or(Ok(Vec::new()), |name| files_of(&journal.join(name)))?;
     let bytes = total(&files, fs::Metadata::len);
     ownership.lock(target)?;
-    ownership.refuse_foreign(target, JOURNAL)?;
+    ownership
+        .refuse_foreign(target, JOURNAL)
+        .map_err(|error| match error {
+            LayoutError::OtherOwner { path } if is_new => LayoutError::OrphanedJournal { path },
+            other => other,
+        })?;
     check_target(data, target, bytes)?;
     tracing::info!(to = %target.display(), bytes, "moving the journal");
     link(data, MOVING, target)?;

@@ -101,6 +101,19 @@ fn unusable_targets_are_refused() {
 }
 
 #[test]
+fn a_journal_that_outlives_its_data_is_refused_until_it_is_emptied() {
+    let node = Node::new();
+    node.open(Some("fast")).unwrap();
+    for _ in 0..2 {
+        fs::remove_dir_all(node.path("data")).unwrap();
+        let error = node.open(Some("fast")).unwrap_err().to_string();
+        assert!(error.contains("empty the journal directory"), "{error}");
+        fs::remove_dir_all(node.path("fast")).unwrap();
+        node.open(Some("fast")).unwrap();
+    }
+}
+
+#[test]
 fn one_restored_half_is_refused_until_the_operator_consents() {
     for half in ["data/layout.json", "fast/ringfence.owner"] {
         let node = Node::new();
