@@ -14,6 +14,8 @@ use crate::types::Now;
 pub const SETTLE_MS: i64 = 30 * 60_000;
 /// Smaller steps are followed at once.
 const TOLERANCE_MS: i64 = 1_000;
+/// A host's clock drifts while it is off, so NTP may step it by this much after a downtime.
+const DRIFT_MS: u64 = 30_000;
 /// The longest gap since the last run that passes for an ordinary restart. A wrong time zone is beyond it.
 pub const RESTART_MS: i64 = 3_600_000;
 /// A producer's timestamp this close to a time confirms it.
@@ -48,7 +50,7 @@ pub struct Clock {
     stepped: i64,
     is_settled: bool,
     source: Source,
-    /// The steady time continues the last run's, and the host's clock has not stepped since the start.
+    /// The steady time continues the last run's, and the host's clock has not jumped since the start.
     is_resumed: bool,
 }
 
@@ -103,7 +105,8 @@ impl Clock {
     }
 
     /// The host's time, if it differs from the steady one only by what may have been downtime.
-    pub(crate) fn after_downtime(&self, now: Now) -> Option<WallTime> {
+    #[must_use]
+    pub fn after_downtime(&self, now: Now) -> Option<WallTime> {
         let is_open = self.is_resumed && !matches!(self.source, Source::Cluster(Some(_)));
         (is_open && self.peek(now).step_ms() > 0).then(|| WallTime::trusted(now))
     }
@@ -124,7 +127,8 @@ impl Clock {
         if is_near(offset, self.host_offset) {
             return None;
         }
-        (self.stepped, self.is_settled, self.is_resumed) = (mono_ms(now), false, false);
+        (self.stepped, self.is_settled) = (mono_ms(now), false);
+        self.is_resumed &= offset.abs_diff(self.host_offset) <= DRIFT_MS;
         Some(offset.saturating_sub(std::mem::replace(&mut self.host_offset, offset)))
     }
 
@@ -373,6 +377,15 @@ mod tests {
         clock.settle(now).expect("it has lasted").apply(&mut stamp);
         assert_eq!(clock.read(now).age(stamp), SETTLE_MS as u64 + 5_000);
         assert_eq!(clock.after_downtime(now), None);
+    }
+
+    #[test]
+    fn a_downtime_stays_one_when_the_drift_is_corrected_but_not_after_a_jump() {
+        for (step, is_downtime) in [(5_000, true), (-5_000, true), (RESTART_MS, false)] {
+            let mut clock = Clock::after_run(at(0, YEAR), START);
+            assert_eq!(clock.observe(at(10, YEAR + step)), Some(step));
+            assert_eq!(clock.after_downtime(at(20, YEAR + step)).is_some(), is_downtime);
+        }
     }
 
     #[test]

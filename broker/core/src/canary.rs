@@ -166,6 +166,10 @@ pub enum Canary {
     AlteredTopicIgnoresCopy,
     /// A broker's retention and durability stop applying when it is removed or rebuilt.
     DefaultsLeaveWithBroker,
+    /// A broker forgets offsets, producers and deleted objects by its own settings, although another's keep them.
+    LifetimesAreLocal,
+    /// Any restart confirms the clock of the start before it.
+    RestartConfirmsClock,
     /// A `min.insync.replicas` that nobody chose stays as it was when the default changes.
     MinIsrIgnoresDefault,
     /// A broker without a session goes on deleting by the retention that it knows.

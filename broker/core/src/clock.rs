@@ -18,18 +18,70 @@ const CORRECTED_MS: i64 = 2_000;
 /// A broker records its time this often, so that the gap after a crash stays well within an ordinary restart's.
 const RECORD_MS: i64 = RESTART_MS / 4;
 
+/// The time of a start counts once this many later starts have confirmed it. One could be a second wrong clock.
+const CONFIRMATIONS: usize = 2;
+
+/// Without the seconds, a text stays the same while a step lasts.
+fn rounded(seconds: u64) -> humantime::FormattedDuration {
+    let seconds = if seconds < 120 { seconds } else { seconds / 60 * 60 };
+    humantime::format_duration(Duration::from_secs(seconds))
+}
+
 /// Tells an operator that the host's clock is so many seconds from the steady time.
 pub fn describe_step(seconds: u64) -> String {
-    // Without the seconds, the text stays the same while the step lasts.
-    let rounded = if seconds < 120 { seconds } else { seconds / 60 * 60 };
-    let (step, minutes) = (
-        humantime::format_duration(Duration::from_secs(rounded)),
-        SETTLE_MS / 60_000,
-    );
     format!(
-        "the host's clock is {step} away from the broker's earlier time or from that of most brokers, so nothing expires by it; \
-         correct it if it is wrong. After a long downtime, this ends by itself within {minutes} minutes"
+        "the host's clock is {} away from the broker's earlier time or from that of most brokers, so nothing expires by it; \
+         correct it if it is wrong",
+        rounded(seconds)
     )
+}
+
+/// Tells an operator why retention lags by so many seconds after a start.
+pub fn describe_downtime(seconds: u64) -> String {
+    format!(
+        "retention does not count a downtime of {} yet, in case the clock is wrong; it catches up within {} minutes, or over the next starts",
+        rounded(seconds),
+        SETTLE_MS / 60_000
+    )
+}
+
+/// What a broker records for its next start.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordedTime {
+    /// The steady time.
+    time_ms: i64,
+    /// The host's time at the starts that followed a downtime, and whose runs ended before it counted. The oldest is first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    unconfirmed_ms: Vec<i64>,
+}
+
+impl RecordedTime {
+    pub fn at(time_ms: i64) -> RecordedTime {
+        RecordedTime {
+            time_ms,
+            unconfirmed_ms: Vec::new(),
+        }
+    }
+
+    /// Adds a start. It confirms the earlier ones if the host's clock has advanced by [`SETTLE_MS`] since, and refutes those that lie
+    /// ahead of it. So a broker whose runs are all short follows its clock too, some starts behind.
+    fn with_start(mut self, host_ms: i64) -> RecordedTime {
+        let starts = &mut self.unconfirmed_ms;
+        starts.retain(|start| *start <= host_ms);
+        if let Some(last) = starts.last().filter(|_| Canary::RestartConfirmsClock.is_on()) {
+            self.time_ms = *last;
+        }
+        if starts
+            .last()
+            .is_none_or(|last| host_ms.saturating_sub(*last) >= SETTLE_MS)
+        {
+            starts.push(host_ms);
+        }
+        if starts.len() > CONFIRMATIONS {
+            self.time_ms = self.time_ms.max(starts.remove(0));
+        }
+        self
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,26 +149,42 @@ impl ClockVotes {
 #[derive(Debug)]
 pub struct NodeClock {
     clock: Clock,
-    /// The time that the data directory has.
-    recorded_ms: Option<i64>,
+    /// What the data directory has.
+    recorded: Option<RecordedTime>,
+    /// As in [`RecordedTime`], with this start.
+    unconfirmed_ms: Vec<i64>,
     /// The steady time rests on more than this host's clock, or nothing else could support it.
     is_supported: bool,
     is_directed: bool,
 }
 
 impl NodeClock {
-    /// `last_ms` is the time that the last run has recorded.
-    pub fn new(now: Now, last_ms: Option<i64>, is_in_cluster: bool) -> NodeClock {
-        let mut clock = last_ms.map_or_else(|| Clock::new(now), |ms| Clock::after_run(now, ms));
+    /// `recorded` is from the last run.
+    pub fn new(now: Now, recorded: Option<RecordedTime>, is_in_cluster: bool) -> NodeClock {
+        let last = recorded.clone().map(|it| it.with_start(now.wall_ms));
+        let mut clock = last
+            .as_ref()
+            .map_or_else(|| Clock::new(now), |it| Clock::after_run(now, it.time_ms));
         if is_in_cluster {
             clock.join_cluster();
         }
         NodeClock {
             clock,
-            recorded_ms: last_ms,
-            is_supported: last_ms.is_some() || !is_in_cluster,
+            is_supported: recorded.is_some() || !is_in_cluster,
+            recorded,
+            unconfirmed_ms: last.map(|it| it.unconfirmed_ms).unwrap_or_default(),
             is_directed: false,
         }
+    }
+
+    /// The seconds between the host's clock and the steady time.
+    pub fn gap_seconds(&mut self, now: Now) -> u64 {
+        self.clock.read(now).step_ms().unsigned_abs() / 1000
+    }
+
+    /// Whether there is a gap that a downtime explains.
+    pub fn is_after_downtime(&self, now: Now) -> bool {
+        self.clock.after_downtime(now).is_some()
     }
 
     /// What each shard starts with.
@@ -162,12 +230,24 @@ impl NodeClock {
     }
 
     /// The time to record for the next start, if the recorded one is outdated.
-    pub fn poll_record(&mut self, now: Now) -> Option<i64> {
+    pub fn poll_record(&mut self, now: Now) -> Option<RecordedTime> {
         self.clock.settle(now);
-        let steady = self.clock.read(now).steady();
-        let is_current = |ms: i64| (0..RECORD_MS).contains(&steady.saturating_sub(ms));
-        (self.is_supported && !self.recorded_ms.is_some_and(is_current))
-            .then(|| *self.recorded_ms.insert(steady))
+        if !self.is_after_downtime(now) {
+            self.unconfirmed_ms.clear();
+        }
+        let time_ms = self.clock.read(now).steady();
+        let is_current = self.recorded.as_ref().is_some_and(|it| {
+            (0..RECORD_MS).contains(&time_ms.saturating_sub(it.time_ms))
+                && it.unconfirmed_ms == self.unconfirmed_ms
+        });
+        if is_current || !self.is_supported {
+            return None;
+        }
+        self.recorded = Some(RecordedTime {
+            time_ms,
+            unconfirmed_ms: self.unconfirmed_ms.clone(),
+        });
+        self.recorded.clone()
     }
 }
 
@@ -184,6 +264,10 @@ mod tests {
             mono: ms.cast_unsigned() * 1_000_000,
             wall_ms: START + ms + error,
         }
+    }
+
+    fn recorded(time_ms: i64) -> Option<RecordedTime> {
+        Some(RecordedTime::at(time_ms))
     }
 
     fn agreed(registered: u32, votes: &[(i64, bool)]) -> Option<AgreedTime> {
@@ -230,7 +314,7 @@ mod tests {
             (None, -MONTH),
             (Some(START), 300_000),
         ] {
-            let mut clock = NodeClock::new(at(0, error), last_ms, true);
+            let mut clock = NodeClock::new(at(0, error), last_ms.map(RecordedTime::at), true);
             assert_eq!(
                 clock.on_agreed(at(0, error), AgreedTime::Majority(START)),
                 Some(START)
@@ -241,13 +325,13 @@ mod tests {
                     None
                 );
             }
-            assert_eq!(clock.poll_record(at(MONTH, error)), Some(START + MONTH));
+            assert_eq!(clock.poll_record(at(MONTH, error)), recorded(START + MONTH));
         }
     }
 
     #[test]
     fn a_right_clock_is_left_alone_however_late_the_responses_are() {
-        let mut clock = NodeClock::new(at(0, 0), Some(START - 60_000), true);
+        let mut clock = NodeClock::new(at(0, 0), recorded(START - 60_000), true);
         assert_eq!(
             clock.on_agreed(at(0, 0), AgreedTime::Majority(START)),
             Some(START)
@@ -265,7 +349,7 @@ mod tests {
 
     #[test]
     fn a_broker_that_was_down_for_a_month_takes_the_time_at_once() {
-        let mut clock = NodeClock::new(at(0, 0), Some(START - MONTH), true);
+        let mut clock = NodeClock::new(at(0, 0), recorded(START - MONTH), true);
         assert!(!clock.vote(at(0, 0)).is_stable);
         assert_eq!(
             clock.on_agreed(at(5, 0), AgreedTime::Majority(START)),
@@ -286,12 +370,66 @@ mod tests {
 
     #[test]
     fn a_single_node_records_a_jump_only_once_it_has_lasted() {
-        let mut clock = NodeClock::new(at(0, MONTH), Some(START), false);
-        assert_eq!(clock.poll_record(at(0, MONTH)), None);
-        assert_eq!(clock.poll_record(at(RECORD_MS, MONTH)), Some(START + RECORD_MS));
+        let mut clock = NodeClock::new(at(0, MONTH), recorded(START), false);
+        for ms in [0, RECORD_MS] {
+            assert_eq!(clock.poll_record(at(ms, MONTH)).unwrap().time_ms, START + ms);
+            assert_eq!(clock.poll_record(at(ms + 1, MONTH)), None);
+            assert!(clock.is_after_downtime(at(ms, MONTH)));
+        }
         assert_eq!(
             clock.poll_record(at(SETTLE_MS, MONTH)),
-            Some(START + SETTLE_MS + MONTH)
+            recorded(START + SETTLE_MS + MONTH)
+        );
+    }
+
+    /// The time that a broker goes by after runs of a second, which begin at these times of its host. All count from `START`.
+    fn after_short_runs(starts: &[i64], is_in_cluster: bool) -> i64 {
+        let (mut record, mut steady) = (recorded(START), START);
+        for start in starts {
+            let mut clock = NodeClock::new(at(0, *start), record.clone(), is_in_cluster);
+            steady = clock.vote(at(0, *start)).steady_ms;
+            record = clock.poll_record(at(0, *start)).or(record);
+            assert_eq!(clock.poll_record(at(1_000, *start)), None);
+        }
+        steady - START
+    }
+
+    #[test]
+    fn short_runs_follow_a_clock_that_later_starts_confirm() {
+        const DAY: i64 = 86_400_000;
+        let every = |ms: i64, count: i64| (0..count).map(|run| MONTH + run * ms).collect::<Vec<_>>();
+        for (case, starts, expected) in [
+            ("once a day", every(DAY, 6), MONTH + 3 * DAY),
+            ("every minute", every(60_000, 91), MONTH + 90 * 60_000),
+            ("a crash loop with a wrong clock", every(1_000, 3_000), 0),
+            ("two wrong clocks", vec![MONTH, 12 * MONTH], 0),
+            ("a corrected clock", vec![MONTH, MONTH + DAY, DAY, 2 * DAY], 0),
+            (
+                "a jump after short runs",
+                vec![DAY, 2 * DAY, 3 * DAY, MONTH],
+                2 * DAY,
+            ),
+        ] {
+            for is_in_cluster in [false, true] {
+                assert_eq!(after_short_runs(&starts, is_in_cluster), expected, "{case}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_start_that_other_clocks_dispute_is_no_downtime_and_is_never_confirmed() {
+        let mut clock = NodeClock::new(at(0, MONTH), recorded(START), true);
+        assert_ne!(clock.poll_record(at(0, MONTH)), recorded(START));
+        clock.on_agreed(at(0, MONTH), AgreedTime::Earliest(START));
+        assert!(!clock.is_after_downtime(at(0, MONTH)));
+        assert_eq!(clock.poll_record(at(0, MONTH)), recorded(START));
+    }
+
+    #[test]
+    fn the_record_of_0_7_0_is_read() {
+        assert_eq!(
+            serde_json::from_str(r#"{"format":1,"time_ms":5}"#).ok(),
+            recorded(5)
         );
     }
 }

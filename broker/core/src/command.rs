@@ -46,6 +46,8 @@ pub enum ControlCommand {
     Throttle(u64),
     /// The controller's verdict has changed.
     SlowBroker(Option<ringfence_protocol::slow_broker::SlowBroker>),
+    /// They precede the topics of their update.
+    Lifetimes(crate::settings::lifetimes::Lifetimes),
     Unreached(crate::metadata::unreached::UnreachedBrokers),
     /// The planned handovers that the controller lists. It precedes the topics of its update.
     Handovers(Arc<[PlannedHandover]>),

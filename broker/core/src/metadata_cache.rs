@@ -19,11 +19,12 @@ use crate::metadata::unreached::UnreachedBrokers;
 use crate::scenario::ArmedScenarios;
 use crate::security::SecurityState;
 use crate::settings::group::GroupOverrides;
+use crate::settings::lifetimes::Lifetimes;
 use crate::settings::listeners::shard_listener_names;
 use crate::settings::live::LiveSettings;
 use crate::settings::security::needs_state;
 use crate::settings::share::ShareSettings;
-use crate::settings::{Config, GroupConfig};
+use crate::settings::{Config, GroupConfig, tier};
 use crate::space::DiskSpace;
 use crate::table::Map;
 use crate::tuning::Tuning;
@@ -94,6 +95,7 @@ pub(crate) struct MetadataCache {
     shard_count: u16,
     tuning: Tuning,
     live: Arc<LiveSettings>,
+    lifetimes: Lifetimes,
     scenarios: Option<Arc<ArmedScenarios>>,
     /// Names of the shard's listeners, by index.
     listener_names: Vec<String>,
@@ -137,6 +139,7 @@ impl MetadataCache {
             shard_count,
             tuning,
             scenarios: None,
+            lifetimes: Lifetimes::default(),
             live: Arc::new(LiveSettings::of(Config {
                 node_id: node.node,
                 ..Config::clone(&node.config)
@@ -229,10 +232,35 @@ impl MetadataCache {
         self.live.config()
     }
 
-    /// How long this broker's bucket keeps a deleted topic that has no settings of its own; 0 without a bucket.
+    pub(crate) fn set_lifetimes(&mut self, lifetimes: Lifetimes) {
+        self.lifetimes = lifetimes;
+    }
+
+    pub(crate) fn lifetimes(&self) -> Lifetimes {
+        self.lifetimes
+    }
+
+    pub(crate) fn offsets_retention_ms(&self) -> i64 {
+        let agreed = i64::try_from(self.lifetimes.offsets_ms).unwrap_or(i64::MAX);
+        agreed.max(self.group_config().retention_ms)
+    }
+
+    pub(crate) fn producer_expiry_ms(&self) -> u64 {
+        self.lifetimes
+            .producers_ms
+            .max(self.settings().producer_expiry_ms)
+    }
+
+    /// The bucket's grace period for a topic with these `own` settings.
+    pub(crate) fn grace_ms<'a>(&'a self, own: impl Fn(&str) -> Option<&'a str>) -> u64 {
+        let least = own(tier::GRACE).map_or(self.lifetimes.grace_ms, |_| 0);
+        tier::grace_ms(own, &self.settings().given).max(least)
+    }
+
+    /// How long the bucket keeps a deleted topic that has no settings of its own; 0 without a bucket.
     pub(crate) fn default_grace_ms(&self) -> u64 {
-        let of_bucket = |_| crate::settings::tier::grace_ms(|_| None, &self.node.config.given);
-        self.settings().tier.url.as_ref().map_or(0, of_bucket)
+        let url = self.settings().tier.url.as_ref();
+        url.map_or(0, |_| self.grace_ms(|_| None))
     }
 
     pub(crate) fn scenarios(&self) -> Option<&ArmedScenarios> {

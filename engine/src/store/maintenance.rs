@@ -159,6 +159,12 @@ impl Store {
         self.retention.renew_lease(now, until);
     }
 
+    /// Replaces the configured `producer_expiry_ms`.
+    #[doc(hidden)]
+    pub fn set_producer_expiry(&mut self, expiry_ms: u64) {
+        self.cfg.producer_expiry_ms = expiry_ms;
+    }
+
     /// Whether the lease of [`Self::lease_settings`] allows deletions now.
     #[doc(hidden)]
     #[must_use]

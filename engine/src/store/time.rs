@@ -18,6 +18,15 @@ impl Store {
         self.settle_clock(now);
     }
 
+    /// See [`Clock::after_downtime`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_after_downtime(&self, now: Now) -> bool {
+        self.clock
+            .as_ref()
+            .is_some_and(|it| it.after_downtime(now).is_some())
+    }
+
     /// The time that retention goes by. A disk that is short of space cannot wait until a long downtime is certain.
     pub(super) fn retention_time(&mut self, now: Now) -> WallTime {
         let time = self.wall_time(now);

@@ -62,6 +62,7 @@ fn a_deletion_that_nobody_chose_is_caught() {
     for (canary, variant) in [
         (Bug::Broker(Canary::OwnClockOutvotesMajority), &["one clock"]),
         (Bug::Engine(Engine::TrustsClockAtStart), &["all clocks"]),
+        (Bug::Broker(Canary::RestartConfirmsClock), &["all clocks"]),
         (Bug::Broker(Canary::AbsenceShortensRetention), &["absent setting"]),
         (
             Bug::Engine(Engine::DefaultRetentionTrustsTimestamps),
@@ -81,6 +82,15 @@ fn producers_that_expire_before_the_cluster_tells_the_time_are_caught() {
     assert_mode_catches(
         Bug::Engine(Engine::TrustsClockAtStart),
         scripted(Scenario::Unchosen, &["no recorded time"]),
+        "has forgotten the producers",
+    );
+}
+
+#[test]
+fn an_expiry_by_one_brokers_setting_is_caught() {
+    assert_mode_catches(
+        Bug::Broker(Canary::LifetimesAreLocal),
+        scripted(Scenario::Unchosen, &["short lifetime"]),
         "has forgotten the producers",
     );
 }

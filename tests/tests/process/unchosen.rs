@@ -195,29 +195,37 @@ fn a_timestamp_may_be_an_hour_ahead() {
     assert_eq!(produce(&broker, "t", now_ms() + 4_000_000), INVALID_TIMESTAMP);
 }
 
-#[test]
-fn a_clock_that_has_jumped_since_the_last_run_expires_nothing_and_is_a_problem() {
-    let dir = scratch();
-    let mut broker = start_with_flag(&dir);
+/// Restarts the broker as if these many days had passed since its recorded time, and since its short runs after that.
+fn restart_after(broker: &mut Broker, days: i64, short_runs: &[i64]) {
     broker.kill();
     let file = broker.setup.data.join("clock.json");
-    let recorded = fs::read(&file).unwrap();
-    let mut earlier: Value = serde_json::from_slice(&recorded).unwrap();
-    earlier["time_ms"] = (now_ms() - 30 * DAY_MS).into();
-    fs::write(&file, earlier.to_string()).unwrap();
-    broker = broker.setup.start();
+    let mut record: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+    let ago = |days: &i64| now_ms() - days * DAY_MS;
+    record["time_ms"] = ago(&days).into();
+    record["unconfirmed_ms"] = short_runs.iter().map(ago).collect();
+    fs::write(&file, record.to_string()).unwrap();
+    *broker = broker.setup.start();
+}
+
+#[test]
+fn a_downtime_is_no_problem_and_counts_once_later_starts_confirm_it() {
+    const PROBLEM: &str = "the host's clock is";
+    let dir = scratch();
+    let mut broker = start_with_flag(&dir);
+    restart_after(&mut broker, 30, &[]);
     broker.run("config set log.retention.hours=24", "");
-    wait_until("the problem", || {
-        broker.shown(&["cluster"]).contains("the host's clock is")
-    });
     let_retention_run(&broker);
     assert_eq!(log_start(&broker, "t"), 0);
+    assert!(broker.output().contains("does not count a downtime of"));
+    assert!(!broker.shown(&["cluster"]).contains(PROBLEM));
 
-    broker.kill();
-    fs::write(&file, recorded).unwrap();
-    broker = broker.setup.start();
+    restart_after(&mut broker, 30, &[2, 1]);
     wait_deleted(&broker);
-    assert!(!broker.shown(&["cluster"]).contains("the host's clock is"));
+    assert!(!broker.shown(&["cluster"]).contains(PROBLEM));
+
+    // No downtime makes a clock go back.
+    restart_after(&mut broker, -30, &[]);
+    wait_until("the problem", || broker.shown(&["cluster"]).contains(PROBLEM));
 }
 
 #[test]

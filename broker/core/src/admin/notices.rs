@@ -1,4 +1,4 @@
-//! What the controller says about brokers and handovers. The shards hear of it only when it changes.
+//! What the controller says about brokers, lifetimes and handovers. The shards hear of it only when it changes.
 
 use std::sync::Arc;
 
@@ -9,11 +9,13 @@ use crate::command::ControlCommand;
 use crate::metadata::drives::FailedDrives;
 use crate::metadata::unreached::UnreachedBrokers;
 use crate::metadata::view::Records;
+use crate::settings::lifetimes::Lifetimes;
 
 pub(super) struct Notices {
     pub(super) slow: Option<SlowBroker>,
     failed_drives: FailedDrives,
     unreached: UnreachedBrokers,
+    lifetimes: Lifetimes,
     has_handovers: bool,
 }
 
@@ -23,6 +25,7 @@ impl Notices {
             slow: records.slow_broker(),
             failed_drives: records.failed_drives().clone(),
             unreached: records.unreached().clone(),
+            lifetimes: records.lifetimes(),
             has_handovers: !records.handovers().is_empty(),
         }
     }
@@ -33,6 +36,9 @@ impl Notices {
             commands.extend(to_all(shards, || {
                 ControlCommand::Unreached(records.unreached().clone())
             }));
+        }
+        if records.lifetimes() != self.lifetimes {
+            commands.extend(to_all(shards, || ControlCommand::Lifetimes(records.lifetimes())));
         }
         let has_handovers = self.has_handovers || !records.handovers().is_empty();
         if has_handovers {

@@ -23,8 +23,9 @@ use crate::metadata::records::encode;
 use crate::metadata::topic::Topic;
 use crate::settings::agreement::{self, EXTRAS, Extra, RULES, Rule, combine};
 use crate::settings::compaction::POLICY;
-use crate::settings::deletion::limit_keys;
+use crate::settings::deletion::{TOPIC_DELETION, limit_keys};
 use crate::settings::goal::{DEFAULT_FACTOR, DEFAULT_REPLICAS, Factors, MIN_ISR, OFFSETS_FACTOR};
+use crate::settings::lifetimes::Lifetimes;
 use crate::settings::live::{LiveSettings, Scope};
 use crate::settings::min_isr::MinIsrDefault;
 use crate::settings::{
@@ -33,7 +34,7 @@ use crate::settings::{
 use crate::wire::Profile;
 use crate::{Canary, NodeId};
 
-const DIFFERENT: &str = "brokers differ in a topic default, and all use this value; configure them alike";
+const DIFFERENT: &str = "brokers differ in a default, and all use this value; configure them alike";
 const PARTITIONS: &str = "num.partitions";
 const TIMESTAMP_TYPE: &str = "message.timestamp.type";
 
@@ -216,12 +217,12 @@ impl ClusterDefaults {
         for key in kept_keys() {
             let cluster = self.of_cluster(key);
             self.kept.release(key, cluster, self.of_members(key));
-            if let Some((kept, rule)) = self.kept.get(key, cluster).zip(agreement::rule(key)) {
+            if let Some(kept) = self.kept.get(key, cluster) {
                 tracing::warn!(
                     setting = key,
-                    value = rule.show_rank(kept.rank),
+                    value = agreement::show(key, kept.rank),
                     node = kept.holder.node.0,
-                    "keeping the topic default of a broker that was removed or rebuilt; choose one with `ringfence config set`"
+                    "keeping the default of a broker that was removed or rebuilt; choose one with `ringfence config set`"
                 );
             }
         }
@@ -366,6 +367,18 @@ impl ClusterDefaults {
     /// The same for `num.partitions`.
     pub(super) fn partitions(&self, own: u32) -> u32 {
         own.max(self.prevailing(PARTITIONS).unwrap_or(0) as u32)
+    }
+
+    pub(super) fn lifetimes(&self) -> Lifetimes {
+        Lifetimes::of(|key| {
+            self.prevailing(key)
+                .filter(|_| !Canary::LifetimesAreLocal.is_on())
+        })
+    }
+
+    /// Whether no broker has turned the deletion of topics off.
+    pub(super) fn allows_deletion(&self) -> bool {
+        self.prevailing(TOPIC_DELETION).is_none_or(|rank| rank == 0)
     }
 
     /// Logs the brokers whose defaults are overruled.

@@ -314,6 +314,7 @@ impl Controller {
             failed_drives: self.brokers.failed_drives(),
             unreached: self.brokers.newcomers().unreached().clone(),
             prevailing: self.defaults.prevailing_over(node),
+            lifetimes: self.defaults.lifetimes(),
             handovers: self.elections.handovers_for(node, |at| self.record(at)),
             ..MetadataPage::default()
         }

@@ -15,6 +15,8 @@ use crate::settings::Holder;
 use crate::settings::agreement::{combine, excess};
 use crate::settings::deletion::limit_keys;
 use crate::settings::goal::{DEFAULT_FACTOR, MIN_ISR, OFFSETS_FACTOR};
+use crate::settings::lifetimes::OFFSETS_RETENTION;
+use crate::settings::tier::GRACE;
 use crate::{Canary, NodeId};
 
 /// Key of [`KeptDefaults`].
@@ -31,7 +33,7 @@ const DURABILITY: [&str; 5] = [
 
 /// All settings that are kept.
 pub(super) fn kept_keys() -> impl Iterator<Item = &'static str> {
-    limit_keys().chain(DURABILITY)
+    limit_keys().chain([OFFSETS_RETENTION, GRACE]).chain(DURABILITY)
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

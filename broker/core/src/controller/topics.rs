@@ -507,10 +507,9 @@ impl Controller {
         request: &DeleteTopic,
         out: &mut Outbox,
     ) -> Result<Outcome> {
-        self.settings
-            .limits
-            .check_deletion()
-            .map_err(|error| refuse(&error))?;
+        let mut limits = self.settings.limits;
+        limits.deletion &= self.defaults.allows_deletion();
+        limits.check_deletion().map_err(|error| refuse(&error))?;
         let stored = self.find(&request.name)?;
         let topic = &stored.topic;
         authorize_deletion(topic).map_err(|error| refuse(&error))?;

@@ -306,7 +306,7 @@ impl Group {
             None => empty_since
                 .into_iter()
                 .chain([value.commit_ms])
-                .all(|since| has_passed(env.config.retention_ms, since)),
+                .all(|since| has_passed(env.metadata.offsets_retention_ms(), since)),
         };
         state.offsets.delete_where(&mut cx, |topic, value| {
             !subscribed.contains(topic) && is_expired(value)

@@ -44,9 +44,12 @@ impl Rig {
             .iter()
             .map(|(key, value)| (key.to_string(), value.to_string()))
             .collect();
-        let mut metadata = MetadataCache::new(NodeInfo::default());
-        metadata.put_topic(rig::topic(1, 4, &[]));
         let settings = Config::of(&settings);
+        let mut metadata = MetadataCache::new(NodeInfo {
+            config: settings.clone().into(),
+            ..NodeInfo::default()
+        });
+        metadata.put_topic(rig::topic(1, 4, &[]));
         let mut rig = Rig {
             coordinator: GroupCoordinator::new(settings.groups, Budgets::new(settings.memory).groups),
             metadata,
@@ -426,6 +429,23 @@ fn offsets_expire_once_nobody_subscribes() {
         rig.call("g", GroupRequest::Describe).unwrap_err(),
         GroupError::GROUP_NOT_FOUND
     );
+}
+
+#[test]
+fn offsets_stay_for_the_longest_retention_of_all_brokers() {
+    for (own, of_others) in [("1", 3), ("3", 1)] {
+        let mut rig = Rig::expiring(own);
+        let agreed = crate::settings::lifetimes::Lifetimes::of(|_| Some(of_others));
+        rig.metadata.set_lifetimes(agreed);
+        rig.commit("g", OUTSIDER, 3).unwrap();
+        rig.run(170_000);
+        assert_eq!(rig.committed("g"), 3);
+        rig.run(20_000);
+        assert_eq!(
+            rig.call("g", GroupRequest::Describe).unwrap_err(),
+            GroupError::GROUP_NOT_FOUND
+        );
+    }
 }
 
 impl Rig {

@@ -14,6 +14,7 @@ use crate::TopicId;
 use crate::metadata::unreached::UnreachedBrokers;
 use crate::settings::goal::ReplicaGoal;
 use crate::settings::held::HeldChange;
+use crate::settings::lifetimes::Lifetimes;
 use crate::settings::{Inherited, TopicConfig, TopicSettings};
 
 #[derive(Debug, Clone, Default)]
@@ -38,6 +39,7 @@ pub struct MetadataPage {
     pub unreached: UnreachedBrokers,
     pub failed_drives: FailedDrives,
     pub prevailing: PrevailingDefaults,
+    pub lifetimes: Lifetimes,
     /// All that concern the broker, in the order of their partitions.
     pub handovers: Vec<PlannedHandover>,
 }

@@ -152,7 +152,7 @@ pub enum TopicError {
     Assignment(String),
     #[error("a replica assignment already determines partition count and replication factor; omit those")]
     Counted,
-    #[error("topic deletion is disabled (delete.topic.enable=false)")]
+    #[error("topic deletion is disabled (delete.topic.enable=false on a broker)")]
     NoDeletion,
     #[error("topic '{0}' is protected: set its deletion.protection to false first")]
     Protected(String),

@@ -17,6 +17,7 @@ use crate::metadata::stamp::{Notice, Stamp};
 use crate::metadata::topic::Topic;
 use crate::metadata::unreached::UnreachedBrokers;
 use crate::settings::TopicSettings;
+use crate::settings::lifetimes::Lifetimes;
 use crate::{Canary, NodeId, TopicId};
 
 /// The name of the metric for [`Records::unreconciled`], which `ringfence cluster` shows too.
@@ -44,6 +45,7 @@ pub(crate) struct Records {
     is_suspended: bool,
     revision: u64,
     prevailing: PrevailingDefaults,
+    lifetimes: Lifetimes,
     slow: Option<SlowBroker>,
     unreached: UnreachedBrokers,
     handovers: Vec<PlannedHandover>,
@@ -112,6 +114,7 @@ impl Records {
         if page.is_last {
             (self.prevailing, self.slow, self.failed_drives) =
                 (page.prevailing, page.slow, page.failed_drives);
+            self.lifetimes = page.lifetimes;
             (self.unreached, self.handovers) = (page.unreached, page.handovers);
             (self.notice, self.revision) = (page.notice.unwrap_or_default(), page.store_revision);
         }
@@ -159,6 +162,10 @@ impl Records {
 
     pub(super) fn prevailing_defaults(&self) -> &PrevailingDefaults {
         &self.prevailing
+    }
+
+    pub(crate) fn lifetimes(&self) -> Lifetimes {
+        self.lifetimes
     }
 
     pub(crate) fn failed_drives(&self) -> &FailedDrives {

@@ -6,6 +6,7 @@
 use std::sync::LazyLock;
 
 use super::compaction::POLICY;
+use super::deletion::TOPIC_DELETION;
 use super::topic::{Ranking, TOPIC_KEYS, TopicKey};
 use super::{Config, KEYS, TopicConfig, TopicSettings};
 use crate::Canary;
@@ -43,6 +44,12 @@ pub(crate) static EXTRAS: LazyLock<Vec<Extra>> = LazyLock::new(|| {
 /// The rule for the default of a topic setting.
 pub fn rule(key: &str) -> Option<Rule> {
     topic_rules().find(|rule| rule.key == key)
+}
+
+/// The value of any agreed setting that has this rank.
+pub(crate) fn show(key: &str, rank: u64) -> Option<String> {
+    let of_extra = || Some(EXTRAS.iter().find(|extra| extra.key == key)?.show(rank));
+    rule(key).map(|rule| rule.show_rank(rank)).or_else(of_extra)
 }
 
 /// The rank that applies among these: it keeps every record that any of them keeps. That is the largest, except for the
@@ -136,6 +143,7 @@ impl Extra {
     pub(crate) fn show(&self, rank: u64) -> String {
         match &self.kind {
             Kind::Topic(rule) => rule.show_rank(rank),
+            Kind::Broker(_) if self.key == TOPIC_DELETION => (rank == 0).to_string(),
             Kind::Broker(_) => rank.to_string(),
         }
     }

@@ -4,6 +4,8 @@ use super::live::Overrides;
 use super::topic::{TOPIC_KEYS, TopicKey};
 use super::{TopicConfig, TopicConfigError, TopicSettings, agreement};
 
+pub(crate) const TOPIC_DELETION: &str = "delete.topic.enable";
+
 /// How a change of a setting can delete records that are stored already. Every topic setting declares it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Deletes {

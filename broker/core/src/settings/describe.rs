@@ -184,7 +184,7 @@ impl BrokerEntry {
     }
 }
 
-/// With those of tiering, which lose no record and so need no agreement between brokers.
+/// With those of tiering, which topics do not inherit from other brokers.
 fn defaults_of(topic_key: &str) -> impl Iterator<Item = &'static Key> {
     let of_tiering = match topic_key {
         super::tier::GRACE => Key::find(topic_key),

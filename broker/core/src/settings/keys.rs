@@ -11,6 +11,7 @@ use ringfence_protocol::sasl::Mechanism;
 use super::key::Parser::{Check, Field, Part};
 use super::key::ValueType::{Boolean, Int, List, Long, Password, Text};
 use super::key::{Key, key, topic_default};
+use super::lifetimes::{MINUTE_MS, OFFSETS_RETENTION, PRODUCER_EXPIRATION, TRANSACTIONAL_ID_EXPIRATION};
 use super::listeners::{set_advertised, set_listeners};
 use super::parse::{
     INT_MAX, LONG_MAX, cores, directories, directory, metadata, non_empty, number, put, put_number, truth,
@@ -33,7 +34,7 @@ pub const KEYS: &[Key] = &[
         Field(|s, v| put(&mut s.is_disposable, truth(v)?))),
     key("metadata.log.dir", Text, None,
         "A directory on another disk, preferably a mirrored system disk, by which the broker notices that a drive is not mounted. With several drives, it also holds the broker's identity and metadata, which are otherwise on the first drive.",
-        Field(|s, v| put(&mut s.metadata_dir, (!v.is_empty()).then(|| PathBuf::from(v))))),
+        Field(|s, v| put(&mut s.metadata_dir, (!v.is_empty()).then(|| super::parse::path(v)).transpose()?))),
     key("log.journal.dir", Text, None,
         "Directory for the journal, usually on a faster device. An existing journal is moved there at startup. Default: its current location.",
         Field(|s, v| put(&mut s.journal_dir, Some(directory(v)?)))),
@@ -222,9 +223,10 @@ pub const KEYS: &[Key] = &[
         "Default replication factor; 0 means three, of which those that lack a broker are added when it joins.",
         Field(|s, v| put_number(&mut s.cluster.replication_factor, v, 0, 100)))
         .agreed(104, |s| s.cluster.replication_factor.into()).live(),
-    key("delete.topic.enable", Boolean, Some("true"),
-        "Whether topics can be deleted. In a cluster, the controller's value applies.",
-        Field(|s, v| put(&mut s.cluster.deletion, truth(v)?))),
+    key(super::deletion::TOPIC_DELETION, Boolean, Some("true"),
+        "Whether topics can be deleted. In a cluster, every broker must allow it.",
+        Field(|s, v| put(&mut s.cluster.deletion, truth(v)?)))
+        .agreed(116, |s| (!s.cluster.deletion).into()),
     key("auto.leader.rebalance.enable", Boolean, Some("true"),
         "Whether leadership returns to preferred replicas automatically.",
         Field(|s, v| put(&mut s.cluster.rebalance, truth(v)?))),
@@ -309,9 +311,10 @@ pub const KEYS: &[Key] = &[
         "Memory for tiered storage on each shard that owns partitions: half for uploads, and half for the cache of downloads.",
         Field(|s, v| put_number(&mut s.tier.memory_bytes, v, 1 << 18, 1 << 40))),
     key(super::tier::GRACE, Long, Some("86400000"),
-        "Default of the topic setting. Use the same value on all brokers.",
+        "Default of the topic setting.",
         Field(|s, v| put_number(&mut s.tier.grace_ms, v, 0, LONG_MAX)))
-        .keeping(|s| s.tier.grace_ms),
+        .keeping(|s| s.tier.grace_ms)
+        .agreed(113, |s| tier::grace_ms(|_| None, &s.given)).live(),
     key("remote.log.manager.copy.max.bytes.per.second", Long, Some("9223372036854775807"),
         "Bytes per second that this broker uploads. Its shards get equal parts.",
         Field(|s, v| put_number(&mut s.tier.copy_rate, v, 1, LONG_MAX))),
@@ -334,9 +337,10 @@ pub const KEYS: &[Key] = &[
     key("log.validate.compressed.batches", Boolean, Some("true"),
         "Whether compressed batches are decompressed to check their records; false trusts their headers.",
         Field(|s, v| put(&mut s.validates_compressed, truth(v)?))),
-    key("producer.id.expiration.ms", Int, Some("86400000"),
+    key(PRODUCER_EXPIRATION, Int, Some("86400000"),
         "Time without a write after which a partition forgets an idempotent producer.",
-        Field(|s, v| put_number(&mut s.producer_expiry_ms, v, 1, INT_MAX))),
+        Field(|s, v| put_number(&mut s.producer_expiry_ms, v, 1, INT_MAX)))
+        .agreed(114, |s| s.producer_expiry_ms),
     key("max.producers.per.partition", Int, Some("1000000"),
         "Maximum idempotent producers per partition; new ones are refused beyond it.",
         Field(|s, v| put_number(&mut s.max_producers, v, 1, 10_000_000))),
@@ -474,9 +478,10 @@ pub const KEYS: &[Key] = &[
     key("transaction.max.timeout.ms", Int, Some("900000"),
         "Longest transaction.timeout.ms that a producer may choose.",
         Field(|s, v| put_number(&mut s.transactions.max_timeout_ms, v, 1, INT_MAX))).live(),
-    key("transactional.id.expiration.ms", Int, Some("604800000"),
+    key(TRANSACTIONAL_ID_EXPIRATION, Int, Some("604800000"),
         "How long a transactional id is kept after its last transaction.",
-        Field(|s, v| put_number(&mut s.transactions.id_expiration_ms, v, 1, INT_MAX))),
+        Field(|s, v| put_number(&mut s.transactions.id_expiration_ms, v, 1, INT_MAX)))
+        .agreed(115, |s| s.transactions.id_expiration_ms),
     key("group.lag.interval.ms", Int, Some("10000"),
         "How often the lag of groups is measured for /metrics; 0 turns it off.",
         Field(|s, v| put_number(&mut s.group_lag_interval_ms, v, 0, INT_MAX))),
@@ -489,10 +494,11 @@ pub const KEYS: &[Key] = &[
     key("offsets.partition.max.groups", Int, Some("10000"),
         "Most groups in each of the 50 partitions of __consumer_offsets; new groups beyond it are refused.",
         Field(|s, v| put_number(&mut s.groups.max_groups, v, 1, INT_MAX))),
-    key("offsets.retention.minutes", Int, Some("10080"),
+    key(OFFSETS_RETENTION, Int, Some("10080"),
         "How long offsets are kept once no member of their group subscribes to their topic.",
         Field(|s, v| put(&mut s.groups.retention_ms, number::<i64>(v, 1, INT_MAX)? * 60_000)))
-        .keeping(|s| s.groups.retention_ms.unsigned_abs()),
+        .keeping(|s| s.groups.retention_ms.unsigned_abs())
+        .agreed(112, |s| s.groups.retention_ms.unsigned_abs() / MINUTE_MS).live(),
     key("offsets.retention.check.interval.ms", Long, Some("600000"),
         "How often expired offsets and empty groups are removed.",
         Field(|s, v| put_number(&mut s.groups.retention_check_ms, v, 1, INT_MAX)))

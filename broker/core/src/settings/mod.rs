@@ -30,6 +30,7 @@ mod key;
 mod keys;
 mod layer;
 mod layering;
+pub mod lifetimes;
 pub mod listeners;
 pub mod live;
 pub mod log_levels;
@@ -52,7 +53,7 @@ pub mod units;
 
 pub use config::{ClusterConfig, Config, Cores, Limits, MetadataChoice};
 pub use draft::Draft;
-pub use environment::ENV_PREFIX;
+pub use environment::{ENV_PREFIX, Environment};
 pub use error::ConfigError;
 pub use exposure::Exposure;
 pub use foreign::is_alias;

@@ -109,6 +109,10 @@ impl Shard {
             ControlCommand::EndHandovers => self.handovers.on_updated(&self.metadata),
             ControlCommand::FailedDrives(drives) => self.metadata.set_failed_drives(drives),
             ControlCommand::SlowBroker(slow) => self.metadata.set_slow_broker(slow),
+            ControlCommand::Lifetimes(lifetimes) => {
+                self.metadata.set_lifetimes(lifetimes);
+                self.store.set_producer_expiry(self.metadata.producer_expiry_ms());
+            }
             ControlCommand::Unreached(brokers) => {
                 self.stats
                     .unreached

@@ -79,8 +79,10 @@ impl Shard {
             let job = Job::Measure(TopicSizes::default());
             self.sweep(now, Sweep::new(job, self.partitions.keys().copied()), out);
         }
-        let step_ms = self.store.wall_time(now).step_ms().unsigned_abs();
-        self.stats.clock_step_seconds.set(step_ms / 1000);
+        let gap = self.store.wall_time(now).step_ms().unsigned_abs() / 1000;
+        let downtime = if self.store.is_after_downtime(now) { gap } else { 0 };
+        self.stats.uncounted_downtime_seconds.set(downtime);
+        self.stats.clock_step_seconds.set(gap - downtime);
         self.stats.groups.set(self.groups.group_count() as u64);
         self.stats.share_sessions.set(self.shares.session_count() as u64);
         self.produces.memory().measure(&self.store);

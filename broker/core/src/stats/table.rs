@@ -172,7 +172,8 @@ define_metrics! {
     Counter faults_fired "Disk operations hit by an injected fault.";
     Gauge write_shortage by shard "1 while the shard lacks space, inodes, quota, descriptors or a writable file system for new records.";
     Gauge written_once_percent by shard "Share of the latest bytes in segments that bypassed the journal.";
-    Gauge clock_step_seconds by shard "How far the host's clock is from the time that retention goes by.";
+    Gauge clock_step_seconds by shard "How far the host's clock is from the time that retention goes by, unless a downtime explains that.";
+    Gauge uncounted_downtime_seconds by shard "Downtime before this start that retention does not count yet, because the clock might be wrong.";
     Gauge partitions_below_default_factor "Partitions led here that have fewer replicas than the default replication factor that their topic was created with.";
     Gauge partitions_with_quorum "Partitions led here whose commits may skip a follower: commit.rule=quorum is in force.";
     Gauge open_transactions "Transactions that this broker coordinates and that have not ended in all their partitions.";

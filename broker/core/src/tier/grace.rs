@@ -6,7 +6,6 @@ use super::context::Env;
 use super::manifest::{Descriptor, Entry, Manifest};
 use crate::metadata::topic::Topic;
 use crate::metadata_cache::MetadataCache;
-use crate::settings::tier::grace_ms;
 use crate::{Canary, Now};
 
 /// Releases within the same part of the grace period are merged, so an object stays that much longer at most.
@@ -14,12 +13,12 @@ const PARTS: u64 = 24;
 const MAX_RELEASES: usize = 32;
 
 pub(crate) fn of_topic(metadata: &MetadataCache, topic: &Topic) -> u64 {
-    grace_ms(|key| topic.config.chosen(key), &metadata.node().config.given)
+    metadata.grace_ms(|key| topic.config.chosen(key))
 }
 
 pub(super) fn of_descriptor(metadata: &MetadataCache, descriptor: &Descriptor) -> u64 {
     let own = |key: &str| descriptor.settings.get(key).map(String::as_str);
-    grace_ms(own, &metadata.node().config.given)
+    metadata.grace_ms(own)
 }
 
 /// The time since a release that any broker has stamped. It is 0 while the stamp lies in the future.

@@ -14,7 +14,7 @@ use super::manifest::{Descriptor, Manifest, Settings};
 use super::register::{Progress, Register};
 use super::restorable::Restorable;
 use crate::metadata::topic::Topic;
-use crate::settings::tier::{self, GRACE_KEYS};
+use crate::settings::tier::GRACE_KEYS;
 use crate::tuning::TierTuning;
 use crate::{Canary, MonoTime, Now, TopicId};
 
@@ -318,7 +318,7 @@ impl Purge {
             let described = descriptor.settings.get(key).map(String::as_str);
             topic.and_then(|it| it.config.chosen(key)).or(described)
         };
-        tier::grace_ms(own, &env.metadata.node().config.given)
+        env.metadata.grace_ms(own)
     }
 
     /// The directories to empty now. Plans the next pass for the rest.

@@ -171,7 +171,13 @@ impl TransactionCoordinator {
             },
             earliest_ms: time.earliest(),
             metadata,
-            config: self.config,
+            config: TransactionConfig {
+                id_expiration_ms: self
+                    .config
+                    .id_expiration_ms
+                    .max(metadata.lifetimes().transactional_ids_ms),
+                ..self.config
+            },
             out: &mut self.outputs,
         };
         let result = event(partition, &mut cx);

@@ -13,6 +13,7 @@ use crate::metadata::handovers::{HandoverId, Phase, PlannedHandover};
 use crate::metadata::silence::{SilentPeer, Suspect};
 use crate::metadata::unreached::UnreachedBrokers;
 use crate::settings::held::HeldChange;
+use crate::settings::lifetimes::Lifetimes;
 use crate::settings::tier::ClosingId;
 use crate::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 
@@ -146,6 +147,8 @@ pub(super) struct UpdateExtension {
     /// Of its log requests.
     #[serde(skip_serializing_if = "RemoteStarts::is_empty")]
     remote_starts: RemoteStarts,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lifetimes: Option<Lifetimes>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -208,12 +211,14 @@ impl UpdateExtension {
         let by_topic = page
             .handovers
             .chunk_by(|a, b| a.partition.topic == b.partition.topic);
+        let lifetimes = Some(page.lifetimes).filter(|it| *it != Lifetimes::default());
         let remote_starts = RemoteStarts::of(log_requests.iter().map(|it| (it.partition, it.remote_start)));
         let is_empty = remote_starts.is_empty()
             && page.unreached.is_empty()
             && held.is_empty()
             && closing.is_empty()
-            && page.handovers.is_empty();
+            && page.handovers.is_empty()
+            && lifetimes.is_none();
         (!is_empty || slow_broker_keeps_rack || time.is_some() || deposable.is_some()).then(|| {
             UpdateExtension {
                 deposable: deposable.map(|it| Deposable {
@@ -221,6 +226,7 @@ impl UpdateExtension {
                     epoch: it.epoch.0,
                 }),
                 time: *time,
+                lifetimes,
                 handovers: by_topic.map(TopicHandovers::of).collect(),
                 held,
                 closing,
@@ -255,6 +261,7 @@ impl UpdateExtension {
             topic.closing = self.closing.remove(&topic.name);
         }
         page.unreached = self.unreached;
+        page.lifetimes = self.lifetimes.unwrap_or_default();
         page.handovers = Vec::from_iter(
             self.handovers
                 .into_iter()

@@ -478,9 +478,9 @@ impl Control {
 
     /// On another thread: heartbeats must not wait for the disk.
     fn record_time(&mut self) {
-        if let Some(time_ms) = self.clock.poll_record(now()) {
+        if let Some(time) = self.clock.poll_record(now()) {
             let file = self.last_time.clone();
-            tokio::task::spawn_blocking(move || file.write(time_ms));
+            tokio::task::spawn_blocking(move || file.write(&time));
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU16;
 use std::sync::mpsc::Sender;
 
 use ringfence_core::budget::Budgets;
-use ringfence_core::clock::NodeClock;
+use ringfence_core::clock::{NodeClock, describe_downtime};
 use ringfence_core::controller;
 use ringfence_core::metadata::boot::{Boot, Start, boot, cluster_id};
 use ringfence_core::metadata::catalog::Catalog;
@@ -180,11 +180,10 @@ impl OpenNode {
         let probes =
             (recovers || !data.has_identity()).then(|| EarlyProbes::start(admin, config, &host.gateway));
         let last_time = LastTimeFile::new(data.path());
-        let clock = NodeClock::new(
-            now(),
-            last_time.open(),
-            config.metadata != MetadataChoice::Embedded,
-        );
+        let mut clock = NodeClock::new(now(), last_time.open(), config.is_clustered());
+        if clock.is_after_downtime(now()) {
+            tracing::info!("{}", describe_downtime(clock.gap_seconds(now())));
+        }
         let (mut catalog, boot, disk) = open_metadata(data, config, recovers, restart.power_cuts())?;
         let gate = DefaultsGate::open(data.path(), config)?;
         let config = gate.config();

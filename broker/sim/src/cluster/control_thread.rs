@@ -160,8 +160,9 @@ impl Cluster {
         let (connection, controller) = (self.control.connection(), self.control.host());
         let host = self.hosts.get_mut(&node)?;
         let (session, process) = (host.session.as_mut()?, host.process.as_mut()?);
-        let recorded = process.clock.poll_record(clock);
-        host.persisted.last_time_ms = recorded.or(host.persisted.last_time_ms);
+        if let Some(recorded) = process.clock.poll_record(clock) {
+            host.persisted.last_time = Some(recorded);
+        }
         if std::mem::replace(&mut session.connection, connection) != connection {
             session.member.on_connected(controller);
         }

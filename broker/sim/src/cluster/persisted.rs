@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use ringfence_core::admin::AdminService;
+use ringfence_core::clock::RecordedTime;
 use ringfence_core::drives::ShardStore;
 use ringfence_core::features::incarnation_id;
 use ringfence_core::metadata::boot::{Boot, Start, boot};
@@ -44,7 +45,7 @@ pub(super) struct PersistedState {
     /// The fingerprint of the data directory, which a copy of its files does not share.
     pub(super) directory: u64,
     /// The time that the broker has recorded.
-    pub(super) last_time_ms: Option<i64>,
+    pub(super) last_time: Option<RecordedTime>,
     pub(super) limits: GivenLimits,
 }
 
@@ -55,7 +56,7 @@ impl Clone for PersistedState {
             store: Rc::new(RefCell::new(self.store.borrow().clone())),
             machine: self.machine,
             directory: self.directory,
-            last_time_ms: self.last_time_ms,
+            last_time: self.last_time.clone(),
             limits: self.limits.clone(),
         }
     }
@@ -74,7 +75,7 @@ impl PersistedState {
             store: Rc::new(RefCell::new(store)),
             machine: 0,
             directory: disk_id,
-            last_time_ms: None,
+            last_time: None,
             limits: GivenLimits::default(),
         }
     }

@@ -152,7 +152,7 @@ impl Process {
         let directory =
             Directory::note_start(admin.store_mut(), persisted.directory).expect("memory does not fail");
         let budgets = Budgets::new(info.config.memory);
-        let clock = NodeClock::new(now, persisted.last_time_ms, true);
+        let clock = NodeClock::new(now, persisted.last_time.clone(), true);
         let resources = NodeResources::new(info.clone(), config.limits.clone(), stores.len() as u16, budgets)
             .with_claimant(Claimant::new(info.node, boot.lives.clone(), directory, site))
             .with_clock(&clock)

@@ -28,6 +28,8 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
         lose_setting(cluster)?;
     } else if plan.has("no recorded time") {
         start_unrecorded(cluster, victim)?;
+    } else if plan.has("short lifetime") {
+        shorten_lifetime(cluster, victim)?;
     } else if plan.has("all clocks") {
         start_ahead(cluster, &nodes, false)?;
     } else {
@@ -58,20 +60,32 @@ fn start_ahead(cluster: &mut Cluster, nodes: &[NodeId], wipes: bool) -> Result<(
     Ok(())
 }
 
-/// As after an upgrade, nothing contradicts the host's clock until the controller answers. A producer that expired by then
-/// could have a retry stored twice.
+fn knows_producers(cluster: &Cluster, node: NodeId) -> bool {
+    let (at, process) = (cluster.partitions()[0], cluster.hosts[&node].process.as_ref());
+    process.is_some_and(|it| it.store(at).producers(at).next().is_some())
+}
+
+/// A producer that has expired could have a retry stored twice.
+fn check_producers(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
+    if !knows_producers(cluster, node) {
+        let at = cluster.partitions()[0];
+        return Err(Violation(format!(
+            "node {node} has forgotten the producers of {at}"
+        )));
+    }
+    cluster.heal();
+    cluster.expect("the broker is back in sync", |cluster| cluster.has_in_sync(3))
+}
+
+/// As after an upgrade, nothing contradicts the host's clock until the controller answers.
 fn start_unrecorded(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
     let at = cluster.partitions()[0];
-    let knows_producers = |cluster: &Cluster| {
-        let process = cluster.hosts[&node].process.as_ref();
-        process.is_some_and(|it| it.store(at).producers(at).next().is_some())
-    };
     cluster.set_retention(Some(DAY_MS))?;
-    cluster.expect("a producer has written", knows_producers)?;
+    cluster.expect("a producer has written", |cluster| knows_producers(cluster, node))?;
     cluster.run_for(RETENTION_NS)?;
     cluster.crash(node, Crash::Kill);
     let host = cluster.hosts.get_mut(&node).expect("it is a member");
-    host.persisted.last_time_ms = None;
+    host.persisted.last_time = None;
     cluster.set_clock_error(node, Some(MONTH_MS));
     cluster.isolated.insert(node);
     cluster.start(node);
@@ -83,13 +97,21 @@ fn start_unrecorded(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation
         let process = cluster.hosts[&node].process.as_ref();
         process.is_some_and(|it| it.view(at).is_some())
     })?;
-    if !knows_producers(cluster) {
-        return Err(Violation(format!(
-            "node {node} has forgotten the producers of {at}"
-        )));
-    }
-    cluster.heal();
-    cluster.expect("the broker is back in sync", |cluster| cluster.has_in_sync(3))
+    check_producers(cluster, node)
+}
+
+/// One broker's file alone would expire producers at once. Then that broker hears of none for a while.
+fn shorten_lifetime(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
+    cluster.set_retention(Some(DAY_MS))?;
+    let host = cluster.hosts.get_mut(&node).expect("it is a member");
+    host.settings.config.producer_expiry_ms = 1_000;
+    restart(cluster, &[node])?;
+    cluster.expect("a producer has written", |cluster| knows_producers(cluster, node))?;
+    cluster.isolated.insert(node);
+    sickness::cut_off(cluster, node);
+    cluster.run_for(2 * RETENTION_NS)?;
+    cluster.isolated.remove(&node);
+    check_producers(cluster, node)
 }
 
 /// Every file has a short retention, which a flag overrules until it is forgotten.

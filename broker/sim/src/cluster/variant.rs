@@ -197,6 +197,7 @@ const UNCHOSEN: &[Choice] = &[choice(
         "no recorded time",
         "absent setting",
         "backfill",
+        "short lifetime",
     ],
 )];
 

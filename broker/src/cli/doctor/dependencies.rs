@@ -4,10 +4,9 @@ use std::error::Error;
 use std::path::Path;
 
 use ringfence_client::executor;
-use ringfence_core::clock::describe_step;
+use ringfence_core::clock::{NodeClock, describe_downtime, describe_step};
 use ringfence_core::settings::etcd::EtcdConfig;
 use ringfence_core::settings::{Config, MetadataChoice, durability};
-use ringfence_engine::clock::Clock;
 use ringfence_engine::io::probe::{Finding, Verdict};
 use ringfence_engine::io::uring::now;
 use ringfence_protocol::health::{Impact, Problem, Subject};
@@ -96,9 +95,14 @@ fn lost_defaults(config: &Config) -> Option<Finding> {
 }
 
 fn clock(config: &Config) -> Option<Finding> {
-    let (now, last_ms) = (now(), LastTimeFile::new(&find_home(config)?).read()?);
-    let seconds = Clock::after_run(now, last_ms).read(now).step_ms().unsigned_abs() / 1000;
-    (seconds > 0).then(|| Finding::warn(Subject::Clock.label(), describe_step(seconds), ""))
+    let (name, now) = (Subject::Clock.label(), now());
+    let recorded = LastTimeFile::new(&find_home(config)?).read();
+    let mut clock = NodeClock::new(now, recorded, config.is_clustered());
+    let seconds = clock.gap_seconds(now);
+    if clock.is_after_downtime(now) {
+        return Some(Finding::ok(name, describe_downtime(seconds)));
+    }
+    (seconds > 0).then(|| Finding::warn(name, describe_step(seconds), ""))
 }
 
 fn token_keys(config: &Config) -> Vec<Finding> {

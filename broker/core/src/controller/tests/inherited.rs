@@ -161,6 +161,56 @@ fn a_reloaded_default_counts_while_its_broker_is_down_and_can_be_lowered() {
 }
 
 #[test]
+fn the_longest_lifetimes_apply_and_those_of_data_outlast_their_broker() {
+    const DAY: u64 = 86_400_000;
+    let days = |rig: &Rig| {
+        let it = rig.brokers[&1].lifetimes;
+        [
+            it.offsets_ms,
+            it.grace_ms,
+            it.producers_ms,
+            it.transactional_ids_ms,
+        ]
+        .map(|ms| ms / DAY)
+    };
+    let long = format!(
+        "offsets.retention.minutes=129600 file.delete.delay.ms={} producer.id.expiration.ms={} transactional.id.expiration.ms={}",
+        30 * DAY,
+        5 * DAY,
+        20 * DAY
+    );
+    let mut rig = brokers("");
+    assert_eq!(days(&rig), [7, 1, 1, 7]);
+    start(&mut rig, 3, 3, &long);
+    assert_eq!(days(&rig), [90, 30, 5, 20]);
+    rig.kill(3);
+    rig.take_over();
+    rig.run(80);
+    assert_eq!(days(&rig), [90, 30, 5, 20]);
+    forget(&mut rig);
+    assert_eq!(days(&rig), [90, 30, 1, 7]);
+    store(
+        &mut rig,
+        &[(
+            None,
+            "offsets.retention.minutes=2880 remote.storage.delete.delay.ms=0",
+        )],
+    );
+    assert_eq!(days(&rig), [2, 0, 1, 7]);
+}
+
+#[test]
+fn one_broker_that_forbids_the_deletion_of_topics_is_enough() {
+    let mut rig = brokers("");
+    rig.create_on("t", &[&[1]]);
+    start(&mut rig, 3, 3, "delete.topic.enable=false");
+    assert!(matches!(rig.response(delete("t")), Response::Refused(refusal)
+        if refusal.error == Some(WireError::TopicDeletionDisabled)));
+    start(&mut rig, 3, 3, "");
+    assert!(!matches!(rig.response(delete("t")), Response::Refused(_)));
+}
+
+#[test]
 fn a_default_stored_for_a_removed_broker_yields_only_to_a_new_choice() {
     let mut rig = brokers("");
     rig.create_on("t", &[&[1]]);

@@ -46,6 +46,7 @@ pub(super) struct FakeBroker {
     /// It never reports that it has loaded a coordinator.
     pub(super) is_loading: bool,
     pub(super) handovers: Vec<PlannedHandover>,
+    pub(super) lifetimes: crate::settings::lifetimes::Lifetimes,
     pub(super) dropped: Vec<PartitionsDropped>,
     logs: Vec<LogReport>,
     /// The end offset that it reports for all its logs in a comparison.
@@ -313,7 +314,7 @@ impl Rig {
             fake.topics.clear();
         }
         if page.is_last {
-            fake.handovers = page.handovers;
+            (fake.handovers, fake.lifetimes) = (page.handovers, page.lifetimes);
         }
         (fake.epoch, fake.known) = (page.controller_epoch, page.revision);
         for state in page.topics {

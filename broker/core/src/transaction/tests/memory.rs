@@ -83,6 +83,19 @@ fn stored_ids_beyond_the_budget_load_and_work_until_they_expire() {
 }
 
 #[test]
+fn an_id_stays_for_the_longest_expiration_of_all_brokers() {
+    const DAY_MS: u64 = 86_400_000;
+    let mut rig = Rig::new(LIMIT);
+    let agreed = crate::settings::lifetimes::Lifetimes::of(|_| Some(20 * DAY_MS));
+    rig.metadata.set_lifetimes(agreed);
+    rig.init("old").unwrap();
+    rig.pass(19 * DAY_MS);
+    assert_ne!(rig.coordinator.budget.used(), 0);
+    rig.pass(2 * DAY_MS);
+    assert_eq!(rig.coordinator.budget.used(), 0);
+}
+
+#[test]
 fn a_transaction_does_not_wait_for_the_room_of_idle_ids() {
     let mut rig = Rig::new(LIMIT);
     rig.init("old").unwrap();

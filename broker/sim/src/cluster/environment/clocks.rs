@@ -80,7 +80,7 @@ impl Cluster {
     /// the brokers of a new cluster go by the earliest one.
     pub(in crate::cluster) fn is_in_the_past(&self, node: NodeId) -> bool {
         let clocks = &self.environment.clocks;
-        let is_new = self.hosts[&node].persisted.last_time_ms.is_none();
+        let is_new = self.hosts[&node].persisted.last_time.is_none();
         (clocks.in_the_past.contains(&node) && clocks.error_ms(node) < 0) || (is_new && clocks.has_had_past)
     }
 
@@ -113,7 +113,7 @@ impl Cluster {
         }
         let (environment, is_new) = (
             &mut self.environment,
-            self.hosts[&node].persisted.last_time_ms.is_none(),
+            self.hosts[&node].persisted.last_time.is_none(),
         );
         environment.clocks.in_the_past.remove(&node);
         environment
