@@ -7,7 +7,7 @@ use std::sync::Arc;
 use clap::Args;
 use ringfence_core::fault::Plan;
 use ringfence_core::settings::log_levels::LogLevels;
-use ringfence_core::settings::{Config, ConfigError, KEYS, Layer, MetadataChoice, Source};
+use ringfence_core::settings::{Config, ConfigError, Environment, KEYS, Layer, MetadataChoice, Source};
 use ringfence_engine::io::probe::{self, Finding};
 use tracing_subscriber::EnvFilter;
 
@@ -272,17 +272,11 @@ fn joined<const N: usize>(addresses: [Option<String>; N]) -> Option<String> {
 
 /// A broker's settings from its file, the environment and `flags`, for every command that needs them.
 pub(super) fn read_settings(file: Option<&Path>, flags: Layer) -> Result<Config, ConfigError> {
-    settings_over(file.map(read_file).transpose()?, flags)
+    let file = file.map(read_file).transpose()?;
+    Environment::read(std::env::vars_os())?.settings(file, flags)
 }
 
-fn settings_over(file: Option<Layer>, flags: Layer) -> Result<Config, ConfigError> {
-    let mut layers = Vec::from_iter(file);
-    layers.push(Layer::from_os_env(std::env::vars_os())?);
-    layers.push(flags);
-    Config::reporting(&layers, usize::MAX)
-}
-
-pub(super) fn read_file(path: &Path) -> Result<Layer, ConfigError> {
+fn read_file(path: &Path) -> Result<Layer, ConfigError> {
     let bytes = std::fs::read(path).map_err(|error| ConfigError::Unreadable {
         path: path.display().to_string(),
         reason: error.to_string(),
@@ -298,8 +292,7 @@ struct Program {
 
 impl Host for Program {
     fn read_settings(&self) -> Result<Config, ConfigError> {
-        let file = self.file.as_deref().map(read_file).transpose()?;
-        settings_over(file, self.flags.clone())
+        read_settings(self.file.as_deref(), self.flags.clone())
     }
 
     fn set_log_levels(&self, levels: Option<&LogLevels>) {

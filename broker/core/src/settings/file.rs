@@ -1,10 +1,13 @@
 //! The configuration file: TOML, or Java properties as in Kafka's `server.properties`.
 
+use std::ffi::OsStr;
 use std::path::Path;
 
 use ringfence_protocol::connection::text;
 
 use super::{ConfigError, Layer, Source};
+
+const QUOTES: [char; 2] = ['"', '\''];
 
 impl Layer {
     /// Reads the text of a configuration file. Dotted keys and tables mean the same: `log.dirs = "x"` and
@@ -29,29 +32,49 @@ impl Layer {
         })
     }
 
-    /// Reads TOML if the content is that, and otherwise properties unless it was evidently meant as TOML.
+    /// The ending `.toml` or `.properties` decides the syntax. A file with another name is TOML unless it is evidently not meant as that.
     pub fn from_file(path: &Path, bytes: Vec<u8>) -> Result<Layer, ConfigError> {
         let text = text::decode_for(&bytes, |text| Some(Layer::from_text(path, text).ok()?.entries));
         Layer::from_text(path, &text.map_err(|error| unreadable(path, &error))?)
     }
 
     fn from_text(path: &Path, text: &str) -> Result<Layer, ConfigError> {
-        let not_toml = match Layer::from_toml(text) {
-            Err(error) if path.extension() != Some("toml".as_ref()) => error,
-            result => return result,
-        };
-        let entries = text::properties(text).map_err(|error| unreadable(path, &error))?;
-        let has_toml_syntax = entries
-            .iter()
-            .any(|(key, value)| key.starts_with('[') || value.starts_with(['"', '\'']));
-        match has_toml_syntax && path.extension() != Some("properties".as_ref()) {
-            true => Err(not_toml),
-            false => Ok(Layer {
-                from: Source::File,
-                entries: entries.into_iter().collect(),
+        match path.extension().and_then(OsStr::to_str) {
+            Some("toml") => Layer::from_toml(text),
+            Some("properties") => {
+                let layer = Layer::from_properties(path, text)?;
+                match layer.entries.iter().find(|(_, value)| is_quoted(value)) {
+                    Some((key, _)) => Err(ConfigError::Contradiction(format!(
+                        "setting '{key}' in {}: in a properties file, quotes would be part of the value; remove them, or end the name of a TOML file with .toml",
+                        path.display()
+                    ))),
+                    None => Ok(layer),
+                }
+            }
+            _ => Layer::from_toml(text).or_else(|not_toml| {
+                let layer = Layer::from_properties(path, text)?;
+                let has_toml_syntax = layer.entries.iter().any(|(key, value)| {
+                    key.starts_with('[') || value.starts_with(QUOTES) || is_quoted(value)
+                });
+                if has_toml_syntax { Err(not_toml) } else { Ok(layer) }
             }),
         }
     }
+
+    fn from_properties(path: &Path, text: &str) -> Result<Layer, ConfigError> {
+        let entries = text::properties(text).map_err(|error| unreadable(path, &error))?;
+        Ok(Layer {
+            from: Source::File,
+            entries: entries.into_iter().collect(),
+        })
+    }
+}
+
+/// Whether TOML would read it as a string or a list of strings. A password may only happen to begin with a quote.
+fn is_quoted(value: &str) -> bool {
+    let start = value.trim_start_matches(['[', ' ']);
+    let is_value = || format!("key = {value}").parse::<toml::Table>().is_ok();
+    start.starts_with(QUOTES) && is_value()
 }
 
 fn unreadable(path: &Path, reason: &dyn std::error::Error) -> ConfigError {
@@ -72,7 +95,9 @@ fn flatten(prefix: &str, table: &toml::Table, entries: &mut Vec<(String, String)
             toml::Value::Table(inner) => flatten(&key, inner, entries),
             toml::Value::Array(items) => {
                 let items: Vec<String> = items.iter().map(plain).collect();
-                entries.push((key, items.join(",")));
+                // A principal's name may have commas.
+                let separator = if key == "super.users" { ";" } else { "," };
+                entries.push((key, items.join(separator)));
             }
             other => entries.push((key, plain(other))),
         }
@@ -88,6 +113,8 @@ fn plain(value: &toml::Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::settings::Config;
 
@@ -135,6 +162,41 @@ mod tests {
             let error = layer(name, bytes).err().unwrap().to_string();
             assert!(error.contains("line 2 is not valid text"), "{error}");
         }
+    }
+
+    #[test]
+    fn another_line_never_changes_what_a_value_means() {
+        for line in [
+            "log.dirs = \"/data\"",
+            "log.dirs = '/data' # fast",
+            "log.dirs = [\"/data\"]",
+            "log.dirs=/d\nbroker.rack=\"a\"",
+        ] {
+            for other in ["", "\nnum.partitions=2", "\ncompression.type=lz4"] {
+                let text = format!("{line}{other}");
+                let error = read("server.properties", &text).unwrap_err().to_string();
+                assert!(error.contains("quotes would be part of the value"), "{error}");
+                for name in ["broker.conf", "broker.toml"] {
+                    match read(name, &text) {
+                        Ok(config) => assert_eq!(config.data_dir, Path::new("/data")),
+                        Err(error) => assert_matches!(error, ConfigError::Syntax(_)),
+                    }
+                }
+            }
+        }
+        let config = read("server.properties", "log.dirs=/d\nbroker.rack='a'b").unwrap();
+        assert_eq!(config.cluster.rack, "'a'b");
+    }
+
+    #[test]
+    fn super_users_may_be_an_array() {
+        let text = "log.dirs = ['/a', '/b']\nauthorizer.class.name = 'StandardAuthorizer'\nsuper.users = ['User:admin', 'User:CN=ops,O=shop']";
+        let config = read("a.toml", text).unwrap();
+        assert_eq!(
+            Vec::from_iter(&config.super_users),
+            ["User:CN=ops,O=shop", "User:admin"]
+        );
+        assert_eq!(config.data_dirs.len(), 2);
     }
 
     #[test]

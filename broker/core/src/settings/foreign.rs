@@ -4,7 +4,7 @@ use ringfence_protocol::connection::security::list;
 pub(super) use ringfence_protocol::connection::spelling::suggestion;
 pub(super) use ringfence_protocol::connection::spelling::{is_typo, nearest};
 
-use super::parse::UNLIMITED;
+use super::parse::{UNLIMITED, truth};
 use super::{KEYS, Key};
 
 /// Ignoring one of these would leave a broker more open than its configuration says.
@@ -43,6 +43,8 @@ const OTHER_SYSTEMS: [&str; 4] = ["zookeeper.", "confluent.", "remote.", "config
 pub(super) fn is_security(key: &str) -> bool {
     SECURITY.iter().any(|prefix| key.starts_with(prefix))
 }
+
+const KAFKAS_INITIAL_DELAY_MS: i64 = 30_000;
 
 const KAFKA_KEYS: &str = include_str!("kafka_keys.txt");
 
@@ -143,6 +145,25 @@ pub(super) fn is_selector_plugin(class: &str) -> bool {
         .is_some_and(|(_, name)| !["LeaderSelector", "RackAwareReplicaSelector"].contains(&name))
 }
 
+/// Refuses a value with which Kafka would keep records that this broker, by ignoring it, would lose.
+pub(super) fn check_keeps_nothing(key: &str, value: &str) -> Result<(), String> {
+    const NO_CLEANER: &str = "compaction cannot be turned off, and would delete records; remove it, and to keep them set \
+                              log.cleaner.min.compaction.lag.ms=9223372036854775807";
+    let refusal = match (key, value.parse::<i64>()) {
+        ("log.cleaner.enable", _) if !truth(value)? => NO_CLEANER,
+        ("log.cleaner.threads", Ok(0)) => NO_CLEANER,
+        ("log.initial.task.delay.ms", Ok(ms)) if ms > KAFKAS_INITIAL_DELAY_MS => {
+            "retention would not wait for it; remove it, and set log.retention.check.interval.ms, which counts from the start"
+        }
+        ("log.message.timestamp.difference.max.ms", Ok(ms)) if ms < i64::MAX => {
+            "records with old timestamps would be accepted, and could expire at once; replace it with \
+             log.message.timestamp.before.max.ms and log.message.timestamp.after.max.ms"
+        }
+        _ => return Ok(()),
+    };
+    Err(refusal.to_owned())
+}
+
 /// Whether this is a setting of Kafka that can be ignored. The error says why it must not be.
 pub(super) fn is_ignorable(key: &str, value: &str) -> Result<bool, String> {
     let refusal = match key {
@@ -172,7 +193,7 @@ pub(super) fn is_ignorable(key: &str, value: &str) -> Result<bool, String> {
         _ if is_misplaced_security(key) => {
             "a security setting has no effect under this prefix; in TOML, move it above the first [table]"
         }
-        _ => return Ok(is_of_kafka(key)),
+        _ => return check_keeps_nothing(key, value).map(|()| is_of_kafka(key)),
     };
     Err(refusal.to_owned())
 }

@@ -1,7 +1,8 @@
-//! Remembers each layer's listener settings, and refuses a merge that leaves the broker more open than a layer
-//! intended.
+//! Remembers each layer's listeners and directories, and refuses a merge that leaves the broker more open than a layer
+//! intended, or that puts its data elsewhere.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use ringfence_protocol::connection::security::{Settings, list};
 
@@ -17,8 +18,13 @@ const INTERNAL_LISTENERS: [&str; 3] = [
     CONTROLLER_LISTENERS,
 ];
 
+/// The container image's `RINGFENCE_LOG_DIRS`.
+const IMAGE_DIRECTORY: &str = "/var/lib/ringfence";
+
 #[derive(Debug, Clone, Default)]
 pub(super) struct History {
+    /// The values of `log.dirs`.
+    directories: BTreeMap<Source, String>,
     /// The names in each value of `listeners`.
     lists: Vec<(Source, Vec<String>)>,
     /// One of them calls the default listener PLAINTEXT.
@@ -36,6 +42,8 @@ impl History {
             self.lists.push((from, listeners::names(value)));
             self.is_kafka_plaintext |=
                 list(value).any(|it| it.to_ascii_uppercase().starts_with("PLAINTEXT:"));
+        } else if key == "log.dirs" {
+            self.directories.insert(from, value.to_owned());
         } else if key == MAP {
             let entries = protocol_map(value).into_iter().flatten();
             let secured = entries.filter(|(_, protocol)| protocol.is_secured());
@@ -58,9 +66,26 @@ impl History {
     }
 
     pub(super) fn check(&self, config: &Config) -> Result<(), String> {
+        self.check_directories()?;
         self.check_lists(config)?;
         self.check_map(config)?;
         self.check_internal_listeners(config)
+    }
+
+    /// Nobody has chosen the image's variable, and its volume is often one that goes with the container.
+    fn check_directories(&self) -> Result<(), String> {
+        let [file, variable, flag] =
+            [Source::File, Source::Environment, Source::Flag].map(|it| self.directories.get(&it));
+        let is_images = |dir: &String| Path::new(dir) == Path::new(IMAGE_DIRECTORY);
+        match file {
+            Some(dirs) if !is_images(dirs) && variable.is_some_and(is_images) && flag.is_none() => {
+                Err(format!(
+                    "the file has log.dirs={dirs}, but RINGFENCE_LOG_DIRS={IMAGE_DIRECTORY}, which the container image sets, overrides that; \
+                 remove the file's setting, or set RINGFENCE_LOG_DIRS={dirs} and move there what {IMAGE_DIRECTORY} holds"
+                ))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// In Kafka `listeners` is the whole list, so an operator who lists a secured listener does not expect another

@@ -109,7 +109,9 @@ pub fn validate(name: &str, value: &str) -> Result<String, String> {
             "'{name}' is read at startup: change the configuration file or flags, and restart the broker"
         )),
         None => match inert::of_broker(name) {
-            Some(allowed) => allowed.canonical(value).map_err(invalid),
+            Some(allowed) => foreign::check_keeps_nothing(name, value)
+                .and_then(|()| allowed.canonical(value))
+                .map_err(invalid),
             None => Err(why_unknown(name)),
         },
     }

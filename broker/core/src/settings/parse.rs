@@ -66,23 +66,45 @@ pub(super) fn non_empty(text: &str) -> Result<(), String> {
         .ok_or_else(|| "expected a value; leave the setting out instead".to_owned())
 }
 
+/// Refuses the syntax of a shell, a template or another file format. The broker would start empty in a directory of that name.
+pub(super) fn path(text: &str) -> Result<PathBuf, String> {
+    let follows = |before: fn(char) -> bool, marks: &[char]| {
+        let mut found = text.match_indices(marks);
+        found.any(|(at, _)| text[..at].chars().next_back().is_none_or(before))
+    };
+    let syntax = if text.contains(['"', '\u{201c}', '\u{201d}']) || text.starts_with(['\'', '\u{2018}', '['])
+    {
+        "quotes or brackets"
+    } else if text.starts_with('~') {
+        "~"
+    } else if text.contains("${") || text.contains("$(") || follows(|it| it == '/', &['$']) {
+        "variable"
+    } else if follows(char::is_whitespace, &['#', ';']) {
+        "comment"
+    } else if text.contains(char::is_control) {
+        "control character"
+    } else {
+        return Ok(PathBuf::from(text));
+    };
+    Err(format!(
+        "the {syntax} would be taken literally; write the plain path. If a broker has run with this value, its data is in a directory \
+         of exactly that name, so move that there first"
+    ))
+}
+
 pub(super) fn directory(text: &str) -> Result<PathBuf, String> {
     if text.is_empty() || text.contains(',') {
         return Err("expected one directory".to_owned());
     }
-    Ok(PathBuf::from(text))
+    path(text)
 }
 
 /// The width of the sets of drives that brokers exchange.
 const MAX_DRIVES: usize = 32;
 
 pub(super) fn directories(text: &str) -> Result<Vec<PathBuf>, String> {
-    let dirs = Vec::from_iter(
-        text.split(',')
-            .map(str::trim)
-            .filter(|it| !it.is_empty())
-            .map(PathBuf::from),
-    );
+    let names = text.split(',').map(str::trim).filter(|it| !it.is_empty());
+    let dirs = names.map(path).collect::<Result<Vec<_>, _>>()?;
     if !(1..=MAX_DRIVES).contains(&dirs.len()) {
         return Err(format!(
             "expected 1 to {MAX_DRIVES} directories, separated by commas"

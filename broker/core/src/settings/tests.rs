@@ -105,6 +105,104 @@ fn bad_values_are_refused_by_name() {
 }
 
 #[test]
+fn a_setting_of_kafka_that_would_keep_records_is_refused_with_one_that_does() {
+    let lag = "log.cleaner.min.compaction.lag.ms";
+    for (key, keeping, usual, ours) in [
+        ("log.cleaner.enable", "False", "true", lag),
+        ("log.cleaner.threads", "0", "2", lag),
+        (
+            "log.initial.task.delay.ms",
+            "3600000",
+            "30000",
+            "log.retention.check.interval.ms",
+        ),
+        (
+            "log.message.timestamp.difference.max.ms",
+            "60000",
+            parse::UNLIMITED,
+            "log.message.timestamp.before.max.ms",
+        ),
+    ] {
+        let error = build(&[(key, keeping)]).unwrap_err().to_string();
+        assert!(error.contains(key) && error.contains(ours), "{error}");
+        build(&[(key, usual), (ours, parse::UNLIMITED)]).unwrap();
+    }
+}
+
+#[test]
+fn a_directory_that_is_not_meant_as_typed_is_refused_in_every_setting() {
+    let settings = |path: &str| {
+        [
+            ("log.dirs", path.to_owned()),
+            ("log.dirs", format!("/first, {path}")),
+            ("log.journal.dir", path.to_owned()),
+            ("metadata.log.dir", path.to_owned()),
+        ]
+    };
+    for path in [
+        "\"/data\"",
+        "'/data'",
+        "\u{201c}/data\u{201d}",
+        "[\"/data\"]",
+        "[/data]",
+        "~/data",
+        "~kafka",
+        "${DATA}/x",
+        "/mnt/$HOST/x",
+        "/data-$(POD_NAME)",
+        "/data # comment",
+        "/data\t#comment",
+        "/data ; comment",
+        "/data\n/other",
+    ] {
+        for (key, value) in settings(path) {
+            let error = build(&[(key, &value)]).unwrap_err().to_string();
+            assert!(error.contains("taken literally"), "{error}");
+        }
+    }
+    assert!(build(&[(tier::URL, "file:///mnt/${BUCKET}")]).is_err());
+    for path in ["/home/o'brien/my data", "/mnt/c$/a#1", "./data~", "/mnt/[1]"] {
+        for (key, value) in settings(path) {
+            build(&[(key, &value)]).unwrap();
+        }
+    }
+}
+
+#[test]
+fn the_images_directory_does_not_silently_replace_that_of_the_file() {
+    let read = |file: &str, variable: &str, flag: &[(&str, &str)]| {
+        let variables = [("RINGFENCE_LOG_DIRS".to_owned(), variable.to_owned())];
+        let layers = [
+            Layer::from_toml(file).unwrap(),
+            Layer::from_env(variables.into_iter()),
+            flags(flag),
+        ];
+        Config::from_layers(&layers).map(|it| it.data_dir)
+    };
+    let error = read("log.dirs = '/data'", "/var/lib/ringfence", &[]).unwrap_err();
+    assert!(error.to_string().contains("RINGFENCE_LOG_DIRS=/data"), "{error}");
+    for (file, variable, flag, expected) in [
+        ("log.dirs = '/data'", "/data", &[][..], "/data"),
+        ("", "/var/lib/ringfence", &[], "/var/lib/ringfence"),
+        (
+            "log.dirs = '/var/lib/ringfence/'",
+            "/var/lib/ringfence",
+            &[],
+            "/var/lib/ringfence",
+        ),
+        ("log.dirs = '/var/lib/ringfence'", "/mnt", &[], "/mnt"),
+        (
+            "log.dirs = '/data'",
+            "/var/lib/ringfence",
+            &[("log.dirs", "/mnt")],
+            "/mnt",
+        ),
+    ] {
+        assert_eq!(read(file, variable, flag), Ok(expected.into()));
+    }
+}
+
+#[test]
 fn a_value_of_kafkas_beyond_our_range_is_taken_as_the_nearest() {
     for (key, kafkas, ours) in [
         ("log.retention.hours", "-5", "-1"),
@@ -145,6 +243,7 @@ fn what_kafka_accepts_is_accepted_unless_it_could_not_be_honored() {
         "socket.request.max.bytes=1",
         // The feature does not exist.
         "errors.deadletterqueue.group.enable=True",
+        "log.cleaner.threads=0",
     ];
     let only_in_a_file = [
         // They have an effect, and are read at startup.

@@ -95,6 +95,7 @@ pub struct BucketUrl {
 
 impl BucketUrl {
     pub(super) fn parse(text: &str) -> Result<Option<BucketUrl>, String> {
+        text.strip_prefix("file://").map(super::parse::path).transpose()?;
         let url = text.split_once("://").and_then(|(scheme, rest)| {
             let scheme = SCHEMES.into_iter().find(|it| *it == scheme)?;
             let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));

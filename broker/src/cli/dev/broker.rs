@@ -6,6 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use ringfence_core::settings::Environment;
 use rustix::process::{Pid, Signal};
 use serde::Serialize;
 
@@ -62,7 +63,7 @@ impl Broker {
         command.args(flags);
         // These may describe a real broker.
         for (name, _) in std::env::vars_os()
-            .filter(|(name, _)| name.as_encoded_bytes().starts_with(b"RINGFENCE_") || name == "NOTIFY_SOCKET")
+            .filter(|(name, _)| Environment::may_use(&name.to_string_lossy()) || name == "NOTIFY_SOCKET")
         {
             command.env_remove(name);
         }

@@ -88,8 +88,8 @@ fn the_environment_is_refused_for_security_settings_that_are_unknown() {
         NodeId(4)
     );
     let latin = |name: &str| [(name.into(), std::ffi::OsString::from_vec(vec![0xe4]))].into_iter();
-    assert!(Layer::from_os_env(latin("RINGFENCE_SSL_CRL_LOCATION")).is_err());
-    assert!(Layer::from_os_env(latin("HOME")).is_ok());
+    assert!(Environment::read(latin("RINGFENCE_SSL_CRL_LOCATION")).is_err());
+    assert!(Environment::read(latin("HOME")).is_ok());
 }
 
 #[test]
