@@ -455,7 +455,7 @@ fn a_deleted_topic_is_uploaded_past_an_abandoned_transaction() {
 
 #[test]
 fn a_replica_that_has_missed_a_trim_of_the_bucket_is_not_in_sync() {
-    told(Scenario::MissedTrim, 2);
+    told(Scenario::MissedTrim, 3);
 }
 
 #[test]

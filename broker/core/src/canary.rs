@@ -90,6 +90,8 @@ pub enum Canary {
     ComparisonIgnoresRemoteStart,
     /// A replica of a tiered log joins the ISR once it has the leader's local start.
     JoinsBelowRemoteStart,
+    /// A leader that stops acknowledges the trim of a tiered log by the local starts alone.
+    StoppingLeaderAcksTrim,
     /// The only candidate is elected unverified while other replicas are down.
     LoneCandidateLeads,
     /// Restored metadata is used without the brokers' copies.

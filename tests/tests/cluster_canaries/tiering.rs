@@ -61,9 +61,11 @@ fn bugs_in_deletions_of_tiered_storage_are_caught() {
 fn a_replica_that_is_in_sync_without_a_trim_of_the_bucket_is_caught() {
     let returning = scripted(Scenario::MissedTrim, &["returning follower"]);
     let restored = scripted(Scenario::MissedTrim, &["restored replica"]);
+    let stopping = scripted(Scenario::MissedTrim, &["stopping leader"]);
     assert_tiering_catches(&[
         (Canary::JoinsBelowRemoteStart, returning, "were deleted"),
         (Canary::ComparisonIgnoresRemoteStart, restored, "were deleted"),
+        (Canary::StoppingLeaderAcksTrim, stopping, "only the leader knows"),
     ]);
 }
 

@@ -62,6 +62,10 @@ impl Shard {
             .map(|(_, deletion)| {
                 let state = self.leading(deletion.partition, None)?;
                 let leader = state.leader().ok_or(WireError::LeaderNotAvailable)?;
+                // It could no longer upload the records first.
+                if state.is_tiered() && self.is_stopping() {
+                    return Err(WireError::NotLeaderOrFollower);
+                }
                 Ok(deletion.before.unwrap_or(leader.high_watermark()))
             })
             .collect();
@@ -241,7 +245,9 @@ impl Shard {
     }
 
     fn low_watermark(&mut self, now: Now, id: PartitionId, target: Offset) -> Result<Offset, WireError> {
-        self.leading(id, None)?;
+        let is_tiered = self.leading(id, None)?.is_tiered()
+            && !Canary::DeletionSkipsBucket.is_on()
+            && !(Canary::StoppingLeaderAcksTrim.is_on() && self.is_stopping());
         let leader = self.partitions.get_mut(&id).and_then(|it| it.leader_mut());
         let topic = self.metadata.topic(id.topic);
         let record = topic.and_then(|topic| topic.partitions.get(id.index as usize));
@@ -257,10 +263,7 @@ impl Shard {
             self.limits.replica_lag_ms.saturating_mul(1_000_000),
         );
         // The manifest must have it too: a restore knows nothing else.
-        let stored = self
-            .tier
-            .stored_start(id)
-            .filter(|_| !Canary::DeletionSkipsBucket.is_on());
+        let stored = is_tiered.then(|| self.tier.stored_start(id));
         let mut low = own.min(stored.unwrap_or(own));
         for &node in record
             .replicas

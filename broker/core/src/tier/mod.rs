@@ -410,9 +410,9 @@ impl Tier {
         tail
     }
 
-    /// The start in the manifest, if this shard keeps one for the partition.
-    pub(crate) fn stored_start(&self, id: PartitionId) -> Option<Offset> {
-        Some(Offset(self.logs.get(&id)?.accepted().map_or(0, |it| it.start)))
+    /// The start in the manifest; 0 while that is unknown, as on a shard that stops.
+    pub(crate) fn stored_start(&self, id: PartitionId) -> Offset {
+        Offset(self.manifest(id).map_or(0, |it| it.start))
     }
 
     /// Of a tiered partition that this shard leads.

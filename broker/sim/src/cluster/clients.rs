@@ -172,6 +172,15 @@ impl Clients {
             .collect();
     }
 
+    /// Replaces all clients with one that repeats this deletion until it is acknowledged.
+    pub(super) fn trim(&mut self, at: PartitionId, offset: u64) {
+        self.finish();
+        self.all = vec![Client::new(
+            Box::new(Deleter::up_to(at, offset)),
+            self.rng.odds(1, 2),
+        )];
+    }
+
     pub(super) fn only_delete(&mut self) {
         (self.finishing, self.deleting) = (true, true);
     }

@@ -164,7 +164,7 @@ pub enum Scenario {
     CopiedCluster,
     /// A tiered topic is trimmed, deleted and restored. Its objects stay for their grace period, also across restarts.
     RestoredTopic,
-    /// A replica misses a trim of records that are only in the bucket, and returns while that does not respond.
+    /// A replica misses a trim of records that are only in the bucket, because it is down or restored, or its leader stops.
     MissedTrim,
     /// All disks and the store return from a backup whose retention is shorter than the one in the bucket.
     OutdatedRetention,

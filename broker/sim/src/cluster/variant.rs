@@ -238,7 +238,14 @@ fn choices(plan: &Plan) -> &'static [Choice] {
         Scenario::RestoredBesideBucket => RESTORED_BESIDE_BUCKET,
         Scenario::CopiedCluster => COPIED_CLUSTER,
         Scenario::OutdatedRetention => &[BACKUP],
-        Scenario::MissedTrim => const { &[choice(1, &["returning follower", "restored replica"])] },
+        Scenario::MissedTrim => {
+            const {
+                &[choice(
+                    1,
+                    &["returning follower", "restored replica", "stopping leader"],
+                )]
+            }
+        }
         Scenario::Cloned => CLONED,
         Scenario::OrdinaryDay => const { &[choice(1, &Condition::ORDINARY_NAMES)] },
         Scenario::SickInZones => const { &[choice(1, &Condition::SICK_NAMES)] },

@@ -4,11 +4,11 @@ use ringfence_protocol::native::RecordDeletion;
 
 use super::replicas::{Nodes, partition};
 use super::rig::MS;
-use crate::Offset;
 use crate::command::ControlCommand;
-use crate::settings::tier::{ENABLE, STATE, TierState};
+use crate::settings::tier::{ENABLE, GRACE, STATE, TierState};
 use crate::wire::{LogRequest, RemoteStart};
 use crate::work::{WorkKind, WorkResult};
+use crate::{Offset, WireError};
 
 /// Node 3 has copied five records, and then hears nothing more.
 fn with_stalled_follower(isr: &[u32]) -> Nodes {
@@ -60,20 +60,47 @@ fn a_trim_never_skips_a_member_of_the_isr() {
     assert_eq!(timeouts(&mut with_stalled_follower(&[1, 2, 3]), 2), None);
 }
 
-/// The bucket never responds, so the manifest cannot tell the winner what is deleted.
-#[test]
-fn the_winner_of_a_comparison_durably_deletes_what_it_has_missed_of_a_tiered_log() {
+/// Their bucket never responds. Node 1 leads, and has written five records.
+fn tiered() -> Nodes {
     let state = TierState {
         is_created: true,
         ..TierState::default()
     };
     let mut nodes = Nodes::new(2);
+    let state = &*state.to_string().leak();
     nodes
         .settings
-        .extend([(ENABLE, "true"), (STATE, &*state.to_string().leak())]);
+        .extend([(ENABLE, "true"), (GRACE, "0"), (STATE, state)]);
     nodes.lead(1, 1, &[1, 2], &[1, 2]);
     nodes.write(1, 5, 100);
     nodes.run(50 * MS);
+    nodes
+}
+
+#[test]
+fn a_leader_that_stops_does_not_acknowledge_a_trim_that_the_manifest_lacks() {
+    let mut nodes = tiered();
+    let deletion = RecordDeletion {
+        partition: partition(),
+        before: Some(Offset(3)),
+    };
+    nodes.begin(1, WorkKind::DeleteRecords(vec![(0, deletion)]));
+    nodes.run(500 * MS);
+    assert_eq!(nodes.store(2).durable_log_start(partition()), Some(Offset(3)));
+    assert!(nodes.response().is_none());
+    nodes.command(1, ControlCommand::Stop);
+    nodes.run(400 * MS);
+    match nodes.response() {
+        Some(WorkResult::DeleteRecords(parts)) => {
+            assert_eq!(parts[0].1.error, Some(WireError::NotLeaderOrFollower));
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn the_winner_of_a_comparison_durably_deletes_what_it_has_missed_of_a_tiered_log() {
+    let mut nodes = tiered();
     (nodes.record.leader, nodes.record.leader_epoch) = (None, 2);
     nodes.restart(2, |_| {});
 

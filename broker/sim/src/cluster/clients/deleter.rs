@@ -31,6 +31,14 @@ impl Deleter {
         }
     }
 
+    /// It begins with this offset.
+    pub(super) fn up_to(partition: PartitionId, offset: u64) -> Deleter {
+        Deleter {
+            partition,
+            target: Some(Target::Offset(offset)),
+        }
+    }
+
     fn choose(&self, cx: &mut Context<'_>) -> Target {
         let known = cx.judge.deletions.of(self.partition);
         let (start, end) = (known.promised().1, known.end());

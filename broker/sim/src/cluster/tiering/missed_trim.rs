@@ -5,7 +5,8 @@ use ringfence_engine::types::PartitionId;
 use ringfence_protocol::native::NodeId;
 
 use super::checks::replica;
-use super::scenario::{await_tiering, expect, leader, trim, upload_all};
+use super::scenario::{await_tiering, expect, leader, upload_all};
+use super::service::Refused;
 use crate::Violation;
 use crate::cluster::{Cluster, MS, SECOND};
 
@@ -22,6 +23,8 @@ pub(in crate::cluster) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     let node = NodeId(leader(cluster, id).0 % 3 + 1);
     if cluster.plan.has("returning follower") {
         return_late(cluster, id, node)?;
+    } else if cluster.plan.has("stopping leader") {
+        stop_leader(cluster, id)?;
     } else {
         restore(cluster, id, node)?;
     }
@@ -54,23 +57,40 @@ fn restore(cluster: &mut Cluster, id: PartitionId, node: NodeId) -> Result<(), V
     cluster.run_for(3 * SECOND)
 }
 
-/// Waits until the trim may be acknowledged, and then stalls the bucket.
-fn trim_half(cluster: &mut Cluster, id: PartitionId) -> Result<(), Violation> {
-    let (start, record) = (
-        cluster.tiering.bucket.end(id) / 2,
-        cluster.record(id).expect("it has just served"),
-    );
-    trim(cluster, id, start);
-    expect(cluster, "the ISR and the manifest have the trim", |it| {
-        let has_it = |node: &NodeId| replica(it, id, *node).is_some_and(|(_, span)| span.start.0 == start);
-        it.tiering.bucket.start(id) == start && record.isr.iter().all(has_it)
-    })?;
+/// It has no successor, so it still leads when it gives up its work on the bucket.
+fn stop_leader(cluster: &mut Cluster, id: PartitionId) -> Result<(), Violation> {
+    let node = leader(cluster, id);
+    let mut followers = cluster.nodes();
+    followers.retain(|it| *it != node);
+    followers.iter().for_each(|it| cluster.crash(*it, Crash::Kill));
+    cluster.await_isr(1)?;
+    cluster.tiering.service.refuse(Refused::Writes);
+    begin_trim(cluster, id);
     cluster.run_for(SECOND)?;
-    cluster
-        .judge
-        .deletions
-        .of(id)
-        .acknowledged(record.leader_epoch, start);
+    let generation = cluster.hosts[&node].generation;
+    cluster.begin_shutdown(node);
+    expect(cluster, "the leader stops", |it| !it.is_running(node, generation))?;
+    cluster.run_for(SECOND)?;
+    if cluster.clients.unfinished().is_none() {
+        return Err(Violation(format!(
+            "{id}: a trim is acknowledged that only the leader knows of"
+        )));
+    }
+    cluster.tiering.service.refuse(Refused::Nothing);
+    cluster.heal();
+    cluster.await_idle_clients()
+}
+
+fn begin_trim(cluster: &mut Cluster, id: PartitionId) {
+    let start = cluster.tiering.bucket.end(id) / 2;
+    cluster.judge.deletions.of(id).request(start);
+    cluster.clients.trim(id, start);
+}
+
+/// Waits for the acknowledgement, and then stalls the bucket.
+fn trim_half(cluster: &mut Cluster, id: PartitionId) -> Result<(), Violation> {
+    begin_trim(cluster, id);
+    cluster.await_idle_clients()?;
     cluster.tiering.service.stall(cluster.now + 6 * SECOND);
     Ok(())
 }

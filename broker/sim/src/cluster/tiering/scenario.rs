@@ -151,7 +151,7 @@ pub(in crate::cluster) fn deposed_uploader(cluster: &mut Cluster) -> Result<(), 
     set(cluster, COPY_DISABLE, "false")
 }
 
-pub(super) fn trim(cluster: &mut Cluster, id: PartitionId, end: u64) {
+fn trim(cluster: &mut Cluster, id: PartitionId, end: u64) {
     cluster.judge.deletions.of(id).request(end);
     let deletion = RecordDeletion {
         partition: id,
