@@ -13,8 +13,8 @@ from brokers import Broker, Etcd, run
 
 CHECKS = Path("tests/hosts/checks.sh").resolve()
 OLD, NEW = sys.argv[1:]
-# The changelog asks some hosts to add it, and the old release does not know it.
-NEW_SETTING = "log.dirs.disposable"
+# Stands for a setting that the old release does not know.
+NEW_SETTING = "log.dirs.of.a.later.release"
 LONG_AGO_MS = 1_700_000_000_000
 
 
@@ -147,7 +147,6 @@ def upgrade(cluster):
     """In the downtime of a backup, which it returns. Other tests upgrade one broker at a time."""
     backup = cluster.back_up("before-the-upgrade")
     for host in cluster.hosts:
-        host.configure({NEW_SETTING: "true"})
         host.install(NEW)
     cluster.start()
     cluster.cli("topics", "create", "history", "--partitions=1", "--replication-factor=3")
@@ -169,10 +168,10 @@ def restore_the_whole_cluster(cluster):
 
 
 def go_back(cluster):
+    cluster.hosts[0].configure({NEW_SETTING: "true"})
     status, report = cluster.hosts[0].old_doctor()
     assert status == 1 and NEW_SETTING in report, report
-    for host in cluster.hosts:
-        host.configure({"log.retention.ms": -1, NEW_SETTING: None})
+    cluster.hosts[0].configure({NEW_SETTING: None})
     status, report = cluster.hosts[0].old_doctor()
     assert status == 0, report
     for host in cluster.hosts:
