@@ -32,33 +32,31 @@ impl Layer {
         })
     }
 
-    /// The ending `.toml` or `.properties` decides the syntax. A file with another name is TOML unless it is evidently not meant as that.
+    /// A file with a quoted value must be TOML throughout, so that no other line makes the quotes part of that value.
     pub fn from_file(path: &Path, bytes: Vec<u8>) -> Result<Layer, ConfigError> {
         let text = text::decode_for(&bytes, |text| Some(Layer::from_text(path, text).ok()?.entries));
         Layer::from_text(path, &text.map_err(|error| unreadable(path, &error))?)
     }
 
     fn from_text(path: &Path, text: &str) -> Result<Layer, ConfigError> {
-        match path.extension().and_then(OsStr::to_str) {
-            Some("toml") => Layer::from_toml(text),
-            Some("properties") => {
-                let layer = Layer::from_properties(path, text)?;
-                match layer.entries.iter().find(|(_, value)| is_quoted(value)) {
-                    Some((key, _)) => Err(ConfigError::Contradiction(format!(
-                        "setting '{key}' in {}: in a properties file, quotes would be part of the value; remove them, or end the name of a TOML file with .toml",
-                        path.display()
-                    ))),
-                    None => Ok(layer),
-                }
-            }
-            _ => Layer::from_toml(text).or_else(|not_toml| {
-                let layer = Layer::from_properties(path, text)?;
-                let has_toml_syntax = layer.entries.iter().any(|(key, value)| {
-                    key.starts_with('[') || value.starts_with(QUOTES) || is_quoted(value)
-                });
-                if has_toml_syntax { Err(not_toml) } else { Ok(layer) }
-            }),
+        let (toml, ending) = (Layer::from_toml(text), path.extension().and_then(OsStr::to_str));
+        let is_properties = ending == Some("properties");
+        if ending == Some("toml") || (toml.is_ok() && !is_properties) {
+            return toml;
         }
+        let properties = Layer::from_properties(path, text);
+        let is_of_toml = |(key, value): &&(String, String)| {
+            key.starts_with('[') || is_quoted(value) || (value.starts_with(QUOTES) && !is_properties)
+        };
+        let Some((key, _)) = properties.iter().flat_map(|it| &it.entries).find(is_of_toml) else {
+            return properties.or_else(|error| toml.map_err(|_| error));
+        };
+        toml.map_err(|error| match error {
+            ConfigError::Syntax(cause) => ConfigError::Syntax(format!(
+                "{cause}; '{key}' has TOML's quotes or brackets, so quote all text values, or none for a properties file"
+            )),
+            other => other,
+        })
     }
 
     fn from_properties(path: &Path, text: &str) -> Result<Layer, ConfigError> {
@@ -174,9 +172,7 @@ mod tests {
         ] {
             for other in ["", "\nnum.partitions=2", "\ncompression.type=lz4"] {
                 let text = format!("{line}{other}");
-                let error = read("server.properties", &text).unwrap_err().to_string();
-                assert!(error.contains("quotes would be part of the value"), "{error}");
-                for name in ["broker.conf", "broker.toml"] {
+                for name in ["server.properties", "broker.conf", "broker.toml"] {
                     match read(name, &text) {
                         Ok(config) => assert_eq!(config.data_dir, Path::new("/data")),
                         Err(error) => assert_matches!(error, ConfigError::Syntax(_)),
@@ -184,6 +180,9 @@ mod tests {
                 }
             }
         }
+        assert!(read("server.properties", "log.dirs = \"/data\"").is_ok());
+        let numeric = Layer::from_file("a.properties".as_ref(), "broker.rack=1.10".into());
+        assert_eq!(numeric.unwrap().entries[0].1, "1.10");
         let config = read("server.properties", "log.dirs=/d\nbroker.rack='a'b").unwrap();
         assert_eq!(config.cluster.rack, "'a'b");
     }
