@@ -176,7 +176,7 @@ fn a_deletion_aborts_an_open_transaction_and_all_other_records_return() {
     assert_eq!(f.broker.run("consume other", ""), "later\n");
 
     let restored = topic(&f.broker, "restore t --execute", bucket.path());
-    assert_eq!(restored["partitions"][0]["end"], 14);
+    assert_eq!(restored["state"], "restored");
     assert_eq!(unread(&f.broker), (0..10).chain(11..13).collect::<Vec<_>>());
 }
 

@@ -61,10 +61,7 @@ fn a_rehearsal_in_the_bucket_of_a_live_cluster_takes_nothing_from_it() {
     assert_continues(&live.broker, 0, 10);
 
     // Both clusters now have a deleted topic of that name.
-    let (production, own) = (
-        json(&live.broker, &command("restore", bucket))["cluster"].take(),
-        json(&spare.broker, &command("restore", &alias))["cluster"].take(),
-    );
+    let [production, own] = [&live, &spare].map(|it| json(&it.broker, "cluster")["cluster"].take());
     for broker in [&live.broker, &spare.broker] {
         broker.run(&format!("topics alter t --config {}=1d", super::GRACE), "");
         broker.run("topics delete t", "");
