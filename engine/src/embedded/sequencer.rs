@@ -17,9 +17,9 @@ use super::queues::{Call, Queues};
 use super::waiter::{Waiter, wake_all};
 use super::{EngineError, EngineStats, Fetched, LogStatus, upgrade};
 use crate::canary::Canary;
-use crate::error::{CommandError, FenceReason};
+use crate::error::{CommandError, FenceReason, ReadError};
 use crate::formats::epochs::EpochOf;
-use crate::io::{Completion, DiskOp, OpId};
+use crate::io::{Completion, DiskError, DiskOp, OpId};
 use crate::limits::BLOCK;
 use crate::partition::log::{Log, PartitionView};
 use crate::partition::requests::ReadRequest;
@@ -532,9 +532,9 @@ impl Sequencer {
         match event {
             StoreEvent::Durable { partition, end } => self.became_durable(partition, end),
             StoreEvent::Read { token, result, .. } => {
-                if let Some(Call::Query(_, Query::Read(span, reply))) = self.end_call(token) {
+                if let Some(Call::Query(id, Query::Read(span, reply))) = self.end_call(token) {
                     let fetched = result.map(|read| Fetched::new(span.offsets, read));
-                    reply.send(fetched.map_err(Into::into));
+                    reply.send(fetched.map_err(|error| self.read_error(id, error)));
                 }
             }
             StoreEvent::EpochsRead { token, result, .. } => match (self.end_call(token), result) {
@@ -558,6 +558,14 @@ impl Sequencer {
             }
             StoreEvent::ShardFenced { reason } => self.fail_unsynced(reason),
             _ => {}
+        }
+    }
+
+    /// The fence for missing files says what to do about them.
+    fn read_error(&self, id: PartitionId, error: ReadError) -> EngineError {
+        match (error, self.store.view(id).and_then(|it| it.fenced)) {
+            (ReadError::Disk(DiskError::NotFound), Some(reason @ FenceReason::FilesMissing)) => reason.into(),
+            (error, _) => error.into(),
         }
     }
 

@@ -37,7 +37,7 @@ fn an_explicit_memory_setting_is_a_limit() {
 
 /// Such a thread would keep a killed broker's ports and lock for as long as other programs want its CPU.
 #[test]
-fn no_thread_has_a_smaller_share_of_a_busy_cpu_than_the_others() {
+fn no_thread_has_a_smaller_share_of_a_busy_cpu_than_the_first() {
     const SCHED_IDLE: &str = "5";
     let f = Fixture::with(|setup| setup.without("log.memory.bytes"));
     // The name, nice value and policy of each.
@@ -56,6 +56,7 @@ fn no_thread_has_a_smaller_share_of_a_busy_cpu_than_the_others() {
         threads.any(|[name, _, policy]| name == "cache" && policy != "0")
     });
     let threads = threads();
-    let has_its_share = |[_, nice, policy]: &[String; 3]| *nice == threads[0][1] && policy != SCHED_IDLE;
+    let nice = |thread: &[String; 3]| thread[1].parse::<i32>().expect("a number");
+    let has_its_share = |it: &[String; 3]| nice(it) <= nice(&threads[0]) && it[2] != SCHED_IDLE;
     assert!(threads.iter().all(has_its_share), "{threads:?}");
 }

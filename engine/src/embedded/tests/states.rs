@@ -259,7 +259,7 @@ fn missing_files() {
     };
     check(
         |rig| rig.restart(remove),
-        &[("Fenced", &[CHANGES, "close"]), ("Damaged", &[READS])],
+        &[("Fenced", &[CHANGES, READS, "close"])],
     );
 }
 
