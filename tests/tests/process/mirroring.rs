@@ -149,7 +149,7 @@ fn a_refused_setting_holds_up_no_other_change() {
     );
     let mirror = Mirror::start(there, here, &[]);
     wait_complete(here);
-    let changes = "--config max.message.bytes=2000000 --config retention.ms=-1 --config compression.type=lz4";
+    let changes = "--config max.message.bytes=1000000 --config retention.ms=-1 --config compression.type=lz4";
     there.run(&format!("topics alter media {changes}"), "");
     mirror.wait_for("the source's max.message.bytes is not followed");
     there.run("topics alter media --partitions 2", "");
@@ -168,14 +168,14 @@ fn a_refused_setting_holds_up_no_other_change() {
     );
     let status = here.shown(&["mirror", "status"]);
     assert!(
-        status.contains("has not followed its source to max.message.bytes=2000000;"),
+        status.contains("has not followed its source to max.message.bytes=1000000;"),
         "{status}"
     );
 }
 
 /// The source keeps 30 days by default, and `here` seven.
 fn promote_a_follower_of_defaults(here: &Broker) {
-    let source = Fixture::with(|it| eager(it).config("log.retention.hours", "720"));
+    let source = Fixture::with(|it| eager(it).small().config("log.retention.hours", "720"));
     source
         .broker
         .run("topics create orders --config segment.ms=1h", "");
@@ -190,9 +190,9 @@ fn promote_a_follower_of_defaults(here: &Broker) {
         setting(here, "orders", "segment.ms").as_deref(),
         Some("3600000 topic")
     );
-    here.run("config set message.max.bytes=1500000", "");
+    here.run("config set message.max.bytes=70000", "");
     wait_until("the new default", || {
-        setting(here, "orders", "max.message.bytes").as_deref() == Some("1500000 cluster")
+        setting(here, "orders", "max.message.bytes").as_deref() == Some("70000 cluster")
     });
 }
 
