@@ -83,6 +83,9 @@ pub struct Copier {
     goal: Option<(i64, Offset)>,
     /// See [`Progress::since_ms`].
     since_ms: i64,
+    /// When the first records of an empty copy were fetched, and where. It counts once they are stored: another process may
+    /// have stored older ones.
+    first_fetch: Option<(i64, Offset)>,
     has_caught_up: bool,
     has_advanced: bool,
     /// The source's high watermark, and when it was asked for.
@@ -132,6 +135,7 @@ impl Copier {
             has_failed: false,
             goal: None,
             since_ms: progress.since_ms,
+            first_fetch: None,
             has_caught_up: index < progress.caught_up,
             has_advanced: false,
             source_end: None,
@@ -273,13 +277,11 @@ impl Copier {
         }
         if self.start == at.offset {
             // No tombstone can concern a copy without records.
-            self.since_ms = asked_ms;
+            self.first_fetch = Some((asked_ms, at.offset));
         }
+        let since_ms = self.first_fetch.map_or(self.since_ms, |(ms, _)| ms);
         if converted.has_gaps
-            && self
-                .rules
-                .tombstone_ms
-                .is_some_and(|it| now_ms - self.since_ms > it)
+            && self.rules.tombstone_ms.is_some_and(|it| now_ms - since_ms > it)
             && self.start < at.offset
             && !Canary::MirrorMissesTombstones.is_on()
         {
@@ -373,7 +375,7 @@ impl Copier {
     fn unload(&mut self, resume_ms: i64) {
         self.steps.clear();
         (self.position, self.pending_stop, self.goal) = (None, None, None);
-        (self.queued_bytes, self.is_out_of_range) = (0, false);
+        (self.queued_bytes, self.is_out_of_range, self.first_fetch) = (0, false, None);
         (self.resume_ms, self.has_failed) = (resume_ms, true);
     }
 
@@ -382,6 +384,9 @@ impl Copier {
     }
 
     fn settle(&mut self, now_ms: i64) {
+        if let Some((asked_ms, _)) = self.first_fetch.take_if(|(_, offset)| *offset < self.copied) {
+            self.since_ms = asked_ms;
+        }
         if let Some((asked_ms, _)) = self.goal.take_if(|(_, end)| *end <= self.copied) {
             (self.since_ms, self.has_caught_up) = (asked_ms, true);
             self.advance();

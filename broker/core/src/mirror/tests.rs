@@ -84,6 +84,18 @@ fn a_batch_is_split_only_at_the_sources_start() {
 }
 
 #[test]
+fn a_copy_is_as_old_as_the_first_fetch_only_if_this_process_has_stored_that() {
+    for (outcome, since_ms) in [(Outcome::Done, 5_000), (Outcome::Failed, 0)] {
+        let mut copier = loaded(0);
+        let at = copier.position(0).unwrap();
+        copier.on_fetched((5_000, 5_000), (at, EPOCH), &fetched(&source_batch(0)));
+        assert_matches!(copier.next_step(5_000), Some(Step::Import(_)));
+        copier.on_step(5_000, outcome);
+        assert_eq!(copier.since_ms(), since_ms);
+    }
+}
+
+#[test]
 fn a_lag_is_unknown_before_the_source_answers_and_once_it_is_silent() {
     let mut copier = loaded(0);
     assert_eq!(copier.lag(0), None);
