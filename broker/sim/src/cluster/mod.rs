@@ -459,6 +459,7 @@ impl Cluster {
             dirty_bytes: 1 << 20,
             write_back_bytes: 16 << 10,
             delete_delay_ms: 100,
+            producer_expiry_ms: host.settings.config.producer_expiry_ms,
             // The storage simulator has the stalls that last long enough for refusals.
             stall_ns: 0,
             // It would find nothing without bit rot, and take most of the run's time.
