@@ -186,7 +186,7 @@ fn assert_restored(archive: &Archive) {
     let broker = with_bucket(Setup::new(dir.path()).small(), &archive.path("bucket")).start();
     let url = broker.setup.setting("remote.storage.url").expect("it is set");
     broker.run(
-        &format!("topics restore --url {url} --execute --replication-factor 1"),
+        &format!("topics restore --url {url} --holder-is-gone --execute --replication-factor 1"),
         "",
     );
     assert_committed(&broker, REMOTE_LINES);
