@@ -152,7 +152,7 @@ fn a_refused_setting_holds_up_no_other_change() {
     let changes = "--config max.message.bytes=1000000 --config retention.ms=-1 --config compression.type=lz4";
     there.run(&format!("topics alter media {changes}"), "");
     mirror.wait_for("the source's max.message.bytes is not followed");
-    there.run("topics alter media --partitions 2", "");
+    there.run("topics add-partitions media --partitions 2", "");
     let record = batch::build(&[b"second"], 0, Producer::NONE);
     assert_eq!(kafka(there).produce("media", 1, &record).error_code, 0);
     wait_until("the new partition", || {
