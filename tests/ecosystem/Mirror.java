@@ -10,6 +10,7 @@ final class Mirror implements AutoCloseable {
     private final Cluster target;
     private final String pattern;
     private Process process;
+    private boolean copiesAccess;
 
     Mirror(Source source, Cluster target, String pattern) {
         this.source = source;
@@ -21,6 +22,9 @@ final class Mirror implements AutoCloseable {
         List<String> words = target.words("mirror", action);
         words.addAll(action.equals("resync") ? List.of(pattern) : List.of("--topics", pattern));
         words.addAll(source.login());
+        if (action.equals("promote") && !source.login().isEmpty() && !copiesAccess) {
+            words.add("--own-acls");
+        }
         words.addAll(List.of(more));
         return words;
     }
@@ -35,6 +39,7 @@ final class Mirror implements AutoCloseable {
 
     Mirror startFrom(String bootstrap, String... more) throws Exception {
         List<String> words = words("run", more);
+        copiesAccess = words.contains("--access");
         words.addAll(List.of("--source", bootstrap));
         Path log = Path.of(Ecosystem.property("logs"), "mirror-run.log");
         process = new ProcessBuilder(words).redirectErrorStream(true).redirectOutput(ProcessBuilder.Redirect.appendTo(log.toFile())).start();

@@ -384,7 +384,8 @@ impl Promote {
                 format!("{it}, which would be served again; choose with --deleted trim or --deleted keep")
             });
         let acls = found.access.of_acls().filter(|_| !self.own_acls);
-        let acls = acls.map(|it| format!("{it}, or pass --own-acls if this cluster has rules of its own"));
+        let acls =
+            acls.map(|it| format!("{it}, or pass --own-acls to keep this cluster's rules as they are"));
         deleted.into_iter().chain(acls).collect()
     }
 
