@@ -80,8 +80,12 @@ pub enum Canary {
     TrustsWallClock,
     /// Extents are written without `RWF_DSYNC`.
     ExtentWithoutFlush,
-    /// A completed run also releases the records of batches that came after it was issued.
+    /// A run takes further batches after its write was issued.
     RunCoversLaterBatches,
+    /// Replay does not restore the block in which a truncation has cut a run.
+    TruncationTearsRun,
+    /// The record of a run enters a journal file that earlier releases would replay.
+    RunInOldJournalFile,
     /// A transaction stays ended when its marker is truncated.
     TruncationKeepsMarker,
     /// The cleaner takes aborted batches for committed ones.

@@ -45,10 +45,10 @@ pub struct StoreConfig {
     pub memory_bytes: u64,
     /// Appends wait for write-back once this many accepted bytes are not yet in segments.
     pub dirty_bytes: u64,
-    /// Bytes of large batches that go through the journal before the load counts as sustained. Large batches are then
+    /// The most bytes that go through the journal before the load counts as sustained. Batches are then
     /// written directly to their segments, as extents.
     pub burst_bytes: u64,
-    /// The minimum size of a large batch; `usize::MAX` sends all batches through the journal.
+    /// The size of a batch, or the backlog of a log, that is worth an extent on any device; `usize::MAX` sends all batches through the journal.
     pub extent_bytes: usize,
     /// A log is written back once it has between half of this and this many unwritten bytes, or for a checkpoint.
     pub write_back_bytes: u64,

@@ -8,6 +8,9 @@ pub const FORMAT_VERSION: u32 = 3;
 /// On-disk format: the version of a library's `journal-set` and snapshots.
 pub(crate) const LIBRARY_FORMAT_VERSION: u32 = 4;
 
+/// On-disk format: the version of a journal file that may hold the records of runs.
+pub(crate) const RUNS_FORMAT_VERSION: u32 = 5;
+
 /// On-disk format: a library's log needs no files of its own up to this size.
 pub(crate) const SMALL_LOG_BYTES: u64 = 32 << 10;
 

@@ -1,100 +1,94 @@
-//! Measures the size above which a synced write to a segment costs the device less than writing the bytes twice.
+//! Measures from which backlog of a partition a synced write to its segment costs the device less than writing the bytes twice.
 //!
-//! A streamed byte takes `b` of the device's time, and a synced write of new blocks another `a`. Writing `n` bytes once costs
-//! `a + n·b`, and through the journal `2·n·b`, so they break even at `n = a / b`.
+//! A streamed byte takes `b` of the device's time, and a synced write of new blocks another `a`, for the file system's metadata, for its
+//! operations or for its latency. Writing `n` bytes once costs `a + n·b`, and through the journal `2·n·b`, so they break even at `n = a / b`.
 
-/// Bytes per sample.
-const SAMPLE_BYTES: u64 = 32 << 20;
-/// Weight of a new sample.
-const GAIN: f64 = 0.125;
-/// Decay per journal sample; it halves the estimate in about 4 GiB.
-const DECAY: f64 = 0.995;
+use std::collections::VecDeque;
 
-/// The totals of one write path.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Progress {
-    pub(crate) bytes: u64,
-    pub(crate) writes: u64,
-    /// A write is in flight.
-    pub(crate) is_busy: bool,
+use crate::io::scheduler::Traffic;
+
+/// Each path is judged by the median of its last samples, so that a hiccup decides nothing.
+const SAMPLES: usize = 5;
+const MIN_SAMPLES: usize = 3;
+/// Only extents correct an estimate that is too high, so they are tried again after this long.
+const FORGET_NS: u64 = 60_000_000_000;
+/// Only the journal shows that a device has become faster. It is tried again more rarely, because a wrong guess builds up a queue.
+const FORGET_RATE_NS: u64 = 5 * FORGET_NS;
+/// The share of the device's time from which a load does not fit through the journal, whose frames add to its bytes.
+const FULL_SHARE: f64 = 0.9;
+/// A sample counts as streamed if extents are at most one part in so many of its bytes.
+const STREAMED_PARTS: u64 = 16;
+
+/// What the device has written in one period.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Sample {
+    pub(super) ended_at: u64,
+    pub(super) nanos: u64,
+    pub(super) traffic: Traffic,
+    /// The mean backlog of the partitions whose batches were gathered, if there were any.
+    pub(super) log_backlog: Option<u64>,
 }
 
-#[derive(Debug, Clone, Copy, Default)]
-struct Sample {
-    busy_ns: u64,
-    bytes: u64,
-    writes: u64,
-}
-
-/// Adds up a path's progress while it has writes in flight.
-#[derive(Debug, Default)]
-struct Meter {
-    last: (u64, Progress),
-    sum: Sample,
-}
-
-impl Meter {
-    fn observe(&mut self, now: u64, progress: Progress) -> Option<Sample> {
-        let (then, before) = std::mem::replace(&mut self.last, (now, progress));
-        if before.is_busy {
-            self.sum.busy_ns += now.saturating_sub(then);
-            self.sum.bytes += progress.bytes - before.bytes;
-            self.sum.writes += progress.writes - before.writes;
-        }
-        (self.sum.bytes >= SAMPLE_BYTES).then(|| std::mem::take(&mut self.sum))
+impl Sample {
+    /// Runs grow with their partitions' backlog, so their fixed cost equals the bytes that they save at this one.
+    fn break_even(&self, ns_per_byte: f64) -> Option<f64> {
+        let fixed_cost = self.nanos as f64 / ns_per_byte - self.traffic.bytes as f64;
+        Some(self.log_backlog? as f64 * fixed_cost / self.traffic.extent_bytes as f64)
     }
 }
 
-#[derive(Debug)]
-pub(crate) struct DeviceCosts {
-    streamed: Meter,
-    direct: Meter,
-    ns_per_byte: Option<f64>,
-    break_even: f64,
-    /// The estimate stays in this range.
-    bounds: (f64, f64),
+#[derive(Debug, Default)]
+pub(super) struct DeviceCosts {
+    ns_per_byte: VecDeque<f64>,
+    streamed_at: u64,
+    direct: VecDeque<Sample>,
 }
 
 impl DeviceCosts {
-    /// `ceiling` is the size from which a direct write is always cheaper.
-    pub(crate) fn new(ceiling: u64) -> DeviceCosts {
-        let ceiling = ceiling as f64;
-        DeviceCosts {
-            streamed: Meter::default(),
-            direct: Meter::default(),
-            ns_per_byte: None,
-            break_even: ceiling / 4.0,
-            bounds: (ceiling / 32.0, ceiling),
+    /// Records must have queued for the device during the sample.
+    pub(super) fn add(&mut self, sample: Sample) {
+        let Traffic {
+            bytes, extent_bytes, ..
+        } = sample.traffic;
+        if extent_bytes > bytes / STREAMED_PARTS {
+            push(&mut self.direct, sample);
+        } else if bytes > 0 {
+            push(&mut self.ns_per_byte, sample.nanos as f64 / bytes as f64);
+            self.streamed_at = sample.ended_at;
         }
     }
 
-    pub(crate) fn break_even(&self) -> u64 {
-        self.break_even as u64
+    fn ns_per_byte(&self) -> Option<f64> {
+        median(self.ns_per_byte.iter().copied().collect())
     }
 
-    /// `streamed` is journal and write-back, and counts as busy only under load and without extents.
-    pub(crate) fn observe(&mut self, now: u64, streamed: Progress, direct: Progress) {
-        if let Some(sample) = self.streamed.observe(now, streamed) {
-            let cost = sample.busy_ns as f64 / sample.bytes as f64;
-            self.ns_per_byte = Some(self.ns_per_byte.map_or(cost, |old| old + GAIN * (cost - old)));
-            // Only extents correct an estimate that is too high, so it has to sink until they are tried again.
-            self.break_even = (self.break_even * DECAY).max(self.bounds.0);
-        }
-        if let Some(sample) = self.direct.observe(now, direct) {
-            self.learn(sample);
-        }
+    /// Whether the device would fall behind if the extents of this period were written twice.
+    pub(super) fn needs_extents(&self, period: &Sample) -> bool {
+        let bytes = (period.traffic.bytes + period.traffic.extent_bytes) as f64;
+        let is_too_much = |ns_per_byte| bytes * ns_per_byte > FULL_SHARE * period.nanos as f64;
+        period.ended_at < self.streamed_at + FORGET_RATE_NS && self.ns_per_byte().is_some_and(is_too_much)
     }
 
-    fn learn(&mut self, sample: Sample) {
-        let (bytes, writes) = (sample.bytes as f64, sample.writes.max(1) as f64);
-        // Large writes hide their fixed cost in the noise.
-        let Some(ns_per_byte) = self
-            .ns_per_byte
-            .filter(|ns| *ns > 0.0 && bytes / writes < self.bounds.1)
-        else {
-            return;
-        };
-        let size = (sample.busy_ns as f64 / ns_per_byte - bytes) / writes;
-        self.break_even += GAIN * (size.clamp(self.bounds.0, self.bounds.1) - self.break_even);
+    /// `None` until both paths have been measured.
+    pub(super) fn break_even(&self, now: u64) -> Option<u64> {
+        let ns_per_byte = self.ns_per_byte()?;
+        let recent = self.direct.iter().filter(|it| now < it.ended_at + FORGET_NS);
+        let sizes = Vec::from_iter(recent.filter_map(|it| it.break_even(ns_per_byte)));
+        Some(sizes)
+            .filter(|it| it.len() >= MIN_SAMPLES)
+            .and_then(median)
+            .map(|size| size as u64)
     }
+}
+
+fn push<T>(samples: &mut VecDeque<T>, sample: T) {
+    if samples.len() == SAMPLES {
+        samples.pop_front();
+    }
+    samples.push_back(sample);
+}
+
+fn median(mut values: Vec<f64>) -> Option<f64> {
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied()
 }

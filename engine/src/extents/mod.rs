@@ -1,9 +1,10 @@
-//! Planning of extents: batches that are written once, directly to their segments, instead of through the journal.
+//! Planning of extents: *runs* of batches that are written once, directly to their segments, instead of through the journal.
 //!
-//! [`policy`] chooses the path of each batch from what [`costs`] has measured, and [`queue`] merges and orders the writes. Neither
-//! does I/O; [`crate::store::extent`] issues the writes and keeps the journal records in order.
+//! [`policy`] chooses the path of each batch from the [`load`] and the [`costs`] that are measured, and [`queue`] gathers the runs and
+//! orders their writes. None of them does I/O; [`crate::store::write_path`] issues the writes.
 
-pub(crate) mod costs;
+mod costs;
+mod load;
 pub(crate) mod policy;
 pub(crate) mod queue;
 #[cfg(test)]

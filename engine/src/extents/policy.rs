@@ -1,12 +1,14 @@
 //! Chooses between the journal and the segment for each batch.
 //!
-//! The journal acknowledges soonest, so it takes light load, bursts and small appends. A batch goes directly to its
-//! segment under sustained load, if the write is large enough: alone, or merged with the batches that queue for the
-//! same partition.
+//! The journal acknowledges soonest, so it takes light load and bursts. Once records queue for the device, the partitions whose backlog
+//! is above the device's break-even size are *gathered*: their batches form runs, which are written once.
 
-use super::costs::{DeviceCosts, Progress};
+use super::costs::{DeviceCosts, Sample};
+use super::load::{LoadMeter, Period};
+use super::queue::Pace;
 use crate::config::StoreConfig;
-use crate::journal::ExtentPlace;
+use crate::io::scheduler::{Traffic, TrafficMeter};
+use crate::limits::BLOCK;
 use crate::types::LogNo;
 
 /// Load counts as paused after this long without an extent candidate. A saturated disk that several replicas share
@@ -15,6 +17,14 @@ const PAUSE_NS: u64 = 1_000_000_000;
 /// Nanoseconds of pause that restore one byte of the burst allowance. If any pause restored all of it, each hiccup of
 /// the device or the producers would send a whole burst through the journal again.
 const NS_PER_BURST_BYTE: u64 = 4;
+/// A burst also ends when records have queued for this long, or a slow device would take minutes to write it back.
+const BURST_NS: u64 = 3_000_000_000;
+/// Records queue if they wait this many times as long as the fastest journal write.
+const QUEUEING_FACTOR: u64 = 4;
+/// A wave lasts about this many times as long as the fastest extent, so that the pause at its end costs little.
+const WAVE_FACTOR: u64 = 16;
+/// A period ends after the dirty limit divided by this.
+const PERIODS_PER_DIRTY_LIMIT: u64 = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Route {
@@ -30,24 +40,39 @@ pub(crate) enum Route {
 pub(crate) struct Arrival {
     pub(crate) log: LogNo,
     pub(crate) bytes: u64,
-    /// Earlier bytes that are not yet durable, in the partition and in the shard.
+    /// Earlier bytes of the partition that are not yet durable.
     pub(crate) log_backlog: u64,
-    pub(crate) shard_backlog: u64,
     /// A producer waits for it.
     pub(crate) is_awaited: bool,
-    /// Write-back is far behind, so the next burst would find no room.
-    pub(crate) is_behind: bool,
 }
 
-/// A moving average over about 16 batches.
-#[derive(Debug, Clone, Copy, Default)]
-struct Average(u64);
+/// Whether the journal could absorb a burst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Slack {
+    Ample,
+    /// Write-back is far behind, so the next burst would find no room.
+    Behind,
+    /// The load is no burst: too much waits for the journal, or write-back has been outrun for seconds.
+    Flooded,
+}
 
-impl Average {
-    fn add(&mut self, value: u64) -> u64 {
-        self.0 = (15 * self.0 + value) / 16;
-        self.0
-    }
+/// A partition's part of the load.
+#[derive(Debug, Clone, Copy, Default)]
+struct LogLoad {
+    /// The bytes that have arrived since the period with this number ended.
+    after: u64,
+    bytes: u64,
+    /// Its mean backlog in that period, if its batches are gathered.
+    gathered: Option<u64>,
+}
+
+/// How gathering goes on although queues are short.
+#[derive(Debug, Clone, Copy)]
+struct Need {
+    /// It ends only below this backlog of a partition.
+    break_even: u64,
+    /// The mean backlog of the partitions that are gathered.
+    log_backlog: u64,
 }
 
 #[derive(Debug)]
@@ -55,25 +80,41 @@ pub(crate) struct WritePolicy {
     large_bytes: u64,
     burst_bytes: u64,
     /// The burst allowance that extent candidates have used, and the time of the last candidate.
-    load_bytes: u64,
-    load_at: u64,
-    shard_backlog: Average,
+    used_bytes: u64,
+    used_at: u64,
+    meter: LoadMeter,
+    /// The last period, if it had a backlog worth gathering.
+    loaded: Option<Period>,
     /// By log number.
-    log_backlogs: Vec<Average>,
+    logs: Vec<LogLoad>,
+    /// Of the batches that this period has gathered: their bytes, and those times their partitions' backlog.
+    gathered: (u64, u128),
     costs: DeviceCosts,
+    /// The partition backlog from which gathering pays.
+    threshold: u64,
+    /// Set while the device keeps up only because of extents. Queues are then short, and would return with the journal.
+    need: Option<Need>,
+    fastest_frame_ns: u64,
+    fastest_extent_ns: u64,
 }
 
 impl WritePolicy {
     pub(crate) fn new(cfg: &StoreConfig) -> WritePolicy {
-        let large_bytes = cfg.extent_bytes.max(ExtentPlace::LEAST) as u64;
+        let large_bytes = cfg.extent_bytes.max(2 * BLOCK) as u64;
         WritePolicy {
             large_bytes,
             burst_bytes: cfg.burst_bytes,
-            load_bytes: 0,
-            load_at: 0,
-            shard_backlog: Average::default(),
-            log_backlogs: Vec::new(),
-            costs: DeviceCosts::new(large_bytes),
+            used_bytes: 0,
+            used_at: 0,
+            meter: LoadMeter::new(cfg.dirty_bytes / PERIODS_PER_DIRTY_LIMIT),
+            loaded: None,
+            logs: Vec::new(),
+            gathered: (0, 0),
+            costs: DeviceCosts::default(),
+            threshold: threshold(None, large_bytes),
+            need: None,
+            fastest_frame_ns: u64::MAX,
+            fastest_extent_ns: u64::MAX,
         }
     }
 
@@ -82,68 +123,160 @@ impl WritePolicy {
         bytes >= self.large_bytes
     }
 
-    /// The partition backlog from which batches are merged. About half of it is in flight, so a run gets the other
-    /// half. From a quarter of a large batch on, halving the device's wear outweighs the latency that the journal might
-    /// save.
-    fn min_backlog(&self) -> u64 {
-        (2 * self.costs.break_even()).min(self.large_bytes / 4)
-    }
-
-    /// A run that stays below this size falls back to the journal.
-    pub(crate) fn min_run_bytes(&self) -> u64 {
-        self.min_backlog() / 4
-    }
-
     #[inline(always)]
-    pub(crate) fn route(&mut self, now: u64, batch: Arrival) -> Route {
-        let route = self.route_under_load(batch);
-        if route != Route::Journal && (self.is_sustained(now, batch) || !batch.is_awaited) {
-            return route;
-        }
-        Route::Journal
-    }
-
-    #[inline(always)]
-    fn route_under_load(&mut self, batch: Arrival) -> Route {
-        self.shard_backlog.add(batch.shard_backlog);
-        if self.is_large(batch.bytes) {
-            return Route::Direct;
-        }
-        if batch.bytes < ExtentPlace::LEAST as u64 {
-            return Route::Journal;
-        }
-        let index = batch.log.0 as usize;
-        if self.log_backlogs.len() <= index {
-            self.log_backlogs.resize(index + 1, Average::default());
-        }
-        let expected = self.log_backlogs[index].add(batch.log_backlog + batch.bytes);
-        match self.is_loaded() && expected >= self.min_backlog() {
+    pub(crate) fn route(&mut self, now: u64, batch: Arrival, slack: impl FnOnce() -> Slack) -> Route {
+        self.meter.add(batch.bytes);
+        let is_candidate = (self.loaded.is_some() && self.is_gathered(now, batch))
+            || self.is_large(batch.log_backlog + batch.bytes);
+        match is_candidate && (self.is_sustained(now, batch.bytes, slack()) || !batch.is_awaited) {
+            true if self.is_large(batch.bytes) => Route::Direct,
             true => Route::Gathered,
             false => Route::Journal,
         }
     }
 
-    /// Whether batches queue for the device. Otherwise gathering them would only add latency.
-    fn is_loaded(&self) -> bool {
-        self.shard_backlog.0 >= self.large_bytes / 2
+    /// Counts the batch. A partition's path is chosen once a period, from its share of the shard's backlog in the last one.
+    fn is_gathered(&mut self, now: u64, batch: Arrival) -> bool {
+        let Some(period) = self.loaded.as_ref().filter(|it| !it.is_stale(now)) else {
+            return false;
+        };
+        let index = batch.log.0 as usize;
+        if self.logs.len() <= index {
+            self.logs.resize(index + 1, LogLoad::default());
+        }
+        let log = &mut self.logs[index];
+        if log.after != period.number {
+            let bytes = if log.after + 1 == period.number {
+                log.bytes
+            } else {
+                0
+            };
+            let backlog = (period.backlog() as f64 * bytes as f64 / period.bytes.max(1) as f64) as u64;
+            // Gathering can halve a backlog, so a smaller gap between the limits would let a partition swing.
+            let is_gathered = match log.gathered {
+                Some(_) => backlog > self.need.map_or(self.threshold, |it| it.break_even),
+                None => {
+                    backlog >= (self.threshold / 2).saturating_mul(5)
+                        && is_queueing(period, self.fastest_frame_ns)
+                }
+            };
+            *log = LogLoad {
+                after: period.number,
+                bytes: 0,
+                gathered: is_gathered.then_some(backlog),
+            };
+        }
+        log.bytes += batch.bytes;
+        if let Some(backlog) = log.gathered {
+            self.gathered.0 += batch.bytes;
+            self.gathered.1 += u128::from(batch.bytes) * u128::from(backlog);
+        }
+        log.gathered.is_some()
     }
 
     /// Counts an extent candidate. Returns whether the burst allowance is used up.
-    fn is_sustained(&mut self, now: u64, batch: Arrival) -> bool {
-        let pause = now.saturating_sub(self.load_at).saturating_sub(PAUSE_NS);
-        let earned = if batch.is_behind {
-            0
-        } else {
-            pause / NS_PER_BURST_BYTE
+    fn is_sustained(&mut self, now: u64, bytes: u64, slack: Slack) -> bool {
+        let elapsed = now.saturating_sub(self.used_at);
+        let earned = match slack {
+            Slack::Ample => elapsed.saturating_sub(PAUSE_NS) / NS_PER_BURST_BYTE,
+            Slack::Behind | Slack::Flooded => 0,
         };
-        let used = self.load_bytes.saturating_sub(earned).saturating_add(batch.bytes);
-        (self.load_bytes, self.load_at) = (used.min(self.burst_bytes), now);
+        let has_queued = self
+            .loaded
+            .as_ref()
+            .is_some_and(|it| is_queueing(it, self.fastest_frame_ns));
+        let cost = match has_queued && elapsed < PAUSE_NS {
+            _ if slack == Slack::Flooded => u64::MAX,
+            true => bytes.max((self.burst_bytes as f64 * elapsed as f64 / BURST_NS as f64) as u64),
+            false => bytes,
+        };
+        let used = self.used_bytes.saturating_sub(earned).saturating_add(cost);
+        (self.used_bytes, self.used_at) = (used.min(self.burst_bytes), now);
         used > self.burst_bytes
     }
 
-    /// Updates the cost estimate; called at the end of each turn.
-    pub(crate) fn observe(&mut self, now: u64, mut streamed: Progress, direct: Progress) {
-        streamed.is_busy &= self.is_loaded() && !direct.is_busy;
-        self.costs.observe(now, streamed, direct);
+    /// How runs are formed and issued under the present load.
+    pub(crate) fn pace(&self) -> Pace {
+        let period = self.loaded.as_ref();
+        let wave_ns = self.fastest_extent_ns.saturating_mul(WAVE_FACTOR);
+        let ripe_bytes = self.threshold.min(self.large_bytes / 16) * 2;
+        // Where the journal is no alternative, a run waits for as long as it takes to ripen.
+        let to_ripen = self
+            .need
+            .map_or(0.0, |it| ripe_bytes as f64 / it.log_backlog as f64);
+        Pace {
+            ripe_bytes,
+            linger_ns: period.map_or(0, |it| (it.wait_ns() as f64 * to_ripen.max(0.5)) as u64),
+            wave_bytes: period.map_or(u64::MAX, |it| it.bytes_in(wave_ns)),
+        }
     }
+
+    /// What the device writes in `nanos` under the present load, if that is heavy.
+    pub(crate) fn device_bytes_in(&self, nanos: u64) -> Option<u64> {
+        let period = self.loaded.as_ref()?;
+        Some((period.traffic.bytes as f64 * nanos as f64 / period.nanos as f64) as u64)
+    }
+
+    #[inline]
+    pub(crate) fn note_frame(&mut self, nanos: u64) {
+        self.fastest_frame_ns = self.fastest_frame_ns.min(nanos);
+    }
+
+    pub(crate) fn note_extent(&mut self, nanos: u64) {
+        self.fastest_extent_ns = self.fastest_extent_ns.min(nanos);
+    }
+
+    /// Measures the load and the device, given the shard's backlog and all that it has written.
+    #[inline]
+    pub(crate) fn end_turn(&mut self, now: u64, backlog: u64, written: Traffic, device: &TrafficMeter) {
+        if let Some(period) = self.meter.end_turn(now, backlog, written, device) {
+            self.end_period(now, period);
+        }
+    }
+
+    #[cold]
+    fn end_period(&mut self, now: u64, period: Period) {
+        let (bytes, weighted) = std::mem::take(&mut self.gathered);
+        let traffic = period.traffic;
+        let sample = Sample {
+            ended_at: now,
+            nanos: period.nanos,
+            traffic,
+            log_backlog: weighted.checked_div(bytes.into()).map(|it| it as u64),
+        };
+        let needed = sample.log_backlog.filter(|_| self.costs.needs_extents(&sample));
+        let is_loaded = needed.is_some() || period.backlog() >= self.large_bytes / 2;
+        // Large writes hide their fixed cost in the noise.
+        let has_large_extents = traffic.extents > 0 && self.is_large(traffic.extent_bytes / traffic.extents);
+        if is_loaded && period.is_busy() && is_queueing(&period, self.fastest_frame_ns) && !has_large_extents
+        {
+            self.costs.add(sample);
+        }
+        let break_even = self.costs.break_even(now);
+        self.loaded = is_loaded.then_some(period);
+        self.threshold = threshold(break_even, self.large_bytes);
+        self.need = needed.map(|log_backlog| Need {
+            break_even: break_even.unwrap_or(0).min(self.threshold),
+            log_backlog,
+        });
+        tracing::trace!(
+            ?period,
+            backlog = period.backlog(),
+            self.threshold,
+            "a period of load has ended"
+        );
+    }
+}
+
+/// Whether the device was the limit, and not merely far away.
+fn is_queueing(period: &Period, fastest_frame_ns: u64) -> bool {
+    period.wait_ns() / QUEUEING_FACTOR >= fastest_frame_ns
+}
+
+/// A device that is not measured yet is taken to need only a few blocks of metadata per extent.
+fn threshold(break_even: Option<u64>, large_bytes: u64) -> u64 {
+    let size = break_even.unwrap_or(0);
+    // From an eighth of a large batch on, halving the device's wear is worth some of the rate.
+    let size = size.min((large_bytes / 8).max(size / 2));
+    size.clamp(large_bytes / 40, large_bytes)
 }

@@ -1,16 +1,21 @@
-//! Merges adjacent extents of a partition into *runs*, one write each, and decides when to issue them.
+//! Gathers adjacent batches of a partition into *runs*, one write each, and keeps the partition's later records behind them.
 //!
-//! Each partition has at most one open run. That of a large batch closes at the end of the turn. The others close as a *wave*, once the
-//! previous wave is durable: like a group commit, they grow with the device's latency. A wave's runs are written concurrently and released
-//! to the journal together, so that they share the device's flushes and one frame.
+//! A run takes batches until its write is issued, so runs grow with the device's latency, like a group commit. They are issued oldest first,
+//! in *waves*. A wave's runs are written concurrently and released to the journal together, so that they share the device's flushes and
+//! one frame. Waves are short, because the runs that still wait keep growing. The run of a large batch waits for no wave.
 //!
 //! Runs of a partition are issued in order, and several may be in flight.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
-use super::costs::Progress;
+use foldhash::HashMap;
+
+use super::policy::Route;
 use crate::canary::Canary;
+use crate::formats::batch::HEADER_BYTES;
 use crate::io::scheduler::IoClass;
+use crate::journal::commit::Effect;
+use crate::journal::{PlacedRun, RedoRecord, RunBatch, body_room};
 use crate::limits::BLOCK;
 use crate::types::{LogNo, Offset, Pos};
 
@@ -22,52 +27,153 @@ const DEPTH: usize = 16;
 const MAX_RUN_BYTES: u64 = 2 << 20;
 /// Larger runs are fewer, so that a journal write waits behind no more.
 const MAX_BYTES_IN_FLIGHT: u64 = 16 << 20;
-/// A run below the mean size stays open for up to this many waves. Each write also costs file system metadata, about 8
-/// KiB on ext4. With 160 batches of 16 KB in flight on 16 partitions, waiting doubles the write size.
-const MAX_SKIPPED_WAVES: u8 = 8;
-/// After this long, the runs of a wave are released individually, so that a hanging file blocks no other.
-const WAVE_LIMIT_NS: u64 = 50_000_000;
+/// A wave has at least this many of the runs that are ripe, because its frame is padded to a whole block.
+const MIN_WAVE_RUNS: usize = 4;
+/// After this long, the runs of a wave are released individually, so that a hanging file blocks no other. Nor does a run linger longer.
+const WAIT_LIMIT_NS: u64 = 50_000_000;
+/// More than one batch adds to the record of its run.
+const BATCH_RECORD_BYTES: usize = HEADER_BYTES + 16;
 
-/// Whole blocks of adjacent batches.
+/// How runs are formed and issued.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Run {
+pub(crate) struct Pace {
+    /// A smaller run waits for further batches. If it gets less than half of this, its batches take the journal.
+    pub(crate) ripe_bytes: u64,
+    pub(crate) linger_ns: u64,
+    pub(crate) wave_bytes: u64,
+}
+
+/// A batch that was accepted.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Accepted {
+    pub(crate) log: LogNo,
+    pub(crate) batch: RunBatch,
+    pub(crate) route: Route,
+    pub(crate) class: IoClass,
+    /// No frame can hold it, so it cannot fall back to the journal.
+    pub(crate) is_oversized: bool,
+}
+
+impl Accepted {
+    /// The journal space that it needs on either path.
+    pub(crate) fn room(&self) -> u64 {
+        let batch = self.batch.batch;
+        let body = if self.is_oversized {
+            2 * BLOCK
+        } else {
+            batch.len as usize
+        };
+        (RedoRecord::Append { batch }.dir_bytes() + body_room(body)) as u64
+    }
+}
+
+/// The write of a run's whole blocks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RunWrite {
     pub(crate) log: LogNo,
     pub(crate) segment: Offset,
     pub(crate) from: Pos,
     pub(crate) to: Pos,
-    pub(crate) batches: u64,
+    pub(crate) batches: u32,
     pub(crate) class: IoClass,
-    /// The run is a single batch that is too large to fall back to the journal.
     pub(crate) is_oversized: bool,
 }
 
-impl Run {
+impl RunWrite {
     pub(crate) fn len(&self) -> u64 {
         self.to.0 - self.from.0
     }
+}
 
-    /// Whether this run includes the extent that starts at `from` in `segment`.
-    pub(crate) fn covers(&self, segment: Offset, from: Pos) -> bool {
-        let is_inside = from < self.to || Canary::RunCoversLaterBatches.is_on();
-        self.segment == segment && self.from <= from && is_inside
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// Too small to be written before this time.
+    Young {
+        until: u64,
+    },
+    /// Waits for a wave.
+    Ripe,
+    /// Waits only for room in flight.
+    Urgent,
+    Writing,
+    /// Its blocks are durable in the segment.
+    Written,
+    /// Its batches take the journal.
+    Journaled,
+}
+
+#[derive(Debug)]
+pub(crate) struct Run {
+    pub(crate) placed: PlacedRun,
+    /// The journal space that is reserved for it.
+    pub(crate) room: u64,
+    class: IoClass,
+    is_oversized: bool,
+    stage: Stage,
+}
+
+impl Run {
+    pub(crate) fn is_written(&self) -> bool {
+        self.stage == Stage::Written
     }
 
-    fn is_continued_by(&self, next: &Run, max_bytes: u64) -> bool {
-        (self.segment, self.to, self.class) == (next.segment, next.from, next.class)
+    fn is_open(&self) -> bool {
+        matches!(self.stage, Stage::Young { .. } | Stage::Ripe | Stage::Urgent)
+    }
+
+    fn takes(&self, next: &Accepted, max_record_bytes: usize) -> bool {
+        let record_bytes =
+            self.placed.encoded_bytes() + self.placed.body_bytes() + BLOCK + BATCH_RECORD_BYTES;
+        let has_room = self.placed.len() + u64::from(next.batch.batch.len) <= MAX_RUN_BYTES
+            && record_bytes <= max_record_bytes;
+        let is_open = match self.stage {
+            Stage::Journaled => next.route == Route::Journal,
+            Stage::Writing => Canary::RunCoversLaterBatches.is_on(),
+            _ => self.is_open(),
+        };
+        is_open
+            && has_room
+            && self.class == next.class
             && !(self.is_oversized || next.is_oversized)
-            && self.len() + next.len() <= max_bytes
+            && self.placed.is_continued_by(&next.batch.batch)
+    }
+
+    fn write(&self, log: LogNo) -> RunWrite {
+        RunWrite {
+            log,
+            segment: self.placed.segment(),
+            from: self.placed.blocks().start,
+            to: self.placed.blocks().end,
+            batches: self.placed.count(),
+            class: self.class,
+            is_oversized: self.is_oversized,
+        }
+    }
+}
+
+/// What may not enter the journal yet.
+#[derive(Debug)]
+pub(crate) enum Held {
+    Run(Run),
+    Record(RedoRecord, Effect),
+}
+
+impl Held {
+    fn run(&mut self) -> Option<&mut Run> {
+        match self {
+            Held::Run(run) => Some(run),
+            Held::Record(..) => None,
+        }
+    }
+
+    fn is_ready(&self) -> bool {
+        !matches!(self, Held::Run(run) if !matches!(run.stage, Stage::Written | Stage::Journaled))
     }
 }
 
 #[derive(Debug, Clone, Copy)]
-struct OpenRun {
-    run: Run,
-    skipped_waves: u8,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Entry {
-    run: Run,
+struct Flight {
+    write: RunWrite,
     is_durable: bool,
     /// The other runs of the current wave wait for it.
     is_awaited: bool,
@@ -75,207 +181,324 @@ struct Entry {
     issued_at: u64,
 }
 
-impl Entry {
-    fn new(run: Run, is_awaited: bool) -> Entry {
-        Entry {
-            run,
-            is_durable: false,
-            is_awaited,
-            issued_at: 0,
-        }
-    }
+#[derive(Debug, Clone, Copy)]
+struct Wave {
+    since: u64,
+    /// What it may still issue.
+    runs_left: usize,
+    bytes_left: u64,
+    issued: usize,
+}
+
+/// What the queue wants done next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// The caller must [`RunQueue::end`] it.
+    Write(RunWrite),
+    /// The log may have something for [`RunQueue::pop_ready`].
+    Release(LogNo),
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct RunQueue {
-    open: BTreeMap<LogNo, OpenRun>,
-    /// Logs whose open runs close at the end of this turn.
-    urgent: Vec<LogNo>,
-    closed: VecDeque<Entry>,
-    in_flight: Vec<Entry>,
-    /// The start time of the current wave, if any.
-    wave_since: Option<u64>,
-    /// Bytes of all runs.
+    /// Only of the logs that hold something.
+    held: HashMap<LogNo, VecDeque<Held>>,
+    /// A log has at least one entry for each of its runs in these stages. Surplus entries are skipped.
+    young: VecDeque<(u64, LogNo)>,
+    ripe: VecDeque<LogNo>,
+    urgent: VecDeque<LogNo>,
+    cancelled: Vec<LogNo>,
+    in_flight: Vec<Flight>,
+    wave: Option<Wave>,
+    /// Bytes of all held batches.
     backlog: u64,
-    done: Progress,
 }
 
 impl RunQueue {
+    /// Whether nothing is held or in flight.
+    #[inline]
     pub(crate) fn is_idle(&self) -> bool {
-        self.backlog == 0
+        self.held.is_empty() && self.in_flight.is_empty()
     }
 
+    #[inline]
     pub(crate) fn backlog(&self) -> u64 {
         self.backlog
     }
 
-    pub(crate) fn progress(&self) -> Progress {
-        Progress {
-            is_busy: !self.in_flight.is_empty(),
-            ..self.done
-        }
+    #[inline]
+    pub(crate) fn is_holding(&self, log: LogNo) -> bool {
+        !self.held.is_empty() && self.held.contains_key(&log)
+    }
+
+    fn runs_of(&self, log: LogNo) -> impl Iterator<Item = &Run> {
+        self.held
+            .get(&log)
+            .into_iter()
+            .flatten()
+            .filter_map(|held| match held {
+                Held::Run(run) => Some(run),
+                Held::Record(..) => None,
+            })
+    }
+
+    fn runs_mut(&mut self, log: LogNo) -> impl Iterator<Item = &mut Run> {
+        self.held
+            .get_mut(&log)
+            .into_iter()
+            .flatten()
+            .filter_map(Held::run)
+    }
+
+    pub(crate) fn held_bytes(&self, log: LogNo) -> u64 {
+        self.runs_of(log).map(|run| run.placed.len()).sum()
+    }
+
+    pub(crate) fn holds_oversized(&self, log: LogNo) -> bool {
+        self.runs_of(log).any(|run| run.is_oversized)
     }
 
     /// Whether one run is in flight and nothing waits.
     pub(crate) fn has_lone_run(&self) -> bool {
-        self.open.is_empty() && self.closed.is_empty() && self.in_flight.len() == 1
+        self.in_flight.len() == 1 && self.backlog <= self.in_flight[0].write.len() + BLOCK as u64
     }
 
-    fn writing_bytes(&self) -> u64 {
-        let writing = self.in_flight.iter().filter(|entry| !entry.is_durable);
-        writing.map(|entry| entry.run.len()).sum()
-    }
-
-    /// Adds the extent of one batch.
-    pub(crate) fn push(&mut self, extent: Run) {
-        self.backlog += extent.len();
-        // Fewer partitions get larger runs, which save writes.
-        let max_bytes =
-            (MAX_BYTES_IN_FLIGHT / self.open.len().max(1) as u64).clamp(MAX_RUN_BYTES / 2, MAX_RUN_BYTES);
-        let open = self.open.get_mut(&extent.log).map(|open| &mut open.run);
-        if let Some(run) = open.filter(|run| run.is_continued_by(&extent, max_bytes)) {
-            (run.to, run.batches) = (extent.to, run.batches + 1);
-            return;
-        }
-        self.close(extent.log);
-        let open = OpenRun {
-            run: extent,
-            skipped_waves: 0,
+    /// Adds a batch. It joins its log's open run whatever its route, because it has to wait for that anyway.
+    pub(crate) fn push_batch(&mut self, now: u64, next: &Accepted, pace: Pace, max_record_bytes: usize) {
+        self.backlog += u64::from(next.batch.batch.len);
+        let last = self.held.get_mut(&next.log).and_then(|it| it.back_mut()?.run());
+        let run = match last.filter(|run| run.takes(next, max_record_bytes)) {
+            Some(run) => {
+                run.placed.push(next.batch);
+                run.room += next.room();
+                run
+            }
+            None => self.open_run(now + pace.linger_ns.min(WAIT_LIMIT_NS), next),
         };
-        self.open.insert(extent.log, open);
-    }
-
-    /// Closes the log's open run at the end of this turn, without waiting for a wave.
-    pub(crate) fn hurry(&mut self, log: LogNo) {
-        self.urgent.push(log);
-    }
-
-    fn close(&mut self, log: LogNo) {
-        if let Some(open) = self.open.remove(&log) {
-            self.closed.push_back(Entry::new(open.run, false));
+        if next.route == Route::Direct && run.is_open() && run.stage != Stage::Urgent {
+            run.stage = Stage::Urgent;
+            self.urgent.push_back(next.log);
+        } else if matches!(run.stage, Stage::Young { .. }) && run.placed.len() >= pace.ripe_bytes {
+            run.stage = Stage::Ripe;
+            self.ripe.push_back(next.log);
         }
     }
 
-    /// Returns the current wave's deadline. Without a wave, open runs are due immediately.
+    fn open_run(&mut self, until: u64, first: &Accepted) -> &mut Run {
+        let stage = match first.route {
+            Route::Journal => Stage::Journaled,
+            Route::Gathered | Route::Direct => Stage::Young { until },
+        };
+        if first.route == Route::Gathered {
+            self.young.push_back((until, first.log));
+        }
+        let run = Run {
+            placed: PlacedRun::of(first.batch),
+            room: first.room(),
+            class: first.class,
+            is_oversized: first.is_oversized,
+            stage,
+        };
+        self.push(first.log, Held::Run(run)).run().expect("it is a run")
+    }
+
+    pub(crate) fn push_record(&mut self, log: LogNo, record: RedoRecord, effect: Effect) {
+        self.push(log, Held::Record(record, effect));
+    }
+
+    fn push(&mut self, log: LogNo, next: Held) -> &mut Held {
+        let held = self.held.entry(log).or_default();
+        // It can no longer grow.
+        if let Some(last) = held.back_mut().and_then(Held::run)
+            && matches!(last.stage, Stage::Young { .. })
+        {
+            last.stage = Stage::Ripe;
+            self.ripe.push_back(log);
+        }
+        held.push_back_mut(next)
+    }
+
+    /// Takes what the log has held longest, if that may enter the journal.
+    pub(crate) fn pop_ready(&mut self, log: LogNo) -> Option<Held> {
+        let held = self.held.get_mut(&log)?;
+        let mut first = held.pop_front_if(|first| first.is_ready())?;
+        if held.is_empty() {
+            self.held.remove(&log);
+        }
+        self.backlog -= first.run().map_or(0, |run| run.placed.len());
+        Some(first)
+    }
+
+    /// Returns when [`RunQueue::releasable`] or [`RunQueue::next_step`] has something without a completion.
+    #[inline]
     pub(crate) fn next_wake(&self) -> Option<u64> {
-        match self.wave_since {
-            Some(since) => Some(since + WAVE_LIMIT_NS),
-            None => (!self.open.is_empty()).then_some(0),
+        let is_due = !self.urgent.is_empty() || (self.wave.is_none() && !self.ripe.is_empty());
+        match self.wave {
+            _ if self.is_idle() => None,
+            _ if !self.cancelled.is_empty() || (is_due && self.has_room_in_flight()) => Some(0),
+            Some(wave) => Some(wave.since + WAIT_LIMIT_NS),
+            None => self.young.front().map(|(until, _)| *until),
         }
     }
 
-    /// The durable runs that wait for no other. The caller must [`RunQueue::end`] them.
-    pub(crate) fn releasable(&mut self, now: u64) -> Vec<Run> {
-        let Some(since) = self.wave_since else {
-            return self.durable(|_| true);
+    fn writing(&self) -> impl Iterator<Item = &Flight> {
+        self.in_flight.iter().filter(|flight| !flight.is_durable)
+    }
+
+    fn has_room_in_flight(&self) -> bool {
+        self.writing().count() < DEPTH
+            && self.writing().map(|it| it.write.len()).sum::<u64>() < MAX_BYTES_IN_FLIGHT
+    }
+
+    /// The durable writes that wait for no other. The caller must [`RunQueue::end`] them.
+    pub(crate) fn releasable(&mut self, now: u64) -> Vec<RunWrite> {
+        let is_under_way = |wave: Wave| {
+            now < wave.since + WAIT_LIMIT_NS && (wave.runs_left > 0 || self.writing().any(|it| it.is_awaited))
         };
-        let mut entries = self.closed.iter().chain(&self.in_flight);
-        if now < since + WAVE_LIMIT_NS && entries.any(|entry| entry.is_awaited && !entry.is_durable) {
-            return self.durable(|entry| !entry.is_awaited);
+        if !self.wave.is_some_and(is_under_way) && self.wave.take().is_some() {
+            self.in_flight
+                .iter_mut()
+                .for_each(|flight| flight.is_awaited = false);
         }
-        self.wave_since = None;
-        let entries = self.closed.iter_mut().chain(&mut self.in_flight);
-        entries.for_each(|entry| entry.is_awaited = false);
-        self.durable(|_| true)
+        let free = self.in_flight.iter().filter(|it| it.is_durable && !it.is_awaited);
+        free.map(|flight| flight.write).collect()
     }
 
-    fn durable(&self, is_free: impl Fn(&Entry) -> bool) -> Vec<Run> {
-        let entries = self
-            .in_flight
-            .iter()
-            .filter(|entry| entry.is_durable && is_free(entry));
-        entries.map(|entry| entry.run).collect()
+    pub(crate) fn next_step(&mut self, now: u64, pace: Pace) -> Option<Step> {
+        if let Some(log) = self.cancelled.pop() {
+            return Some(Step::Release(log));
+        }
+        self.ripen(now);
+        while self.has_room_in_flight() {
+            let (log, is_awaited) = match self.urgent.pop_front() {
+                Some(log) => (log, false),
+                None => (self.next_of_wave(now, pace)?, true),
+            };
+            let is_next = |run: &&mut Run| matches!(run.stage, Stage::Ripe | Stage::Urgent);
+            let Some(run) = self.runs_mut(log).find(is_next) else {
+                continue;
+            };
+            let write = run.write(log);
+            let is_worthwhile = run.placed.len() >= pace.ripe_bytes / 2 && write.len() > 0;
+            if !is_worthwhile && !run.is_oversized {
+                run.stage = Stage::Journaled;
+                return Some(Step::Release(log));
+            }
+            run.stage = Stage::Writing;
+            self.issue(now, write, is_awaited);
+            return Some(Step::Write(write));
+        }
+        None
     }
 
-    /// Closes the runs that are due. Returns those of less than `min_bytes`, which are dropped from the queue.
-    pub(crate) fn close_due(&mut self, now: u64, min_bytes: u64) -> Vec<Run> {
-        while let Some(log) = self.urgent.pop() {
-            self.close(log);
+    /// Ends the wait of the runs that have lingered long enough.
+    fn ripen(&mut self, now: u64) {
+        while let Some(&(until, log)) = self.young.front() {
+            let last = self.held.get_mut(&log).and_then(|it| it.back_mut()?.run());
+            match last.filter(|run| run.stage == Stage::Young { until }) {
+                Some(_) if now < until => return,
+                Some(run) => {
+                    run.stage = Stage::Ripe;
+                    self.ripe.push_back(log);
+                }
+                None => {}
+            }
+            self.young.pop_front();
         }
-        if self.wave_since.is_some() || self.open.is_empty() {
-            return Vec::new();
-        }
-        let runs = self.take_largest(min_bytes).into_iter();
-        let (wave, small): (Vec<Run>, Vec<Run>) = runs.partition(|run| run.len() >= min_bytes);
-        self.wave_since = (!wave.is_empty()).then_some(now);
-        self.closed
-            .extend(wave.into_iter().map(|run| Entry::new(run, true)));
-        self.backlog -= small.iter().map(Run::len).sum::<u64>();
-        small
     }
 
-    /// Takes the open runs of at least the mean size, and those that have waited long enough.
-    fn take_largest(&mut self, min_bytes: u64) -> Vec<Run> {
-        let mean = self.open.values().map(|open| open.run.len()).sum::<u64>() / self.open.len() as u64;
-        let mut taken = Vec::new();
-        self.open.retain(|_, open| {
-            // Runs of equally many batches can differ by a block.
-            let is_short = mean >= min_bytes && open.run.len() + (BLOCK as u64) < mean;
-            let stays = is_short && open.skipped_waves < MAX_SKIPPED_WAVES;
-            open.skipped_waves += 1;
-            taken.extend((!stays).then_some(open.run));
-            stays
+    /// A wave takes the older half of the ripe runs at most.
+    fn next_of_wave(&mut self, now: u64, pace: Pace) -> Option<LogNo> {
+        let is_empty = |wave: &mut Wave| wave.runs_left == 0 && wave.issued == 0;
+        self.wave.take_if(is_empty);
+        let ripe = Some(self.ripe.len()).filter(|it| *it > 0)?;
+        let wave = self.wave.get_or_insert(Wave {
+            since: now,
+            runs_left: (ripe / 2).clamp(MIN_WAVE_RUNS, 2 * DEPTH).min(ripe),
+            bytes_left: pace.wave_bytes,
+            issued: 0,
         });
-        taken
+        wave.runs_left = wave.runs_left.checked_sub(1)?;
+        self.ripe.pop_front()
     }
 
-    /// The next run to write, if there is room in flight. The caller must [`RunQueue::end`] it.
-    pub(crate) fn issue(&mut self, now: u64) -> Option<Run> {
-        let writing = self.in_flight.iter().filter(|entry| !entry.is_durable);
-        if self.closed.is_empty() || writing.count() >= DEPTH || self.writing_bytes() >= MAX_BYTES_IN_FLIGHT {
-            return None;
+    fn issue(&mut self, now: u64, write: RunWrite, is_awaited: bool) {
+        if let Some(wave) = self.wave.as_mut().filter(|_| is_awaited) {
+            wave.issued += 1;
+            wave.bytes_left = wave.bytes_left.saturating_sub(write.len());
+            if wave.bytes_left == 0 && wave.issued >= MIN_WAVE_RUNS {
+                wave.runs_left = 0;
+            }
         }
-        let entry = self.closed.pop_front()?;
-        self.in_flight.push(Entry {
+        self.in_flight.push(Flight {
+            write,
+            is_durable: false,
+            is_awaited,
             issued_at: now,
-            ..entry
         });
-        Some(entry.run)
     }
 
-    fn position(&self, run: &Run) -> Option<usize> {
-        let key = |run: &Run| (run.log, run.segment, run.from);
-        self.in_flight
-            .iter()
-            .position(|entry| key(&entry.run) == key(run))
+    /// A piece of a write has succeeded, and the next is issued unless it `is_last`. Returns when it was issued.
+    pub(crate) fn complete(&mut self, now: u64, write: &RunWrite, is_last: bool) -> u64 {
+        let flight = self.in_flight.iter_mut().find(|it| it.write == *write);
+        let flight = flight.expect("a write stays in flight until it is ended");
+        flight.is_durable = is_last;
+        std::mem::replace(&mut flight.issued_at, now)
     }
 
-    /// Records that another piece of a run was issued.
-    pub(crate) fn touch(&mut self, now: u64, run: &Run) {
-        if let Some(at) = self.position(run) {
-            self.in_flight[at].issued_at = now;
-        }
-    }
-
-    /// The last write of a run has succeeded.
-    pub(crate) fn complete(&mut self, run: &Run) {
-        if let Some(at) = self.position(run) {
-            self.in_flight[at].is_durable = true;
-        }
-    }
-
+    /// Of the writes that have not completed.
+    #[inline]
     pub(crate) fn oldest_issue(&self) -> Option<u64> {
-        self.in_flight.iter().map(|entry| entry.issued_at).min()
+        self.writing().map(|flight| flight.issued_at).min()
     }
 
-    pub(crate) fn end(&mut self, run: &Run) {
-        if let Some(at) = self.position(run) {
-            self.in_flight.remove(at);
-            self.backlog -= run.len();
-            self.done.bytes += run.len();
-            self.done.writes += 1;
+    /// Ends a write. Unless it `is_written`, the run's batches take the journal.
+    pub(crate) fn end(&mut self, write: &RunWrite, is_written: bool) {
+        self.in_flight.retain(|flight| flight.write != *write);
+        self.settle(write, is_written);
+    }
+
+    /// Lets the run of a write enter the journal, unless it was cancelled.
+    pub(crate) fn settle(&mut self, write: &RunWrite, is_written: bool) {
+        let is_its = |run: &&mut Run| {
+            let own = run.write(write.log);
+            run.stage == Stage::Writing && (own.segment, own.from) == (write.segment, write.from)
+        };
+        if let Some(run) = self.runs_mut(write.log).find(is_its) {
+            run.stage = if is_written {
+                Stage::Written
+            } else {
+                Stage::Journaled
+            };
         }
     }
 
-    /// Drops runs that are not yet issued.
-    pub(crate) fn cancel(&mut self, is_cancelled: impl Fn(&Run) -> bool) {
-        for open in self.open.values().filter(|open| is_cancelled(&open.run)) {
-            self.backlog -= open.run.len();
+    /// Sends a log's runs through the journal instead.
+    pub(crate) fn cancel(&mut self, log: LogNo) {
+        for run in self
+            .runs_mut(log)
+            .filter(|run| !run.is_written() && !run.is_oversized)
+        {
+            run.stage = Stage::Journaled;
         }
-        self.open.retain(|_, open| !is_cancelled(&open.run));
-        for entry in self.closed.iter().filter(|entry| is_cancelled(&entry.run)) {
-            self.backlog -= entry.run.len();
+        if self.is_holding(log) {
+            self.cancelled.push(log);
         }
-        self.closed.retain(|entry| !is_cancelled(&entry.run));
+    }
+
+    /// Drops all that is held, and returns the commands among it. Writes in flight must still be ended.
+    pub(crate) fn abandon(&mut self) -> Vec<(LogNo, u64)> {
+        let in_flight = std::mem::take(&mut self.in_flight);
+        let held = std::mem::take(self).held.into_values().flatten();
+        self.in_flight = Vec::from_iter(in_flight.into_iter().map(|it| Flight {
+            is_awaited: false,
+            ..it
+        }));
+        let mut commands = Vec::from_iter(held.filter_map(|held| match held {
+            Held::Record(_, effect) => effect.command(),
+            Held::Run(_) => None,
+        }));
+        commands.sort_by_key(|(log, _)| *log);
+        commands
     }
 }

@@ -31,13 +31,14 @@ mod tests;
 
 use thiserror::Error;
 
+pub(crate) use builder::put_varint;
 pub use builder::{BatchBuilder, NewRecord};
 pub(crate) use compression::check_framing;
 pub use compression::{compress, plain};
 pub use dense::Densifier;
 pub use empty::clip;
-pub(crate) use records::TimeRange;
 pub use records::{Headers, Record, RecordFault, Records, records};
+pub(crate) use records::{TimeRange, varlong};
 
 use crate::limits::MAX_BATCH_BYTES;
 use crate::types::{LeaderEpoch, Offset};

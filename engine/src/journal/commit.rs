@@ -5,6 +5,7 @@
 //! - At most [`MAX_FRAMES_IN_FLIGHT`] writes are incomplete, and about as many completed ones wait for an earlier
 //!   write.
 //! - A file's header precedes its first frame in the durable prefix.
+//! - The record of a run enters only a file whose version says so, because earlier releases would take it for damage.
 //! - Effects are released in the order of their records.
 //! - A failed write is final: no effect at or after it is ever released.
 
@@ -20,7 +21,7 @@ use crate::io::buf::BufSlice;
 use crate::io::scheduler::DeviceQueue;
 use crate::io::{DiskOp, FileId, OpId};
 use crate::journal::{
-    Body, Directory, FRAME_HEADER_BYTES, FileHeader, FrameStamp, Group, Limits, RedoRecord,
+    Body, Directory, FRAME_HEADER_BYTES, FileHeader, FrameStamp, Group, Limits, PlacedRun, RedoRecord,
 };
 use crate::limits::MAX_FRAMES_IN_FLIGHT;
 use crate::types::{LogNo, Lsn, Now, Offset, Pos};
@@ -112,6 +113,8 @@ pub(crate) struct Resume {
     pub(crate) prev_lsn: Lsn,
     /// Directory of the frame before it.
     pub(crate) directory: Directory,
+    /// See [`FileHeader::takes_runs`].
+    pub(crate) takes_runs: bool,
     /// Bytes of extents that were replayed.
     pub(crate) carried: u64,
     /// The bytes that are allocated in every file, and those that the current one may use.
@@ -123,6 +126,7 @@ pub(crate) struct Resume {
 struct InFlight {
     op: OpId,
     end: Lsn,
+    bytes: u64,
     done: bool,
     issued_at: u64,
     records: usize,
@@ -178,6 +182,7 @@ pub(crate) struct Commit {
     slot: Option<u64>,
     delayed_frames: u64,
     flight: VecDeque<InFlight>,
+    flight_bytes: u64,
     durable: Lsn,
     /// The highest `durable_lsn` that an issued frame records.
     recorded_durable: Lsn,
@@ -193,6 +198,9 @@ pub(crate) struct Commit {
     pub(crate) probe_requested: bool,
     /// The next frame begins a new file, although it fits into this one.
     leaves_file: bool,
+    /// Whether the current file may hold the records of runs, and whether the next must.
+    takes_runs: bool,
+    has_runs: bool,
     /// Records added to the group, and records issued in frames, since startup.
     taken: u64,
     issued: u64,
@@ -238,6 +246,7 @@ impl Commit {
             slot: None,
             delayed_frames: 0,
             flight: VecDeque::new(),
+            flight_bytes: 0,
             durable: resume.next_lsn,
             recorded_durable: resume.next_lsn,
             durable_data: resume.next_lsn,
@@ -247,6 +256,8 @@ impl Commit {
             stalled: false,
             probe_requested: false,
             leaves_file: false,
+            takes_runs: resume.takes_runs,
+            has_runs: resume.takes_runs,
             taken: 0,
             issued: 0,
             durable_seq: 0,
@@ -321,6 +332,11 @@ impl Commit {
         self.max_batch_bytes
     }
 
+    /// The most bytes of a record that fit into a frame now.
+    pub(crate) fn max_record_bytes(&self) -> usize {
+        max_batch_bytes(self.usable_bytes, self.grain)
+    }
+
     /// Whether a batch may be accepted.
     #[inline]
     pub(crate) fn has_data_room(&self, bytes: u64) -> bool {
@@ -347,6 +363,11 @@ impl Commit {
         self.next
     }
 
+    /// The bytes of this run's frames that are durable.
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.stats.bytes.saturating_sub(self.flight_bytes)
+    }
+
     /// End of the durable prefix.
     #[must_use]
     pub(crate) fn durable_lsn(&self) -> Lsn {
@@ -361,7 +382,7 @@ impl Commit {
 
     /// Bytes that wait for a frame or are in flight.
     pub(crate) fn backlog(&self) -> u64 {
-        self.group.room() as u64 + (self.next.0 - self.durable.0)
+        self.group.room() as u64 + self.flight_bytes
     }
 
     /// Whether nothing waits and nothing is in flight.
@@ -394,9 +415,13 @@ impl Commit {
         self.held -= bytes;
     }
 
-    /// Counts the blocks of an extent as if the journal held them.
-    pub(crate) fn carry(&mut self, bytes: u64) {
-        self.carried += bytes;
+    /// Adds the record of a run that is durable in its segment. Its blocks count as if the journal held them.
+    pub(crate) fn push_run(&mut self, now: Now, run: PlacedRun, body: BufSlice, effect: Effect) {
+        assert_eq!(body.len(), run.body_bytes());
+        self.carried += run.blocks().end.0 - run.blocks().start.0;
+        self.has_runs = !Canary::RunInOldJournalFile.is_on();
+        let record = RedoRecord::Run { run: Box::new(run) };
+        self.push_pieces(now, record, Some(body).filter(|it| !it.is_empty()), effect);
     }
 
     /// The total size of the frames and extents of this run, including recycled ones.
@@ -632,7 +657,8 @@ impl Commit {
         if std::mem::take(&mut self.leaves_file) && self.can_leave_file() {
             self.roll(now, new_op, ops);
         }
-        if len > self.left_in_current() && !self.roll(now, new_op, ops) {
+        let needs_file = len > self.left_in_current() || self.has_runs != self.takes_runs;
+        if needs_file && !self.roll(now, new_op, ops) {
             self.stats.stalls += 1;
             self.stalled = true;
             return false;
@@ -679,9 +705,15 @@ impl Commit {
     ) {
         let op = new_op();
         let (end, issued_at) = (self.next, now.mono);
+        let bytes = match &write {
+            DiskOp::Write { bufs, .. } => bufs.iter().map(|it| it.len() as u64).sum(),
+            _ => 0,
+        };
+        self.flight_bytes += bytes;
         self.flight.push_back(InFlight {
             op,
             end,
+            bytes,
             done: false,
             issued_at,
             records,
@@ -709,7 +741,7 @@ impl Commit {
             end: Lsn(first.0 + self.file_capacity()),
         };
         (self.current, self.current_bytes) = (free, self.usable_bytes);
-        self.next = first;
+        (self.next, self.takes_runs) = (first, self.has_runs);
         self.unused = self.count_unused();
         self.stats.files_taken += 1;
         let header = self.header(first, end_of_current);
@@ -737,6 +769,7 @@ impl Commit {
             file_bytes: self.cfg.journal_file_bytes,
             files: self.files.len() as u32,
             usable_bytes: (!self.is_grown()).then_some(self.usable_bytes),
+            takes_runs: self.takes_runs,
         }
     }
 
@@ -760,6 +793,7 @@ impl Commit {
                 break;
             };
             (self.durable, self.durable_seq) = (front.end, front.seq);
+            self.flight_bytes -= front.bytes;
             if front.data {
                 self.durable_data = front.end;
             }

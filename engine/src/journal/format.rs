@@ -7,6 +7,7 @@
 
 mod group;
 mod record;
+mod run;
 pub(crate) mod watermarks;
 mod writer;
 
@@ -17,11 +18,13 @@ use thiserror::Error;
 use crate::formats::batch;
 use crate::formats::codec::{Put, Reader};
 use crate::io::buf::{AppendBuf, BufSlice};
-use crate::limits::{BLOCK, FORMAT_VERSION};
+use crate::limits::{FORMAT_VERSION, RUNS_FORMAT_VERSION};
 use crate::types::{Lsn, Offset, PartitionId, Pos, Term};
 pub use group::encode_frame;
 pub(crate) use group::{Group, Limits, body_room};
 pub use record::RedoRecord;
+pub use run::PlacedRun;
+pub(crate) use run::RunBatch;
 
 const FILE_MAGIC: u32 = u32::from_le_bytes(*b"RFJH");
 const FRAME_MAGIC: u32 = u32::from_le_bytes(*b"RFJF");
@@ -74,6 +77,8 @@ pub struct FileHeader {
     pub files: u32,
     /// Set while the journal is still growing: only so many bytes of each file are allocated, and the rest is a hole.
     pub usable_bytes: Option<u64>,
+    /// Whether its frames may hold the records of runs. It is stored as the format version.
+    pub takes_runs: bool,
 }
 
 impl FileHeader {
@@ -87,7 +92,10 @@ impl FileHeader {
     pub fn encode(&self) -> BufSlice {
         let mut bytes = Vec::with_capacity(FILE_HEADER_BYTES);
         bytes.put_u32(FILE_MAGIC);
-        bytes.put_u32(FORMAT_VERSION);
+        bytes.put_u32(match self.takes_runs {
+            true => RUNS_FORMAT_VERSION,
+            false => FORMAT_VERSION,
+        });
         bytes.put_u32(self.node);
         bytes.put_u16(self.shard);
         bytes.put_u16(0);
@@ -128,7 +136,7 @@ impl FileHeader {
             return Err(JournalError::Checksum("file header"));
         }
         let version = reader.u32().unwrap_or(0);
-        if version != FORMAT_VERSION {
+        if version != FORMAT_VERSION && version != RUNS_FORMAT_VERSION {
             return Err(JournalError::Version(version));
         }
         let parse = |reader: &mut Reader<'_>| {
@@ -145,6 +153,7 @@ impl FileHeader {
                 grain: reader.u32()?,
                 files: reader.u32()?,
                 usable_bytes: Some(reader.u64()?).filter(|bytes| *bytes > 0),
+                takes_runs: version == RUNS_FORMAT_VERSION,
             })
         };
         parse(&mut reader).ok_or(JournalError::Length("file header"))
@@ -216,37 +225,6 @@ impl PlacedBatch {
         let start = self.body_at as usize;
         let end = start.saturating_add(self.len as usize);
         start.saturating_add(batch::LABEL_BYTES).min(end)..end
-    }
-}
-
-/// Where the bytes of an `Extent` lie: whole blocks in the segment, the rest in the frame.
-///
-/// Example: a batch of 10,000 bytes at position 5000. The blocks 4096..12,288 of the segment hold its first 7288 bytes,
-/// after the last 904 of the previous batch. The frame holds its header and its last 2712 bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ExtentPlace {
-    /// First block.
-    pub(crate) from: Pos,
-    /// End of the last whole block.
-    pub(crate) to: Pos,
-    /// The number of bytes after the last whole block.
-    pub(crate) rest: usize,
-}
-
-impl ExtentPlace {
-    /// The minimum length of a batch that fills a whole block at any position.
-    pub(crate) const LEAST: usize = 2 * BLOCK;
-
-    /// Splits a batch into blocks and rest; `None` if it is too short for an extent.
-    #[must_use]
-    pub(crate) fn of(batch: &PlacedBatch) -> Option<ExtentPlace> {
-        let end = batch.end();
-        let to = end.floor(BLOCK as u64);
-        (batch.len as usize >= ExtentPlace::LEAST).then_some(ExtentPlace {
-            from: batch.pos.floor(BLOCK as u64),
-            to,
-            rest: (end.0 - to.0) as usize,
-        })
     }
 }
 
@@ -418,17 +396,6 @@ impl Body {
             Body::Blocks(blocks) => blocks.trimmed(),
         }
     }
-
-    /// The bytes of all its slices.
-    #[must_use]
-    pub(crate) fn bytes(&self) -> usize {
-        match self {
-            Body::None => 0,
-            Body::Inline(slices) | Body::Blocks(Blocks { slices, .. }) => {
-                slices.iter().map(|slice| slice.len()).sum()
-            }
-        }
-    }
 }
 
 /// What a frame is stamped with.
@@ -536,7 +503,7 @@ impl<'a> Frame<'a> {
         }
     }
 
-    /// The bytes of an `Append` or `Extent` of this frame.
+    /// The bytes of an `Append` of this frame.
     ///
     /// # Errors
     /// When the directory points outside the frame.

@@ -24,7 +24,6 @@ use crate::partition::compaction::Compaction;
 use crate::partition::damage::{Damage, GivenUp};
 use crate::partition::deleted_prefix::DeletedPrefix;
 use crate::partition::first_batches::{FirstBatch, FirstBatches};
-use crate::partition::held::Held;
 use crate::partition::producer_rebuild::Rebuild;
 use crate::partition::repair::in_place::Restoring;
 use crate::partition::repair::new_file::Refill;
@@ -209,8 +208,6 @@ pub(crate) struct Log {
     pub(crate) wanted: u64,
     /// The journal room that a library's truncation has lacked. Repeated without it, that would only hold up write-back.
     pub(crate) sequel_bytes: usize,
-    /// Records that wait for extents before they may enter the journal, in order.
-    pub(crate) held: VecDeque<Held>,
     /// The log is in the store's queue of logs that wait for room.
     pub(crate) awaits_room: bool,
     /// The store checks the waiting appends for timeouts.
@@ -316,7 +313,6 @@ impl Log {
             waiting: VecDeque::new(),
             wanted: 0,
             sequel_bytes: 0,
-            held: VecDeque::new(),
             awaits_room: false,
             watched: false,
             has_advanced: false,

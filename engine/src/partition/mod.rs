@@ -8,7 +8,6 @@ pub mod damage;
 pub(crate) mod deleted_prefix;
 pub(crate) mod excerpt;
 pub(crate) mod first_batches;
-pub(crate) mod held;
 pub(crate) mod index_load;
 pub(crate) mod log;
 pub(crate) mod old_epochs;

@@ -3,7 +3,7 @@
 //! `written <= submitted <= durable <= end`, and `end <= allocated` once space is allocated; all are byte positions in
 //! the file. [`Tail`] holds `[tail.start(), end)` in memory. Its chunks begin at block multiples, so whole blocks go to
 //! the ring without copying. Bytes below `written` may leave memory: the journal has them until a checkpoint has synced
-//! them. Write-back skips the blocks that large batches were written to directly ([`Extent`]).
+//! them. Write-back skips the blocks that runs of batches were written to directly ([`Extent`]).
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -384,7 +384,7 @@ pub(crate) enum FileState {
     Open(FileId),
 }
 
-/// Blocks that a large batch is, or was, written to directly.
+/// Blocks that a run of batches is, or was, written to directly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Extent {
     /// First block.
@@ -662,7 +662,11 @@ impl Segment {
         self.submitted = self.written;
         self.in_flight.clear();
         self.refused = false;
-        self.extents.clear();
+        // The journal has no copy of an extent, so write-back must not rewrite the part that stays.
+        self.extents.retain_mut(|extent| {
+            extent.to = extent.to.min(floor);
+            extent.written && extent.from < extent.to
+        });
         self.state = SegmentState::Active;
         self.cutting = false;
         self.truncate_index(id, pos, next);
@@ -841,6 +845,13 @@ impl Segment {
         self.name = NameState::Unsynced;
         self.written = self.written.min(self.tail.start());
         self.submitted = self.written;
+    }
+
+    pub(crate) fn add_written_extent(&mut self, extent: Extent) {
+        match self.extents.back_mut().filter(|last| last.to == extent.from) {
+            Some(last) => last.to = extent.to,
+            None => self.extents.push_back(extent),
+        }
     }
 
     /// Records the completion of the extent write at `from`. If it failed, write-back writes those blocks.

@@ -1,22 +1,24 @@
-//! Finds the bytes of batches for replay: in their frame or, for an extent, in the segment and the frame together. In a
+//! Finds the bytes of batches for replay: in their frame or, for a run, in the segment and the frame together. In a
 //! damaged frame, each batch whose own checksum matches is kept.
 //!
-//! A later truncation, log start or deletion may have removed an extent's batch from its segment. Replay then finds
+//! A later truncation, log start or deletion may have removed a run's batch from its segment. Replay then finds
 //! wrong or missing bytes and records damage, which the later journal record removes together with the batch.
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 
+use super::cuts::{Cuts, SegmentId};
 use super::{Files, RecoverError};
 use crate::formats::batch::{BatchHeader, HEADER_BYTES, peek};
 use crate::io::{DiskOp, FileClass, FileId, OpenHow};
-use crate::journal::{ExtentPlace, PlacedBatch, RedoRecord};
+use crate::journal::{PlacedBatch, PlacedRun, RedoRecord};
 use crate::limits::BLOCK;
 use crate::partition::damage::Damage;
 use crate::partition::log::Log;
 use crate::partition::returned::fill_in;
 use crate::partition::segment::Extent;
-use crate::types::{Offset, PartitionId, Pos};
+use crate::types::{Lsn, Pos};
 
 /// Segments that stay open during replay.
 const OPEN_FILES: usize = 64;
@@ -31,8 +33,61 @@ pub(super) struct Found<'a> {
     /// The blocks that are already in the segment. Write-back never overwrites them, even if the batch is lost, because
     /// the bytes on disk may still be salvageable.
     pub(super) extent: Option<Extent>,
-    /// The bytes after those blocks. They complete the batch if its file returns.
+    /// The batch's bytes after the blocks of its run. They complete it if its file returns.
     pub(super) rest: &'a [u8],
+    /// The batch before it is of the same run, and lost.
+    pub(super) follows_loss: bool,
+}
+
+/// The bytes of a run from one of its batches on.
+#[derive(Debug)]
+pub(super) struct RunBytes {
+    from: Pos,
+    bytes: Vec<u8>,
+    /// Whether each of those batches is intact.
+    is_intact: Vec<bool>,
+}
+
+impl RunBytes {
+    fn place(&self, batch: &PlacedBatch) -> Range<usize> {
+        let at = (batch.pos.0 - self.from.0) as usize;
+        at..at + batch.len as usize
+    }
+
+    /// Each batch of the run, with what has survived of it. Nothing is found of the batches that were not read.
+    pub(super) fn batches<'a>(
+        &'a self,
+        run: &'a PlacedRun,
+        frame: FrameBytes<'a>,
+    ) -> impl Iterator<Item = (PlacedBatch, Found<'a>)> {
+        let headers = frame.bytes.get(run.body().0).filter(|_| frame.whole);
+        let mut headers = headers.unwrap_or_default().chunks(HEADER_BYTES);
+        let (mut verdicts, mut follows_loss) = (self.is_intact.iter(), false);
+        run.batches().map(move |it| {
+            let header = it.has_header.then(|| headers.next()).flatten();
+            let Some(is_intact) = (it.batch.pos >= self.from).then(|| verdicts.next()).flatten() else {
+                return (it.batch, Found::default());
+            };
+            let bytes = &self.bytes[self.place(&it.batch)];
+            let in_blocks = run.rest().start.0.saturating_sub(it.batch.pos.0) as usize;
+            let (from, to) = (
+                it.batch.pos.floor(BLOCK as u64),
+                it.batch.end().floor(BLOCK as u64),
+            );
+            let found = Found {
+                bytes: is_intact.then_some(Cow::Borrowed(bytes)),
+                header: header.and_then(peek),
+                extent: (from < to).then_some(Extent {
+                    from,
+                    to,
+                    written: true,
+                }),
+                rest: bytes.get(in_blocks..).filter(|_| frame.whole).unwrap_or_default(),
+                follows_loss: std::mem::replace(&mut follows_loss, !is_intact),
+            };
+            (it.batch, found)
+        })
+    }
 }
 
 /// The bytes of a frame, which may be damaged.
@@ -48,28 +103,20 @@ impl<'a> FrameBytes<'a> {
     pub(super) fn needed(record: &RedoRecord) -> usize {
         match record {
             RedoRecord::Append { batch } => batch.body_at as usize + batch.len as usize,
-            RedoRecord::Extent { batch } => {
-                let rest = ExtentPlace::of(batch).map_or(0, |place| place.rest);
-                batch.body_at as usize + HEADER_BYTES + rest
-            }
+            RedoRecord::Run { run } => run.body().1.end,
             _ => 0,
         }
-    }
-
-    fn body(&self, batch: &PlacedBatch, len: usize) -> Option<&'a [u8]> {
-        let from = batch.body_at as usize;
-        self.bytes.get(from..from.checked_add(len)?)
     }
 }
 
 /// Segments that extents are read from.
 #[derive(Debug, Default)]
 pub(super) struct ExtentFiles {
-    open: VecDeque<((PartitionId, Offset), FileId)>,
+    open: VecDeque<(SegmentId, FileId)>,
     bytes: u64,
     /// The segments synced since startup, and those whose sync failed.
-    synced: BTreeSet<(PartitionId, Offset)>,
-    sync_failed: BTreeSet<(PartitionId, Offset)>,
+    synced: BTreeSet<SegmentId>,
+    sync_failed: BTreeSet<SegmentId>,
 }
 
 impl ExtentFiles {
@@ -78,30 +125,23 @@ impl ExtentFiles {
         self.bytes
     }
 
-    /// Finds the batch of `record` in `frame`. The result has no bytes if the record has no batch or the batch is
-    /// damaged.
-    pub(super) fn find<'f>(
+    /// Finds an appended batch in its frame. The result has no bytes if it is damaged.
+    pub(super) fn find_appended<'f>(
         &mut self,
         files: &mut Files<'_>,
-        record: &RedoRecord,
+        batch: &PlacedBatch,
         frame: FrameBytes<'f>,
     ) -> Result<Found<'f>, RecoverError> {
-        match record {
-            RedoRecord::Append { batch } => {
-                let bytes = frame.body(batch, batch.len as usize);
-                let good = bytes.filter(|bytes| frame.whole || batch.is(bytes));
-                let bytes = match good {
-                    Some(bytes) => Some(Cow::Borrowed(bytes)),
-                    None => self.find_written(files, batch)?.map(Cow::Owned),
-                };
-                Ok(Found {
-                    bytes,
-                    ..Found::default()
-                })
-            }
-            RedoRecord::Extent { batch } => self.find_extent(files, batch, frame),
-            _ => Ok(Found::default()),
-        }
+        let at = batch.body_at as usize;
+        let bytes = frame.bytes.get(at..at + batch.len as usize);
+        let bytes = match bytes.filter(|bytes| frame.whole || batch.is(bytes)) {
+            Some(bytes) => Some(Cow::Borrowed(bytes)),
+            None => self.find_written(files, batch)?.map(Cow::Owned),
+        };
+        Ok(Found {
+            bytes,
+            ..Found::default()
+        })
     }
 
     /// Looks in the segment for a batch that is damaged in the journal, since it may have been written back already.
@@ -119,42 +159,67 @@ impl ExtentFiles {
         Ok(found)
     }
 
-    fn find_extent<'f>(
+    /// Reads and checks the batches of a run that was journaled at `lsn`, from the one at `from` on.
+    pub(super) fn read_run(
         &mut self,
         files: &mut Files<'_>,
-        batch: &PlacedBatch,
-        frame: FrameBytes<'f>,
-    ) -> Result<Found<'f>, RecoverError> {
-        let Some(place) = ExtentPlace::of(batch) else {
-            return Ok(Found::default());
+        (lsn, run): (Lsn, &PlacedRun),
+        from: Pos,
+        frame: FrameBytes<'_>,
+        cuts: &mut Cuts,
+    ) -> Result<RunBytes, RecoverError> {
+        self.bytes += run.blocks().end.0 - from.floor(BLOCK as u64).0;
+        let batches = || run.batches().map(|it| it.batch).filter(|it| it.pos >= from);
+        let mut read = RunBytes {
+            from,
+            bytes: self.assemble(files, run, from, frame)?,
+            is_intact: Vec::new(),
         };
-        let Some(rest) = frame.body(batch, HEADER_BYTES + place.rest) else {
-            return Ok(Found::default());
-        };
-        self.bytes += place.to.0 - place.from.0;
-        let mut found = Found {
-            header: peek(rest).filter(|_| frame.whole),
-            extent: Some(Extent {
-                from: place.from,
-                to: place.to,
-                written: true,
-            }),
-            rest: if frame.whole { &rest[HEADER_BYTES..] } else { &[] },
-            bytes: None,
-        };
-        let segment = (batch.partition, batch.segment);
-        // A failed or corrupt read is retried once before the batch counts as lost.
-        for _ in 0..2 {
-            let Some(mut bytes) = self.read(files, segment, batch.pos, place.to)? else {
+        read.is_intact = batches().map(|it| it.is(&read.bytes[read.place(&it)])).collect();
+        if !read.is_intact.contains(&false) {
+            return Ok(read);
+        }
+        // A failed or corrupt read is retried once before a batch counts as lost.
+        let mut again = self.assemble(files, run, from, frame)?;
+        cuts.restore(lsn, (run.partition(), run.segment()), from, &mut again);
+        for (index, batch) in batches().enumerate() {
+            let place = read.place(&batch);
+            if read.is_intact[index] {
                 continue;
+            }
+            let found = match &again[place.clone()] {
+                bytes if batch.is(bytes) => Some(bytes.to_vec()),
+                _ if !frame.whole && batch.end() > run.rest().start => self.find_written(files, &batch)?,
+                _ => None,
             };
-            bytes.extend_from_slice(&rest[HEADER_BYTES..]);
-            if batch.is(&bytes) {
-                found.bytes = Some(Cow::Owned(bytes));
-                break;
+            read.is_intact[index] = found.is_some();
+            match found {
+                Some(bytes) => read.bytes[place].copy_from_slice(&bytes),
+                None => cuts.note_missed(&batch),
             }
         }
-        Ok(found)
+        Ok(read)
+    }
+
+    /// A run's bytes from `from` on, out of its segment and its frame. Zeros stand for those that neither has.
+    fn assemble(
+        &mut self,
+        files: &mut Files<'_>,
+        run: &PlacedRun,
+        from: Pos,
+        frame: FrameBytes<'_>,
+    ) -> Result<Vec<u8>, RecoverError> {
+        let (rest, mut bytes) = (run.rest(), Vec::new());
+        if from < rest.start {
+            let blocks = self.read(files, (run.partition(), run.segment()), from, rest.start)?;
+            bytes = blocks.unwrap_or_default();
+            bytes.resize((rest.start.0 - from.0) as usize, 0);
+        }
+        let in_frame = frame.bytes.get(run.body().1).unwrap_or_default();
+        let skipped = from.0.saturating_sub(rest.start.0) as usize;
+        bytes.extend_from_slice(in_frame.get(skipped..).unwrap_or_default());
+        bytes.resize((rest.end.0 - from.0) as usize, 0);
+        Ok(bytes)
     }
 
     /// A snapshot carries zeros for the extents of a file that was missing. If it has returned, its batches take their
@@ -166,11 +231,7 @@ impl ExtentFiles {
     ) -> Result<(), RecoverError> {
         for at in 0..log.segments.len() {
             let (base, start) = (log.segments[at].base, log.segments[at].tail.start());
-            let is_carried = |it: &&Damage| {
-                it.segment == base
-                    && it.bytes.start >= start.0
-                    && it.bytes.end - it.bytes.start >= ExtentPlace::LEAST as u64
-            };
+            let is_carried = |it: &&Damage| it.segment == base && it.bytes.start >= start.0;
             let mut tail = None;
             for lost in log.recallable_ranges().filter(is_carried) {
                 let (from, to) = (Pos(lost.bytes.start), Pos(lost.bytes.end));
@@ -192,11 +253,7 @@ impl ExtentFiles {
     }
 
     /// Whether the segment's file exists.
-    pub(super) fn has(
-        &mut self,
-        files: &mut Files<'_>,
-        segment: (PartitionId, Offset),
-    ) -> Result<bool, RecoverError> {
+    pub(super) fn has(&mut self, files: &mut Files<'_>, segment: SegmentId) -> Result<bool, RecoverError> {
         Ok(self.file(files, segment)?.is_some())
     }
 
@@ -205,7 +262,7 @@ impl ExtentFiles {
     pub(super) fn read_written(
         &mut self,
         files: &mut Files<'_>,
-        segment: (PartitionId, Offset),
+        segment: SegmentId,
         from: Pos,
         to: Pos,
     ) -> Result<Option<Vec<u8>>, RecoverError> {
@@ -226,7 +283,7 @@ impl ExtentFiles {
     fn read(
         &mut self,
         files: &mut Files<'_>,
-        segment: (PartitionId, Offset),
+        segment: SegmentId,
         from: Pos,
         to: Pos,
     ) -> Result<Option<Vec<u8>>, RecoverError> {
@@ -244,11 +301,7 @@ impl ExtentFiles {
         }))
     }
 
-    fn file(
-        &mut self,
-        files: &mut Files<'_>,
-        segment: (PartitionId, Offset),
-    ) -> Result<Option<FileId>, RecoverError> {
+    fn file(&mut self, files: &mut Files<'_>, segment: SegmentId) -> Result<Option<FileId>, RecoverError> {
         if let Some((_, file)) = self.open.iter().find(|(open, _)| *open == segment) {
             return Ok(Some(*file));
         }
@@ -282,7 +335,7 @@ impl ExtentFiles {
     }
 }
 
-fn path_of((partition, base): (PartitionId, Offset)) -> String {
+fn path_of((partition, base): SegmentId) -> String {
     format!("logs/{}/{:020}.log", partition.dir_name(), base.0)
 }
 

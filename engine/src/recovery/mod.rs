@@ -10,6 +10,7 @@
 //!
 //! Segments are read only for extents and after damage; other files are opened on first use.
 
+mod cuts;
 mod extents;
 mod generations;
 mod incarnation;

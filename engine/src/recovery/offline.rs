@@ -37,6 +37,7 @@ pub fn offline_store(cfg: StoreConfig) -> Store {
         next_lsn: start,
         prev_lsn: start,
         directory: Default::default(),
+        takes_runs: false,
         carried: 0,
         usable_bytes: cfg.journal_file_bytes,
         current_bytes: cfg.journal_file_bytes,

@@ -6,6 +6,7 @@
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet, VecDeque};
 
+use super::cuts::Cuts;
 use super::extents::{ExtentFiles, Found, FrameBytes};
 use super::ring::{Rebuilt, Ring};
 use super::spill::Spill;
@@ -21,8 +22,8 @@ use crate::io::buf::BufSlice;
 use crate::io::{DiskOp, Done};
 use crate::journal::commit::{Content, Resume, RingFile, RingState};
 use crate::journal::{
-    Directory, FRAME_HEADER_BYTES, FileHeader, Frame, FrameHeader, PlacedBatch, RedoRecord, frame_time,
-    watermarks,
+    Directory, FRAME_HEADER_BYTES, FileHeader, Frame, FrameHeader, PlacedBatch, PlacedRun, RedoRecord,
+    frame_time, watermarks,
 };
 use crate::names;
 use crate::partition::damage::{Cause, Damage};
@@ -154,6 +155,7 @@ struct Replay<'a> {
     extents: ExtentFiles,
     state: State,
     spill: &'a mut Spill,
+    cuts: &'a mut Cuts,
     unproven: Unproven,
     report: RecoveryReport,
 }
@@ -238,7 +240,7 @@ fn begin(
     })
 }
 
-/// Replays the journal, twice if its bytes exceed `budget`; see [`Spill`].
+/// Replays the journal. It does so again for the [`Cuts`], and if its bytes exceed `budget`; see [`Spill`].
 pub(super) fn run(
     files: &mut Files<'_>,
     cfg: &StoreConfig,
@@ -248,8 +250,29 @@ pub(super) fn run(
     budget: u64,
     now: Now,
 ) -> Result<Replayed, RecoverError> {
-    let mut spill = Spill::new(cfg, budget);
-    let first = run_once(files, cfg, grain, ring.clone(), snapshots, &mut spill, now)?;
+    let (mut spill, mut cuts) = (Spill::new(cfg, budget), Cuts::default());
+    let mut first = run_once(
+        files,
+        cfg,
+        grain,
+        ring.clone(),
+        snapshots,
+        (&mut spill, &mut cuts),
+        now,
+    )?;
+    if cuts.call_for_replay() {
+        drop(first);
+        spill = Spill::new(cfg, budget);
+        first = run_once(
+            files,
+            cfg,
+            grain,
+            ring.clone(),
+            snapshots,
+            (&mut spill, &mut cuts),
+            now,
+        )?;
+    }
     if !spill.has_dropped_bytes() {
         return Ok(first);
     }
@@ -259,7 +282,7 @@ pub(super) fn run(
     );
     let report = first.report.clone();
     spill.begin_writing(first, cfg.buffer_bytes());
-    let mut second = run_once(files, cfg, grain, ring, snapshots, &mut spill, now)?;
+    let mut second = run_once(files, cfg, grain, ring, snapshots, (&mut spill, &mut cuts), now)?;
     if second.report != report {
         let what = "two reads of it gave different results; check the disk, and start again".to_owned();
         return Err(RecoverError::Damaged {
@@ -287,7 +310,7 @@ fn run_once(
     grain: usize,
     mut ring: Ring,
     snapshots: &Snapshots,
-    spill: &mut Spill,
+    (spill, cuts): (&mut Spill, &mut Cuts),
     now: Now,
 ) -> Result<Replayed, RecoverError> {
     let headers = ring.files.iter().filter_map(|found| found.header);
@@ -321,6 +344,7 @@ fn run_once(
         extents: ExtentFiles::default(),
         state: State::new(cfg, snapshots, now),
         spill,
+        cuts,
         unproven: Unproven::new(applied),
         report,
     };
@@ -387,6 +411,7 @@ fn first_header(
         file_bytes: cfg.journal_file_bytes,
         files: cfg.journal_files as u32,
         usable_bytes: Some(cfg.first_journal_file_bytes(grain)).filter(|it| *it < cfg.journal_file_bytes),
+        takes_runs: false,
     };
     let found = &mut ring.files[0];
     let write = DiskOp::Write {
@@ -487,22 +512,13 @@ impl Replay<'_> {
         let written = frame_time(frame.bytes).filter(|_| frame.whole);
         let wall_ms = written.unwrap_or(self.state.now.wall_ms);
         for record in records {
-            let found = match self.state.is_applied(lsn, record) {
-                true => Found::default(),
-                false => {
-                    self.spill.observe(record);
-                    self.extents.find(files, record, frame)?
+            match record {
+                RedoRecord::Run { run } => self.apply_run(files, (lsn, wall_ms), run, frame)?,
+                RedoRecord::Append { batch } if !self.state.is_applied(lsn, record) => {
+                    let found = self.extents.find_appended(files, batch, frame)?;
+                    self.apply_found(files, (lsn, wall_ms), record, found)?;
                 }
-            };
-            if let RedoRecord::Append { batch } | RedoRecord::Extent { batch } = record
-                && let Some(header) = found.bytes.as_deref().and_then(peek)
-            {
-                self.fill_gap_from_segments(files, batch, &header)?;
-            }
-            self.state.apply(lsn, record, found, wall_ms);
-            if self.spill.is_due() {
-                let logs = self.state.logs.values_mut().map(|(log, _)| log);
-                self.spill.enforce(files, logs.collect())?;
+                _ => self.apply_found(files, (lsn, wall_ms), record, Found::default())?,
             }
             if matches!(record, RedoRecord::Mark) && frame.whole && !Canary::ReplayForgetsWatermarks.is_on() {
                 for (id, offset, is_stopped) in watermarks::decode(frame.bytes) {
@@ -510,6 +526,49 @@ impl Replay<'_> {
                     self.state.set_stopped(lsn, id, is_stopped);
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Applies each batch of a run like an appended one. A snapshot may have the first of them already.
+    fn apply_run(
+        &mut self,
+        files: &mut Files<'_>,
+        (lsn, wall_ms): (Lsn, i64),
+        run: &PlacedRun,
+        frame: FrameBytes<'_>,
+    ) -> Result<(), RecoverError> {
+        let mut batches = run.batches().map(|it| it.batch);
+        let first = batches.find(|it| !self.state.is_applied(lsn, &RedoRecord::Append { batch: *it }));
+        let from = first.map_or(run.bytes().end, |it| it.pos);
+        let read = self.extents.read_run(files, (lsn, run), from, frame, self.cuts)?;
+        for (batch, found) in read.batches(run, frame) {
+            self.apply_found(files, (lsn, wall_ms), &RedoRecord::Append { batch }, found)?;
+        }
+        Ok(())
+    }
+
+    /// Applies one record with the bytes that were found for it.
+    fn apply_found(
+        &mut self,
+        files: &mut Files<'_>,
+        (lsn, wall_ms): (Lsn, i64),
+        record: &RedoRecord,
+        found: Found<'_>,
+    ) -> Result<(), RecoverError> {
+        if !self.state.is_applied(lsn, record) {
+            self.spill.observe(record);
+            self.cuts.observe(lsn, record);
+        }
+        if let RedoRecord::Append { batch } = record
+            && let Some(header) = found.bytes.as_deref().and_then(peek)
+        {
+            self.fill_gap_from_segments(files, batch, &header)?;
+        }
+        self.state.apply(lsn, record, found, wall_ms);
+        if self.spill.is_due() {
+            let logs = self.state.logs.values_mut().map(|(log, _)| log);
+            self.spill.enforce(files, logs.collect())?;
         }
         Ok(())
     }
@@ -828,6 +887,7 @@ impl Replay<'_> {
             next_lsn: cut,
             prev_lsn: self.prev_lsn,
             directory: self.directory,
+            takes_runs: self.ring.files[current].header.is_some_and(|it| it.takes_runs),
             carried: self.extents.bytes(),
             usable_bytes,
             current_bytes: limit_of(&self.ring.files[current]).unwrap_or(usable_bytes),
@@ -917,9 +977,7 @@ impl State {
         let known = record.partition().and_then(|id| self.logs.get(&id));
         known.is_some_and(|(log, applied)| match record {
             _ if lsn < *applied => true,
-            RedoRecord::Append { batch } | RedoRecord::Extent { batch } => {
-                batch.next <= log.log_end() && batch.segment <= log.active().base
-            }
+            RedoRecord::Append { batch } => batch.next <= log.log_end() && batch.segment <= log.active().base,
             _ => false,
         })
     }
@@ -948,9 +1006,8 @@ impl State {
         }
         let (log, _) = self.log(id);
         match record {
-            RedoRecord::Append { batch } | RedoRecord::Extent { batch } => {
-                append_to(log, batch, &found, wall_ms);
-            }
+            RedoRecord::Append { batch } => append_to(log, batch, &found, wall_ms),
+            RedoRecord::Run { .. } => unreachable!("its batches are applied one by one"),
             RedoRecord::EpochStart { epoch, start, .. } => {
                 // An epoch that is not above the table's was captured by the snapshot already.
                 let _known = log.epochs.assign(*epoch, *start);
@@ -1059,7 +1116,7 @@ fn settles_log_end(record: &RedoRecord, log_end: Offset) -> bool {
     match record {
         RedoRecord::EpochStart { start, .. } => *start == log_end,
         RedoRecord::Append { .. }
-        | RedoRecord::Extent { .. }
+        | RedoRecord::Run { .. }
         | RedoRecord::Truncate { .. }
         | RedoRecord::StartAt { .. }
         | RedoRecord::Drop { .. }
@@ -1106,8 +1163,12 @@ fn append_to(log: &mut Log, batch: &PlacedBatch, found: &Found<'_>, now_ms: i64)
         Some(bytes) => append_bytes(log, bytes, batch.next, now_ms),
         None => {
             record_loss(log, batch.next, start.plus(u64::from(batch.len)));
-            if let Some(extent) = found.extent.filter(|_| !found.rest.is_empty()) {
-                log.active_mut().tail.replace(extent.to, found.rest);
+            if found.follows_loss {
+                join_last_losses(log);
+            }
+            if !found.rest.is_empty() {
+                let at = Pos(batch.end().0 - found.rest.len() as u64);
+                log.active_mut().tail.replace(at, found.rest);
             }
             // The producer's next sequence still follows the lost batch.
             if let Some(header) = &found.header {
@@ -1115,7 +1176,19 @@ fn append_to(log: &mut Log, batch: &PlacedBatch, found: &Found<'_>, now_ms: i64)
             }
         }
     }
-    log.active_mut().extents.extend(found.extent);
+    if let Some(extent) = found.extent {
+        log.active_mut().add_written_extent(extent);
+    }
+}
+
+/// A missing file may have held thousands of small batches, and a snapshot lists every range.
+fn join_last_losses(log: &mut Log) {
+    if let [.., before, last] = &mut log.damage[..]
+        && (before.segment, before.bytes.end) == (last.segment, last.bytes.start)
+    {
+        (before.offsets.end, before.bytes.end) = (last.offsets.end, last.bytes.end);
+        log.damage.pop();
+    }
 }
 
 fn append_bytes(log: &mut Log, bytes: &[u8], next: Offset, now_ms: i64) {

@@ -369,6 +369,7 @@ fn rebuild(
         files: cfg.journal_files as u32,
         // The frames may lie anywhere, so growth must zero nothing.
         usable_bytes: None,
+        takes_runs: false,
     };
     let prev_lsn = first_frame
         .filter(|first| first.incarnation == frame.incarnation)

@@ -12,14 +12,15 @@ use std::task::Poll;
 use crate::canary::Canary;
 use crate::clock::WallTime;
 use crate::error::AppendError;
-use crate::extents::policy::Route;
+use crate::extents::policy::{Arrival, Route};
+use crate::extents::queue::Accepted;
 use crate::formats::batch;
 use crate::formats::batch::marker::Marker;
 #[cfg(test)]
 use crate::io::buf::BufSlice;
 use crate::io::scheduler::IoClass;
 use crate::journal::commit::Effect;
-use crate::journal::{Body, PlacedBatch, RedoRecord};
+use crate::journal::{RedoRecord, RunBatch};
 use crate::limits::{BLOCK, MAX_BATCH_BYTES};
 use crate::partition::append::Pushed;
 use crate::partition::log::{Log, LogState};
@@ -27,12 +28,13 @@ use crate::partition::requests::{AppendRequest, Appended};
 use crate::partition::segment::{FileState, SegmentState};
 use crate::store::allocation::allocate_ahead;
 use crate::store::validation::Checked;
+use crate::store::write_path::backlog_of;
 use crate::store::writeback::Usage;
 use crate::store::{LogHandle, Outbox, Store, StoreEvent};
 use crate::types::{LeaderEpoch, LogNo, Now, Offset, Owner, PartitionId};
 
-/// Limit on the bytes of waiting appends; beyond it, appends fail as busy.
-const MAX_WAITING_BYTES: u64 = 64 << 20;
+/// The least [limit](Store::set_waiting_limit) on the bytes of waiting appends.
+pub(super) const MIN_WAITING_BYTES: u64 = 64 << 20;
 /// Every append and write-back of a log visits its unsealed segments, so rolls must not outrun sealing.
 const MAX_SEALING: usize = 64;
 
@@ -138,7 +140,7 @@ impl Store {
         let bytes = batch.request.batch.len() as u64;
         match verdict {
             Ok(Verdict::Accepted(appended)) => Poll::Ready(Ok(appended)),
-            Ok(Verdict::Wait(obstacle)) if self.waiting_bytes + bytes <= MAX_WAITING_BYTES => {
+            Ok(Verdict::Wait(obstacle)) if self.waiting_bytes + bytes <= self.max_waiting_bytes => {
                 self.waiting_bytes += bytes;
                 self.stalls.watch_log(now, no, &mut self.logs);
                 target(&mut self.logs, no)
@@ -159,6 +161,12 @@ impl Store {
     #[inline]
     pub fn check_append_at(&self, log: LogHandle, request: &AppendRequest) -> Result<(), AppendError> {
         self.check_target(log, request, request.epoch, false).map(|_| ())
+    }
+
+    /// Appends fail as busy once this many bytes of them wait. An owner that slows its producers sooner never meets the limit.
+    #[doc(hidden)]
+    pub fn set_waiting_limit(&mut self, bytes: u64) {
+        self.max_waiting_bytes = bytes.max(MIN_WAITING_BYTES);
     }
 
     /// Stops pacing the copies that wait for this log, because a commit has come to depend on them.
@@ -356,7 +364,9 @@ impl Store {
         is_awaited: bool,
         out: &mut Outbox,
     ) -> Result<Result<Offset, Obstacle>, AppendError> {
+        let logs = self.logs.len();
         let log = target(&mut self.logs, no);
+        let is_full = self.write_path.is_full(&self.commit, (no, log), logs, len);
         let rolls = log.rolls_before(time, offsets, len as u64);
         let awaits_seals = rolls
             && log
@@ -364,9 +374,8 @@ impl Store {
                 .iter()
                 .nth_back(MAX_SEALING)
                 .is_some_and(|it| it.state() == SegmentState::Sealing);
-        let is_its_turn = is_awaited || self.io.admits_catch_up(self.runs.backlog());
-        if !is_its_turn || awaits_seals || !self.has_room(len as u64) || self.is_extent_backlog_full(no, len)
-        {
+        let is_its_turn = is_awaited || self.io.admits_catch_up(self.write_path.held_bytes());
+        if !is_its_turn || awaits_seals || !self.has_room(len as u64) || is_full {
             return match self.is_out_of_space() {
                 true => Err(AppendError::NoSpace),
                 false => Ok(Err(Obstacle::Room)),
@@ -395,6 +404,33 @@ impl Store {
         Ok(Ok(log_end))
     }
 
+    #[inline]
+    pub(super) fn is_oversized(&self, bytes: usize) -> bool {
+        bytes > self.commit.max_batch_bytes()
+    }
+
+    /// The path of a batch that is about to be accepted.
+    #[inline(always)]
+    pub(super) fn route(&mut self, now: Now, no: LogNo, request: &AppendRequest, out: &mut Outbox) -> Route {
+        if self.is_oversized(request.batch.len()) {
+            return Route::Direct;
+        }
+        let log = target(&mut self.logs, no);
+        let batch = Arrival {
+            log: no,
+            bytes: request.batch.len() as u64,
+            log_backlog: backlog_of(log),
+            is_awaited: request.is_awaited,
+        };
+        let pressure = (&self.write_back, self.waiting_bytes > 0);
+        let route = self.write_path.route(now, &self.commit, batch, pressure);
+        let has_file = || log.active().allocated.0 > 0 && matches!(log.active().file, FileState::Open(_));
+        match route != Route::Journal && has_file() && self.files().has_durable_name(no, out) {
+            true => route,
+            false => Route::Journal,
+        }
+    }
+
     /// Starts a new leader epoch that a follower sees in a batch. The `EpochStart` record precedes the batch in the
     /// journal.
     fn learn_epoch(&mut self, now: Now, no: LogNo, epoch: LeaderEpoch) {
@@ -414,7 +450,7 @@ impl Store {
             epoch,
             start,
         };
-        self.journal(now, no, record, Body::None, Effect::None);
+        self.journal(now, no, record, Effect::None);
     }
 
     /// Adds the batch to memory and to the group commit. From here on the append cannot be withdrawn.
@@ -455,55 +491,28 @@ impl Store {
             false => self.io.note_catch_up(now.mono, dirty, route == Route::Journal),
         }
 
-        match view {
-            Some(view) if route == Route::Journal && log.held.is_empty() => {
-                self.commit.push_pieces(
-                    now,
-                    RedoRecord::Append { batch },
-                    Some(view),
-                    effect_of(no, &batch),
-                );
-            }
-            _ => self.commit_from_tail(now, no, batch, route, request.is_awaited),
-        }
+        let next = Accepted {
+            log: no,
+            batch: RunBatch {
+                batch,
+                has_header: header.has_producer(),
+            },
+            route,
+            class: if request.is_awaited {
+                IoClass::Journal
+            } else {
+                IoClass::CatchUp
+            },
+            is_oversized: route == Route::Direct && bytes.len() > self.commit.max_batch_bytes(),
+        };
+        self.write_path
+            .push_batch(now, &mut self.commit, log.active(), &next, view);
         Appended {
             base: batch.base,
             end: batch.next,
             duplicate: false,
             log_append_time: append_time.unwrap_or(-1),
         }
-    }
-
-    /// Sends an accepted batch, which may span chunks, along its route.
-    #[inline(never)]
-    fn commit_from_tail(&mut self, now: Now, no: LogNo, batch: PlacedBatch, route: Route, is_awaited: bool) {
-        let (log, effect) = (target(&mut self.logs, no), effect_of(no, &batch));
-        let pieces = log.active().tail.views(batch.pos, batch.end());
-        if route == Route::Journal && log.held.is_empty() {
-            return self
-                .commit
-                .push_pieces(now, RedoRecord::Append { batch }, pieces, effect);
-        }
-        let body = Body::Inline(pieces.collect());
-        let class = if is_awaited {
-            IoClass::Journal
-        } else {
-            IoClass::CatchUp
-        };
-        match route {
-            Route::Gathered | Route::Direct => self.hold_extent(now, no, batch, body, effect, (route, class)),
-            Route::Journal => self.journal(now, no, RedoRecord::Append { batch }, body, effect),
-        }
-    }
-}
-
-#[inline]
-fn effect_of(log: LogNo, batch: &PlacedBatch) -> Effect {
-    Effect::Appended {
-        log,
-        segment: batch.segment,
-        pos: batch.end(),
-        next: batch.next,
     }
 }
 

@@ -2,7 +2,6 @@
 use crate::canary::Canary;
 use crate::error::{CommandError, FenceReason};
 use crate::io::{DiskError, Done};
-use crate::journal::Body;
 use crate::journal::commit::Effect;
 use crate::maintenance::cleaner::CleanerStats;
 use crate::partition::compaction::{CompactionPolicy, Horizon};
@@ -152,7 +151,7 @@ impl Store {
 
     pub(super) fn record_horizon(&mut self, now: Now, no: LogNo) {
         if let Some(record) = self.log(no).map(|log| log.compaction.progress.record(log.id)) {
-            self.journal(now, no, record, Body::None, Effect::None);
+            self.journal(now, no, record, Effect::None);
         }
     }
 

@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use crate::error::{CommandError, FenceReason};
+use crate::journal::RedoRecord;
 use crate::journal::commit::Effect;
-use crate::journal::{Body, RedoRecord};
 use crate::partition::damage::{Cause, Damage, GivenUp};
 use crate::partition::log::Log;
 use crate::partition::segment::SegmentState;
@@ -212,7 +212,7 @@ impl Store {
             };
             let since_ms = now.wall_ms;
             log.giving_up.push((token, GivenUp { offsets, since_ms }));
-            self.journal(now, no, record, Body::None, Effect::Command { log: no, token });
+            self.journal(now, no, record, Effect::Command { log: no, token });
             Ok(())
         });
         crate::store::report_failure(token, partition, result, out);
@@ -239,7 +239,7 @@ impl Store {
                 self.pending_removals.leftovers.push(no);
             }
             let effect = Effect::Command { log: no, token };
-            self.journal(now, no, RedoRecord::AcceptLoss { partition }, Body::None, effect);
+            self.journal(now, no, RedoRecord::AcceptLoss { partition }, effect);
             self.queue_write_back(no);
             Ok(())
         });

@@ -18,6 +18,7 @@ use crate::stats::StoreStats;
 use crate::store::pending::Opened;
 use crate::store::read::open_files::{CROWDED_OPEN_SEALED, MAX_OPEN_SEALED, OpenFiles};
 use crate::store::small_files::SmallFiles;
+use crate::store::write_path::WritePath;
 use crate::store::{Ops, Outbox, Pending, Store, allocation, log_in};
 use crate::types::{LogNo, Offset, Pos};
 
@@ -30,6 +31,7 @@ pub(super) struct LogFiles<'a> {
     open_files: &'a mut OpenFiles,
     removal: &'a mut Removal,
     stats: &'a mut StoreStats,
+    write_path: &'a WritePath,
 }
 
 impl Store {
@@ -43,6 +45,7 @@ impl Store {
             open_files: &mut self.open_files,
             removal: &mut self.removal,
             stats: &mut self.stats,
+            write_path: &self.write_path,
         }
     }
 }
@@ -194,7 +197,7 @@ impl LogFiles<'_> {
 
     /// Closes all files of a log that no operation uses, and that no write-back is about to use.
     pub(super) fn close_unused(&mut self, no: LogNo, out: &mut Outbox) {
-        let is_idle = |log: &Log| !(log.is_busy_on_disk() || log.queued) && log.held.is_empty();
+        let is_idle = |log: &Log| !(log.is_busy_on_disk() || log.queued) && !self.write_path.is_holding(no);
         self.close_segments(no, self.log(no).is_some_and(is_idle), out);
     }
 

@@ -3,8 +3,8 @@
 use crate::canary::Canary;
 use crate::error::CommandError;
 use crate::formats::remote_span::RemoteSpan;
+use crate::journal::RedoRecord;
 use crate::journal::commit::Effect;
-use crate::journal::{Body, RedoRecord};
 use crate::maintenance::spares::Reuse;
 use crate::partition::log::Log;
 use crate::partition::segment::{FileState, Segment, SegmentState};
@@ -52,7 +52,7 @@ impl Store {
             partition: log.id,
             span,
         };
-        self.journal(now, no, record, Body::None, Effect::None);
+        self.journal(now, no, record, Effect::None);
     }
 
     /// Retention deletes the earlier records in the bucket too.
@@ -80,7 +80,6 @@ impl Store {
             now,
             no,
             record,
-            Body::None,
             Effect::LogStart {
                 log: no,
                 start,

@@ -6,7 +6,7 @@
 //! Every change is durable first and visible second:
 //!
 //! - Append: segment space allocated; frame durable; acknowledged; written back.
-//! - Extent: segment's name synced; the blocks of its run written and synced; `Extent` durable; acknowledged.
+//! - Extent: segment's name synced; the blocks of its run written and synced; a journal file of format 5 begun; `Run` durable; acknowledged.
 //! - New leader epoch: `EpochStart` precedes the epoch's first batch, on followers too.
 //! - Truncation: I/O drains; ends lowered in memory; `Truncate` durable; later files and the index renamed; appends
 //!   resume. The record carries the surviving part of the last block, which a rewrite could tear.
@@ -34,7 +34,6 @@ mod damage;
 mod deletion;
 mod descriptors;
 pub(crate) mod erasure;
-pub(crate) mod extent;
 mod files;
 mod first_writes;
 mod growth;
@@ -60,6 +59,7 @@ pub mod validation;
 pub(crate) mod view;
 mod watermarks;
 pub(crate) mod write;
+pub(crate) mod write_path;
 pub(crate) mod writeback;
 
 use std::collections::VecDeque;
@@ -69,8 +69,6 @@ use foldhash::HashMap;
 use crate::clock::{Clock, WallTime};
 use crate::config::StoreConfig;
 use crate::error::{AppendError, CommandError, FenceReason, ReadError};
-use crate::extents::policy::WritePolicy;
-use crate::extents::queue::RunQueue;
 use crate::formats::epochs::EpochTable;
 use crate::formats::producers::ProducerTable;
 use crate::io::scheduler::{DeviceQueue, IoClass, IoScheduler};
@@ -86,7 +84,6 @@ use crate::maintenance::removal::Removal;
 use crate::maintenance::retention::Retention;
 use crate::maintenance::returns::Returns;
 use crate::maintenance::scrub::Scrub;
-use crate::partition::held::Held;
 pub use crate::partition::log::PartitionView;
 use crate::partition::log::{Log, LogState};
 pub use crate::partition::requests::{AppendRequest, Appended, ReadBytes, ReadRequest};
@@ -102,6 +99,7 @@ use crate::store::shutdown::ShutdownPhase;
 use crate::store::small_files::SmallFiles;
 use crate::store::stall::{Stalls, Wait};
 use crate::store::watermarks::WatermarkWriter;
+use crate::store::write_path::{Ended, WritePath};
 use crate::store::writeback::{Usage, WriteBack};
 use crate::types::{LeaderEpoch, LogNo, Now, Offset, Owner, PartitionId, Pos};
 use deletion::PendingRemovals;
@@ -209,10 +207,7 @@ pub struct Store {
     /// How the log names this shard. That of the configuration counts the shards of one drive.
     logged_shard: u16,
     watermarks: WatermarkWriter,
-    write_policy: WritePolicy,
-    runs: RunQueue,
-    /// Logs whose held records are released at the end of the turn.
-    unblocked: Vec<LogNo>,
+    write_path: WritePath,
     pub(crate) checkpoint: Checkpointer,
     pub(crate) small: SmallFiles,
     pub(crate) reads: Reads,
@@ -235,6 +230,7 @@ pub struct Store {
     pub(crate) truncations: Vec<LogNo>,
     /// Bytes of waiting appends.
     pub(crate) waiting_bytes: u64,
+    max_waiting_bytes: u64,
     pub(crate) fenced: Option<FenceReason>,
     pub(crate) stop: ShutdownPhase,
     effects: Vec<Effect>,
@@ -262,7 +258,7 @@ impl Store {
             reads: Reads::new(cfg.memory_bytes),
             cleaner: Cleaner::new(cfg.cleaner_bytes(), secret),
             shortages: ShortageWatch::default(),
-            write_policy: WritePolicy::new(&cfg),
+            write_path: WritePath::new(&cfg),
             write_back: WriteBack::new(&cfg),
             allocator: Allocator::default(),
             indexes: index_cache::IndexCache::new(cfg.memory_bytes),
@@ -278,8 +274,6 @@ impl Store {
             commit,
             ops,
             io: IoScheduler::default(),
-            runs: RunQueue::default(),
-            unblocked: Vec::new(),
             checkpoint,
             small: SmallFiles::default(),
             open_files: OpenFiles::default(),
@@ -291,6 +285,7 @@ impl Store {
             admission: VecDeque::new(),
             truncations: Vec::new(),
             waiting_bytes: 0,
+            max_waiting_bytes: append::MIN_WAITING_BYTES,
             fenced: None,
             stop: ShutdownPhase::No,
             effects: Vec::new(),
@@ -509,7 +504,7 @@ impl Store {
             epoch,
             start,
         };
-        self.journal(now, no, record, Body::None, Effect::Command { log: no, token });
+        self.journal(now, no, record, Effect::Command { log: no, token });
         Ok(())
     }
 
@@ -625,18 +620,17 @@ impl Store {
             self.create(partition, "", LogSettings::default());
         }
         let known = self.by_id.get(&partition).copied();
+        let holds_oversized = known.is_some_and(|no| self.write_path.holds_oversized(no));
         let result = match (
             self.fenced,
             known.and_then(|no| self.log_mut(no).map(|log| (no, log))),
         ) {
             (Some(reason), _) => Err(CommandError::Fenced(reason)),
             // The `Drop` record must not overtake an oversized batch, which cannot fall back to the journal.
-            (None, Some((no, log)))
-                if log.state == LogState::Open && !log.held.iter().any(Held::is_oversized) =>
-            {
+            (None, Some((no, log))) if log.state == LogState::Open && !holds_oversized => {
                 log.state = LogState::Dropping { token };
-                self.cancel_extents(no);
-                self.release(now, no);
+                self.write_path.cancel(no);
+                self.run_writer().release(now, no);
                 self.commit.push_record(
                     now,
                     RedoRecord::Drop { partition },
@@ -744,7 +738,12 @@ impl Store {
                 }
                 self.write_back_done(now, piece, result, out);
             }
-            Pending::Extent { extent, end } => self.extent_written(now, extent, end, result, out),
+            Pending::Extent { write, end } => {
+                match self.run_writer().completed(now, (write, end), result, out) {
+                    Ok(issued_at) => self.stalls.note_write(now, issued_at),
+                    Err(ended) => self.run_ended(ended, out),
+                }
+            }
             Pending::SyncName { log, base } => self.name_synced(now, log, base, result, out),
             Pending::TruncateFile { log, base } => self.file_truncated(log, base, result, out),
             Pending::CutStale { log, base } => self.stale_bytes_cut(now, log, base, result.err(), out),
@@ -767,11 +766,40 @@ impl Store {
         }
     }
 
+    /// Passes a log's record to the group commit, or holds it behind the log's runs.
+    pub(crate) fn journal(&mut self, now: Now, no: LogNo, record: RedoRecord, effect: Effect) {
+        self.write_path
+            .push_record(now, &mut self.commit, no, record, effect);
+    }
+
+    /// Ends the runs that are durable, and issues those that are due.
+    fn pump_runs(&mut self, now: Now, out: &mut Outbox) {
+        for ended in self.run_writer().end_durable(now) {
+            self.run_ended(ended, out);
+            if let Ended::Released(write) = ended {
+                self.resume_after_io(now, write.log, out);
+            }
+        }
+        self.run_writer().issue(now, out);
+    }
+
+    fn run_ended(&mut self, ended: Ended, out: &mut Outbox) {
+        match ended {
+            Ended::Failed(reason) => self.fence_shard(reason, out),
+            Ended::Released(write) => {
+                self.pass_extents(write.log, write.segment, out);
+                self.queue_write_back(write.log);
+            }
+        }
+    }
+
     fn journal_done(&mut self, now: Now, op: OpId, result: Result<Done, DiskError>, out: &mut Outbox) {
         let mut effects = std::mem::take(&mut self.effects);
         self.commit.completed(now, op, result.is_ok(), &mut effects);
-        if let Some(nanos) = self.commit.latencies.last() {
+        if let Some(nanos) = self.commit.latencies.last().filter(|_| result.is_ok()) {
             self.stalls.watch.completed(*nanos);
+            self.stalls.note_write(now, now.mono.saturating_sub(*nanos));
+            self.write_path.note_frame(*nanos);
         }
         if result.is_err() {
             self.fence_shard(FenceReason::JournalFailed, out);
@@ -857,7 +885,7 @@ impl Store {
             cache.end_turn(cache::Load {
                 now: now.mono,
                 has_producers: self.io.is_contended(),
-                backlog: self.commit.backlog() + self.runs.backlog(),
+                backlog: self.write_path.backlog(&self.commit),
                 is_write_back_behind: self.io.is_write_back_behind(),
             });
         }
@@ -873,10 +901,13 @@ impl Store {
         self.drain_admission(now, out);
         self.watch_for_stalls(now, out);
         self.watch_shortages(now, out);
-        self.pump_extents(now, out);
+        if !self.write_path.is_idle() {
+            self.pump_runs(now, out);
+        }
         let is_stopping = self.stop.has_begun();
         if self.watermarks.is_due(now, &self.commit, is_stopping) && self.is_journal_open() {
-            self.watermarks.write(now, &mut self.logs, &mut self.commit);
+            self.watermarks
+                .write(now, &mut self.logs, &self.write_path, &mut self.commit);
         }
         // Replay takes the times of appends from the frames. Reading the clock in every turn also notices its steps.
         let stamped = self.stamped(now);
@@ -909,7 +940,7 @@ impl Store {
         self.pump_scrub(now, out);
         self.pump_cleaner(now, out);
         self.io.dispatch(&mut out.ops);
-        self.measure_device(now);
+        self.write_path.end_turn(now, &self.commit, &self.stats, &self.io);
     }
 
     #[cold]
@@ -996,7 +1027,7 @@ impl Store {
         let wakes = [
             self.commit.next_wake(),
             self.watermarks.next_wake().filter(|_| self.is_journal_open()),
-            self.runs.next_wake(),
+            self.write_path.next_wake(),
             self.checkpoint
                 .next_wake()
                 .filter(|_| self.fenced.is_none() && !self.stop.is_finishing()),
@@ -1040,8 +1071,7 @@ impl Store {
     pub(crate) fn is_drained(&self) -> bool {
         (self.fenced.is_some() || (self.commit.is_idle() && self.commit.next_wake().is_none()))
             && self.write_back.in_flight() == 0
-            && self.runs.is_idle()
-            && self.unblocked.is_empty()
+            && self.write_path.is_idle()
             && self.growth.is_idle()
             && self.checkpoint.pack().is_none_or(pack::Pack::is_idle)
     }
@@ -1058,10 +1088,7 @@ impl Store {
             self.refuse_waiting(LogNo(no as u32), &AppendError::Fenced(reason), out);
             self.refuse_command(LogNo(no as u32), reason, out);
         }
-        let held = self.logs.iter_mut().flatten().flat_map(|log| log.held.drain(..));
-        let held: Vec<_> = held.filter_map(|held| held.command()).collect();
-        self.runs.cancel(|_| true);
-        self.unblocked.clear();
+        let held = self.write_path.abandon();
         for (no, token) in self.commit.abandon().into_iter().chain(held) {
             if let Some(partition) = self.log(no).map(|log| log.id) {
                 report_failure(token, partition, Err(CommandError::Fenced(reason)), out);
@@ -1097,7 +1124,7 @@ impl Store {
         if pinned {
             self.checkpoint.restart(&mut self.logs);
         }
-        self.cancel_extents(no);
+        self.write_path.cancel(no);
         if let Some(log) = self.log_mut(no) {
             log.refuse_truncation(reason, out);
         }

@@ -2,7 +2,7 @@
 
 use foldhash::HashMap;
 
-use crate::extents::queue::Run;
+use crate::extents::queue::RunWrite;
 use crate::io::{FileId, FileIds, OpId};
 use crate::journal::commit::Residue;
 use crate::maintenance::removal::Rename;
@@ -45,7 +45,7 @@ pub(crate) enum Pending {
     /// The sync after a write-back, which counts as in flight until the sync completes.
     SyncWritten { piece: Piece },
     /// A direct write of an extent, up to `end`.
-    Extent { extent: Run, end: Pos },
+    Extent { write: RunWrite, end: Pos },
     /// Opening a segment's stand-in, and then allocating its space.
     StandIn {
         log: LogNo,
@@ -101,7 +101,7 @@ impl Pending {
             | Pending::StandIn { log, .. }
             | Pending::Allocate { log, .. }
             | Pending::Extent {
-                extent: Run { log, .. },
+                write: RunWrite { log, .. },
                 ..
             }
             | Pending::SyncName { log, .. }

@@ -12,7 +12,7 @@ use crate::maintenance::spares::MAX_FILL_MS;
 use crate::partition::damage::{Cause, Damage};
 use crate::partition::first_batches::Origin;
 use crate::partition::log::{DirState, Listing, Log, LogState, MIN_STEP};
-use crate::partition::segment::{FileState, Segment, SegmentState};
+use crate::partition::segment::{FileState, NameState, Segment, SegmentState};
 use crate::store::allocation::{self, Need};
 use crate::store::descriptors::DescriptorQueue;
 use crate::store::first_writes::Spare;
@@ -561,6 +561,30 @@ impl Store {
         }
     }
 
+    pub(super) fn name_synced(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        base: Offset,
+        result: Result<Done, DiskError>,
+        out: &mut Outbox,
+    ) {
+        let segment = self.log_mut(no).and_then(|log| log.segment_mut(base));
+        match (result, segment) {
+            (Ok(_), Some(segment)) => {
+                segment.name = match segment.name {
+                    NameState::Syncing(left @ 2..) => NameState::Syncing(left - 1),
+                    _ => NameState::Durable,
+                }
+            }
+            // The directory was set aside meanwhile.
+            (Ok(_) | Err(DiskError::NotFound), _) => {}
+            // The kernel may have dropped any dirty data, and will not report the error again to the next checkpoint.
+            (Err(_), _) => self.fence_shard(FenceReason::SyncFailed, out),
+        }
+        self.drain_waiting(now, no, out);
+    }
+
     /// Resumes the work that waited for a segment's file to be opened or extended.
     fn file_became_ready(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
         self.queue_write_back(no);
@@ -621,7 +645,7 @@ impl Store {
                 && log.state == LogState::Open
                 && log.fenced.is_none()
                 && log.waiting.is_empty()
-                && log.held.is_empty()
+                && !self.write_path.is_holding(no)
                 && !(log.is_busy_on_disk() || log.has_losses() || self.reads.is_reading(no))
         };
         let Some(log) = self.logs[no.0 as usize]
@@ -738,6 +762,7 @@ impl Store {
             }
         }
         self.write_back.evict(&mut self.logs, self.reads.cached().cache());
+        self.write_back.end_turn(now.mono);
     }
 
     fn write_back_pace(&self) -> Option<Pace> {
@@ -845,8 +870,20 @@ impl Store {
         self.checkpoint.carry_displaced(no, &mut self.logs);
     }
 
+    /// Advances a segment's write-back position past its completed extents.
+    pub(super) fn pass_extents(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
+        let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) else {
+            return;
+        };
+        let before = segment.written;
+        segment.pass_extents();
+        if segment.written > before {
+            self.written_moved(no, base, before, out);
+        }
+    }
+
     /// Continues after a segment's written position has advanced from `before`.
-    pub(crate) fn written_moved(&mut self, no: LogNo, base: Offset, before: Pos, out: &mut Outbox) {
+    fn written_moved(&mut self, no: LogNo, base: Offset, before: Pos, out: &mut Outbox) {
         let Some(log) = self.logs[no.0 as usize].as_deref_mut() else {
             return;
         };

@@ -11,6 +11,7 @@
 //!
 //! Invariants:
 //!
+//! - A disk that makes progress is slow, not stalled.
 //! - Only a fast write ends a stall. While none is in flight, an empty journal frame probes the disk.
 //! - An append that cannot get segment space or room within the limit fails.
 //! - A hanging journal write is still awaited, and its records are acknowledged only once durable.
@@ -160,10 +161,15 @@ impl StallWatch {
 #[derive(Debug)]
 pub(crate) struct Stalls {
     pub(crate) watch: StallWatch,
-    /// Since when appends have waited for room without any being accepted.
+    /// The issue time of the oldest write that acknowledgements waited for at the last check.
+    oldest_write: Option<u64>,
+    /// When the last write completed that was not behind the oldest.
+    advanced_at: u64,
+    /// Since when appends have waited for room without any progress.
     no_room_since: Option<u64>,
-    /// The count of accepted batches at the last check.
+    /// The accepted batches and the bytes written to segments at the last check.
     accepted: u64,
+    written: u64,
     /// One entry per log with waiting appends, ordered by a lower bound on when its oldest append began to wait.
     waiting: BTreeSet<(u64, LogNo)>,
 }
@@ -172,9 +178,21 @@ impl Stalls {
     pub(crate) fn new(limit: u64) -> Stalls {
         Stalls {
             watch: StallWatch::new(limit),
+            oldest_write: None,
+            advanced_at: 0,
             no_room_since: None,
             accepted: 0,
+            written: 0,
             waiting: BTreeSet::new(),
+        }
+    }
+
+    /// Notes a successful write that acknowledgements waited for. On a slow disk, a write's wait counts from the completion of
+    /// those that were issued before it. Later ones prove nothing about a file that hangs.
+    #[inline]
+    pub(crate) fn note_write(&mut self, now: Now, issued_at: u64) {
+        if self.oldest_write.is_some_and(|oldest| issued_at <= oldest) {
+            self.advanced_at = now.mono;
         }
     }
 
@@ -203,7 +221,10 @@ impl Store {
     /// What has been waited for longest.
     fn longest_wait(&self) -> Option<Wait> {
         let wait = |cause| move |since| Wait { cause, since };
-        let journal = self.oldest_journal_write().map(wait(StallCause::Journal));
+        let journal = self
+            .oldest_journal_write()
+            .map(|since| since.max(self.stalls.advanced_at));
+        let journal = journal.map(wait(StallCause::Journal));
         let room = self.stalls.no_room_since.map(wait(StallCause::Room));
         room.filter(|room| journal.is_none_or(|journal| room.since < journal.since))
             .or(journal)
@@ -225,6 +246,7 @@ impl Store {
         if self.cfg.stall_ns == 0 {
             return;
         }
+        self.stalls.oldest_write = self.oldest_journal_write();
         self.track_room_wait(now);
         let change = match self.fenced {
             None => self.stalls.watch.update(now.mono, self.longest_wait()),
@@ -245,9 +267,11 @@ impl Store {
 
     /// Tracks how long appends have waited for room. A full disk is not a stall: it has its own error.
     fn track_room_wait(&mut self, now: Now) {
-        let got_in = self.stalls.accepted != self.stats.batches;
-        self.stalls.accepted = self.stats.batches;
+        let got_in = std::mem::replace(&mut self.stalls.accepted, self.stats.batches) != self.stats.batches;
+        let written = self.stats.written_back_bytes + self.stats.extent_bytes;
+        let has_written = std::mem::replace(&mut self.stalls.written, written) != written;
         let since = self.stalls.no_room_since.filter(|_| !got_in);
+        let since = since.map(|since| if has_written { now.mono } else { since });
         self.stalls.no_room_since = match self.admission.is_empty() {
             _ if self.is_out_of_space() => None,
             false => since.or(Some(now.mono)),

@@ -35,6 +35,7 @@ mod reclaiming;
 mod remote_span;
 mod restoring;
 mod returning;
+mod runs;
 mod scale;
 mod scrub;
 mod shortages;
@@ -192,7 +193,7 @@ impl Rig {
                 .store
                 .write_back_due()
                 .or(self.store.io.next_wake())
-                .or(self.store.runs.next_wake())
+                .or(self.store.write_path.next_wake())
                 .filter(|_| self.disk.in_flight() == 0);
             due.into_iter()
                 .for_each(|due| self.disk.pass_time(due.max(self.disk.now())));

@@ -159,7 +159,7 @@ impl Store {
     /// extent.
     #[must_use]
     pub fn oldest_journal_write(&self) -> Option<u64> {
-        super::earliest([self.commit.oldest_issue(), self.runs.oldest_issue()])
+        super::earliest([self.commit.oldest_issue(), self.write_path.oldest_issue()])
     }
 
     /// Returns the gauges. Iterates over all partitions.

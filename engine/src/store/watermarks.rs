@@ -6,6 +6,7 @@ use crate::io::buf::BufSlice;
 use crate::journal::commit::Commit;
 use crate::journal::watermarks::{ENTRY_BYTES, encode};
 use crate::partition::log::Log;
+use crate::store::write_path::WritePath;
 use crate::types::{LogNo, Now};
 
 /// The longest wait for another frame.
@@ -55,9 +56,15 @@ impl WatermarkWriter {
     }
 
     /// Hands one table to the journal. The logs that it leaves out stay due.
-    pub(super) fn write(&mut self, now: Now, logs: &mut [Option<Box<Log>>], journal: &mut Commit) {
+    pub(super) fn write(
+        &mut self,
+        now: Now,
+        logs: &mut [Option<Box<Log>>],
+        path: &WritePath,
+        journal: &mut Commit,
+    ) {
         if journal.takes_watermarks() {
-            self.fill_table(logs, journal.max_batch_bytes().min(MAX_TABLE_BYTES));
+            self.fill_table(logs, path, journal.max_batch_bytes().min(MAX_TABLE_BYTES));
             if !self.table.is_empty() {
                 journal.push_watermarks(now, BufSlice::copy_of(&self.table));
             }
@@ -65,7 +72,7 @@ impl WatermarkWriter {
         self.deadline = (!self.risen.is_empty()).then_some(now.mono + INTERVAL_NS);
     }
 
-    fn fill_table(&mut self, logs: &mut [Option<Box<Log>>], max_bytes: usize) {
+    fn fill_table(&mut self, logs: &mut [Option<Box<Log>>], path: &WritePath, max_bytes: usize) {
         let table = &mut self.table;
         table.clear();
         self.risen.retain(|no| {
@@ -73,7 +80,7 @@ impl WatermarkWriter {
                 return false;
             };
             // Replay caps a high watermark at the log end, so it must not overtake its records.
-            let overtakes = !log.held.is_empty() && log.high_watermark > log.durable_end;
+            let overtakes = path.is_holding(*no) && log.high_watermark > log.durable_end;
             log.has_new_watermark = overtakes || table.len() + ENTRY_BYTES > max_bytes;
             if !log.has_new_watermark && !log.is_dropping() {
                 encode(log.id, log.high_watermark, log.is_stopped, table);

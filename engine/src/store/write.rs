@@ -92,7 +92,8 @@ fn as_command_error(error: AppendError) -> CommandError {
 impl Store {
     /// Whether records of the log wait for its extents, and have not entered the journal yet.
     pub(crate) fn is_holding(&self, partition: PartitionId) -> bool {
-        self.find(partition).is_ok_and(|log| !log.held.is_empty())
+        self.find_no(partition)
+            .is_some_and(|no| self.write_path.is_holding(no))
     }
 
     /// Appends the batches and sets the values. No log may have two parts.
@@ -147,9 +148,8 @@ impl Store {
         for (part, no) in parts.iter().zip(logs.iter()) {
             added += self.check_part(part, *no)?;
             // A record behind an extent would enter a later frame than the others.
-            is_ready &= is_lone_append
-                || target(&mut self.logs, *no).held.is_empty()
-                || Canary::ValueOvertakesAppends.is_on();
+            is_ready &=
+                is_lone_append || !self.write_path.is_holding(*no) || Canary::ValueOvertakesAppends.is_on();
         }
         if !self.has_snapshot_room(added) {
             return Poll::Ready(Err(AppendError::NoSpace));
@@ -298,7 +298,7 @@ impl Store {
         let room = ready!(self.room_for_change(now, bytes));
         target(&mut self.logs, no).sequel_bytes = 0;
         room.map_err(as_command_error)?;
-        match target(&mut self.logs, no).held.is_empty() && self.commit.has_command_room() {
+        match !self.write_path.is_holding(no) && self.commit.has_command_room() {
             true => Poll::Ready(Ok(no)),
             false => Poll::Pending,
         }

@@ -27,6 +27,11 @@ const CALM_SHARE: f64 = 1.0 / 32.0;
 pub(super) const URGENT_SHARE: f64 = 4.0;
 /// Fraction of the dirty limit that a burst may use before write-back takes more of the device.
 const CALM_DIRTY: f64 = 2.0 / 3.0;
+/// Write-back is outrun if it has had work for this long, and the dirty bytes have grown by this share of their limit. It then keeps up, so that
+/// a slow device shows in a queue while the debt is still small.
+const OUTRUN_NS: u64 = 2_000_000_000;
+const OUTRUN_PARTS: u64 = 32;
+const OUTRUN_SHARE: f64 = 1.0 + CALM_SHARE;
 /// The written bytes that a new shard keeps in its tails. That grows by one in this many written bytes, and by this multiple of what readers miss.
 const FIRST_TAIL_BYTES: u64 = 32 << 20;
 const WRITTEN_PER_CACHED: u64 = 64;
@@ -90,6 +95,9 @@ pub(crate) struct WriteBack {
     in_flight: usize,
     dirty: u64,
     is_full: bool,
+    /// Since when the queue has not been empty, and the least dirty bytes in that time.
+    busy: Option<(u64, u64)>,
+    is_outrun: bool,
     tails: Tails,
     /// The first touch of memory stalls the whole process in a virtual machine, so the tails grow slowly until readers need them.
     tail_allowance: u64,
@@ -120,6 +128,21 @@ impl WriteBack {
 
     pub(super) fn has_queued(&self) -> bool {
         !self.queue.is_empty()
+    }
+
+    /// Whether appends have lately come faster than they are written back.
+    #[inline]
+    pub(super) fn is_outrun(&self) -> bool {
+        self.is_outrun
+    }
+
+    #[inline]
+    pub(super) fn end_turn(&mut self, now: u64) {
+        let (since, least) = self.busy.unwrap_or((now, self.dirty));
+        self.busy = self.has_queued().then_some((since, least.min(self.dirty)));
+        self.is_outrun = self.has_queued()
+            && now >= since + OUTRUN_NS
+            && self.dirty > least + self.dirty_limit / OUTRUN_PARTS;
     }
 
     /// Whether accepted bytes hit a full disk, and no allocation or write has succeeded since.
@@ -273,7 +296,8 @@ impl WriteBack {
             true => draining as f64 / (room - capacity / 8.0).max(1.0),
             false => 0.0,
         };
-        by_bounds.max(by_checkpoint).min(URGENT_SHARE)
+        let by_debt = if self.is_outrun { OUTRUN_SHARE } else { 0.0 };
+        by_bounds.max(by_checkpoint).max(by_debt).min(URGENT_SHARE)
     }
 
     /// The memory limit for tails: half of the budget, or the dirty bytes plus an eighth of the budget if that is more.

@@ -92,7 +92,7 @@ fn journal_ranges(disk: &SimDisk, dir: &str) -> Vec<(u64, ByteRange, bool)> {
             let end = pos + u64::from(frame.frame_len);
             let records = Frame::new(frame, &bytes[pos as usize..]).and_then(|frame| frame.records());
             let batch =
-                |record: &RedoRecord| matches!(record, RedoRecord::Append { .. } | RedoRecord::Extent { .. });
+                |record: &RedoRecord| matches!(record, RedoRecord::Append { .. } | RedoRecord::Run { .. });
             let has_batch = records.is_ok_and(|records| records.iter().any(batch));
             ranges.push((lsn, (path.clone(), pos, end), has_batch));
             pos = end;

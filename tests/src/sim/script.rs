@@ -538,7 +538,11 @@ fn runs(runner: &mut Runner) -> Result<(), Violation> {
         runner.create_as("b", settings())?,
     ];
     for round in 0..4 {
-        for sizes in [&[9_000, 12_288, 20_000][..], &[10_000, 70, 9_000], &[15_000]] {
+        for sizes in [
+            &[9_000, 12_288, 20_000][..],
+            &[10_000, 70, 900, 9_000],
+            &[15_000, 300],
+        ] {
             for partition in partitions {
                 for size in sizes {
                     runner.append_values(partition, &[bytes(*size, round)], 1)?;

@@ -63,6 +63,35 @@ pub(super) fn replay_journal(release: Release) {
     assert!(contents(&setup.start()) == before);
 }
 
+/// The release's extents are replayed. It refuses the current ones, until a change of size has replaced the journal.
+pub(super) fn refuse_runs(release: Release) {
+    let dir = scratch();
+    let old = Setup::of(release.program(), dir.path()).small().cores("1");
+    let old = old.config("log.burst.bytes", "0").config("log.extent.bytes", "0");
+    let mut new = old.clone();
+    new.program = ringfence_tests::process::program().to_owned();
+    let line = format!("{}\n", "x".repeat(20_000));
+    old.start().run("topics create t", "");
+    for setup in [&old, &new] {
+        let mut broker = setup.start();
+        (0..5).for_each(|_| _ = broker.run("produce t", &line));
+        wait_until("an extent", || {
+            broker.metric("ringfence_extent_bytes_total") > 0.0
+        });
+        broker.kill();
+    }
+    let (status, output) = old.refused();
+    assert!(
+        !status.success() && output.contains("format version 5"),
+        "{output}"
+    );
+    for setup in [new, old] {
+        let mut broker = setup.config("log.journal.bytes", "33554432").start();
+        assert!(broker.run("consume t", "") == line.repeat(10));
+        assert!(broker.stop().success());
+    }
+}
+
 /// The release finds the first remaining batch through the index, or else through the snapshot.
 pub(super) fn open_freed_prefix(release: Release) {
     let dir = scratch();

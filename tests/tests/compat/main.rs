@@ -125,6 +125,7 @@ for_releases! {
     a_tiered_cluster_upgrades_one_broker_at_a_time: tiering::upgrade_tiered_cluster;
     a_release_copies_a_rewritten_segment: repair::copy_rewritten_segment;
     the_current_consumer_reads_from_a_released_broker: consume_from;
+    a_release_refuses_a_journal_with_runs_until_it_is_replaced: downgrade::refuse_runs;
 }
 
 for_releases! {

@@ -135,10 +135,10 @@ pub struct Config {
     pub journal_bytes: Option<u64>,
     /// `log.memory.bytes`: memory for accepted bytes not yet in segments, of one shard; `None` lets the engine choose.
     pub memory_bytes: Option<u64>,
-    /// `log.burst.bytes`: bytes of large batches that go through the journal before load counts as sustained; `None`
+    /// `log.burst.bytes`: the most bytes that go through the journal before load counts as sustained; `None`
     /// lets the engine choose.
     pub burst_bytes: Option<u64>,
-    /// `log.extent.bytes`: the batch size from which direct writes apply under sustained load.
+    /// `log.extent.bytes`: the backlog of a partition from which direct writes always apply under sustained load.
     pub extent_bytes: usize,
     /// `file.delete.delay.ms`.
     pub delete_delay_ms: u64,

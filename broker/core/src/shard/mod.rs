@@ -216,6 +216,12 @@ impl Shard {
         // Back-pressure keeps requests below this; only batches that outlive their request can reach it.
         let forwarded = limits.max_forward_bytes.saturating_mul(node.shards.into());
         let validator = Validator::new(limits.max_shard_bytes.saturating_add(forwarded));
+        // Nobody retries acks=0, so all that the shards have read must be able to wait for a slow disk.
+        store.set_waiting_limit(
+            limits
+                .max_shard_bytes
+                .saturating_mul(usize::from(shard_count) + 1) as u64,
+        );
         let metadata = MetadataCache::with_shards(node, shard_count, tuning);
         let mut frontend = Frontend::new(id, &metadata, &limits, &stats, &budgets);
         frontend.share_connection_quota(connections);

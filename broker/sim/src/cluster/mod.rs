@@ -482,6 +482,12 @@ impl Cluster {
         };
         let config = if self.plan.has_load() && !crowd::has_small_store(&self.plan) {
             settings::store_for_load(config)
+        } else if self.plan.has_extents() {
+            StoreConfig {
+                burst_bytes: 0,
+                extent_bytes: 0,
+                ..config
+            }
         } else {
             config
         };
@@ -551,6 +557,9 @@ impl Cluster {
             self.summary.cuts += process.total(|stats| stats.cuts[TruncationKind::Diverged as usize].get());
             if self.plan.compaction.is_some() {
                 compaction::add_totals(&mut self.summary, &process);
+            }
+            if self.plan.has_extents() && process.total(|stats| stats.extents.get()) > 0 {
+                *self.summary.faults.entry("crash after extents").or_default() += 1;
             }
             if kind == Crash::Power {
                 host.persisted.machine += 1;

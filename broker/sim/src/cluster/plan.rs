@@ -273,6 +273,11 @@ impl Plan {
         self.has_large_hosts || self.has_server_layout || self.scenario == Some(Scenario::ManyShards)
     }
 
+    /// Whether even a few queued batches bypass the journal.
+    pub(super) fn has_extents(&self) -> bool {
+        self.insists_on("extents") || (self.is_random() && !self.plain && self.seed % 512 >= 256)
+    }
+
     pub(super) fn hosts_controller(&self) -> bool {
         self.has_hosted_controller
             || matches!(

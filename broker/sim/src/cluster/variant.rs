@@ -9,8 +9,9 @@ use super::silent_host::{self, Incident};
 use super::{Plan, Scenario, crowd};
 
 /// What a plan of any kind can insist on. Otherwise these are drawn where they take effect.
-const FEATURES: [&str; 8] = [
+const FEATURES: [&str; 9] = [
     "scarce space",
+    "extents",
     "quorum commit",
     "full disks",
     "lowered limits",

@@ -109,7 +109,8 @@ impl Discarded {
 
 fn follow(held: &mut Range<u64>, record: &RedoRecord) {
     match record {
-        RedoRecord::Append { batch } | RedoRecord::Extent { batch } => held.end = batch.next.0,
+        RedoRecord::Append { batch } => held.end = batch.next.0,
+        RedoRecord::Run { run } => held.end = run.offsets().end.0,
         RedoRecord::LogStart { offset, .. } => held.start = held.start.max(offset.0),
         RedoRecord::Truncate { offset, .. } => *held = held.start.min(offset.0)..offset.0,
         RedoRecord::StartAt { offset, .. } => *held = offset.0..offset.0,

@@ -71,7 +71,7 @@ pub(super) fn dump(report: &mut Report, path: &Path) -> Result<(), DumpError> {
     )
 }
 
-/// The records of a file up to its first bad frame. Consecutive appends to a partition become one with all their offsets.
+/// The records of a file up to its first bad frame. Of consecutive appends to a partition, only the last is kept.
 pub(super) fn changes(path: &Path) -> std::io::Result<Vec<(Lsn, RedoRecord)>> {
     let file = File::open(path)?;
     let mut head = vec![0; FILE_HEADER_BYTES];
@@ -88,16 +88,18 @@ pub(super) fn changes(path: &Path) -> std::io::Result<Vec<(Lsn, RedoRecord)>> {
         Vec::<(Lsn, RedoRecord)>::new(),
     );
     let mut latest = HashMap::new();
+    let is_append =
+        |record: &RedoRecord| matches!(record, RedoRecord::Append { .. } | RedoRecord::Run { .. });
     while let Some(header) = frames.header_at(at, term)?.filter(|header| header.frame_len > 0)
         && let Ok(records) = frames.frame_at(at, header)?
     {
         for record in records {
             let Some(id) = record.partition() else { continue };
-            if let RedoRecord::Append { batch } | RedoRecord::Extent { batch } = &record
-                && let Some((lsn, RedoRecord::Append { batch: run } | RedoRecord::Extent { batch: run })) =
-                    latest.get(&id).and_then(|at: &usize| found.get_mut(*at))
+            if is_append(&record)
+                && let Some(last) = latest.get(&id).and_then(|at: &usize| found.get_mut(*at))
+                && is_append(&last.1)
             {
-                (*lsn, run.next) = (header.lsn, batch.next);
+                *last = (header.lsn, record);
             } else {
                 latest.insert(id, found.len());
                 found.push((header.lsn, record));
@@ -236,7 +238,17 @@ fn place(batch: &PlacedBatch) -> Vec<(&'static str, Value)> {
 fn describe(record: &RedoRecord) -> (&'static str, Vec<(&'static str, Value)>) {
     match record {
         RedoRecord::Append { batch } => ("append", place(batch)),
-        RedoRecord::Extent { batch } => ("extent", place(batch)),
+        RedoRecord::Run { run } => (
+            "extent",
+            vec![
+                ("base_offset", json!(run.offsets().start.0)),
+                ("next_offset", json!(run.offsets().end.0)),
+                ("segment", json!(run.segment().0)),
+                ("pos", json!(run.bytes().start.0)),
+                ("bytes", json!(run.bytes().end.0 - run.bytes().start.0)),
+                ("batches", json!(run.count())),
+            ],
+        ),
         RedoRecord::EpochStart { epoch, start, .. } => (
             "epoch start",
             vec![("epoch", json!(epoch.0)), ("start_offset", json!(start.0))],

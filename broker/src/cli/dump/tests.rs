@@ -107,6 +107,7 @@ fn journal(last: Option<RedoRecord>) -> (Vec<u8>, Vec<usize>) {
     let file_bytes = 8 * GRAIN;
     let header = FileHeader {
         usable_bytes: None,
+        takes_runs: false,
         node: 1,
         generation: 1,
         shard: 0,

@@ -28,7 +28,7 @@ impl Default for NewRecord<'_> {
 }
 
 /// Where encoded records go.
-pub(super) trait Sink {
+pub(crate) trait Sink {
     fn put(&mut self, bytes: &[u8]);
 }
 
@@ -253,7 +253,7 @@ fn varint_size(value: i64) -> usize {
     bits.div_ceil(7)
 }
 
-pub(super) fn put_varint(out: &mut impl Sink, value: i64) {
+pub(crate) fn put_varint(out: &mut impl Sink, value: i64) {
     let mut rest = zigzag(value);
     while rest >= 0x80 {
         out.put(&[rest as u8 | 0x80]);

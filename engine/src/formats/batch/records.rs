@@ -403,7 +403,7 @@ pub(super) fn varint(input: &mut &[u8]) -> Result<i64, RecordFault> {
 
 /// A zigzag varint of at most 10 bytes that fits an i64.
 #[inline(always)]
-pub(super) fn varlong(input: &mut &[u8]) -> Result<i64, RecordFault> {
+pub(crate) fn varlong(input: &mut &[u8]) -> Result<i64, RecordFault> {
     Zigzag::read::<64>(input).map(Zigzag::value)
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::rounds::CheckpointRounds;
+use super::traffic::TrafficMeter;
 use super::window::Window;
 use super::write_budget::WriteBudget;
 
@@ -22,6 +23,7 @@ pub(super) struct Shared {
     pub(super) contended_until: AtomicU64,
     write_budget: WriteBudget,
     rounds: CheckpointRounds,
+    traffic: TrafficMeter,
 }
 
 impl DeviceQueue {
@@ -53,6 +55,11 @@ impl DeviceQueue {
     #[inline]
     pub(crate) fn rounds(&self) -> &CheckpointRounds {
         &self.0.rounds
+    }
+
+    #[inline]
+    pub(crate) fn traffic(&self) -> &TrafficMeter {
+        &self.0.traffic
     }
 }
 

@@ -11,6 +11,7 @@ mod rounds;
 mod shrink;
 #[cfg(test)]
 mod tests;
+mod traffic;
 mod window;
 mod write_budget;
 
@@ -24,6 +25,7 @@ use pacer::Pacer;
 use producers::{BatchEnd, Producers};
 pub(crate) use rounds::Preparing;
 use shrink::ShrinkStep;
+pub(crate) use traffic::{Traffic, TrafficMeter};
 use window::Window;
 
 use crate::io::{Completion, DiskOp, OpId};

@@ -244,10 +244,11 @@ impl Group {
                 at += gap;
                 layout.shared_bytes += entry.len.saturating_sub(entry.pieces * 2 * BLOCK);
             }
-            if let RedoRecord::Append { batch } | RedoRecord::Extent { batch } = &mut entry.record {
-                batch.body_at = at as u32;
-            } else if entry.len > 0 && matches!(entry.record, RedoRecord::Mark) {
-                layout.watermarks = (at as u32, entry.len as u32);
+            match &mut entry.record {
+                RedoRecord::Append { batch } => batch.body_at = at as u32,
+                RedoRecord::Run { run } => run.body_at = at as u32,
+                RedoRecord::Mark if entry.len > 0 => layout.watermarks = (at as u32, entry.len as u32),
+                _ => {}
             }
             at += entry.len;
         }

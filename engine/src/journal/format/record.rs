@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{JournalError, PLACED_BATCH_BYTES, PlacedBatch};
+use super::{JournalError, PLACED_BATCH_BYTES, PlacedBatch, PlacedRun};
 use crate::formats::codec::{Put, Reader};
 use crate::formats::remote_span::RemoteSpan;
 use crate::io::buf::AppendBuf;
@@ -19,9 +19,9 @@ pub(super) const SPAN_OFFSET: Offset = Offset(u64::MAX);
 pub enum RedoRecord {
     /// One batch; the frame holds its bytes.
     Append { batch: PlacedBatch },
-    /// One batch whose whole blocks were written to the segment before this record (`super::ExtentPlace`). The frame holds
-    /// its header and the bytes after its last whole block.
-    Extent { batch: PlacedBatch },
+    /// Adjacent batches whose whole blocks were written to the segment before this record. The frame holds the bytes after
+    /// those, and the headers of the batches that have a producer.
+    Run { run: Box<PlacedRun> },
     /// Leader epoch `epoch` begins at `start`. Also creates the partition if it is new.
     EpochStart {
         partition: PartitionId,
@@ -82,19 +82,21 @@ const KIND_LOG_START: u8 = 4;
 const KIND_DROP: u8 = 5;
 const KIND_START: u8 = 6;
 const KIND_MARK: u8 = 7;
-const KIND_EXTENT: u8 = 8;
+const KIND_SINGLE_RUN: u8 = 8;
 const KIND_GIVE_UP: u8 = 9;
 const KIND_ACCEPT_LOSS: u8 = 10;
 const KIND_START_AT: u8 = 11;
 const KIND_REMOTE_SPAN: u8 = 12;
 const KIND_VALUE: u8 = 13;
+const KIND_RUN: u8 = 14;
 
 impl RedoRecord {
     /// The partition the record is about.
     #[must_use]
     pub fn partition(&self) -> Option<PartitionId> {
         match self {
-            RedoRecord::Append { batch } | RedoRecord::Extent { batch } => Some(batch.partition),
+            RedoRecord::Append { batch } => Some(batch.partition),
+            RedoRecord::Run { run } => Some(run.partition()),
             RedoRecord::EpochStart { partition, .. }
             | RedoRecord::Truncate { partition, .. }
             | RedoRecord::LogStart { partition, .. }
@@ -120,7 +122,7 @@ impl RedoRecord {
     fn kind(&self) -> u8 {
         match self {
             RedoRecord::Append { .. } => KIND_APPEND,
-            RedoRecord::Extent { .. } => KIND_EXTENT,
+            RedoRecord::Run { .. } => KIND_RUN,
             RedoRecord::EpochStart { .. } => KIND_EPOCH,
             RedoRecord::RemoteSpan { .. } => KIND_REMOTE_SPAN,
             RedoRecord::Truncate { .. } => KIND_TRUNCATE,
@@ -141,7 +143,8 @@ impl RedoRecord {
     pub(crate) fn dir_bytes(&self) -> usize {
         RECORD_HEAD_BYTES
             + match self {
-                RedoRecord::Append { .. } | RedoRecord::Extent { .. } => PLACED_BATCH_BYTES,
+                RedoRecord::Append { .. } => PLACED_BATCH_BYTES,
+                RedoRecord::Run { run } => run.encoded_bytes(),
                 RedoRecord::EpochStart { .. } => 12,
                 RedoRecord::Truncate { prefix, .. } => 28 + prefix.len(),
                 RedoRecord::LogStart { .. } | RedoRecord::StartAt { .. } | RedoRecord::Start { .. } => 8,
@@ -155,9 +158,8 @@ impl RedoRecord {
     #[inline(always)]
     pub(super) fn encode(&self, out: &mut AppendBuf) {
         const LEN: usize = RECORD_HEAD_BYTES + PLACED_BATCH_BYTES;
-        let batch = match self {
-            RedoRecord::Append { batch } | RedoRecord::Extent { batch } => batch,
-            _ => return out.append(&self.encoded_by_field()),
+        let RedoRecord::Append { batch } = self else {
+            return out.append(&self.encoded_by_field());
         };
         // Nearly all records. This checks the capacity once.
         let mut rest = &mut out.spare()[..LEN];
@@ -184,7 +186,8 @@ impl RedoRecord {
     fn encode_by_field(&self, out: &mut Vec<u8>) {
         self.encode_head(out);
         match self {
-            RedoRecord::Append { batch } | RedoRecord::Extent { batch } => out.put(batch.encode()),
+            RedoRecord::Append { batch } => out.put(batch.encode()),
+            RedoRecord::Run { run } => run.encode(out),
             RedoRecord::EpochStart { epoch, start, .. } => {
                 out.put_u32(epoch.0);
                 out.put_u64(start.0);
@@ -260,8 +263,11 @@ impl RedoRecord {
             KIND_APPEND => RedoRecord::Append {
                 batch: PlacedBatch::decode(partition, reader)?,
             },
-            KIND_EXTENT => RedoRecord::Extent {
-                batch: PlacedBatch::decode(partition, reader)?,
+            KIND_SINGLE_RUN => RedoRecord::Run {
+                run: Box::new(PlacedRun::decode_single(partition, reader)?),
+            },
+            KIND_RUN => RedoRecord::Run {
+                run: Box::new(PlacedRun::decode(partition, reader)?),
             },
             KIND_EPOCH => RedoRecord::EpochStart {
                 partition,

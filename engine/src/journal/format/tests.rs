@@ -4,6 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::formats::remote_span::RemoteSpan;
+use crate::limits::BLOCK;
 use crate::partition::segment::Tail;
 use crate::types::{LeaderEpoch, TopicId};
 
@@ -123,6 +124,56 @@ fn a_frame_round_trips_with_inline_and_block_bodies() {
     }
 }
 
+fn run_of(lens: &[u32]) -> PlacedRun {
+    let RedoRecord::Append { batch: mut next } = append(1, 0).0 else {
+        unreachable!()
+    };
+    let mut batches = lens.iter().map(|len| {
+        let batch = PlacedBatch { len: *len, ..next };
+        (next.base, next.next, next.pos) = (batch.next, batch.next.plus(300), batch.end());
+        RunBatch {
+            batch,
+            has_header: len % 2 == 0,
+        }
+    });
+    let mut run = PlacedRun::of(batches.next().expect("a batch"));
+    batches.for_each(|it| run.push(it));
+    run
+}
+
+#[test]
+fn a_run_round_trips_and_a_small_batch_takes_a_few_bytes() {
+    let lens = [70, 1001, 64 << 20, 1000];
+    let record = RedoRecord::Run {
+        run: Box::new(run_of(&lens)),
+    };
+    let directory = Directory::of_records(std::slice::from_ref(&record));
+    let back = decode_directory(&directory.bytes, 1, directory.crc).expect("intact");
+    assert_eq!(back, [record]);
+    assert!(run_of(&lens).batches().map(|it| it.batch.len).eq(lens));
+    assert_eq!(
+        run_of(&[1000; 41]).encoded_bytes() - run_of(&[1000]).encoded_bytes(),
+        40 * 8
+    );
+}
+
+#[test]
+fn an_extent_of_an_earlier_release_is_a_run_of_one_batch() {
+    let batch = run_of(&[10_000]).batches().next().expect("a batch").batch;
+    let mut bytes = Directory::of_records(&[RedoRecord::Append { batch }])
+        .bytes
+        .to_vec();
+    bytes[0] = 8;
+    let found = decode_directory(&bytes, 1, crc32fast::hash(&bytes)).expect("intact");
+    assert_eq!(
+        found,
+        [RedoRecord::Run {
+            run: Box::new(run_of(&[10_000]))
+        }]
+    );
+    assert_eq!(run_of(&[10_000]).body(), (0..61, 61..61 + 10_100 % BLOCK));
+}
+
 #[test]
 fn spans_and_horizons_keep_their_stored_bytes() {
     let partition = partition(4);
@@ -174,6 +225,7 @@ fn spans_and_horizons_keep_their_stored_bytes() {
 fn file_header_round_trips() {
     let header = FileHeader {
         usable_bytes: Some(1 << 19),
+        takes_runs: true,
         node: 1,
         generation: 2,
         shard: 3,

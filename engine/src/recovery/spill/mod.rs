@@ -70,10 +70,10 @@ impl Spill {
         }
     }
 
-    /// Takes note of a record that is being applied.
+    /// Takes note of a record that is being applied. A run's batches come one by one, as appends.
     pub(super) fn observe(&mut self, record: &RedoRecord) {
         let (id, cut) = match record {
-            RedoRecord::Append { batch } | RedoRecord::Extent { batch } => {
+            RedoRecord::Append { batch } => {
                 self.unmeasured = self.unmeasured.saturating_add(batch.len.into());
                 return;
             }

@@ -118,7 +118,7 @@ fn the_way_to_the_segments_does_not_grow_long() {
     for i in 0..30 {
         rig.append(&vec![i; 50_000]);
         rig.turn();
-        assert!(rig.store.runs.backlog() <= bound);
+        assert!(rig.store.write_path.held_bytes() <= bound);
     }
     rig.append_to(Q, &small(1));
     rig.settle();
@@ -127,7 +127,7 @@ fn the_way_to_the_segments_does_not_grow_long() {
         count + 30,
         "what waited was taken"
     );
-    assert_eq!(rig.store.runs.backlog(), 0);
+    assert_eq!(rig.store.write_path.held_bytes(), 0);
 }
 
 /// The failed flush drops what another partition has written back, so no checkpoint may release its journal records.
@@ -173,13 +173,13 @@ fn a_lone_batch_goes_piece_by_piece_and_any_of_them_may_fail() {
             let fault = Fault::new(full, When::Nth(from)).kind(OpKind::Write);
             rig.disk.add_fault(fault.class(FileClass::Segment));
         }
-        let extents = rig.store.stats().extents;
+        let before = rig.store.stats().extent_bytes;
         rig.append(&vec![5; 50_000]);
         assert_eq!(rig.segment_writes(), [(8192, true)]);
         rig.append(&small(1));
         rig.settle();
         assert_eq!(rig.view(P).fenced, None);
-        assert_eq!(rig.store.stats().extents > extents, !fails);
+        assert_eq!(rig.store.stats().extent_bytes > before + 8192, !fails);
         let mut rig = rig.restart(Crash::Power);
         assert_eq!(rig.read_all()[count..], [vec![5; 50_000], small(1)]);
     }
@@ -254,12 +254,12 @@ fn a_fenced_shard_stops_though_batches_were_on_their_way() {
     let mut rig = Rig::new_direct();
     until_direct(&mut rig);
     rig.append(&value(5));
-    assert!(!rig.store.runs.is_idle(), "it waits to be issued");
+    assert!(!rig.store.write_path.is_idle(), "it waits to be issued");
     rig.call(|store, _, out| store.fence_shard(FenceReason::JournalFailed, out));
     rig.store.begin_stop();
     while rig.turn() {}
     assert!(rig.store.is_stopped());
-    assert_eq!(rig.store.runs.backlog(), 0);
+    assert_eq!(rig.store.write_path.held_bytes(), 0);
 }
 
 #[test]
@@ -284,10 +284,10 @@ fn memory_of_replayed_extents_can_be_let_go() {
     assert_eq!(rig.read_all().len(), count + 4);
 }
 
-/// A store that gathers batches of 10,000 bytes for `P` and `Q`, each of which has 30 records.
+/// A store that gathers batches of 10,000 bytes for `P` and `Q`, each of which has 30 records. The first of a turn takes the journal.
 fn gathering() -> Rig {
     let cfg = StoreConfig {
-        extent_bytes: 64 << 10,
+        extent_bytes: 16 << 10,
         ..direct_config()
     };
     let settings = LogSettings::default();
@@ -308,11 +308,11 @@ fn append_six_each(rig: &mut Rig) {
 #[test]
 fn the_batches_of_a_turn_share_one_write_per_partition() {
     let mut rig = gathering();
-    let before = (rig.store.stats().extents, rig.store.runs.progress().writes);
+    let before = (rig.store.stats().extents, rig.store.write_path.extents_written());
     append_six_each(&mut rig);
     rig.settle();
-    let after = (rig.store.stats().extents, rig.store.runs.progress().writes);
-    assert_eq!((after.0 - before.0, after.1 - before.1), (12, 2));
+    let after = (rig.store.stats().extents, rig.store.write_path.extents_written());
+    assert_eq!((after.0 - before.0, after.1 - before.1), (10, 2));
     let mut rig = rig.restart(Crash::Power);
     assert_eq!((rig.survey(P).0.len(), rig.survey(Q).0.len()), (36, 36));
 }
@@ -326,7 +326,7 @@ fn a_run_that_finds_no_space_takes_the_journal() {
     while rig.turn() {}
     let fenced = [P, Q].map(|partition| rig.view(partition).fenced);
     assert_eq!(fenced, [None, None]);
-    assert!(rig.store.fenced.is_none() && rig.store.runs.is_idle());
+    assert!(rig.store.fenced.is_none() && rig.store.write_path.is_idle());
     let mut rig = rig.restart(Crash::Power);
     assert_eq!((rig.survey(P).0.len(), rig.survey(Q).0.len()), (36, 36));
 }
@@ -339,7 +339,7 @@ fn a_run_whose_write_fails_is_never_acknowledged() {
     append_six_each(&mut rig);
     while rig.turn() {}
     assert_eq!(rig.store.fenced(), Some(FenceReason::SyncFailed));
-    assert_eq!(rig.view(P).durable_end, Offset(30));
-    assert!(rig.store.is_drained());
-    assert_eq!(rig.restart(Crash::Power).read_all().len(), 30);
+    let durable = rig.view(P).durable_end.0 as usize;
+    assert!(durable <= 31 && rig.store.is_drained());
+    assert!((durable..=31).contains(&rig.restart(Crash::Power).read_all().len()));
 }

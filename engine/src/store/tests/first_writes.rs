@@ -19,7 +19,7 @@ fn a_first_write_is_durable_before_its_directory_exists() {
 /// The disk is full although its owner says otherwise. A deletion frees it. Returns whether checkpoints went on meanwhile.
 fn checkpoints_on_a_full_disk() -> bool {
     let cfg = StoreConfig {
-        dirty_bytes: 16 << 20,
+        dirty_bytes: 32 << 20,
         ..config()
     };
     let settings = LogSettings {

@@ -335,3 +335,46 @@ fn what_lies_behind_a_lost_frame_is_not_believed() {
         assert_eq!(rig.read_all()[found..], [small(3)]);
     }
 }
+
+/// Nothing waits for acknowledgements, as with `durability=memory`.
+#[test]
+fn producers_that_outrun_a_slow_disk_are_slowed_evenly() {
+    for cfg in [config(), direct_config()] {
+        let disk = SimDisk::new(1, SimConfig::default());
+        let mut rig = Rig::with(disk, 1, cfg, LogSettings::default()).expect("recovery");
+        rig.disk.add_fault(hang(OpKind::Write, SECOND / 5));
+        let (mut waiting, mut taken_at, mut pause) = (0, rig.disk.now(), 0);
+        for _ in 0..1_500 {
+            (waiting..100).for_each(|i| rig.append_to([P, Q][i % 2], &small(i)));
+            rig.run_for(SECOND / 50);
+            let responses = rig.responses();
+            assert!(responses.iter().all(Result::is_ok));
+            waiting = 100 - responses.len();
+            taken_at = if responses.is_empty() {
+                taken_at
+            } else {
+                rig.disk.now()
+            };
+            pause = pause.max(rig.disk.now() - taken_at);
+            assert!(rig.store.write_path.backlog(&rig.store.commit) < rig.cfg.dirty_bytes / 3);
+        }
+        assert!(pause < 2 * SECOND && rig.began().is_none(), "{pause}");
+        assert!(rig.store.stats().accepted_bytes > 2 * rig.cfg.dirty_bytes);
+    }
+}
+
+/// Each frame completes three seconds after the one before it.
+#[test]
+fn a_write_that_queues_behind_others_is_no_stall() {
+    let mut rig = Rig::new();
+    rig.append_durably(&small(0));
+    for seconds in [3, 6] {
+        let fault = hang(OpKind::Write, seconds * SECOND).class(FileClass::Journal);
+        rig.disk.clear_faults();
+        rig.disk.add_fault(fault.at_most(1));
+        rig.append(&small(1));
+        rig.run_for(1_000_000);
+    }
+    rig.run_for(7 * SECOND);
+    assert_eq!((rig.began(), rig.view(P).durable_end), (None, Offset(3)));
+}
