@@ -1,5 +1,7 @@
 //! `ringfence-bench compare`: Ringfence and Apache Kafka in alternating runs.
 
+mod capped;
+mod cgroup;
 mod chart;
 mod cluster;
 mod compaction;
@@ -168,6 +170,17 @@ pub struct CompareArgs {
     #[arg(long, value_name = "N", value_delimiter = ',', default_values_t = [1, 10], requires = "scale")]
     #[arg(value_parser = value_parser!(u16).range(1..=1000))]
     factors: Vec<u16>,
+    /// Cap one broker's drive instead, and write capped-drive.json with the share of it that becomes records; default: all rows. Needs root.
+    #[arg(long, value_enum, value_name = "ROW", num_args = 0.., value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["render", "security", "compaction", "soak", "transactions", "share_groups", "sick_broker"])]
+    #[arg(conflicts_with_all = ["production", "only", "replicas", "repeats", "laps", "many_cores", "scale"])]
+    capped_drive: Option<Vec<capped::Row>>,
+    /// The megabytes per second that --capped-drive allows.
+    #[arg(long, value_name = "MB", default_value_t = 60, requires = "capped_drive", value_parser = flags::bandwidth)]
+    drive_mb: u32,
+    /// The writes per second that it allows; default: any number.
+    #[arg(long, value_name = "N", requires = "capped_drive", value_parser = value_parser!(u32).range(1..))]
+    drive_iops: Option<u32>,
     #[command(flatten)]
     compaction: compaction::CompactionArgs,
 }
@@ -244,6 +257,9 @@ pub fn run(args: &CompareArgs) -> Outcome<()> {
     }
     if let Some(workloads) = &args.scale {
         return scale::run(args, workloads);
+    }
+    if let Some(rows) = &args.capped_drive {
+        return capped::run(args, rows);
     }
     if let Some(minutes) = args.soak {
         return soak::run(args, minutes);
