@@ -19,13 +19,20 @@ pub(super) struct Period {
     busy_ns: u64,
     backlog_byte_ns: u128,
     pub(super) bytes: u64,
-    /// Of the whole device.
+    /// What the shard has written, and what the whole device has.
+    written_bytes: u64,
     pub(super) traffic: Traffic,
 }
 
 impl Period {
     pub(super) fn backlog(&self) -> u64 {
         (self.backlog_byte_ns / u128::from(self.nanos.max(1))) as u64
+    }
+
+    /// The backlog of the whole device, if its other shards wait as long for what they write.
+    pub(super) fn device_backlog(&self) -> u64 {
+        let shards = self.traffic.bytes as f64 / self.written_bytes.max(REPORT_BYTES) as f64;
+        (self.backlog() as f64 * shards.max(1.0)) as u64
     }
 
     /// How long a byte has taken to become durable, by Little's law.
@@ -92,7 +99,9 @@ impl LoadMeter {
         if !has_ended && written.bytes < self.reported.bytes + REPORT_BYTES {
             return None;
         }
-        let totals = device.add(written - std::mem::replace(&mut self.reported, written));
+        let new = written - std::mem::replace(&mut self.reported, written);
+        let totals = device.add(new);
+        period.written_bytes += new.bytes;
         has_ended.then(|| {
             period.traffic = totals - std::mem::replace(&mut self.device_before, totals);
             let next = Period {

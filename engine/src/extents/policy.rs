@@ -245,7 +245,7 @@ impl WritePolicy {
             log_backlog: weighted.checked_div(bytes.into()).map(|it| it as u64),
         };
         let needed = sample.log_backlog.filter(|_| self.costs.needs_extents(&sample));
-        let is_loaded = needed.is_some() || period.backlog() >= self.large_bytes / 2;
+        let is_loaded = needed.is_some() || period.device_backlog() >= self.large_bytes / 2;
         // Large writes hide their fixed cost in the noise.
         let has_large_extents = traffic.extents > 0 && self.is_large(traffic.extent_bytes / traffic.extents);
         if is_loaded && period.is_busy() && is_queueing(&period, self.fastest_frame_ns) && !has_large_extents

@@ -103,6 +103,27 @@ fn a_queue_for_a_slow_drive_is_gathered_after_a_short_burst_and_stays_so() {
 }
 
 #[test]
+fn a_short_backlog_is_gathered_only_if_other_shards_load_the_drive_too() {
+    for shards in [1, 4] {
+        let mut shard = Shard::on(DRIVE);
+        let routes = (0..2_000).map(|_| {
+            let route = shard.route(LogNo(0), 40 * K);
+            shard
+                .policy
+                .end_turn(shard.now, 40 * K, shard.written, &shard.device);
+            shard.written.bytes += 80 * K;
+            shard.device.add(Traffic {
+                bytes: (shards - 1) * 80 * K,
+                ..Traffic::default()
+            });
+            shard.now += 5 * MS;
+            route
+        });
+        assert_eq!(Vec::from_iter(routes).contains(&Route::Gathered), shards > 1);
+    }
+}
+
+#[test]
 fn short_queues_take_the_journal() {
     assert_eq!(Shard::on(DRIVE).run(12 * K, 300), (vec![], false));
 }
