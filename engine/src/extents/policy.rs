@@ -69,8 +69,8 @@ struct LogLoad {
 /// How gathering goes on although queues are short.
 #[derive(Debug, Clone, Copy)]
 struct Need {
-    /// It ends only below this backlog of a partition.
-    break_even: u64,
+    /// It ends only for a partition with less than this: below the break-even size, or light beside the others.
+    least_backlog: u64,
     /// The mean backlog of the partitions that are gathered.
     log_backlog: u64,
 }
@@ -154,7 +154,7 @@ impl WritePolicy {
             let backlog = (period.backlog() as f64 * bytes as f64 / period.bytes.max(1) as f64) as u64;
             // Gathering can halve a backlog, so a smaller gap between the limits would let a partition swing.
             let is_gathered = match log.gathered {
-                Some(_) => backlog > self.need.map_or(self.threshold, |it| it.break_even),
+                Some(_) => backlog > self.need.map_or(self.threshold, |it| it.least_backlog),
                 None => {
                     backlog >= (self.threshold / 2).saturating_mul(5)
                         && is_queueing(period, self.fastest_frame_ns)
@@ -256,7 +256,7 @@ impl WritePolicy {
         self.loaded = is_loaded.then_some(period);
         self.threshold = threshold(break_even, self.large_bytes);
         self.need = needed.map(|log_backlog| Need {
-            break_even: break_even.unwrap_or(0).min(self.threshold),
+            least_backlog: break_even.unwrap_or(0).max(log_backlog / 4).min(self.threshold),
             log_backlog,
         });
         tracing::trace!(

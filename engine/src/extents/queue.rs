@@ -2,11 +2,12 @@
 //!
 //! A run takes batches until its write is issued, so runs grow with the device's latency, like a group commit. They are issued oldest first,
 //! in *waves*. A wave's runs are written concurrently and released to the journal together, so that they share the device's flushes and
-//! one frame. Waves are short, because the runs that still wait keep growing. The run of a large batch waits for no wave.
+//! one frame. Waves are short, because the runs that still wait keep growing. A full run, or that of a large batch, waits for no wave.
 //!
 //! Runs of a partition are issued in order, and several may be in flight.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 
 use foldhash::HashMap;
 
@@ -23,10 +24,11 @@ use crate::types::{LogNo, Offset, Pos};
 /// queue. With 512 KiB writes, depths 4, 8 and 16 give 1.0, 1.1 and 1.2 times the throughput of journal plus write-back
 /// (2 cores, ext4).
 const DEPTH: usize = 16;
-/// Batches are not merged beyond this.
-const MAX_RUN_BYTES: u64 = 2 << 20;
-/// Larger runs are fewer, so that a journal write waits behind no more.
-const MAX_BYTES_IN_FLIGHT: u64 = 16 << 20;
+/// Batches are not merged beyond this. Fewer partitions get the larger runs, which save writes.
+const FULL_RUN_BYTES: RangeInclusive<u64> = (1 << 20)..=(2 << 20);
+/// Larger runs are fewer, so that a journal write waits behind no more. In this range, the limit is that many waves.
+const BYTES_IN_FLIGHT: RangeInclusive<u64> = (4 << 20)..=(16 << 20);
+const WAVES_IN_FLIGHT: u64 = 8;
 /// A wave has at least this many of the runs that are ripe, because its frame is padded to a whole block.
 const MIN_WAVE_RUNS: usize = 4;
 /// After this long, the runs of a wave are released individually, so that a hanging file blocks no other. Nor does a run linger longer.
@@ -121,10 +123,10 @@ impl Run {
         matches!(self.stage, Stage::Young { .. } | Stage::Ripe | Stage::Urgent)
     }
 
-    fn takes(&self, next: &Accepted, max_record_bytes: usize) -> bool {
+    fn takes(&self, next: &Accepted, full_bytes: u64, max_record_bytes: usize) -> bool {
         let record_bytes =
             self.placed.encoded_bytes() + self.placed.body_bytes() + BLOCK + BATCH_RECORD_BYTES;
-        let has_room = self.placed.len() + u64::from(next.batch.batch.len) <= MAX_RUN_BYTES
+        let has_room = self.placed.len() + u64::from(next.batch.batch.len) <= full_bytes
             && record_bytes <= max_record_bytes;
         let is_open = match self.stage {
             Stage::Journaled => next.route == Route::Journal,
@@ -209,6 +211,8 @@ pub(crate) struct RunQueue {
     urgent: VecDeque<LogNo>,
     cancelled: Vec<LogNo>,
     in_flight: Vec<Flight>,
+    /// See [`Pace::wave_bytes`].
+    wave_bytes: u64,
     wave: Option<Wave>,
     /// Bytes of all held batches.
     backlog: u64,
@@ -266,8 +270,12 @@ impl RunQueue {
     /// Adds a batch. It joins its log's open run whatever its route, because it has to wait for that anyway.
     pub(crate) fn push_batch(&mut self, now: u64, next: &Accepted, pace: Pace, max_record_bytes: usize) {
         self.backlog += u64::from(next.batch.batch.len);
+        let full_bytes = within(
+            FULL_RUN_BYTES,
+            BYTES_IN_FLIGHT.end() / self.held.len().max(1) as u64,
+        );
         let last = self.held.get_mut(&next.log).and_then(|it| it.back_mut()?.run());
-        let run = match last.filter(|run| run.takes(next, max_record_bytes)) {
+        let run = match last.filter(|run| run.takes(next, full_bytes, max_record_bytes)) {
             Some(run) => {
                 run.placed.push(next.batch);
                 run.room += next.room();
@@ -309,11 +317,14 @@ impl RunQueue {
     fn push(&mut self, log: LogNo, next: Held) -> &mut Held {
         let held = self.held.entry(log).or_default();
         // It can no longer grow.
-        if let Some(last) = held.back_mut().and_then(Held::run)
-            && matches!(last.stage, Stage::Young { .. })
-        {
-            last.stage = Stage::Ripe;
-            self.ripe.push_back(log);
+        if let Some(last) = held.back_mut().and_then(Held::run).filter(|it| it.is_open()) {
+            if last.stage != Stage::Urgent && last.placed.len() >= FULL_RUN_BYTES.start() / 2 {
+                last.stage = Stage::Urgent;
+                self.urgent.push_back(log);
+            } else if matches!(last.stage, Stage::Young { .. }) {
+                last.stage = Stage::Ripe;
+                self.ripe.push_back(log);
+            }
         }
         held.push_back_mut(next)
     }
@@ -347,7 +358,8 @@ impl RunQueue {
 
     fn has_room_in_flight(&self) -> bool {
         self.writing().count() < DEPTH
-            && self.writing().map(|it| it.write.len()).sum::<u64>() < MAX_BYTES_IN_FLIGHT
+            && self.writing().map(|it| it.write.len()).sum::<u64>()
+                < within(BYTES_IN_FLIGHT, self.wave_bytes.saturating_mul(WAVES_IN_FLIGHT))
     }
 
     /// The durable writes that wait for no other. The caller must [`RunQueue::end`] them.
@@ -368,11 +380,12 @@ impl RunQueue {
         if let Some(log) = self.cancelled.pop() {
             return Some(Step::Release(log));
         }
+        self.wave_bytes = pace.wave_bytes;
         self.ripen(now);
         while self.has_room_in_flight() {
             let (log, is_awaited) = match self.urgent.pop_front() {
                 Some(log) => (log, false),
-                None => (self.next_of_wave(now, pace)?, true),
+                None => (self.next_of_wave(now)?, true),
             };
             let is_next = |run: &&mut Run| matches!(run.stage, Stage::Ripe | Stage::Urgent);
             let Some(run) = self.runs_mut(log).find(is_next) else {
@@ -408,14 +421,14 @@ impl RunQueue {
     }
 
     /// A wave takes the older half of the ripe runs at most.
-    fn next_of_wave(&mut self, now: u64, pace: Pace) -> Option<LogNo> {
+    fn next_of_wave(&mut self, now: u64) -> Option<LogNo> {
         let is_empty = |wave: &mut Wave| wave.runs_left == 0 && wave.issued == 0;
         self.wave.take_if(is_empty);
         let ripe = Some(self.ripe.len()).filter(|it| *it > 0)?;
         let wave = self.wave.get_or_insert(Wave {
             since: now,
             runs_left: (ripe / 2).clamp(MIN_WAVE_RUNS, 2 * DEPTH).min(ripe),
-            bytes_left: pace.wave_bytes,
+            bytes_left: self.wave_bytes,
             issued: 0,
         });
         wave.runs_left = wave.runs_left.checked_sub(1)?;
@@ -501,4 +514,8 @@ impl RunQueue {
         commands.sort_by_key(|(log, _)| *log);
         commands
     }
+}
+
+fn within(range: RangeInclusive<u64>, value: u64) -> u64 {
+    value.clamp(*range.start(), *range.end())
 }

@@ -23,6 +23,7 @@ use crate::io::scheduler::{IoClass, IoScheduler, Traffic};
 use crate::io::{DiskError, DiskOp, Done};
 use crate::journal::commit::{Commit, Effect};
 use crate::journal::{PlacedBatch, PlacedRun, RedoRecord};
+use crate::limits::MAX_FRAMES_IN_FLIGHT;
 use crate::partition::log::Log;
 use crate::partition::segment::{Extent, FileState, Segment};
 use crate::stats::StoreStats;
@@ -36,7 +37,7 @@ const BACKLOG_SHARE: u64 = 8;
 /// A slow device gets less: what it writes in this time, but at least this share of that limit.
 const BACKLOG_NS: u64 = 500_000_000;
 const SLOW_SHARE: u64 = 3;
-/// From this share of that limit on, the load is no burst.
+/// From this share of that limit on, the load is no burst, unless the journal can have it all in flight.
 const FLOOD_SHARE: u64 = 4;
 
 #[derive(Debug)]
@@ -44,6 +45,7 @@ pub(crate) struct WritePath {
     policy: WritePolicy,
     runs: RunQueue,
     max_backlog: u64,
+    flood_backlog: u64,
     /// Write-back is behind above these dirty bytes.
     calm_dirty: u64,
     piece_bytes: u64,
@@ -60,10 +62,12 @@ pub(super) enum Ended {
 
 impl WritePath {
     pub(super) fn new(cfg: &StoreConfig) -> WritePath {
+        let max_backlog = cfg.dirty_bytes / BACKLOG_SHARE;
         WritePath {
             policy: WritePolicy::new(cfg),
             runs: RunQueue::default(),
-            max_backlog: cfg.dirty_bytes / BACKLOG_SHARE,
+            max_backlog,
+            flood_backlog: (max_backlog / FLOOD_SHARE).max((MAX_FRAMES_IN_FLIGHT * cfg.frame_bytes) as u64),
             calm_dirty: cfg.burst_bytes / 4,
             piece_bytes: cfg.calm_bytes,
             extents_written: 0,
@@ -141,7 +145,7 @@ impl WritePath {
         (write_back, is_waiting): (&WriteBack, bool),
     ) -> Route {
         let slack = || match journal.backlog() + self.runs.backlog() {
-            backlog if backlog > self.max_backlog / FLOOD_SHARE || write_back.is_outrun() => Slack::Flooded,
+            backlog if backlog > self.flood_backlog || write_back.is_outrun() => Slack::Flooded,
             _ if write_back.dirty() > self.calm_dirty || is_waiting => Slack::Behind,
             _ => Slack::Ample,
         };
@@ -177,7 +181,7 @@ impl WritePath {
         let batch = next.batch.batch;
         match view {
             _ if next.route != Route::Journal || self.runs.is_holding(next.log) => {
-                self.hold(now, journal, next)
+                self.hold(now, journal, next);
             }
             Some(view) => journal.push_pieces(
                 now,

@@ -27,10 +27,10 @@ const CALM_SHARE: f64 = 1.0 / 32.0;
 pub(super) const URGENT_SHARE: f64 = 4.0;
 /// Fraction of the dirty limit that a burst may use before write-back takes more of the device.
 const CALM_DIRTY: f64 = 2.0 / 3.0;
-/// Write-back is outrun if it has had work for this long, and the dirty bytes have grown by this share of their limit. It then keeps up, so that
+/// Write-back is outrun if it has had work for this long, and the dirty bytes have grown by this much. It then keeps up, so that
 /// a slow device shows in a queue while the debt is still small.
 const OUTRUN_NS: u64 = 2_000_000_000;
-const OUTRUN_PARTS: u64 = 32;
+const OUTRUN_BYTES: u64 = 24 << 20;
 const OUTRUN_SHARE: f64 = 1.0 + CALM_SHARE;
 /// The written bytes that a new shard keeps in its tails. That grows by one in this many written bytes, and by this multiple of what readers miss.
 const FIRST_TAIL_BYTES: u64 = 32 << 20;
@@ -140,9 +140,7 @@ impl WriteBack {
     pub(super) fn end_turn(&mut self, now: u64) {
         let (since, least) = self.busy.unwrap_or((now, self.dirty));
         self.busy = self.has_queued().then_some((since, least.min(self.dirty)));
-        self.is_outrun = self.has_queued()
-            && now >= since + OUTRUN_NS
-            && self.dirty > least + self.dirty_limit / OUTRUN_PARTS;
+        self.is_outrun = self.has_queued() && now >= since + OUTRUN_NS && self.dirty > least + OUTRUN_BYTES;
     }
 
     /// Whether accepted bytes hit a full disk, and no allocation or write has succeeded since.

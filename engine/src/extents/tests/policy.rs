@@ -190,6 +190,18 @@ fn a_steady_load_stays_gathered_while_the_journal_could_not_take_it() {
 }
 
 #[test]
+fn a_partition_whose_load_becomes_light_returns_to_the_journal() {
+    let (mut shard, log) = (Shard::on(Drive { fixed: 0, ..DRIVE }), LogNo(LIGHT.0 + 1));
+    for (bytes, expected) in [(40 * K, Route::Gathered), (K, Route::Journal)] {
+        for _ in 0..500 {
+            shard.route(log, bytes);
+            shard.round(40 * K);
+        }
+        assert_eq!(shard.route(log, bytes), expected);
+    }
+}
+
+#[test]
 fn a_flood_or_a_catch_up_is_no_burst() {
     let batch = Arrival {
         log_backlog: 256 * K,

@@ -114,6 +114,15 @@ fn a_large_batch_waits_for_no_wave() {
 }
 
 #[test]
+fn a_full_run_waits_for_no_wave() {
+    let mut queue = RunQueue::default();
+    push(&mut queue, 0, 0, 16);
+    issue(&mut queue, 0);
+    (0..17).for_each(|at| push(&mut queue, 1, 128 * at, 128 * (at + 1)));
+    assert_eq!(places(&issue(&mut queue, 0)), [(1, 0, 2048)]);
+}
+
+#[test]
 fn a_file_that_hangs_holds_up_its_wave_only_for_a_while() {
     let mut queue = RunQueue::default();
     (0..2).for_each(|log| push(&mut queue, log, 0, 16));
