@@ -57,7 +57,7 @@ enum Command {
     /// One result from the JSON of loads that ran on several hosts at once
     Merge(merge::MergeArgs),
     /// Ringfence beside Apache Kafka, in alternating runs; scripts/compare installs what it needs
-    Compare(compare::CompareArgs),
+    Compare(Box<compare::CompareArgs>),
     /// Load a live broker while you break it, then check what was acknowledged and read
     Torture(Box<torture::TortureArgs>),
 }
