@@ -253,7 +253,10 @@ impl WritePolicy {
             self.costs.add(sample);
         }
         let break_even = self.costs.break_even(now);
-        self.loaded = is_loaded.then_some(period);
+        // The backlogs that the partitions were gathered with are those of the period before.
+        let before = std::mem::replace(&mut self.loaded, is_loaded.then_some(period));
+        let growth = period.backlog() as f64 / before.map_or(1, |it| it.backlog().max(1)) as f64;
+        let needed = needed.map(|it| ((it as f64 * growth) as u64).max(1));
         self.threshold = threshold(break_even, self.large_bytes);
         self.need = needed.map(|log_backlog| Need {
             least_backlog: break_even.unwrap_or(0).max(log_backlog / 4).min(self.threshold),
