@@ -24,8 +24,8 @@ use crate::types::{LogNo, Offset, Pos};
 /// queue. With 512 KiB writes, depths 4, 8 and 16 give 1.0, 1.1 and 1.2 times the throughput of journal plus write-back
 /// (2 cores, ext4).
 const DEPTH: usize = 16;
-/// Batches are not merged beyond this. Fewer partitions get the larger runs, which save writes.
-const FULL_RUN_BYTES: RangeInclusive<u64> = (1 << 20)..=(2 << 20);
+/// Batches are not merged beyond this. Larger runs save a serial device writes, and smaller ones keep a distant device busy.
+const FULL_RUN_BYTES: u64 = 3 << 19;
 /// Larger runs are fewer, so that a journal write waits behind no more. In this range, the limit is that many waves.
 const BYTES_IN_FLIGHT: RangeInclusive<u64> = (4 << 20)..=(16 << 20);
 const WAVES_IN_FLIGHT: u64 = 8;
@@ -123,10 +123,10 @@ impl Run {
         matches!(self.stage, Stage::Young { .. } | Stage::Ripe | Stage::Urgent)
     }
 
-    fn takes(&self, next: &Accepted, full_bytes: u64, max_record_bytes: usize) -> bool {
+    fn takes(&self, next: &Accepted, max_record_bytes: usize) -> bool {
         let record_bytes =
             self.placed.encoded_bytes() + self.placed.body_bytes() + BLOCK + BATCH_RECORD_BYTES;
-        let has_room = self.placed.len() + u64::from(next.batch.batch.len) <= full_bytes
+        let has_room = self.placed.len() + u64::from(next.batch.batch.len) <= FULL_RUN_BYTES
             && record_bytes <= max_record_bytes;
         let is_open = match self.stage {
             Stage::Journaled => next.route == Route::Journal,
@@ -270,12 +270,8 @@ impl RunQueue {
     /// Adds a batch. It joins its log's open run whatever its route, because it has to wait for that anyway.
     pub(crate) fn push_batch(&mut self, now: u64, next: &Accepted, pace: Pace, max_record_bytes: usize) {
         self.backlog += u64::from(next.batch.batch.len);
-        let full_bytes = within(
-            FULL_RUN_BYTES,
-            BYTES_IN_FLIGHT.end() / self.held.len().max(1) as u64,
-        );
         let last = self.held.get_mut(&next.log).and_then(|it| it.back_mut()?.run());
-        let run = match last.filter(|run| run.takes(next, full_bytes, max_record_bytes)) {
+        let run = match last.filter(|run| run.takes(next, max_record_bytes)) {
             Some(run) => {
                 run.placed.push(next.batch);
                 run.room += next.room();
@@ -318,7 +314,7 @@ impl RunQueue {
         let held = self.held.entry(log).or_default();
         // It can no longer grow.
         if let Some(last) = held.back_mut().and_then(Held::run).filter(|it| it.is_open()) {
-            if last.stage != Stage::Urgent && last.placed.len() >= FULL_RUN_BYTES.start() / 2 {
+            if last.stage != Stage::Urgent && last.placed.len() >= FULL_RUN_BYTES / 3 {
                 last.stage = Stage::Urgent;
                 self.urgent.push_back(log);
             } else if matches!(last.stage, Stage::Young { .. }) {
@@ -359,7 +355,10 @@ impl RunQueue {
     fn has_room_in_flight(&self) -> bool {
         self.writing().count() < DEPTH
             && self.writing().map(|it| it.write.len()).sum::<u64>()
-                < within(BYTES_IN_FLIGHT, self.wave_bytes.saturating_mul(WAVES_IN_FLIGHT))
+                < self
+                    .wave_bytes
+                    .saturating_mul(WAVES_IN_FLIGHT)
+                    .clamp(*BYTES_IN_FLIGHT.start(), *BYTES_IN_FLIGHT.end())
     }
 
     /// The durable writes that wait for no other. The caller must [`RunQueue::end`] them.
@@ -514,8 +513,4 @@ impl RunQueue {
         commands.sort_by_key(|(log, _)| *log);
         commands
     }
-}
-
-fn within(range: RangeInclusive<u64>, value: u64) -> u64 {
-    value.clamp(*range.start(), *range.end())
 }

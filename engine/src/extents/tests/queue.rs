@@ -118,8 +118,8 @@ fn a_full_run_waits_for_no_wave() {
     let mut queue = RunQueue::default();
     push(&mut queue, 0, 0, 16);
     issue(&mut queue, 0);
-    (0..17).for_each(|at| push(&mut queue, 1, 128 * at, 128 * (at + 1)));
-    assert_eq!(places(&issue(&mut queue, 0)), [(1, 0, 2048)]);
+    (0..13).for_each(|at| push(&mut queue, 1, 128 * at, 128 * (at + 1)));
+    assert_eq!(places(&issue(&mut queue, 0)), [(1, 0, 1536)]);
 }
 
 #[test]
