@@ -54,6 +54,14 @@ fn isolation_of(lookup: &OffsetLookup, requested: Isolation) -> Isolation {
     }
 }
 
+/// Uploaded records leave the disk only once the new start is synced. Until then, a crash would take that start back.
+fn earliest_local(store: &Store, id: PartitionId, log_start: Offset) -> Offset {
+    match (store.remote_span(id), store.durable_log_start(id)) {
+        (Some(span), Some(synced)) => synced.max(span.start).min(log_start),
+        _ => log_start,
+    }
+}
+
 impl Shard {
     pub(super) fn look_up_epoch_ends(
         &mut self,
@@ -282,7 +290,8 @@ impl Shard {
                 }
                 let at_once = match timestamp {
                     TIMESTAMP_LATEST => Some(end),
-                    EARLIEST_LOCAL | TIMESTAMP_EARLIEST => Some(log_start),
+                    TIMESTAMP_EARLIEST => Some(log_start),
+                    EARLIEST_LOCAL => Some(earliest_local(&self.store, id, log_start)),
                     _ => None,
                 };
                 if let Some(offset) = at_once {

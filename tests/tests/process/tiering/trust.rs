@@ -78,6 +78,17 @@ fn a_bucket_that_has_less_is_damaged_until_it_is_whole_again() {
 }
 
 #[test]
+fn a_kill_does_not_take_back_the_local_start_that_a_client_saw() {
+    let bucket = scratch();
+    let (mut f, mut client) = filled(bucket.path(), 10, |setup| setup);
+    produce(&mut client, 10..20);
+    f.broker.run("fault scenario slow-disk --delay-ms 700", "");
+    await_local_start(&mut client, 20);
+    restart_with(&mut f.broker, &bucket.path().join("away"));
+    assert_eq!(kafka(&f.broker).list_offsets("t", 0, -4).offset, 20);
+}
+
+#[test]
 fn offsets_sizes_and_retention_need_no_bucket() {
     let bucket = scratch();
     let (mut f, mut client) = filled(bucket.path(), 20, |setup| {
