@@ -4,22 +4,15 @@
 //! heartbeat and stores it unchanged in the broker's record, so the controller knows the level of absent brokers too,
 //! and no format changes.
 
-use crate::NodeId;
 const RANDOM_BITS: u32 = 48;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FeatureLevel(u64);
 
 impl FeatureLevel {
-    /// That of 0.6.0, the oldest release that may share a cluster with this one.
-    pub(crate) const OLDEST: FeatureLevel = FeatureLevel(8);
-    /// The broker knows `remote.storage.delete.delay.ms`, and copies. An older one would discard all settings of such a topic.
-    pub(crate) const NEWER_SETTINGS: FeatureLevel = FeatureLevel(9);
-    /// As controller, the broker knows that its predecessor may have been [deposed](crate::metadata::silence) within its lease.
-    pub(crate) const EARLY_DEPOSAL: FeatureLevel = FeatureLevel(9);
-    /// The successor of a coordinator loads during the handover, and reports that.
-    pub(crate) const PRELOADING: FeatureLevel = FeatureLevel(9);
-    const CURRENT: FeatureLevel = FeatureLevel::NEWER_SETTINGS;
+    /// That of 0.7.0, the oldest release that may share a cluster with this one.
+    pub(crate) const OLDEST: FeatureLevel = FeatureLevel(9);
+    const CURRENT: FeatureLevel = FeatureLevel::OLDEST;
 
     pub(crate) fn of(incarnation: u64) -> FeatureLevel {
         FeatureLevel(incarnation >> RANDOM_BITS)
@@ -31,7 +24,7 @@ impl FeatureLevel {
 }
 
 /// The major and minor version of [`FeatureLevel::OLDEST`].
-const OLDEST_RELEASE: [u32; 2] = [0, 6];
+const OLDEST_RELEASE: [u32; 2] = [0, 7];
 
 /// Why `whom` cannot share a cluster with this broker.
 pub fn too_old(whom: &str) -> String {
@@ -50,13 +43,6 @@ pub fn is_too_old(software: &str) -> bool {
     numbers.is_ok_and(|it| it[..] < OLDEST_RELEASE[..])
 }
 
-/// Why a feature cannot be used yet.
-pub(crate) fn lacking(node: NodeId, feature: &str) -> String {
-    format!(
-        "broker {node} runs a release without {feature}; upgrade it, or remove it with `ringfence cluster forget`"
-    )
-}
-
 /// An incarnation id that announces this build's feature level, from the low 48 bits of `random`.
 #[must_use]
 pub fn incarnation_id(random: u64) -> u64 {
@@ -69,7 +55,7 @@ mod tests {
 
     #[test]
     fn a_controller_is_too_old_only_before_the_previous_release() {
-        let versions = ["0.1.0", "0.5.9", "0.6.0", "0.6.0-rc1", "0.10.0", "1.0.0"];
+        let versions = ["0.1.0", "0.6.9", "0.7.0", "0.7.0-rc1", "0.10.0", "1.0.0"];
         let found = versions.map(|it| is_too_old(&format!("ringfence/{it}")));
         assert_eq!(found, [true, true, false, false, false, false]);
     }

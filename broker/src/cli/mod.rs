@@ -146,23 +146,11 @@ impl Remote {
         .await
     }
 
-    /// Kafka requests to any broker, on one connection: a request may change the password that it was opened with.
-    async fn call_each<T: Field>(
-        &self,
-        header: RequestHeader,
-        bodies: &[impl Field],
-    ) -> Result<Vec<T>, ClientError> {
-        let client = self.connect().await?;
-        let (connection, mut transport, mut responses) =
-            (client.any_connection().await?, client.transport(), Vec::new());
-        for body in bodies {
-            responses.push(transport.call(connection.address(), header.clone(), body).await?);
-        }
-        Ok(responses)
-    }
-
+    /// A Kafka request to any broker.
     async fn call<T: Field>(&self, header: RequestHeader, body: impl Field) -> Result<T, ClientError> {
-        Ok(self.call_each(header, &[body]).await?.remove(0))
+        let client = self.connect().await?;
+        let connection = client.any_connection().await?;
+        client.transport().call(connection.address(), header, &body).await
     }
 }
 

@@ -20,7 +20,6 @@ use super::groups::printable;
 use super::output::{self, CliError, Table};
 
 const NOT_FOUND: i16 = 91;
-const DUPLICATE: i16 = 92;
 
 /// Create, list and delete SASL users
 #[derive(Debug, Args)]
@@ -62,46 +61,36 @@ impl Users {
             Action::List(remote) => list(&remote).await,
             Action::Set(user) => {
                 let password = read_password()?;
-                user.alter("set", |hashes| AlterUsersRequest {
+                let request = AlterUsersRequest {
                     deletions: Vec::new(),
-                    upsertions: Vec::from_iter(
-                        hashes.iter().map(|hash| credential(&user.name, *hash, &password)),
-                    ),
-                })
-                .await
+                    upsertions: Hash::ALL
+                        .map(|hash| credential(&user.name, hash, &password))
+                        .into(),
+                };
+                user.alter("set", request).await
             }
             Action::Delete(user) => {
-                let deletion = |hash: &Hash| CredentialDeletion {
+                let deletion = |hash: Hash| CredentialDeletion {
                     name: user.name.clone(),
-                    mechanism: *hash as i8,
+                    mechanism: hash as i8,
                 };
-                user.alter("deleted", |hashes| AlterUsersRequest {
-                    deletions: hashes.iter().map(deletion).collect(),
+                let request = AlterUsersRequest {
+                    deletions: Hash::ALL.map(deletion).into(),
                     upsertions: Vec::new(),
-                })
-                .await
+                };
+                user.alter("deleted", request).await
             }
         }
     }
 }
 
 impl Named {
-    async fn alter(
-        &self,
-        outcome: &str,
-        request: impl Fn(&[Hash]) -> AlterUsersRequest,
-    ) -> Result<(), CliError> {
+    async fn alter(&self, outcome: &str, request: AlterUsersRequest) -> Result<(), CliError> {
         let header = Api::AlterUserScramCredentials.header(0);
-        let mut responses: Vec<AlterUsersResponse> =
-            vec![self.remote.call(header.clone(), request(&Hash::ALL)).await?];
-        // During a rolling upgrade from 0.6.0, a broker may take only one mechanism at a time.
-        if responses[0].users.iter().any(|user| user.error == DUPLICATE) {
-            let requests = [Hash::Sha512, Hash::Sha256].map(|hash| request(&[hash]));
-            responses = self.remote.call_each(header, &requests).await?;
-        }
-        let results: Vec<_> = responses
+        let response: AlterUsersResponse = self.remote.call(header, request).await?;
+        let results: Vec<_> = response
+            .users
             .iter()
-            .flat_map(|response| &response.users)
             .filter(|user| user.error != NOT_FOUND)
             .collect();
         results

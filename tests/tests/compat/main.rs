@@ -129,7 +129,7 @@ for_releases! {
 }
 
 for_releases! {
-    [first: First, sixth: Sixth]
+    [first: First, seventh: Seventh]
     the_controller_refuses_an_older_broker: refuse_older_broker;
     a_broker_refuses_an_older_controller: refuse_older_controller;
 }
@@ -541,7 +541,7 @@ fn upgrade_under_load(release: Release) {
     load.assert_lossless();
 }
 
-const WAY_FORWARD: &str = "upgrade every broker to 0.6.0 first, or stop all brokers and upgrade them at once";
+const WAY_FORWARD: &str = "upgrade every broker to 0.7.0 first, or stop all brokers and upgrade them at once";
 
 /// Two brokers are upgraded at once, and the third is forgotten.
 fn refuse_older_broker(release: Release) {

@@ -2,10 +2,9 @@
 
 use std::net::TcpListener;
 
-use ringfence_broker::client::{Client, ClientConfig, Consumer, ConsumerConfig, Producer, ProducerConfig};
 use ringfence_broker::config::{Config, ConfigError, Layer};
-use ringfence_broker::executor;
 use ringfence_broker::shell::runtime::{ServeError, serve};
+use ringfence_client::{Client, ClientConfig, Consumer, ConsumerConfig, Producer, ProducerConfig, executor};
 
 #[expect(unused_imports, reason = "only their paths are promised here")]
 use ringfence_engine::{

@@ -12,7 +12,6 @@ use ringfence_protocol::slow_broker::SlowBroker;
 use super::balancer::Goals;
 use super::displaced::Directory;
 use super::newcomers::Newcomers;
-use crate::features::FeatureLevel;
 use crate::metadata::Version;
 use crate::metadata::drives::{DriveIds, FailedDrives};
 use crate::metadata::records::BrokerRecord;
@@ -157,10 +156,6 @@ impl Broker {
         !self.is_fenced(at) && !self.suspect.contains_key(&at)
     }
 
-    pub(super) fn level(&self) -> FeatureLevel {
-        FeatureLevel::of(self.incarnation)
-    }
-
     pub(super) fn record(&self) -> BrokerRecord {
         BrokerRecord {
             generation: self.info.generation,
@@ -205,13 +200,6 @@ pub(super) struct Brokers {
 }
 
 impl Brokers {
-    /// A registered broker, live or not, that lacks a feature level.
-    pub(super) fn first_below(&self, level: FeatureLevel) -> Option<NodeId> {
-        let mut all = self.all.iter();
-        all.find(|(_, broker)| broker.level() < level)
-            .map(|(node, _)| *node)
-    }
-
     /// Adds a broker from its stored record.
     pub(super) fn load(
         &mut self,

@@ -12,7 +12,6 @@ use super::brokers::BrokerState;
 use super::changes::Item;
 use super::{Controller, MS, Outbox, respond};
 use crate::clock::ClockVotes;
-use crate::features::FeatureLevel;
 use crate::metadata::fenced::RegisteredBrokers;
 use crate::metadata::handovers::SPARE_HEARTBEATS;
 use crate::metadata::page::{MetadataPage, TopicUpdate};
@@ -220,11 +219,10 @@ impl Controller {
         respond(call, Response::Session(response.into()), out);
     }
 
-    /// This controller, if silence would be its fault and every possible successor would respect its lease.
+    /// This controller, if silence would be its fault.
     pub(super) fn deposable(&self) -> Option<Suspect> {
         let node = self.holder.filter(|it| self.slow_brokers.must_respond(*it))?;
-        let epoch = self.epoch;
-        (self.brokers.first_below(FeatureLevel::EARLY_DEPOSAL).is_none()).then_some(Suspect { node, epoch })
+        Some(Suspect { node, epoch: self.epoch })
     }
 
     /// Responds to a superseded heartbeat. Only its sender can tell whether it was rolled back.

@@ -91,26 +91,15 @@ impl Controller {
     /// Checks that the sender of a heartbeat may belong to this cluster.
     fn check_sender(&mut self, now: MonoTime, request: &Heartbeat) -> Result<(), Refusal> {
         let node = request.broker.node;
-        self.check_level(node, FeatureLevel::of(request.incarnation()))?;
+        if FeatureLevel::of(request.incarnation()) < FeatureLevel::OLDEST {
+            let message = features::too_old(&format!("broker {node}"));
+            return Err(Refusal::because(WireError::UnsupportedVersion, message));
+        }
         self.check_history(now, request)?;
         match self.balancer.is_removed(node, request.disk) {
             true => Err(RefusalCause::Decommissioned.refusal(node)),
             false => Ok(()),
         }
-    }
-
-    /// Refuses a broker whose release is too old, or lacks a feature in use.
-    fn check_level(&self, node: NodeId, level: FeatureLevel) -> Result<(), Refusal> {
-        let message = if level < FeatureLevel::OLDEST {
-            features::too_old(&format!("broker {node}"))
-        } else if level < FeatureLevel::NEWER_SETTINGS
-            && let Some(setting) = self.topics().find_map(|it| it.config.newer_setting())
-        {
-            format!("the cluster uses {setting}, which the release on node {node} lacks; upgrade it")
-        } else {
-            return Ok(());
-        };
-        Err(Refusal::because(WireError::UnsupportedVersion, message))
     }
 
     /// Waits for the takeover, by which all witnesses have reported.

@@ -15,7 +15,6 @@ use super::placement::{BrokerShape, Candidate, Count, Load, Placement};
 use super::restored::distinct_epoch;
 use super::writes::Write;
 use super::{ChunkId, Controller, Outbox, StoredTopic, min_isr};
-use crate::features::{self, FeatureLevel};
 use crate::metadata::assignment::{check_added, check_drives, id_on_working_drives, of_new};
 use crate::metadata::records::{CHUNK, PartitionRecord, Tombstone, encode, tombstone_key, topic_key};
 use crate::metadata::topic::Topic;
@@ -171,7 +170,6 @@ impl Controller {
             .iter()
             .map(|setting| (&*setting.key, &*setting.value));
         let mut config = TopicConfig::new(pairs).map_err(|error| refused(error.into()))?;
-        self.check_features(&config)?;
         config.goal = self.factors().shortfall(request, factor);
         if !config.is_chosen(MIN_ISR) {
             config.derive_min_isr(self.defaults.min_isr().for_factor(&request.name, factor));
@@ -248,18 +246,6 @@ impl Controller {
             .as_ref()
             .map(|it| TierSupport::of(it.config()))
             .unwrap_or_default()
-    }
-
-    /// Refuses a setting that a registered broker lacks: it would discard all of the topic's settings.
-    fn check_features(&self, config: &TopicConfig) -> Result<()> {
-        let older = self.brokers.first_below(FeatureLevel::NEWER_SETTINGS);
-        match older.zip(config.newer_setting()) {
-            Some((node, setting)) => Err(Refusal::because(
-                WireError::InvalidConfig,
-                features::lacking(node, setting),
-            )),
-            None => Ok(()),
-        }
     }
 
     /// The partition count and replication factor from the request, or else the defaults. A configured factor that
@@ -415,7 +401,6 @@ impl Controller {
         }
         let altered = topic.config.alter(set, request.unset.iter().map(String::as_str));
         altered.map_err(|error| refused(error.into()))?;
-        self.check_features(&topic.config)?;
         if self.unreconciled() == 0 {
             topic.config.follow_defaults(&self.defaults.all_agreed());
         }

@@ -449,7 +449,7 @@ impl<S: MetadataStore> Catalog<S> {
 
     /// Keeps the releases that would misread a topic with these settings from opening this directory.
     pub(crate) fn note_settings(&mut self, config: &TopicConfig) -> Result<(), MetadataError> {
-        let format = if config.newer_setting().is_some() {
+        let format = if config.has_newer_setting() {
             NEWER_SETTINGS_FORMAT
         } else {
             TOPICS_FORMAT

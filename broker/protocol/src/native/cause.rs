@@ -1,6 +1,6 @@
 //! Causes of refusals for which protocol version 1 has no error code.
 //!
-//! They travel as a general code and a fixed phrase in the message. 0.6.0 sends and recognizes those phrases, so
+//! They travel as a general code and a fixed phrase in the message. 0.7.0 sends and recognizes those phrases, so
 //! `broker/protocol/fixtures/native/refusal-causes.txt` pins them. No other module interprets a refusal's message.
 
 use std::fmt::Display;

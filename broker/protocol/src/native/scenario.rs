@@ -256,8 +256,6 @@ pub enum ScenarioRequest {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LocalRequest {
-    /// 0.6.0 has two more names for it.
-    #[serde(alias = "arm_selective", alias = "arm_narrowed")]
     Arm(Box<Started>),
     List,
     Clear {

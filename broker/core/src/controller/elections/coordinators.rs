@@ -4,8 +4,6 @@ use ringfence_protocol::topic_name::is_internal_topic;
 
 use super::Context;
 use crate::controller::MS;
-use crate::controller::brokers::Broker;
-use crate::features::FeatureLevel;
 use crate::{MonoTime, NodeId, PartitionId};
 
 /// The old coordinator serves meanwhile. A successor that needs longer parks requests until it has loaded the rest.
@@ -43,10 +41,7 @@ impl CoordinatorHandover {
 
     /// Returns whether the hold begins now.
     pub(super) fn begin_hold(&mut self, cx: &Context<'_>, successor: NodeId) -> bool {
-        let level = cx.brokers.get(successor).map(Broker::level);
-        let begins = self.loaded_by == Some(successor)
-            || self.loads_until <= cx.now
-            || level < Some(FeatureLevel::PRELOADING);
+        let begins = self.loaded_by == Some(successor) || self.loads_until <= cx.now;
         self.holds_since = begins.then_some(cx.now);
         begins
     }

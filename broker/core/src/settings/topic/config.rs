@@ -183,10 +183,9 @@ impl TopicConfig {
         Mark::of(self.overrides())
     }
 
-    /// A setting for which 0.6.0 would discard all others.
-    pub(crate) fn newer_setting(&self) -> Option<&'static str> {
-        let grace = self.has_own_grace().then_some(crate::settings::tier::GRACE);
-        grace.or(self.is_chosen(SOURCE).then_some(SOURCE))
+    /// Whether it has a setting for which 0.6.0 would discard all others.
+    pub(crate) fn has_newer_setting(&self) -> bool {
+        self.has_own_grace() || self.is_chosen(SOURCE)
     }
 
     /// Whether this is the offsets topic, and may hold the records of share groups.
