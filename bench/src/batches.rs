@@ -10,7 +10,7 @@ use crate::device::noise;
 /// A batch without producer identity of about `batch_bytes`, of records of `record_bytes` each (at least one), with
 /// values that no device compresses. `number` makes batches differ.
 #[must_use]
-pub fn batch(batch_bytes: usize, record_bytes: usize, number: usize) -> BufSlice {
+pub(crate) fn batch(batch_bytes: usize, record_bytes: usize, number: usize) -> BufSlice {
     // Header of the batch, and what a record adds to its value: lengths and deltas.
     const HEADER: usize = 61;
     const RECORD: usize = 12;

@@ -7,11 +7,9 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use ringfence_client::Credentials;
 
-use crate::{
-    codecs, compare, disk, interrupt, kafka_load, load, log, merge, model, report, subject, torture,
-};
+use crate::{codecs, compare, disk, interrupt, kafka_load, load, merge, model, subject, torture};
 
-/// Measures the device, the engine and the broker, and prints them side by side
+/// Measures the device and the broker, and prints them side by side
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Cli {
@@ -31,20 +29,10 @@ enum Command {
     Host(compare::host::HostArgs),
     /// Ceiling of the device: synced writes by size and depth, alone and paced; loopback round trips
     Disk(disk::DiskArgs),
-    /// The engine without the network, compared with the device
-    Log {
-        #[command(flatten)]
-        args: log::LogArgs,
-        /// Compare the engine with this instead of the device
-        #[arg(long, value_enum, conflicts_with = "only")]
-        versus: Option<log::Versus>,
-    },
     /// The engine on modelled NVMe drives, in simulated time
     Model(model::ModelArgs),
     /// CPU cost of validating batches, per codec
     Codecs(codecs::CodecsArgs),
-    /// All benchmarks, written to a Markdown and a JSON file
-    Report(report::ReportArgs),
     /// A broker under load (open-loop rate or saturation), compared with the device
     Load {
         #[command(flatten)]
@@ -92,14 +80,8 @@ fn run(matches: &ArgMatches) -> subject::Outcome<ExitCode> {
     let done = |()| ExitCode::SUCCESS;
     match cli.command {
         Command::Disk(args) => disk::run(&args).map(done),
-        Command::Log { args, versus: None } => log::run(&args).map(done),
-        Command::Log {
-            args,
-            versus: Some(versus),
-        } => log::compare(&args, versus).map(done),
         Command::Model(args) => model::run(&args).map(done),
         Command::Codecs(args) => codecs::run(&args).map(done),
-        Command::Report(args) => report::run(&args).map(done),
         Command::Load {
             mut args,
             kafka,

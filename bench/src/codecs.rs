@@ -26,7 +26,7 @@ const SAMPLE_KIB: usize = 2048;
 
 /// Options of `ringfence-bench codecs`.
 #[derive(Debug, clap::Args)]
-pub struct CodecsArgs {
+pub(crate) struct CodecsArgs {
     /// Milliseconds per measurement
     #[arg(long, default_value_t = 300, value_parser = flags::duration::<u64, 1000>)]
     millis: u64,
@@ -39,7 +39,7 @@ pub struct CodecsArgs {
 ///
 /// # Errors
 /// When a generated batch does not pass validation.
-pub fn run(args: &CodecsArgs) -> Result<(), Box<dyn Error>> {
+pub(crate) fn run(args: &CodecsArgs) -> Result<(), Box<dyn Error>> {
     let period = Duration::from_millis(args.millis);
     let mut figures = Vec::new();
     for (what, batches) in samples()? {

@@ -17,16 +17,11 @@ use crate::latency::{Latencies, Percentiles};
 
 const NAME: &str = "device.tmp";
 const FILE: FileId = FileId(0);
-/// Written without sync, as segments are.
-const SEGMENTS_NAME: &str = "segments.tmp";
-const SEGMENTS: FileId = FileId(1);
-/// Writes to it in flight at most, as many as the engine has when it must keep up.
-const SEGMENTS_DEPTH: usize = 32;
 const ZERO_CHUNK: usize = 4 << 20;
 
 /// Why the device could not be measured.
 #[derive(Debug, Error)]
-pub enum DeviceError {
+pub(crate) enum DeviceError {
     #[error(transparent)]
     Ring(#[from] RingError),
     #[error(transparent)]
@@ -37,19 +32,19 @@ pub enum DeviceError {
 
 /// Throughput and latency of synced writes of one size.
 #[derive(Debug, Clone, Copy, Serialize)]
-pub struct Synced {
+pub(crate) struct Synced {
     /// Bytes of one write.
-    pub write_bytes: usize,
+    pub(crate) write_bytes: usize,
     /// Writes in flight.
-    pub depth: usize,
+    pub(crate) depth: usize,
     /// Bytes per second / 10^6.
-    pub mb_per_s: f64,
+    pub(crate) mb_per_s: f64,
     /// From submission to completion.
-    pub latency: Percentiles,
+    pub(crate) latency: Percentiles,
 }
 
 /// An open test file on the device.
-pub struct Device {
+pub(crate) struct Device {
     reactor: Reactor,
     file_bytes: u64,
     position: u64,
@@ -61,7 +56,7 @@ impl Device {
     ///
     /// # Errors
     /// When the ring or the file system refuses.
-    pub fn open(dir: &Path, file_bytes: u64) -> Result<Device, DeviceError> {
+    pub(crate) fn open(dir: &Path, file_bytes: u64) -> Result<Device, DeviceError> {
         let mut reactor = Reactor::new(&RingConfig::new(dir))?;
         fill(&mut reactor, FILE, NAME, FileClass::Journal, file_bytes)?;
         Ok(Device {
@@ -76,7 +71,7 @@ impl Device {
     ///
     /// # Errors
     /// When a write fails.
-    pub fn stream(&mut self, size: usize, depth: usize, total: u64) -> Result<Synced, DeviceError> {
+    pub(crate) fn stream(&mut self, size: usize, depth: usize, total: u64) -> Result<Synced, DeviceError> {
         let data = noise(size);
         let writes = (total / size as u64).max(1);
         let mut latencies = Latencies::new();
@@ -122,7 +117,7 @@ impl Device {
     ///
     /// # Errors
     /// When a write fails.
-    pub fn paced(&mut self, size: usize, per_second: f64, count: u64) -> Result<Synced, DeviceError> {
+    pub(crate) fn paced(&mut self, size: usize, per_second: f64, count: u64) -> Result<Synced, DeviceError> {
         let data = noise(size);
         let mut latencies = Latencies::new();
         let mut sent = HashMap::new();
@@ -149,41 +144,6 @@ impl Device {
             mb_per_s: (count * size as u64) as f64 / seconds / 1e6,
             latency: latencies.percentiles(),
         })
-    }
-
-    /// Writes `total` bytes twice, as a log does whose bytes pass through a journal: in synced frames of `frame` bytes, one
-    /// at a time, and without sync in pieces of `piece` bytes all over another file, as fast as the frames go. MB/s of
-    /// each.
-    ///
-    /// # Errors
-    /// When a write fails.
-    pub fn twice(&mut self, frame: usize, piece: usize, total: u64) -> Result<f64, DeviceError> {
-        let places = self.file_bytes / piece as u64;
-        let class = FileClass::Segment;
-        fill(&mut self.reactor, SEGMENTS, SEGMENTS_NAME, class, self.file_bytes)?;
-        let (frames, pieces) = (noise(frame), noise(piece));
-        let (mut synced, mut back, mut number) = (0, 0, 0u64);
-        let (mut journal, mut segments) = (HashMap::new(), HashMap::new());
-        let mut latencies = Latencies::new();
-        let start = Instant::now();
-        while synced < total || !journal.is_empty() || !segments.is_empty() {
-            if journal.is_empty() && synced < total {
-                journal.insert(self.submit(frame, &frames), Instant::now());
-                synced += frame as u64;
-            }
-            while back < synced && segments.len() < SEGMENTS_DEPTH {
-                // An odd factor visits places far from each other.
-                let place = number.wrapping_mul(0x9e37_79b9) % places;
-                let op = self.issue(write(SEGMENTS, place * piece as u64, &pieces));
-                segments.insert(op, Instant::now());
-                number += 1;
-                back += piece as u64;
-            }
-            self.turn(None, &mut [&mut journal, &mut segments], &mut latencies)?;
-        }
-        let seconds = start.elapsed().as_secs_f64();
-        remove(&mut self.reactor, SEGMENTS, SEGMENTS_NAME)?;
-        Ok(synced as f64 / seconds / 1e6)
     }
 
     fn submit(&mut self, size: usize, data: &BufSlice) -> OpId {
@@ -279,7 +239,7 @@ fn zeros(size: usize) -> BufSlice {
 
 /// Bytes that no device compresses, the same in every run.
 #[must_use]
-pub fn noise(size: usize) -> BufSlice {
+pub(crate) fn noise(size: usize) -> BufSlice {
     let mut seed = 0x2545_f491_4f6c_dd1du64;
     let mut buf = AppendBuf::with_capacity(size);
     while buf.len() < size {

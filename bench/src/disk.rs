@@ -25,70 +25,70 @@ const PACED_BYTES: usize = 4096;
 
 /// Options of `disk`.
 #[derive(Debug, Clone, Args)]
-pub struct DiskArgs {
+pub(crate) struct DiskArgs {
     /// Directory on the device to measure; holds a temporary file
     #[arg(long, default_value = ".")]
-    pub data_dir: PathBuf,
+    pub(crate) data_dir: PathBuf,
     /// Size of the test file, in MiB; writes wrap around in it, as in a journal
     #[arg(long, default_value_t = 256, value_parser = flags::size_within::<u64, { 1 << 20 }, 4, 65536>)]
-    pub file_mib: u64,
+    pub(crate) file_mib: u64,
     /// Sizes of a write, in KiB
     #[arg(long, value_delimiter = ',', default_values_t = [4, 16, 64, 256, 512, 1024], value_parser = flags::size::<usize, 1024>)]
-    pub kib: Vec<usize>,
+    pub(crate) kib: Vec<usize>,
     /// Writes in flight
     #[arg(long, value_delimiter = ',', default_values_t = [1, 2, 4, 8, 16])]
-    pub depths: Vec<usize>,
+    pub(crate) depths: Vec<usize>,
     /// MiB written per size and depth
     #[arg(long, default_value_t = 128, value_parser = flags::size::<u64, { 1 << 20 }>)]
-    pub cell_mib: u64,
+    pub(crate) cell_mib: u64,
     /// Rates of single 4 KiB writes, per second
     #[arg(long, value_delimiter = ',', default_values_t = [100.0])]
-    pub paced: Vec<f64>,
+    pub(crate) paced: Vec<f64>,
     /// How long each paced measurement takes, in seconds
     #[arg(long, default_value_t = 5.0, value_parser = flags::seconds)]
-    pub seconds: f64,
+    pub(crate) seconds: f64,
     /// Also measure round trips over loopback TCP at the paced rates
     #[arg(long)]
-    pub loopback: bool,
+    pub(crate) loopback: bool,
     /// Bytes of a loopback round trip, each way
     #[arg(long, default_value_t = 4096, value_parser = flags::size::<usize, 1>)]
-    pub loopback_bytes: usize,
+    pub(crate) loopback_bytes: usize,
     /// Print JSON
     #[arg(long)]
-    pub json: bool,
+    pub(crate) json: bool,
 }
 
 /// Single operations at a steady rate.
 #[derive(Debug, Clone, Copy, Serialize)]
-pub struct Paced {
+pub(crate) struct Paced {
     /// Operations per second, as asked for.
-    pub per_second: f64,
+    pub(crate) per_second: f64,
     /// Bytes of one.
-    pub bytes: usize,
+    pub(crate) bytes: usize,
     /// From submission to completion.
-    pub latency: Percentiles,
+    pub(crate) latency: Percentiles,
 }
 
 /// Everything `disk` measured.
 #[derive(Debug, Clone, Serialize)]
-pub struct DiskReport {
+pub(crate) struct DiskReport {
     /// Where.
-    pub host: Host,
+    pub(crate) host: Host,
     /// Size of the test file, in bytes.
-    pub file_bytes: u64,
+    pub(crate) file_bytes: u64,
     /// Streams of synced writes, by size and depth.
-    pub streams: Vec<Synced>,
+    pub(crate) streams: Vec<Synced>,
     /// Single synced writes.
-    pub paced: Vec<Paced>,
+    pub(crate) paced: Vec<Paced>,
     /// Round trips over loopback.
-    pub loopback: Vec<Paced>,
+    pub(crate) loopback: Vec<Paced>,
 }
 
 /// Measures and prints.
 ///
 /// # Errors
 /// When the arguments make no sense, or the device, the ring or loopback refuses.
-pub fn run(args: &DiskArgs) -> Result<(), Box<dyn Error>> {
+pub(crate) fn run(args: &DiskArgs) -> Result<(), Box<dyn Error>> {
     let report = measure(args)?;
     if args.json {
         println!("{}", serde_json::to_string_pretty(&report)?);
@@ -126,7 +126,7 @@ fn check(args: &DiskArgs) -> Result<(), String> {
 ///
 /// # Errors
 /// As [`run`].
-pub fn measure(args: &DiskArgs) -> Result<DiskReport, Box<dyn Error>> {
+pub(crate) fn measure(args: &DiskArgs) -> Result<DiskReport, Box<dyn Error>> {
     check(args)?;
     let cells = args.kib.len() * args.depths.len();
     let loops = if args.loopback { args.paced.len() } else { 0 };
@@ -195,7 +195,7 @@ fn progress(steps: u64) -> ProgressBar {
 impl DiskReport {
     /// A table for a terminal.
     #[must_use]
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let mut text: String = self.host.lines().iter().map(|line| format!("{line}\n")).collect();
         // Writing to a string cannot fail.
         let _ = writeln!(

@@ -9,7 +9,7 @@ use crate::host::Host;
 /// What a figure should reach.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Target {
+pub(crate) enum Target {
     AtLeast(f64),
     AtMost(f64),
 }
@@ -17,7 +17,7 @@ pub enum Target {
 impl Target {
     /// Whether `value` reaches it.
     #[must_use]
-    pub fn is_met_by(self, value: f64) -> bool {
+    pub(crate) fn is_met_by(self, value: f64) -> bool {
         match self {
             Target::AtLeast(limit) => value >= limit,
             Target::AtMost(limit) => value <= limit,
@@ -36,19 +36,19 @@ impl fmt::Display for Target {
 
 /// One line of a report.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Figure {
+pub(crate) struct Figure {
     /// What was measured.
-    pub name: String,
+    pub(crate) name: String,
     /// The measurement, in words with unit.
-    pub measured: String,
+    pub(crate) measured: String,
     /// What it is compared with, from the same run; empty for absolute figures.
-    pub reference: String,
+    pub(crate) reference: String,
     /// Measurement by reference, or the measurement itself in the target's unit.
-    pub value: f64,
+    pub(crate) value: f64,
     /// What `value` should reach.
-    pub target: Option<Target>,
+    pub(crate) target: Option<Target>,
     /// Everything else worth knowing.
-    pub notes: Vec<String>,
+    pub(crate) notes: Vec<String>,
 }
 
 impl Figure {
@@ -67,24 +67,17 @@ impl Figure {
 
 /// Figures of one run on one host.
 #[derive(Debug, Clone, Serialize)]
-pub struct Report {
+pub(crate) struct Report {
     /// Where.
-    pub host: Host,
+    pub(crate) host: Host,
     /// What.
-    pub figures: Vec<Figure>,
-}
-
-/// What a report says of itself, without the host.
-#[derive(Debug, Clone, Deserialize)]
-pub struct Figures {
-    /// What was measured.
-    pub figures: Vec<Figure>,
+    pub(crate) figures: Vec<Figure>,
 }
 
 impl Report {
     /// A table for a terminal.
     #[must_use]
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let mut text: String = self.host.lines().iter().map(|line| format!("{line}\n")).collect();
         for figure in &self.figures {
             let Figure {
@@ -109,7 +102,7 @@ impl Report {
 
     /// The same as a page of Markdown.
     #[must_use]
-    pub fn markdown(&self, title: &str) -> String {
+    pub(crate) fn markdown(&self, title: &str) -> String {
         let mut text = format!("# {title}\n\n");
         for line in self.host.lines() {
             text += &format!("- {line}\n");
@@ -138,12 +131,12 @@ impl Report {
 
     /// The same for programs.
     #[must_use]
-    pub fn json(&self) -> String {
+    pub(crate) fn json(&self) -> String {
         serde_json::to_string_pretty(self).expect("numbers and strings can always be written as JSON")
     }
 
     /// Prints the table, or JSON.
-    pub fn print(&self, json: bool) {
+    pub(crate) fn print(&self, json: bool) {
         if json {
             println!("{}", self.json());
         } else {

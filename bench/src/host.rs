@@ -9,25 +9,25 @@ use serde::Serialize;
 
 /// The machine below a data directory, as far as the kernel tells; unknown parts are "unknown".
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Host {
+pub(crate) struct Host {
     /// Release of the kernel.
-    pub kernel: String,
+    pub(crate) kernel: String,
     /// Model of the processor.
-    pub cpu: String,
+    pub(crate) cpu: String,
     /// Logical processors.
-    pub cpus: usize,
+    pub(crate) cpus: usize,
     /// File system of the data directory and its mount options.
-    pub file_system: String,
+    pub(crate) file_system: String,
     /// Block device below it, with its I/O scheduler and write cache.
-    pub device: String,
+    pub(crate) device: String,
     /// How durable writes are made.
-    pub sync_mode: String,
+    pub(crate) sync_mode: String,
 }
 
 impl Host {
     /// Looks at the machine below `dir`.
     #[must_use]
-    pub fn of(dir: &Path) -> Host {
+    pub(crate) fn of(dir: &Path) -> Host {
         let mount = mount_of(dir);
         Host {
             kernel: line("/proc/sys/kernel/osrelease"),
@@ -43,7 +43,7 @@ impl Host {
 
     /// The lines of a table's head.
     #[must_use]
-    pub fn lines(&self) -> Vec<String> {
+    pub(crate) fn lines(&self) -> Vec<String> {
         vec![
             format!("kernel {}, {} x {}", self.kernel, self.cpus, self.cpu),
             format!("file system {}", self.file_system),
@@ -100,7 +100,7 @@ fn device(mount: &Mount) -> String {
 
 /// Logical processors, whatever this thread is pinned to.
 #[must_use]
-pub fn cpus() -> usize {
+pub(crate) fn cpus() -> usize {
     let info = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     info.lines().filter(|line| line.starts_with("processor")).count()
 }

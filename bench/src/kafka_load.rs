@@ -41,7 +41,7 @@ pub(crate) enum Compression {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Kafka protocol")]
 #[group(requires = "kafka")]
-pub struct KafkaArgs {
+pub(crate) struct KafkaArgs {
     /// Load this Kafka-protocol broker. --producers counts connections, and --window also applies with --rate.
     #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["bootstrap", "config", "pid"])]
     kafka: Option<String>,
@@ -86,7 +86,7 @@ pub struct KafkaArgs {
 impl KafkaArgs {
     /// Whether `--kafka` is given.
     #[must_use]
-    pub fn is_selected(&self) -> bool {
+    pub(crate) fn is_selected(&self) -> bool {
         self.kafka.is_some()
     }
 
@@ -100,14 +100,6 @@ impl KafkaArgs {
             self.batches_per_request, self.keyed, self.idempotent, self.compression
         )
     }
-}
-
-/// Runs `load`: over Kafka's protocol with `--kafka`, else over the native one.
-///
-/// # Errors
-/// When the options contradict each other, or the broker fails.
-pub fn run(load: &LoadArgs, args: &KafkaArgs) -> Outcome<()> {
-    run_scaled(load, args, &ScaleArgs::default())
 }
 
 pub(crate) fn run_scaled(load: &LoadArgs, args: &KafkaArgs, scale: &ScaleArgs) -> Outcome<()> {

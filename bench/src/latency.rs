@@ -11,29 +11,29 @@ const LONGEST: Duration = Duration::from_secs(60);
 
 /// Latencies recorded so far; three significant digits from 1 ns to 60 s.
 #[derive(Debug, Clone)]
-pub struct Latencies(Histogram<u64>);
+pub(crate) struct Latencies(Histogram<u64>);
 
 impl Latencies {
     /// None yet.
     #[must_use]
-    pub fn new() -> Latencies {
+    pub(crate) fn new() -> Latencies {
         let bounds = Histogram::new_with_bounds(1, LONGEST.as_nanos() as u64, 3);
         Latencies(bounds.expect("1 ns to 60 s with three digits is within the histogram's range"))
     }
 
     /// Records one latency.
-    pub fn record(&mut self, latency: Duration) {
+    pub(crate) fn record(&mut self, latency: Duration) {
         self.0.saturating_record(latency.as_nanos() as u64);
     }
 
     /// Adds all latencies of `other`.
-    pub fn add(&mut self, other: &Latencies) {
+    pub(crate) fn add(&mut self, other: &Latencies) {
         self.0.add(&other.0).expect("both have the same bounds");
     }
 
     /// How many were recorded.
     #[must_use]
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.0.len()
     }
 
@@ -64,7 +64,7 @@ impl Latencies {
 
     /// The percentiles of the report.
     #[must_use]
-    pub fn percentiles(&self) -> Percentiles {
+    pub(crate) fn percentiles(&self) -> Percentiles {
         let at = |quantile: f64| self.0.value_at_quantile(quantile) as f64 / 1_000.0;
         Percentiles {
             count: self.0.len(),
@@ -86,14 +86,14 @@ impl Default for Latencies {
 
 /// Percentiles in microseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize)]
-pub struct Percentiles {
-    pub count: u64,
-    pub p50_us: f64,
-    pub p95_us: f64,
-    pub p99_us: f64,
-    pub p99_9_us: f64,
-    pub p99_99_us: f64,
-    pub max_us: f64,
+pub(crate) struct Percentiles {
+    pub(crate) count: u64,
+    pub(crate) p50_us: f64,
+    pub(crate) p95_us: f64,
+    pub(crate) p99_us: f64,
+    pub(crate) p99_9_us: f64,
+    pub(crate) p99_99_us: f64,
+    pub(crate) max_us: f64,
 }
 
 impl fmt::Display for Percentiles {

@@ -1,33 +1,30 @@
-//! Measures the device, the engine and the broker, and prints them side by side.
+//! Measures the device and the broker, and prints them side by side.
 //!
 //! Every figure names what it was measured on ([`host::Host`]) and stands beside a figure of the device taken in the
 //! same run, because only ratios within one run mean anything.
 
 #![forbid(unsafe_code)]
 
-pub mod batches;
+mod batches;
 mod cli;
-pub mod codecs;
-pub mod compare;
-pub mod device;
-pub mod disk;
-pub mod engine;
-pub mod figure;
+mod codecs;
+mod compare;
+mod device;
+mod disk;
+mod figure;
 mod flags;
-pub mod host;
+mod host;
 mod interrupt;
-pub mod kafka_load;
-pub mod latency;
-pub mod load;
-pub mod log;
-pub mod loopback;
+mod kafka_load;
+mod latency;
+mod load;
+mod loopback;
 mod merge;
-pub mod model;
-pub mod report;
-pub mod subject;
+mod model;
+mod subject;
 mod threads;
 mod timers;
-pub mod torture;
+mod torture;
 
 #[doc(hidden)]
 pub use cli::main;

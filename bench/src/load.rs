@@ -1,11 +1,11 @@
 //! `ringfence-bench load`: a broker under load, open loop or saturated; latency from the intended send time.
 
-pub mod generator;
+pub(crate) mod generator;
 pub(crate) mod options;
 mod parallel;
 pub(crate) mod result;
-pub mod schedule;
-pub mod wire;
+pub(crate) mod schedule;
+pub(crate) mod wire;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -37,7 +37,7 @@ use schedule::{Length, Pace};
 
 /// Acknowledgement to ask for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum AcksArg {
+pub(crate) enum AcksArg {
     /// Synced on every in-sync replica.
     All,
     /// Synced on the leader.
@@ -50,52 +50,52 @@ pub enum AcksArg {
 
 /// Options of `load`.
 #[derive(Debug, Clone, Args)]
-pub struct LoadArgs {
+pub(crate) struct LoadArgs {
     /// Start a broker with its data in a new folder here, removed afterwards.
     #[arg(long, default_value = ".")]
-    pub data_dir: PathBuf,
+    pub(crate) data_dir: PathBuf,
     /// Load this broker instead of starting one; its topic stays.
     #[arg(long, value_name = "HOST:PORT", value_parser = resolve)]
-    pub bootstrap: Option<SocketAddr>,
+    pub(crate) bootstrap: Option<SocketAddr>,
     /// Process id of the broker given with --bootstrap, to count its CPU time.
     #[arg(long, requires = "bootstrap")]
-    pub pid: Option<u32>,
+    pub(crate) pid: Option<u32>,
     /// Producers, each with its own connections. Unless given, there is at least one per thread.
     #[arg(long, default_value_t = 4)]
-    pub producers: usize,
+    pub(crate) producers: usize,
     /// Bytes of a record's value.
     #[arg(long, default_value_t = 1024, value_parser = flags::size::<usize, 1>)]
-    pub record_bytes: usize,
+    pub(crate) record_bytes: usize,
     /// Approximate batch size in bytes.
     #[arg(long, default_value_t = 1 << 20, value_parser = flags::size::<usize, 1>)]
-    pub batch_bytes: usize,
+    pub(crate) batch_bytes: usize,
     /// Partitions of the topic.
     #[arg(long, default_value_t = 16)]
-    pub partitions: u32,
+    pub(crate) partitions: u32,
     /// Acknowledgement to wait for.
     #[arg(long, value_enum, default_value_t = AcksArg::All)]
-    pub acks: AcksArg,
+    pub(crate) acks: AcksArg,
     /// Total batches per second; default: as many as --window allows.
     #[arg(long)]
-    pub rate: Option<f64>,
+    pub(crate) rate: Option<f64>,
     /// Batches in flight per connection, without --rate.
     #[arg(long, default_value_t = 4)]
-    pub window: usize,
+    pub(crate) window: usize,
     /// Length of the run in seconds.
     #[arg(long, default_value_t = 10.0, value_parser = flags::seconds)]
-    pub seconds: f64,
+    pub(crate) seconds: f64,
     /// Length of the run in bytes of batches, instead.
     #[arg(long, value_parser = flags::size::<u64, 1>)]
-    pub bytes: Option<u64>,
+    pub(crate) bytes: Option<u64>,
     /// Topic setting.
     #[arg(long, value_name = "KEY=VALUE")]
-    pub topic_config: Vec<String>,
+    pub(crate) topic_config: Vec<String>,
     /// Setting for the broker that is started, with a TOML value.
     #[arg(long, value_name = "KEY=VALUE", conflicts_with = "bootstrap")]
-    pub config: Vec<String>,
+    pub(crate) config: Vec<String>,
     /// Print JSON.
     #[arg(long)]
-    pub json: bool,
+    pub(crate) json: bool,
 }
 
 impl LoadArgs {
@@ -116,14 +116,6 @@ struct Output {
     report: Report,
     #[serde(flatten)]
     result: LoadResult,
-}
-
-/// Runs the command.
-///
-/// # Errors
-/// When broker, load or device fail.
-pub fn run(args: &LoadArgs) -> Outcome<()> {
-    run_scaled(args, &ScaleArgs::default())
 }
 
 pub(crate) fn run_scaled(args: &LoadArgs, scale: &ScaleArgs) -> Outcome<()> {
@@ -261,7 +253,6 @@ fn load(args: &LoadArgs, address: SocketAddr, targets: Vec<(PartitionId, ShardId
             AcksArg::None => Acks::None,
         },
         batch: batch(args.batch_bytes, args.record_bytes, 0),
-        timeline: false,
         kafka: false,
     }
 }

@@ -15,24 +15,24 @@ const SPIN: Duration = Duration::from_micros(150);
 
 /// What goes over loopback.
 #[derive(Debug, Clone, Copy)]
-pub struct Trips {
+pub(crate) struct Trips {
     /// Bytes of a request.
-    pub request: usize,
+    pub(crate) request: usize,
     /// Bytes of its answer.
-    pub answer: usize,
+    pub(crate) answer: usize,
     /// Round trips per second, evenly.
-    pub per_second: f64,
+    pub(crate) per_second: f64,
     /// How many.
-    pub count: u64,
+    pub(crate) count: u64,
     /// Core of the answering thread; `None` leaves it to the kernel.
-    pub core: Option<usize>,
+    pub(crate) core: Option<usize>,
 }
 
 /// Makes the round trips.
 ///
 /// # Errors
 /// When loopback does not work.
-pub fn round_trips(trips: Trips) -> io::Result<Percentiles> {
+pub(crate) fn round_trips(trips: Trips) -> io::Result<Percentiles> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;
     let echo = thread::spawn(move || answer(&listener, trips));

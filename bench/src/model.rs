@@ -26,7 +26,7 @@ const BANDWIDTH_TARGET: Target = Target::AtLeast(0.75);
 /// Options of `model`.
 #[derive(Debug, Clone, Args)]
 #[non_exhaustive]
-pub struct ModelArgs {
+pub(crate) struct ModelArgs {
     /// Instead of the write rate, show how producers share such a drive with readers, catch-up and deletion.
     #[arg(long, value_enum, conflicts_with_all = ["bandwidth", "iops", "latency", "partitions", "batch_bytes", "in_flight", "bytes", "drives"])]
     drive: Option<Kind>,
@@ -90,7 +90,7 @@ impl ModelArgs {
 ///
 /// # Errors
 /// When the drives cannot have equally many shards, or a store refuses the load.
-pub fn run(args: &ModelArgs) -> Outcome<()> {
+pub(crate) fn run(args: &ModelArgs) -> Outcome<()> {
     match args.drive {
         Some(kind) => print_sharing(kind, args.shards()),
         None => print_write_rate(args),

@@ -6,19 +6,19 @@
 
 mod breaking;
 mod desk;
-pub mod event;
-pub mod history;
-pub mod judge;
+pub(crate) mod event;
+pub(crate) mod history;
+pub(crate) mod judge;
 mod marks;
 mod operator;
 mod producing;
 mod reading;
-pub mod record;
-pub mod report;
+pub(crate) mod record;
+pub(crate) mod report;
 mod stalls;
-pub mod summary;
+pub(crate) mod summary;
 mod transactions;
-pub mod violation;
+pub(crate) mod violation;
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -82,7 +82,7 @@ command failed), so it proves nothing; 2 wrong usage.
 
 Put the history on a disk that you do not break. Commands must return: put a broker into the background."
 )]
-pub struct TortureArgs {
+pub(crate) struct TortureArgs {
     #[command(subcommand)]
     action: Option<Action>,
     #[command(flatten)]
@@ -219,7 +219,7 @@ struct RunArgs {
 impl TortureArgs {
     /// Names the client properties with which the operator's commands log in.
     #[must_use]
-    pub fn with_command_config(mut self, path: Option<PathBuf>) -> TortureArgs {
+    pub(crate) fn with_command_config(mut self, path: Option<PathBuf>) -> TortureArgs {
         self.run.command_config = path;
         self
     }
@@ -278,7 +278,7 @@ fn setting(text: &str) -> Result<(String, String), String> {
 ///
 /// # Errors
 /// When a run cannot be started or its history not be written or read: exit status 1.
-pub fn run(args: &TortureArgs) -> Outcome<ExitCode> {
+pub(crate) fn run(args: &TortureArgs) -> Outcome<ExitCode> {
     match &args.action {
         Some(Action::Mark { text, marks }) => {
             let text = text.join(" ");

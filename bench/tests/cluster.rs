@@ -1,6 +1,5 @@
 //! `ringfence-bench torture` on clusters of real brokers whose nodes die, hang and lose their links.
 
-mod compaction;
 mod comparison;
 mod host;
 mod kafka_load;

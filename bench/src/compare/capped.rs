@@ -123,8 +123,8 @@ fn measure(args: &CompareArgs, system: System, row: Row) -> Outcome<Run> {
     let cap = f64::from(args.drive_mb) * 1e6;
     let group = CappedGroup::new(&args.data_dir, cap as u64, args.drive_iops)?;
     let cluster = match system {
-        System::Before => Cluster::start(&args.of_earlier_build(), false, 1, None)?,
-        _ => Cluster::start(args, system.is_kafka(), 1, None)?,
+        System::Before => Cluster::start(&args.of_earlier_build(), false, 1)?,
+        _ => Cluster::start(args, system.is_kafka(), 1)?,
     };
     let bytes = (cap * args.seconds) as u64;
     let (partitions, producers) = row.load(bytes);

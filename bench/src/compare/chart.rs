@@ -245,38 +245,6 @@ fn lines(
     ))
 }
 
-/// One panel per series of minutes and values, each from zero.
-pub(super) fn over_time(title: &str, series: &[(&str, Vec<Point>)]) -> String {
-    const PANEL: f64 = 130.0;
-    const PLOT: f64 = 85.0;
-    let mut svg = Svg::default();
-    for (index, (name, points)) in (0..).zip(series) {
-        // An interval without an acknowledgement has no ratio.
-        let points = Vec::from_iter(points.iter().copied().filter(|point| point.1.is_finite()));
-        let bottom = 55.0 + PLOT + PANEL * f64::from(index);
-        let most = |axis: fn(&Point) -> f64| points.iter().map(axis).fold(f64::EPSILON, f64::max);
-        let (minutes, top) = (most(|point| point.0), most(|point| point.1));
-        let place = |(x, y): Point| {
-            (
-                ORIGIN.0 + (CORNER.0 - ORIGIN.0) * x / minutes,
-                bottom - PLOT * y / top,
-            )
-        };
-        svg.heading((ORIGIN.0, bottom - PLOT - 8.0), name);
-        for value in [0.0, top / 2.0, top] {
-            svg.line([(0.0, value), (minutes, value)].map(place), "#e4e4e4");
-            svg.text(
-                (ORIGIN.0 - 6.0, place((0.0, value)).1 + 4.0),
-                "end",
-                &number(value),
-            );
-        }
-        svg.text((CORNER.0, bottom + 14.0), "end", &format!("{minutes:.0} min"));
-        svg.line(points.iter().copied().map(place), COLORS[0]);
-    }
-    svg.finish((CORNER.0 + 35.0, 35.0 + PANEL * series.len() as f64), title, &[])
-}
-
 /// One panel per series of seconds and milliseconds, all on the same logarithmic axis.
 pub(super) fn latency_over_time(title: &str, series: &[(&str, Vec<Point>)]) -> String {
     const PANEL: f64 = 150.0;
@@ -330,14 +298,4 @@ pub(super) fn escape(text: &str) -> String {
     text.replace('&', "&amp;")
         .replace('<', "&lt;")
         .replace('>', "&gt;")
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_sample_without_a_value_is_not_plotted() {
-        let plot = |points: &[super::Point]| super::over_time("soak", &[("ratio", points.to_vec())]);
-        let stalled = [(1.0, 2.0), (2.0, f64::INFINITY), (3.0, f64::NAN), (4.0, 3.0)];
-        assert_eq!(plot(&stalled), plot(&[(1.0, 2.0), (4.0, 3.0)]));
-    }
 }

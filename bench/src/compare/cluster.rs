@@ -4,22 +4,18 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use ringfence_harness::certificates::Authority;
 use ringfence_harness::etcd::Etcd;
 use ringfence_harness::native::Native;
 use ringfence_harness::process::{Broker, Setup};
 use tempfile::TempDir;
 
 use super::kafka::Kafka;
-use super::tls::Tls;
-use super::{CompareArgs, files, transactions, usage};
+use super::{CompareArgs, files, usage};
 use crate::kafka_load::admin::{Admin, Topic, retry, temporary_name};
 use crate::subject::Outcome;
 
 pub(super) struct Cluster {
     pub(super) admin: Admin,
-    /// With [`Tls::SecondListener`].
-    pub(super) tls_admin: Option<Admin>,
     pub(super) size: i16,
     /// Per broker; only Ringfence with --memory-bytes has one.
     pub(super) memory_limit: Option<u64>,
@@ -36,21 +32,7 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// With `ca`, Kafka has TLS, and Ringfence has TLS, SASL and ACLs.
-    pub(super) fn start(
-        args: &CompareArgs,
-        is_kafka: bool,
-        size: i16,
-        ca: Option<&Authority>,
-    ) -> Outcome<Cluster> {
-        Cluster::start_with(args, is_kafka, size, ca.map_or(Tls::Off, Tls::Everywhere))
-    }
-
-    pub(super) fn start_with(
-        args: &CompareArgs,
-        is_kafka: bool,
-        size: i16,
-        tls: Tls<'_>,
-    ) -> Outcome<Cluster> {
+    pub(super) fn start(args: &CompareArgs, is_kafka: bool, size: i16) -> Outcome<Cluster> {
         let dir = tempfile::Builder::new()
             .prefix("ringfence-bench-")
             .tempdir_in(&args.data_dir)?;
@@ -59,8 +41,7 @@ impl Cluster {
             (1..=size).map(|node| Setup::of(program.clone(), &dir.path().join(node.to_string()))),
         );
         let mut cluster = Cluster {
-            admin: tls.admin(&setups[0], is_kafka),
-            tls_admin: tls.second_admin(&setups[0]),
+            admin: Admin::plaintext(setups[0].kafka),
             size,
             memory_limit: None,
             shards: 0,
@@ -71,8 +52,8 @@ impl Cluster {
             dir,
         };
         match is_kafka {
-            true => cluster.start_kafka(args, &setups, tls)?,
-            false => cluster.start_ringfence(args, &setups, tls)?,
+            true => cluster.start_kafka(args, &setups)?,
+            false => cluster.start_ringfence(args, &setups)?,
         }
         wait_for("all brokers to register", || {
             Ok(cluster.admin.metadata(&[])?.brokers.len() == setups.len())
@@ -80,25 +61,15 @@ impl Cluster {
         Ok(cluster)
     }
 
-    fn start_kafka(&mut self, args: &CompareArgs, setups: &[Setup], tls: Tls<'_>) -> Outcome<()> {
-        let mut settings = args.compaction.settings(true);
-        if args.transactions.is_some() || args.share_groups {
-            settings.extend(transactions::kafka_settings(self.size));
-        }
+    fn start_kafka(&mut self, args: &CompareArgs, setups: &[Setup]) -> Outcome<()> {
         for (node, setup) in (1..).zip(setups) {
-            self.kafka.push(Kafka::spawn(
-                &args.kafka_lib,
-                node,
-                setup,
-                setups[0].control,
-                tls,
-                &settings,
-            )?);
+            self.kafka
+                .push(Kafka::spawn(&args.kafka_lib, node, setup, setups[0].control)?);
         }
         self.kafka.iter_mut().try_for_each(Kafka::wait_ready)
     }
 
-    fn start_ringfence(&mut self, args: &CompareArgs, setups: &[Setup], tls: Tls<'_>) -> Outcome<()> {
+    fn start_ringfence(&mut self, args: &CompareArgs, setups: &[Setup]) -> Outcome<()> {
         if self.size > 1 {
             self.etcd =
                 Some(Etcd::start("compare").ok_or("a cluster needs etcd in PATH; use scripts/compare")?);
@@ -107,42 +78,34 @@ impl Cluster {
             .etcd
             .as_ref()
             .map_or("embedded".into(), |etcd| format!("etcd://{}", etcd.address));
-        let cores = affinity::get_thread_affinity().map_err(|error| error.to_string())?;
-        for ((node, setup), core) in (1..).zip(setups).zip(cores.iter().cycle()) {
-            // These modes measure one shard, and leave the other cores to their clients and workers.
-            let pinned = (args.security || args.compaction.rows.is_some()).then(|| format!("{core}-{core}"));
+        for (node, setup) in (1..).zip(setups) {
             let setup = setup.clone()
-                .cores(&args.ringfence_cores.clone().or(pinned).unwrap_or_default())
+                .cores(args.ringfence_cores.as_deref().unwrap_or_default())
                 .config("node.id", &node.to_string())
                 .config("metadata.store", &format!("{store:?}"))
                 .config("broker.session.timeout.ms", "60000")
                 // Deletion may not use the device during another system's run.
                 .config("file.delete.delay.ms", "100");
             // A failover is measured with the default timeout.
-            let setup = match (&args.transactions, &args.sick_broker) {
-                (None, None) => setup,
-                (_, None) => setup.without("broker.session.timeout.ms"),
-                (_, Some(_)) => (setup
+            let setup = match args.sick_broker {
+                None => setup,
+                Some(_) => (setup
                     .without("broker.session.timeout.ms")
                     .without("log.stall.limit.ms"))
                 .args(&["--enable-fault-injection"]),
             };
-            let setup = match args.memory_limit() {
+            let setup = match args.memory_bytes {
                 Some(bytes) => setup.config("log.memory.bytes", &bytes.to_string()),
                 None => setup,
             };
-            let settings = args.compaction.settings(false);
-            let setup = settings
-                .iter()
-                .fold(setup, |setup, (key, value)| setup.config(key, value));
-            self.ringfence.push(tls.configure_ringfence(setup).spawn()?);
+            self.ringfence.push(setup.spawn()?);
         }
         self.ringfence.iter_mut().for_each(Broker::wait_ready);
         let first = &self.ringfence[0].setup;
         self.shards = Native::connect_as(first.native, None, first.identity())?
             .hello
             .shards;
-        self.memory_limit = args.memory_limit().map(|it| it * u64::from(self.shards));
+        self.memory_limit = args.memory_bytes.map(|it| it * u64::from(self.shards));
         Ok(())
     }
 

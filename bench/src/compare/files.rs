@@ -24,16 +24,6 @@ pub(super) fn has_topic(dir: &Path, topic: &Topic) -> bool {
     })
 }
 
-/// The first file of this name below `dir`.
-pub(super) fn find(dir: &Path, name: &str) -> Option<PathBuf> {
-    let mut found = None;
-    any(dir, &mut |path| {
-        found = path.ends_with(name).then_some(path);
-        found.is_some()
-    });
-    found
-}
-
 pub(super) fn sync(dir: &Path) -> io::Result<()> {
     Ok(syncfs(File::open(dir)?)?)
 }

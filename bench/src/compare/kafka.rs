@@ -8,7 +8,6 @@ use std::process::{Child, Command, Stdio};
 
 use ringfence_harness::process::Setup;
 
-use super::tls::Tls;
 use crate::kafka_load::admin::retry;
 use crate::kafka_load::measurement::{Distribution, Produced};
 use crate::subject::Outcome;
@@ -31,21 +30,13 @@ pub(super) struct Kafka {
 
 impl Kafka {
     /// Takes addresses and data directory from `setup`. The node that owns `controller` has both roles.
-    pub(super) fn spawn(
-        lib: &Path,
-        node: i32,
-        setup: &Setup,
-        controller: SocketAddr,
-        tls: Tls<'_>,
-        settings: &[(&str, String)],
-    ) -> Outcome<Kafka> {
+    pub(super) fn spawn(lib: &Path, node: i32, setup: &Setup, controller: SocketAddr) -> Outcome<Kafka> {
         fs::create_dir_all(&setup.data)?;
         let [config, logging, log] = ["server.properties", "log4j2.properties", "kafka.log"]
             .map(|name| setup.data.with_file_name(name));
         fs::write(&logging, LOGGING)?;
-        let extra = String::from_iter(settings.iter().map(|(key, value)| format!("{key}={value}\n")));
         let (address, data) = (setup.kafka, setup.data.display());
-        let (listeners, tls) = (tls.kafka_listeners(setup), tls.kafka_settings(setup));
+        let listeners = format!("PLAINTEXT://{address}");
         let roles = match setup.control == controller {
             true => {
                 format!("process.roles=broker,controller\nlisteners={listeners},CONTROLLER://{controller}")
@@ -55,7 +46,7 @@ impl Kafka {
         fs::write(
             &config,
             format!(
-                "{SETTINGS}{extra}{tls}{roles}\nnode.id={node}\ncontroller.quorum.voters=1@{controller}\nlog.dirs={data}\n"
+                "{SETTINGS}{roles}\nnode.id={node}\ncontroller.quorum.voters=1@{controller}\nlog.dirs={data}\n"
             ),
         )?;
         format_storage(lib, &config)?;

@@ -12,10 +12,9 @@ use tempfile::TempDir;
 
 use super::chart::number;
 use super::render::markdown_table;
-use super::tls::Tls;
 use super::{CompareArgs, usage};
 use crate::host::Host;
-use crate::kafka_load::admin::Topic;
+use crate::kafka_load::admin::{Admin, Topic};
 use crate::kafka_load::measurement::KEEPS_UP;
 use crate::kafka_load::plan::{Plan, Producers};
 use crate::subject::Outcome;
@@ -142,9 +141,7 @@ impl Trial {
             .config("log.journal.bytes", "67108864");
         let broker = adapt(setup).start();
         let trial = Trial {
-            topic: Tls::Off
-                .admin(&broker.setup, false)
-                .create("keyed", PARTITIONS, 1, &[])?,
+            topic: Admin::plaintext(broker.setup.kafka).create("keyed", PARTITIONS, 1, &[])?,
             broker,
             cores,
             length: Duration::try_from_secs_f64(args.seconds)?,

@@ -44,7 +44,7 @@ impl<'a> Runner<'a> {
                 System::Ringfence => (args.clone(), args.jvm_warm_up / 5.0),
                 _ => (args.clone(), args.jvm_warm_up * f64::from(replicas)),
             };
-            let mut cluster = Cluster::start(&options, system.is_kafka(), replicas, None)?;
+            let mut cluster = Cluster::start(&options, system.is_kafka(), replicas)?;
             warm_up(
                 &mut cluster,
                 system.is_kafka(),

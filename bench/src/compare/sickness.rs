@@ -99,7 +99,7 @@ pub(super) fn run(args: &CompareArgs, rows: &[Row]) -> Outcome<()> {
         host: Host::of(&args.data_dir),
         figures: Vec::new(),
     };
-    let cluster = Cluster::start(args, false, BROKERS, None)?;
+    let cluster = Cluster::start(args, false, BROKERS)?;
     for row in Row::value_variants()
         .iter()
         .filter(|row| rows.is_empty() || rows.contains(row))

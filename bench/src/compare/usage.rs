@@ -104,10 +104,6 @@ pub(super) fn during<T>(pids: &[u32], work: impl FnOnce() -> T) -> io::Result<(T
     ))
 }
 
-pub(super) fn rss_bytes(pid: u32) -> io::Result<u64> {
-    Ok(field(pid, "status", "VmRSS:")? << 10)
-}
-
 pub(super) fn written_bytes(pid: u32) -> io::Result<u64> {
     field(pid, "io", "write_bytes:")
 }

@@ -6,13 +6,12 @@ use std::time::{Duration, Instant};
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::MetadataResponseBroker;
 use kafka_protocol::messages::{
-    ApiKey, CreateTopicsRequest, DeleteTopicsRequest, IncrementalAlterConfigsRequest, InitProducerIdRequest,
-    ListOffsetsRequest, MetadataRequest, MetadataResponse,
+    ApiKey, CreateTopicsRequest, DeleteTopicsRequest, InitProducerIdRequest, ListOffsetsRequest,
+    MetadataRequest, MetadataResponse,
 };
 use kafka_protocol::protocol::Request;
 use ringfence_client::Credentials;
@@ -23,7 +22,6 @@ use super::stream::{Stream, TIMEOUT};
 use super::versions;
 use crate::{host, interrupt};
 
-pub(crate) const TOPIC_RESOURCE: i8 = 2;
 pub(crate) const TEMPORARY_PREFIX: &str = "load-";
 pub(crate) const TIMEOUT_MS: i32 = TIMEOUT.as_millis() as i32;
 
@@ -65,6 +63,10 @@ impl Topic {
 pub(crate) struct Admin(pub(crate) Endpoint);
 
 impl Admin {
+    pub(crate) fn plaintext(address: std::net::SocketAddr) -> Admin {
+        Admin(Endpoint::new(address, Default::default()))
+    }
+
     pub(crate) fn new(address: &str) -> io::Result<Admin> {
         Endpoint::resolve(address, Credentials::process_default()).map(Admin)
     }
@@ -173,30 +175,6 @@ impl Admin {
             }
         }
         retry(|| self.existing(name))
-    }
-
-    /// Sets these settings of a topic, and keeps its others.
-    pub(crate) fn alter(&self, name: &str, configs: &[(&str, &str)]) -> io::Result<()> {
-        let configs = configs.iter().map(|(key, value)| {
-            AlterableConfig::default()
-                .with_name(text(key))
-                .with_value(Some(text(value)))
-        });
-        let resource = AlterConfigsResource::default()
-            .with_resource_type(TOPIC_RESOURCE)
-            .with_resource_name(text(name))
-            .with_configs(configs.collect());
-        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-        self.call(1, &request)?
-            .responses
-            .into_iter()
-            .try_for_each(|result| {
-                let reason = result.error_message.unwrap_or_default();
-                check(
-                    &format!("cannot alter topic '{name}' ({reason})"),
-                    result.error_code,
-                )
-            })
     }
 
     pub(crate) fn delete(&self, name: &str) -> io::Result<()> {

@@ -40,11 +40,6 @@ impl Endpoint {
         found.ok_or_else(|| io::Error::other(format!("cannot resolve {text:?}; expected HOST:PORT")))
     }
 
-    /// A blocking connection, after the handshake and the login.
-    pub(crate) fn connect(&self) -> io::Result<Transport> {
-        Ok(self.connect_until()?.0)
-    }
-
     /// Also returns when to renew the login.
     pub(super) fn connect_until(&self) -> io::Result<(Transport, Option<Instant>)> {
         let failed =

@@ -150,19 +150,6 @@ impl Plan<'_> {
     }
 }
 
-/// Produces at the rate of `producers` until `is_done`. Returns when each request was due, and its latency.
-pub(crate) fn produce_until(
-    topic: &Topic,
-    producers: Producers,
-    is_done: impl Fn() -> bool,
-) -> io::Result<Vec<(Instant, Duration)>> {
-    let _timers = PreciseTimers::enable();
-    let now = Instant::now();
-    Sender::connect(topic, producers, 1, false)?
-        .remove(0)
-        .run_until(&(now..now + UNLIMITED), is_done)
-}
-
 /// Matching by offset afterwards keeps timestamps, and so a new checksum, out of every batch.
 fn end_to_end(due: Timeline, arrived: &Timeline) -> Latencies {
     let due: HashMap<_, _> = due.into_iter().collect();

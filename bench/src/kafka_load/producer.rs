@@ -206,35 +206,6 @@ impl Sender {
         Ok((result, self.timeline.unwrap_or_default()))
     }
 
-    /// Requests that are due when `is_done` are still sent, or a stall at the end would go unseen.
-    pub(super) fn run_until(
-        mut self,
-        window: &Range<Instant>,
-        is_done: impl Fn() -> bool,
-    ) -> io::Result<Vec<(Instant, Duration)>> {
-        self.requests = Some(Vec::new());
-        let mut end = window.end;
-        while self.next_due < end {
-            if is_done() {
-                end = end.min(Instant::now());
-            }
-            self.send_due()?;
-            self.receive(
-                if self.slots.is_empty() {
-                    window.end
-                } else {
-                    self.next_due
-                },
-                window,
-            )?;
-        }
-        while self.is_waiting() {
-            self.receive(window.end, window)?;
-        }
-        check("Produce", self.last_error)?;
-        Ok(self.requests.unwrap_or_default())
-    }
-
     fn is_waiting(&self) -> bool {
         self.slots.len() < self.connections.len() * self.options.in_flight
     }

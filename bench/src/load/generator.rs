@@ -18,7 +18,6 @@ use thiserror::Error;
 use super::schedule::{Length, Pace, Schedule};
 use super::wire::{Answer, Wire};
 use crate::latency::Latencies;
-use crate::timers::PreciseTimers;
 
 /// A refused batch is sent again this much later.
 const RETRY_AFTER: Duration = Duration::from_millis(1);
@@ -31,66 +30,53 @@ const STALLED: Duration = Duration::from_secs(60);
 
 /// What to send.
 #[derive(Debug, Clone)]
-pub struct Load {
+pub(crate) struct Load {
     /// Native address of the broker.
-    pub address: SocketAddr,
+    pub(crate) address: SocketAddr,
     /// Partitions and their shards; every producer goes through all of them in turn.
-    pub targets: Vec<(PartitionId, ShardId)>,
+    pub(crate) targets: Vec<(PartitionId, ShardId)>,
     /// Producers, each with a connection to every shard it needs.
-    pub producers: usize,
+    pub(crate) producers: usize,
     /// When batches leave.
-    pub pace: Pace,
+    pub(crate) pace: Pace,
     /// When the run is over.
-    pub length: Length,
+    pub(crate) length: Length,
     /// Acknowledgement asked for.
-    pub acks: Acks,
+    pub(crate) acks: Acks,
     /// The batch, as often as needed.
-    pub batch: BufSlice,
-    /// Whether to keep every acknowledgement's moment, for figures about parts of a run.
-    pub timeline: bool,
+    pub(crate) batch: BufSlice,
     /// Whether `address` is that of the Kafka listener.
-    pub kafka: bool,
-}
-
-/// One acknowledgement of a run.
-#[derive(Debug, Clone, Copy)]
-pub struct Ack {
-    /// When it arrived, since the start of the run.
-    pub at: Duration,
-    /// How long it took.
-    pub latency: Duration,
+    pub(crate) kafka: bool,
 }
 
 /// What came of it.
 #[derive(Debug, Clone)]
-pub struct Sent {
+pub(crate) struct Sent {
     /// Acknowledged batches (sent ones with `acks=0`).
-    pub batches: u64,
+    pub(crate) batches: u64,
     /// Bytes of them.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// Batches refused with a retriable error and sent again.
-    pub retries: u64,
+    pub(crate) retries: u64,
     /// From the first due batch to the last answer.
-    pub elapsed: Duration,
+    pub(crate) elapsed: Duration,
     /// From due time (or sending, in a window) to acknowledgement.
-    pub latencies: Latencies,
+    pub(crate) latencies: Latencies,
     /// When the run began.
-    pub start: Instant,
-    /// Every acknowledgement, when asked for.
-    pub timeline: Vec<Ack>,
+    pub(crate) start: Instant,
 }
 
 impl Sent {
     /// Bytes per second / 10^6.
     #[must_use]
-    pub fn mb_per_s(&self) -> f64 {
+    pub(crate) fn mb_per_s(&self) -> f64 {
         self.bytes as f64 / self.elapsed.as_secs_f64() / 1e6
     }
 }
 
 /// Why a load ended early.
 #[derive(Debug, Error)]
-pub enum LoadError {
+pub(crate) enum LoadError {
     #[error("a connection of the load failed: {0}")]
     Connection(#[from] io::Error),
     #[error("the broker refused a batch for good: {0}")]
@@ -117,15 +103,6 @@ pub(super) struct Generator<'a> {
     wires: Vec<Wire>,
     retries: VecDeque<Retry>,
     sent: Sent,
-}
-
-/// Runs a load to its end.
-///
-/// # Errors
-/// See [`LoadError`].
-pub fn run(load: &Load) -> Result<Sent, LoadError> {
-    let _timers = PreciseTimers::enable();
-    Generator::connect(load)?.run(Instant::now(), Duration::ZERO)
 }
 
 impl Generator<'_> {
@@ -162,7 +139,6 @@ impl Generator<'_> {
                 elapsed: Duration::ZERO,
                 latencies: Latencies::new(),
                 start: Instant::now(),
-                timeline: Vec::new(),
             },
         })
     }
@@ -309,11 +285,5 @@ impl Generator<'_> {
         self.sent.batches += 1;
         self.sent.bytes += bytes;
         self.sent.latencies.record(now.saturating_duration_since(since));
-        if self.load.timeline {
-            self.sent.timeline.push(Ack {
-                at: now - self.sent.start,
-                latency: now.saturating_duration_since(since),
-            });
-        }
     }
 }

@@ -60,6 +60,5 @@ fn sum(mut total: Sent, other: Sent) -> Sent {
     total.retries += other.retries;
     total.elapsed = total.elapsed.max(other.elapsed);
     total.latencies.add(&other.latencies);
-    total.timeline.extend(other.timeline);
     total
 }

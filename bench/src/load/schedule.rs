@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 /// How batches follow each other.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Pace {
+pub(crate) enum Pace {
     /// So many batches per second, evenly, whatever the broker does; latency counts from the due time.
     PerSecond(f64),
     /// Always this many in flight per connection; latency counts from sending.
@@ -13,7 +13,7 @@ pub enum Pace {
 
 /// When a run is over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Length {
+pub(crate) enum Length {
     /// After so many bytes of batches.
     Bytes(u64),
     /// After so long.
@@ -22,7 +22,7 @@ pub enum Length {
 
 /// Hands out the batches of a run, one after the other.
 #[derive(Debug)]
-pub struct Schedule {
+pub(crate) struct Schedule {
     start: Instant,
     delay: Duration,
     interval: Option<Duration>,
@@ -34,7 +34,7 @@ pub struct Schedule {
 impl Schedule {
     /// A run that begins at `start`.
     #[must_use]
-    pub fn new(pace: Pace, length: Length, batch_bytes: u64, start: Instant) -> Schedule {
+    pub(crate) fn new(pace: Pace, length: Length, batch_bytes: u64, start: Instant) -> Schedule {
         let interval = match pace {
             Pace::PerSecond(rate) => Some(Duration::from_secs_f64(1.0 / rate)),
             Pace::Window(_) => None,
@@ -56,7 +56,7 @@ impl Schedule {
     }
 
     /// The next batch, when it is due by `now`: its number and the moment it should leave.
-    pub fn next(&mut self, now: Instant) -> Option<(u64, Instant)> {
+    pub(crate) fn next(&mut self, now: Instant) -> Option<(u64, Instant)> {
         let due = self.due().unwrap_or(now);
         if due > now || self.finished(now) {
             return None;
@@ -68,14 +68,14 @@ impl Schedule {
 
     /// When the next batch is due; `None` when a window, not the time, decides.
     #[must_use]
-    pub fn due(&self) -> Option<Instant> {
+    pub(crate) fn due(&self) -> Option<Instant> {
         let interval = self.interval?;
         Some(self.start + self.delay + interval.mul_f64(self.issued as f64))
     }
 
     /// Whether nothing more will be issued.
     #[must_use]
-    pub fn finished(&self, now: Instant) -> bool {
+    pub(crate) fn finished(&self, now: Instant) -> bool {
         match self.length {
             Length::Bytes(bytes) => self.issued * self.batch_bytes >= bytes,
             Length::Time(time) => now >= self.start + time,

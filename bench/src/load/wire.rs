@@ -25,27 +25,27 @@ const TIMEOUT_MS: u32 = 60_000;
 
 /// A batch sent and not answered yet.
 #[derive(Debug, Clone, Copy)]
-pub struct Pending {
+pub(crate) struct Pending {
     /// Correlation of its request.
-    pub correlation: u64,
+    pub(crate) correlation: u64,
     /// Where it goes: index into the load's targets.
-    pub target: usize,
+    pub(crate) target: usize,
     /// The moment its latency counts from.
-    pub since: Instant,
+    pub(crate) since: Instant,
 }
 
 /// What became of a batch.
 #[derive(Debug, Clone, Copy)]
-pub struct Answer {
+pub(crate) struct Answer {
     /// The batch.
-    pub pending: Pending,
+    pub(crate) pending: Pending,
     /// Why it was refused.
-    pub error: Option<WireError>,
+    pub(crate) error: Option<WireError>,
 }
 
 /// A connection to one shard.
 #[derive(Debug)]
-pub struct Wire {
+pub(crate) struct Wire {
     stream: TcpStream,
     acks: Acks,
     correlation: u64,
@@ -65,7 +65,7 @@ impl Wire {
     ///
     /// # Errors
     /// When the broker does not answer the Hello.
-    pub fn connect(address: SocketAddr, shard: ShardId, acks: Acks) -> io::Result<Wire> {
+    pub(crate) fn connect(address: SocketAddr, shard: ShardId, acks: Acks) -> io::Result<Wire> {
         let mut stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(Duration::from_secs(10)))?;
@@ -95,7 +95,7 @@ impl Wire {
     ///
     /// # Errors
     /// When nobody listens.
-    pub fn kafka(address: SocketAddr, acks: Acks) -> io::Result<Wire> {
+    pub(crate) fn kafka(address: SocketAddr, acks: Acks) -> io::Result<Wire> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         Wire::of(stream, acks, true)
@@ -117,12 +117,12 @@ impl Wire {
 
     /// Batches without an answer.
     #[must_use]
-    pub fn in_flight(&self) -> usize {
+    pub(crate) fn in_flight(&self) -> usize {
         self.pending.len()
     }
 
     /// The socket, and what is waited for on it.
-    pub fn interest(&self) -> PollFd<'_> {
+    pub(crate) fn interest(&self) -> PollFd<'_> {
         let flags = match self.out.is_empty() {
             true => PollFlags::IN,
             false => PollFlags::IN | PollFlags::OUT,
@@ -132,20 +132,20 @@ impl Wire {
 
     /// Frames not handed to the kernel yet.
     #[must_use]
-    pub fn unsent(&self) -> usize {
+    pub(crate) fn unsent(&self) -> usize {
         self.out.len()
     }
 
     /// Whether the oldest batch waits longer than `limit`.
     #[must_use]
-    pub fn stalled(&self, now: Instant, limit: Duration) -> bool {
+    pub(crate) fn stalled(&self, now: Instant, limit: Duration) -> bool {
         self.pending
             .front()
             .is_some_and(|oldest| now > oldest.since + limit)
     }
 
     /// Queues a batch for `partition`, which is number `target` of the load's targets.
-    pub fn push(&mut self, target: usize, partition: PartitionId, records: &BufSlice, since: Instant) {
+    pub(crate) fn push(&mut self, target: usize, partition: PartitionId, records: &BufSlice, since: Instant) {
         self.out.push_back(match self.kafka {
             true => self.kafka_frame(partition, records),
             false => self.native_frame(partition, records),
@@ -198,7 +198,7 @@ impl Wire {
     ///
     /// # Errors
     /// When the connection is gone.
-    pub fn flush(&mut self) -> io::Result<()> {
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
         while !self.out.is_empty() {
             let mut slices = Vec::with_capacity(16);
             let mut skip = self.sent;
@@ -236,7 +236,7 @@ impl Wire {
     ///
     /// # Errors
     /// When the connection is gone or the broker answers something else.
-    pub fn poll(&mut self, scratch: &mut [u8], answers: &mut Vec<Answer>) -> io::Result<()> {
+    pub(crate) fn poll(&mut self, scratch: &mut [u8], answers: &mut Vec<Answer>) -> io::Result<()> {
         match self.stream.read(scratch) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(count) => self.input.extend_from_slice(&scratch[..count]),

@@ -9,7 +9,7 @@ use super::record::{Foreign, Label};
 
 /// Who read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Reader {
+pub(crate) enum Reader {
     /// A consumer that followed the log during the load.
     Live(u32),
     /// The read of everything at the end.
@@ -18,18 +18,18 @@ pub enum Reader {
 
 /// The identity and sequence under which the broker stored a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Identity {
+pub(crate) struct Identity {
     /// Producer id; -1 for none.
-    pub id: i64,
+    pub(crate) id: i64,
     /// Producer epoch.
-    pub epoch: i16,
+    pub(crate) epoch: i16,
     /// Sequence of the record, not of its batch.
-    pub sequence: i32,
+    pub(crate) sequence: i32,
 }
 
 /// What a reader found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Found {
+pub(crate) enum Found {
     /// A record of this run; its partition is the one read.
     Ours {
         producer: u32,
@@ -43,7 +43,7 @@ pub enum Found {
 
 /// A line of a history.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event {
+pub(crate) enum Event {
     /// A record is handed to the client library.
     Sent { at: u64, label: Label, digest: u32 },
     /// The producer was told that it is stored; `latency` in microseconds.
@@ -97,7 +97,7 @@ fn one_line(text: &str) -> String {
 impl Event {
     /// When it was written down, microseconds since the start.
     #[must_use]
-    pub fn at(&self) -> u64 {
+    pub(crate) fn at(&self) -> u64 {
         match self {
             Event::Sent { at, .. }
             | Event::Acked { at, .. }
@@ -113,7 +113,7 @@ impl Event {
 
     /// The line of the file, without its newline.
     #[must_use]
-    pub fn line(&self) -> String {
+    pub(crate) fn line(&self) -> String {
         let at = self.at();
         match self {
             Event::Sent { label, digest, .. } => format!("S {at} {} {digest:08x}", fields(*label)),
@@ -156,7 +156,7 @@ impl Event {
 
     /// Reads a line back; `None` when it is malformed.
     #[must_use]
-    pub fn parse(line: &str) -> Option<Event> {
+    pub(crate) fn parse(line: &str) -> Option<Event> {
         let mut fields = Fields(line);
         let kind = fields.word()?;
         let at = fields.number()?;

@@ -20,36 +20,36 @@ const MAGIC: &str = "ringfence-torture 1 ";
 const LONGEST_LINE: u64 = 64 << 10;
 
 /// Largest numbers of partitions and producers taken from a file.
-pub const MOST: u32 = 100_000;
+pub(crate) const MOST: u32 = 100_000;
 
 /// What a run was.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Header {
+pub(crate) struct Header {
     /// Random number in every record of the run.
-    pub run: u64,
+    pub(crate) run: u64,
     /// Seed of the load's choices.
-    pub seed: u64,
+    pub(crate) seed: u64,
     /// When it began, microseconds since 1970.
-    pub started_us: u64,
+    pub(crate) started_us: u64,
     /// Addresses of the brokers.
-    pub bootstrap: Vec<String>,
+    pub(crate) bootstrap: Vec<String>,
     /// The topic.
-    pub topic: String,
+    pub(crate) topic: String,
     /// Its id, 32 hexadecimal digits.
-    pub topic_id: String,
+    pub(crate) topic_id: String,
     /// Its settings.
-    pub topic_config: Vec<String>,
+    pub(crate) topic_config: Vec<String>,
     /// Its partitions.
-    pub partitions: u32,
+    pub(crate) partitions: u32,
     /// Producers, each of all partitions.
-    pub producers: u32,
+    pub(crate) producers: u32,
     /// Consumers that follow all partitions.
-    pub consumers: u32,
+    pub(crate) consumers: u32,
 }
 
 /// Why a history cannot be read or written.
 #[derive(Debug, Error)]
-pub enum HistoryError {
+pub(crate) enum HistoryError {
     /// The file cannot be read or written.
     #[error("history {path}: {cause}")]
     Io { path: String, cause: io::Error },
@@ -71,7 +71,7 @@ fn failed(path: &Path, cause: io::Error) -> HistoryError {
 
 /// A history being written.
 #[derive(Debug)]
-pub struct History<W: Write> {
+pub(crate) struct History<W: Write> {
     out: W,
     crc: Hasher,
     lines: u64,
@@ -82,7 +82,7 @@ impl History<BufWriter<File>> {
     ///
     /// # Errors
     /// When the file is there already or cannot be written.
-    pub fn create(path: &Path, header: &Header) -> Result<Self, HistoryError> {
+    pub(crate) fn create(path: &Path, header: &Header) -> Result<Self, HistoryError> {
         let file = File::create_new(path).map_err(|cause| failed(path, cause))?;
         History::begin(BufWriter::with_capacity(1 << 20, file), header).map_err(|cause| failed(path, cause))
     }
@@ -93,7 +93,7 @@ impl<W: Write> History<W> {
     ///
     /// # Errors
     /// When it cannot be written.
-    pub fn begin(out: W, header: &Header) -> io::Result<History<W>> {
+    pub(crate) fn begin(out: W, header: &Header) -> io::Result<History<W>> {
         let mut history = History {
             out,
             crc: Hasher::new(),
@@ -108,7 +108,7 @@ impl<W: Write> History<W> {
     ///
     /// # Errors
     /// When it cannot be written.
-    pub fn push(&mut self, event: &Event) -> io::Result<()> {
+    pub(crate) fn push(&mut self, event: &Event) -> io::Result<()> {
         self.write(&event.line())
     }
 
@@ -125,7 +125,7 @@ impl<W: Write> History<W> {
     ///
     /// # Errors
     /// When it cannot be written.
-    pub fn flush(&mut self) -> io::Result<()> {
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
         self.out.flush()
     }
 
@@ -133,7 +133,7 @@ impl<W: Write> History<W> {
     ///
     /// # Errors
     /// When it cannot be written.
-    pub fn end(mut self) -> io::Result<W> {
+    pub(crate) fn end(mut self) -> io::Result<W> {
         let crc = self.crc.finalize();
         writeln!(self.out, "Z {} {crc:08x}", self.lines)?;
         self.out.flush()?;
@@ -143,18 +143,18 @@ impl<W: Write> History<W> {
 
 /// What a scan saw beside the events.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Scanned {
+pub(crate) struct Scanned {
     /// The run.
-    pub header: Header,
+    pub(crate) header: Header,
     /// Whether the last line is there; else the run was killed or the file cut.
-    pub whole: bool,
+    pub(crate) whole: bool,
 }
 
 /// Goes through a history once: calls `each` with the number of every line (the header is line 1) and its event.
 ///
 /// # Errors
 /// When it cannot be read, is none, or has a malformed line; or what `each` says about a line.
-pub fn scan(
+pub(crate) fn scan(
     path: &Path,
     mut each: impl FnMut(&Header, u64, Event) -> Result<(), String>,
 ) -> Result<Scanned, HistoryError> {

@@ -18,7 +18,7 @@ use super::record::{Foreign, Label};
 use super::violation::{Kind, Violations};
 
 /// What a record takes while its partition is judged.
-pub const BYTES_PER_RECORD: u64 = (size_of::<Sent>() + size_of::<Slot>()) as u64;
+pub(crate) const BYTES_PER_RECORD: u64 = (size_of::<Sent>() + size_of::<Slot>()) as u64;
 
 /// An offset and the line that tells it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,18 +97,18 @@ struct Partition {
 
 /// What came of judging.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Verdict {
+pub(crate) struct Verdict {
     /// Broken promises.
-    pub violations: Violations,
+    pub(crate) violations: Violations,
     /// Records with an unknown fate that are stored.
-    pub unknown_stored: u64,
+    pub(crate) unknown_stored: u64,
     /// Partitions whose final read is not in the history, so that losses cannot be told.
-    pub unread: Vec<u32>,
+    pub(crate) unread: Vec<u32>,
 }
 
 impl Verdict {
     /// Adds the verdict on other partitions.
-    pub fn add(&mut self, other: Verdict) {
+    pub(crate) fn add(&mut self, other: Verdict) {
         self.violations.add_all(other.violations);
         self.unknown_stored += other.unknown_stored;
         self.unread.extend(other.unread);
@@ -118,7 +118,7 @@ impl Verdict {
 
 /// Judges the partitions it is given, one event after the other.
 #[derive(Debug)]
-pub struct Judge {
+pub(crate) struct Judge {
     /// By number; `None` for those of others.
     partitions: Vec<Option<Partition>>,
     violations: Violations,
@@ -127,7 +127,7 @@ pub struct Judge {
 impl Judge {
     /// A judge of the partitions for which `mine` is true.
     #[must_use]
-    pub fn new(partitions: u32, producers: u32, mine: impl Fn(u32) -> bool) -> Judge {
+    pub(crate) fn new(partitions: u32, producers: u32, mine: impl Fn(u32) -> bool) -> Judge {
         let partition = |index| {
             mine(index).then(|| Partition {
                 index,
@@ -154,7 +154,7 @@ impl Judge {
     ///
     /// # Errors
     /// When no run of torture writes such a line here; the history is then no evidence.
-    pub fn take(&mut self, line: u64, event: &Event) -> Result<(), String> {
+    pub(crate) fn take(&mut self, line: u64, event: &Event) -> Result<(), String> {
         let index = match event {
             Event::Sent { label, .. } | Event::Acked { label, .. } | Event::Unknown { label, .. } => {
                 label.partition
@@ -198,7 +198,7 @@ impl Judge {
 
     /// The verdict, when the history is at its end.
     #[must_use]
-    pub fn finish(mut self) -> Verdict {
+    pub(crate) fn finish(mut self) -> Verdict {
         let mut verdict = Verdict::default();
         for partition in self.partitions.into_iter().flatten() {
             verdict.unknown_stored += partition.unknown_stored();

@@ -11,22 +11,22 @@ const MAGIC: &[u8; 4] = b"RFtt";
 const CRC_AT: usize = 28;
 
 /// Bytes of the smallest value.
-pub const SMALLEST: usize = 32;
+pub(crate) const SMALLEST: usize = 32;
 
 /// What a record says about itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Label {
+pub(crate) struct Label {
     /// Number of the producer.
-    pub producer: u32,
+    pub(crate) producer: u32,
     /// Partition it was sent to.
-    pub partition: u32,
+    pub(crate) partition: u32,
     /// How many records this producer had sent to this partition before.
-    pub number: u64,
+    pub(crate) number: u64,
 }
 
 /// Why a record is none of this run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Foreign {
+pub(crate) enum Foreign {
     /// It does not look like a record of any run.
     Format,
     /// It looks like one, but its checksum does not fit.
@@ -39,17 +39,17 @@ pub enum Foreign {
 
 /// A small generator of pseudo-random numbers (splitmix64); the same seed gives the same row.
 #[derive(Debug, Clone)]
-pub struct Dice(u64);
+pub(crate) struct Dice(u64);
 
 impl Dice {
     /// A generator with this seed.
     #[must_use]
-    pub fn new(seed: u64) -> Dice {
+    pub(crate) fn new(seed: u64) -> Dice {
         Dice(seed)
     }
 
     /// The next number.
-    pub fn roll(&mut self) -> u64 {
+    pub(crate) fn roll(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -58,14 +58,14 @@ impl Dice {
     }
 
     /// A number below `limit` (at least 1).
-    pub fn below(&mut self, limit: u64) -> u64 {
+    pub(crate) fn below(&mut self, limit: u64) -> u64 {
         self.roll() % limit.max(1)
     }
 }
 
 /// The key of a record.
 #[must_use]
-pub fn key(label: Label) -> [u8; 12] {
+pub(crate) fn key(label: Label) -> [u8; 12] {
     let mut key = [0; 12];
     key[..4].copy_from_slice(&label.producer.to_le_bytes());
     key[4..].copy_from_slice(&label.number.to_le_bytes());
@@ -74,7 +74,7 @@ pub fn key(label: Label) -> [u8; 12] {
 
 /// The value of a record: from [`SMALLEST`] to `largest` bytes, always the same ones for the same arguments.
 #[must_use]
-pub fn value(run: u64, label: Label, largest: usize) -> Vec<u8> {
+pub(crate) fn value(run: u64, label: Label, largest: usize) -> Vec<u8> {
     let mut dice = Dice::new(run ^ label.number.rotate_left(20) ^ u64::from(label.producer).rotate_left(48));
     dice.0 ^= u64::from(label.partition).rotate_left(34);
     let room = largest.saturating_sub(SMALLEST) as u64;
@@ -106,7 +106,7 @@ fn checksum(key: &[u8], value: &[u8]) -> u32 {
 
 /// A fingerprint of all bytes of a record, for the history. Null counts as empty.
 #[must_use]
-pub fn digest(key: Option<&[u8]>, value: Option<&[u8]>) -> u32 {
+pub(crate) fn digest(key: Option<&[u8]>, value: Option<&[u8]>) -> u32 {
     let mut hasher = Hasher::new();
     for part in [key, value] {
         let part = part.unwrap_or_default();
@@ -120,7 +120,12 @@ pub fn digest(key: Option<&[u8]>, value: Option<&[u8]>) -> u32 {
 ///
 /// # Errors
 /// When it is none of this run; see [`Foreign`].
-pub fn label(run: u64, partition: u32, key: Option<&[u8]>, value: Option<&[u8]>) -> Result<Label, Foreign> {
+pub(crate) fn label(
+    run: u64,
+    partition: u32,
+    key: Option<&[u8]>,
+    value: Option<&[u8]>,
+) -> Result<Label, Foreign> {
     let (key, value) = (key.unwrap_or_default(), value.unwrap_or_default());
     if value.len() < SMALLEST || !value.starts_with(MAGIC) {
         return Err(Foreign::Format);

@@ -27,7 +27,7 @@ const SHOWN: usize = 20;
 /// How a run ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Ending {
+pub(crate) enum Ending {
     /// Everything was read back and every promise held.
     Passed,
     /// A promise is broken.
@@ -41,7 +41,7 @@ pub enum Ending {
 impl Ending {
     /// The exit status of the command.
     #[must_use]
-    pub fn status(self) -> u8 {
+    pub(crate) fn status(self) -> u8 {
         match self {
             Ending::Passed => 0,
             Ending::Incomplete => 1,
@@ -60,66 +60,66 @@ impl From<Ending> for ExitCode {
 
 /// A line of the history.
 #[derive(Debug, Clone, Serialize)]
-pub struct Quote {
+pub(crate) struct Quote {
     /// Its number; the header is line 1.
-    pub line: u64,
+    pub(crate) line: u64,
     /// As it stands in the file.
-    pub raw: String,
+    pub(crate) raw: String,
     /// In words.
-    pub text: String,
+    pub(crate) text: String,
 }
 
 /// A broken promise.
 #[derive(Debug, Clone, Serialize)]
-pub struct Case {
-    pub kind: &'static str,
-    pub meaning: &'static str,
+pub(crate) struct Case {
+    pub(crate) kind: &'static str,
+    pub(crate) meaning: &'static str,
     /// How many there are.
-    pub cases: u64,
-    pub partition: u32,
+    pub(crate) cases: u64,
+    pub(crate) partition: u32,
     /// The one with the shortest proof, in words.
-    pub what: String,
+    pub(crate) what: String,
     /// The lines that prove it, and the marks between them.
-    pub excerpt: Vec<Quote>,
+    pub(crate) excerpt: Vec<Quote>,
 }
 
 /// What happened after a mark.
 #[derive(Debug, Clone, Serialize)]
-pub struct Fault {
-    pub at_s: f64,
-    pub text: String,
+pub(crate) struct Fault {
+    pub(crate) at_s: f64,
+    pub(crate) text: String,
     /// Longest time without any acknowledgement. One that contains the mark counts whole, one that begins after it up to
     /// the next mark.
-    pub silence_ms: f64,
+    pub(crate) silence_ms: f64,
     /// The same for the partition that has the longest.
-    pub partition_silence_ms: f64,
-    pub partition: u32,
+    pub(crate) partition_silence_ms: f64,
+    pub(crate) partition: u32,
 }
 
 /// The whole report.
 #[derive(Debug, Clone, Serialize)]
-pub struct Report {
-    pub outcome: Ending,
+pub(crate) struct Report {
+    pub(crate) outcome: Ending,
     /// The file that proves it.
-    pub history: String,
-    pub run: Header,
+    pub(crate) history: String,
+    pub(crate) run: Header,
     /// Length of the load.
-    pub seconds: f64,
-    pub sent: u64,
-    pub acknowledged: u64,
+    pub(crate) seconds: f64,
+    pub(crate) sent: u64,
+    pub(crate) acknowledged: u64,
     /// The producer was told of a failure, or nothing; stored or not.
-    pub unknown: u64,
-    pub unknown_stored: u64,
+    pub(crate) unknown: u64,
+    pub(crate) unknown_stored: u64,
     /// What producers were told of unknown records, and how often. Of those not counted here nothing was told.
-    pub reasons: BTreeMap<String, u64>,
-    pub live_reads: u64,
-    pub final_reads: u64,
-    pub latency: Percentiles,
+    pub(crate) reasons: BTreeMap<String, u64>,
+    pub(crate) live_reads: u64,
+    pub(crate) final_reads: u64,
+    pub(crate) latency: Percentiles,
     /// The first is the start.
-    pub faults: Vec<Fault>,
-    pub violations: Vec<Case>,
+    pub(crate) faults: Vec<Fault>,
+    pub(crate) violations: Vec<Case>,
     /// What kept the run from being finished.
-    pub problems: Vec<String>,
+    pub(crate) problems: Vec<String>,
 }
 
 /// The report on either workload.
@@ -146,14 +146,6 @@ impl FullReport {
         more.extend(self.recovery.as_ref().map(Recovery::text));
         self.common.text_with(&more)
     }
-}
-
-/// Judges the history in a file.
-///
-/// # Errors
-/// When it cannot be read or is no history.
-pub fn of(path: &Path) -> Result<Report, HistoryError> {
-    check(path).map(|report| report.common)
 }
 
 pub(super) fn check(path: &Path) -> Result<FullReport, HistoryError> {
@@ -343,18 +335,6 @@ fn fault(mark: Mark) -> Fault {
 }
 
 impl Report {
-    /// For programs.
-    #[must_use]
-    pub fn json(&self) -> String {
-        serde_json::to_string_pretty(self).expect("numbers and strings can always be written as JSON")
-    }
-
-    /// For people.
-    #[must_use]
-    pub fn text(&self) -> String {
-        self.text_with("")
-    }
-
     /// `more` follows the counts of records.
     fn text_with(&self, more: &str) -> String {
         let run = &self.run;

@@ -8,20 +8,20 @@ use crate::latency::Latencies;
 
 /// A mark, or the start of the run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mark {
+pub(crate) struct Mark {
     /// Microseconds since the start.
-    pub at: u64,
+    pub(crate) at: u64,
     /// Line of the history; 1 for the start.
-    pub line: u64,
+    pub(crate) line: u64,
     /// What was done.
-    pub text: String,
+    pub(crate) text: String,
     /// Longest time without an acknowledgement, in microseconds. One that contains the mark counts whole, one that
     /// begins after it up to the next mark.
-    pub silence: u64,
+    pub(crate) silence: u64,
     /// The same in the partition that has the longest.
-    pub partition_silence: u64,
+    pub(crate) partition_silence: u64,
     /// That partition.
-    pub partition: u32,
+    pub(crate) partition: u32,
 }
 
 impl Mark {
@@ -38,24 +38,24 @@ impl Mark {
 
 /// What a first look at a history tells: enough to judge it in bounded memory.
 #[derive(Debug, Clone, Default)]
-pub struct Survey {
+pub(crate) struct Survey {
     /// Records sent, by partition.
-    pub sent: Vec<u64>,
+    pub(crate) sent: Vec<u64>,
     /// The start and every mark, by time.
-    pub marks: Vec<Mark>,
+    pub(crate) marks: Vec<Mark>,
     /// Texts of notes that begin with `problem: `, without that.
-    pub problems: Vec<String>,
+    pub(crate) problems: Vec<String>,
     /// When the load ended: the last fate told, or the moment it was stopped.
-    pub ended: u64,
+    pub(crate) ended: u64,
 }
 
 /// Begins the text of a note about something that keeps the run from proving anything.
-pub const PROBLEM: &str = "problem: ";
+pub(crate) const PROBLEM: &str = "problem: ";
 
 impl Survey {
     /// Nothing seen yet.
     #[must_use]
-    pub fn new(partitions: u32) -> Survey {
+    pub(crate) fn new(partitions: u32) -> Survey {
         let mut survey = Survey {
             sent: vec![0; partitions as usize],
             ..Survey::default()
@@ -65,7 +65,7 @@ impl Survey {
     }
 
     /// Takes the next event.
-    pub fn take(&mut self, line: u64, event: &Event) {
+    pub(crate) fn take(&mut self, line: u64, event: &Event) {
         match event {
             Event::Sent { label, .. } => {
                 if let Some(count) = self.sent.get_mut(label.partition as usize) {
@@ -105,20 +105,20 @@ const OTHER: &str = "other reasons";
 
 /// Counts and latencies.
 #[derive(Debug, Clone, Default)]
-pub struct Summary {
-    pub sent: u64,
-    pub acknowledged: u64,
+pub(crate) struct Summary {
+    pub(crate) sent: u64,
+    pub(crate) acknowledged: u64,
     /// Records whose fate is unknown because a failure was told, by what was told.
-    pub unknown: BTreeMap<String, u64>,
-    pub live_reads: u64,
-    pub final_reads: u64,
+    pub(crate) unknown: BTreeMap<String, u64>,
+    pub(crate) live_reads: u64,
+    pub(crate) final_reads: u64,
     /// From handing a record to the client library to its acknowledgement.
-    pub latencies: Latencies,
+    pub(crate) latencies: Latencies,
 }
 
 /// Adds up a history, given what the survey saw.
 #[derive(Debug)]
-pub struct Adder {
+pub(crate) struct Adder {
     summary: Summary,
     marks: Vec<Mark>,
     /// Last acknowledgement in any partition, and by partition.
@@ -130,7 +130,7 @@ pub struct Adder {
 impl Adder {
     /// Begins with the marks of a survey.
     #[must_use]
-    pub fn new(survey: &Survey) -> Adder {
+    pub(crate) fn new(survey: &Survey) -> Adder {
         Adder {
             summary: Summary::default(),
             marks: survey.marks.clone(),
@@ -141,7 +141,7 @@ impl Adder {
     }
 
     /// Takes the next event.
-    pub fn take(&mut self, event: &Event) {
+    pub(crate) fn take(&mut self, event: &Event) {
         match event {
             Event::Sent { .. } => self.summary.sent += 1,
             Event::Acked {
@@ -188,7 +188,7 @@ impl Adder {
 
     /// The sums, and the marks with their silences.
     #[must_use]
-    pub fn finish(mut self) -> (Summary, Vec<Mark>) {
+    pub(crate) fn finish(mut self) -> (Summary, Vec<Mark>) {
         let ended = self.ended;
         self.silent(self.last, ended, None);
         for partition in 0..self.last_in.len() {

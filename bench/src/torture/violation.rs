@@ -7,7 +7,7 @@ use serde::Serialize;
 /// A broken promise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub(crate) enum Kind {
     /// An acknowledged record is not there.
     LostAck,
     /// A record that a consumer was given is not there.
@@ -37,7 +37,7 @@ pub enum Kind {
 impl Kind {
     /// The name in reports.
     #[must_use]
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Kind::LostAck => "lost-ack",
             Kind::LostRead => "lost-read",
@@ -56,7 +56,7 @@ impl Kind {
 
     /// What it means, for people.
     #[must_use]
-    pub fn meaning(self) -> &'static str {
+    pub(crate) fn meaning(self) -> &'static str {
         match self {
             Kind::LostAck => "acknowledged records are not there",
             Kind::LostRead => "records that a consumer was given are not there any more",
@@ -76,24 +76,24 @@ impl Kind {
 
 /// One case, with the lines of the history that prove it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Violation {
+pub(crate) struct Violation {
     /// The promise.
-    pub kind: Kind,
+    pub(crate) kind: Kind,
     /// The partition.
-    pub partition: u32,
+    pub(crate) partition: u32,
     /// The case in words.
-    pub what: String,
+    pub(crate) what: String,
     /// Numbers of lines, the header being line 1; rising.
-    pub lines: Vec<u64>,
+    pub(crate) lines: Vec<u64>,
 }
 
 /// How many cases there are of each kind, and the one of each with the shortest proof.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Violations(BTreeMap<Kind, (u64, Violation)>);
+pub(crate) struct Violations(BTreeMap<Kind, (u64, Violation)>);
 
 impl Violations {
     /// Adds a case; its lines in any order.
-    pub fn add(&mut self, kind: Kind, partition: u32, what: String, lines: &[u64]) {
+    pub(crate) fn add(&mut self, kind: Kind, partition: u32, what: String, lines: &[u64]) {
         let mut lines = lines.to_vec();
         lines.sort_unstable();
         lines.dedup();
@@ -120,26 +120,26 @@ impl Violations {
     }
 
     /// Adds what was found in other partitions.
-    pub fn add_all(&mut self, other: Violations) {
+    pub(crate) fn add_all(&mut self, other: Violations) {
         for (count, found) in other.0.into_values() {
             self.count(count, found);
         }
     }
 
     /// Number of cases and shortest proof per kind.
-    pub fn iter(&self) -> impl Iterator<Item = (u64, &Violation)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &Violation)> {
         self.0.values().map(|(count, found)| (*count, found))
     }
 
     /// Cases of one kind.
-    #[must_use]
-    pub fn of(&self, kind: Kind) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn of(&self, kind: Kind) -> u64 {
         self.0.get(&kind).map_or(0, |(count, _)| *count)
     }
 
     /// Whether a promise is broken; records that are refused with a typed error are told apart.
     #[must_use]
-    pub fn any(&self) -> bool {
+    pub(crate) fn any(&self) -> bool {
         self.0.keys().any(|kind| *kind != Kind::Unreadable)
     }
 }

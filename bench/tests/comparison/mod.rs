@@ -1,14 +1,27 @@
 //! `ringfence-bench compare` against real brokers.
 
 use std::fs;
+use std::path::Path;
 
-use ringfence_harness::etcd::Etcd;
-use ringfence_harness::process::{program, scratch};
+use ringfence_harness::process::{CliOutput, cli, program, scratch};
 use serde_json::Value;
 
-use crate::compaction::compare;
-
 const QUICK: &str = "--replicas 1 --seconds 0.2 --memory-bytes 128MiB --ringfence-cores 1";
+
+fn compare(dir: &Path, options: &str) -> CliOutput {
+    let (dir, broker) = (dir.to_string_lossy(), program().to_string_lossy());
+    let mut arguments = vec![
+        "compare",
+        "--data-dir",
+        &dir,
+        "--out",
+        &dir,
+        "--ringfence",
+        &broker,
+    ];
+    arguments.extend(options.split(' '));
+    cli(Path::new(env!("CARGO_BIN_EXE_ringfence-bench")), &arguments, &[])
+}
 
 #[test]
 fn an_earlier_build_and_the_floors_are_measured() {
@@ -56,36 +69,4 @@ fn requests_are_counted_on_pretended_cores() {
     ] {
         assert!(row[count].as_f64() > Some(least), "{row}");
     }
-}
-
-#[test]
-fn a_soak_is_plotted() {
-    let dir = scratch();
-    let output = compare(dir.path(), &format!("{QUICK} --soak 1s"));
-    assert_eq!(output.code, 0, "{}", output.stderr);
-    let json = fs::read(dir.path().join("soak.json")).expect("samples");
-    let soak: Value = serde_json::from_slice(&json).expect("JSON");
-    assert!(soak["samples"][0]["peak_rss_mib"].as_f64() > Some(0.0), "{soak}");
-    let chart = fs::read_to_string(dir.path().join("soak.svg")).expect("a chart");
-    assert!(chart.contains("p99 ms") && !chart.contains("NaN"));
-}
-
-/// The command fails unless every transaction commits, and its record is read once.
-#[test]
-fn open_transactions_commit_after_their_coordinator_is_killed() {
-    if Etcd::start("transaction_failover").is_none() {
-        return;
-    }
-    let dir = scratch();
-    let output = compare(
-        dir.path(),
-        "--transactions failover --rounds 1 --memory-bytes 128MiB --ringfence-cores 1",
-    );
-    assert_eq!(output.code, 0, "{}", output.stderr);
-    let json = fs::read(dir.path().join("transactions.json")).expect("a report");
-    let figure = &serde_json::from_slice::<Value>(&json).expect("JSON")["figures"][0];
-    assert!(
-        figure["value"].as_f64() > Some(0.0) && figure["target"]["at_most"] == 1.0,
-        "{figure}"
-    );
 }

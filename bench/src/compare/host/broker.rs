@@ -68,7 +68,7 @@ impl LocalCluster {
         }
         brokers.iter().try_for_each(LocalBroker::wait_ready)?;
         let first = &brokers[0].process.setup;
-        let (admin, tls_admin) = (tls.admin(first, false), tls.second_admin(first));
+        let (admin, tls_admin) = (Admin::plaintext(first.kafka), tls.second_admin(first));
         wait_for("all brokers to register", || {
             Ok(admin.metadata(&[])?.brokers.len() == brokers.len())
         })?;

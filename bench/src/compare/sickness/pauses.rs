@@ -65,7 +65,7 @@ pub(super) fn measure(args: &CompareArgs, ringfence: &Cluster) -> Outcome<Vec<Fi
 }
 
 fn warm_kafka(args: &CompareArgs) -> Outcome<Cluster> {
-    let mut cluster = Cluster::start(args, true, BROKERS, None)?;
+    let mut cluster = Cluster::start(args, true, BROKERS)?;
     let length = Duration::try_from_secs_f64(args.jvm_warm_up * f64::from(BROKERS))?;
     runner::warm_up(&mut cluster, true, length)?;
     cluster.retain(|_| false)?;

@@ -4,13 +4,17 @@ use std::time::Duration;
 
 use super::{BROKERS, Row, command};
 use crate::compare::cluster::Cluster;
-use crate::compare::soak::{RETENTION, WORKLOAD};
+use crate::compare::workload::Workload;
 use crate::compare::{CompareArgs, help};
 use crate::figure::{Figure, Target};
 use crate::kafka_load::admin::temporary_name;
 use crate::kafka_load::plan::Plan;
 use crate::latency::median;
 use crate::subject::Outcome;
+
+const WORKLOAD: Workload = Workload::Medium;
+/// Per partition. With what waits for the next retention check, a replica of the topic takes about 10 GB.
+const RETENTION: [(&str, &str); 2] = [("segment.bytes", "134217728"), ("retention.bytes", "268435456")];
 
 /// One interval of `--seconds` runs with the setting off after so many with it on.
 const INTERVALS_ON: usize = 6;
