@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use ringfence_engine::error::{CommandError, FenceReason};
 use ringfence_engine::io::Socket;
-use ringfence_protocol::native::{PartitionStatus, Request, Response, ShardStatus};
+use ringfence_protocol::native::{PartitionStatus, Response, ShardStatus};
 
 use crate::metadata::fenced::RegisteredBrokers;
 use crate::metadata::handovers::{HandoverId, PlannedHandover};
 use crate::metadata::silence::SilentPeer;
 use crate::metadata::topic::Topic;
+use crate::metadata::topic::command::AdminCommand;
 use crate::wire::{IsrRequest, LogReport, LogRequest};
 use crate::{BufSlice, LeaderEpoch, MonoTime, NodeId, PartitionId, ShardId, TopicId};
 
@@ -100,7 +101,7 @@ pub enum ShardEvent {
         /// The monotonic time until which its client waits for a controller, if it has named one.
         deadline: Option<MonoTime>,
         call: u64,
-        request: Box<Request<BufSlice>>,
+        request: Box<AdminCommand>,
     },
     /// A command has completed, except for the partitions in `failed`.
     CommandDone {

@@ -19,7 +19,7 @@ use ringfence_core::metadata::{MetadataStore, Transaction};
 use ringfence_core::security::registry;
 use ringfence_core::settings::etcd::EtcdConfig;
 use ringfence_core::settings::tier::CopyTag;
-use ringfence_core::settings::{Config, TopicConfig, TopicSettings};
+use ringfence_core::settings::{Config, TopicConfig};
 use ringfence_engine::formats::epochs::decode_checkpoint;
 use ringfence_engine::formats::meta::PartitionMeta;
 use ringfence_engine::io::uring::now;
@@ -150,13 +150,9 @@ fn found_topic(id: TopicId, meta: Option<Vec<u8>>) -> Topic {
         true => (&coordinator::topic::SETTINGS[..], coordinator::topic::PARTITIONS),
         false => (&[("retention.ms", "-1"), ("retention.bytes", "-1")][..], 0),
     };
-    Topic {
-        id,
-        name,
-        config: TopicConfig::new(settings.iter().copied()).expect("these settings are valid"),
-        settings: TopicSettings::default(),
-        partitions: vec![PartitionRecord::without_leader(Vec::new()); partitions as usize],
-    }
+    let config = TopicConfig::new(settings.iter().copied()).expect("these settings are valid");
+    let unled = PartitionRecord::without_leader(Vec::new());
+    Topic::new(id, name, config, vec![unled; partitions as usize])
 }
 
 fn last_epoch(at: PartitionId, file: &[u8]) -> LeaderEpoch {

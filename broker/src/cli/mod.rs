@@ -4,6 +4,7 @@
 //! names the cause and the next step, 2 wrong usage. A reader that goes away (broken pipe) ends a command quietly.
 
 mod acls;
+mod alteration;
 mod cluster;
 mod completions;
 mod config;

@@ -6,9 +6,10 @@ use std::time::Duration;
 use clap::Args;
 use ringfence_client::Client;
 use ringfence_core::health::{Held, Target};
+use ringfence_core::metadata::topic::command::{Alteration, HeldDecision};
 use ringfence_core::settings::forecast::{Edit, meaning};
-use ringfence_core::settings::held::{CONFIRM, DISCARD, HeldChange};
-use ringfence_core::settings::{agreement, tier, units};
+use ringfence_core::settings::held::HeldChange;
+use ringfence_core::settings::{agreement, units};
 use ringfence_engine::types::TopicId;
 use ringfence_protocol::kafka::topics::SettingDescribed;
 use ringfence_protocol::native::held::HeldDefaults;
@@ -121,12 +122,8 @@ fn to_json(held: &Held) -> serde_json::Value {
         "broker": broker,
         "cause": held.change.cause,
         "deletes_topic": held.change.deletes_topic,
-        "settings": shown(&held.change).collect::<BTreeMap<_, _>>(),
+        "settings": held.change.settings,
     })
-}
-
-fn shown(change: &HeldChange) -> impl Iterator<Item = (&String, &Option<String>)> {
-    change.settings.iter().filter(|(key, _)| *key != tier::STATE)
 }
 
 /// The settings that apply now. None if they cannot be read, which must not prevent a decision.
@@ -191,13 +188,13 @@ async fn table(endpoint: &Endpoint, all: &[Held]) -> String {
     let mut table = Table::new(&["OF", "HELD BACK", "COMES FROM"]);
     for Held { target, change } in all {
         let now = present(endpoint, target).await;
-        let settings = shown(change).map(|(key, value)| transition(target, key, value.as_deref(), &now));
+        let settings = change
+            .settings
+            .iter()
+            .map(|(key, value)| transition(target, key, value.as_deref(), &now));
         let deletions = [
             change.deletes_topic.then_some("the topic's deletion"),
-            change
-                .settings
-                .contains_key(tier::STATE)
-                .then_some("emptying the bucket"),
+            change.tier.is_some().then_some("emptying the bucket"),
         ];
         let changes = Vec::from_iter(deletions.into_iter().flatten().map(str::to_owned).chain(settings));
         let target = match target {
@@ -225,15 +222,14 @@ fn plan(all: &[Held]) -> Plan<'_> {
             continue;
         };
         let mut edit = Edit::default();
-        for (key, value) in shown(change) {
+        for (key, value) in &change.settings {
             match value {
                 Some(value) => edit.set.push((key.clone(), value.clone())),
                 None => edit.unset.push(key.clone()),
             }
         }
         plan.edits.push((Resource::Topic(name), edit));
-        plan.emptied
-            .extend(change.settings.contains_key(tier::STATE).then_some(&**name));
+        plan.emptied.extend(change.tier.is_some().then_some(&**name));
         plan.deleted.extend(change.deletes_topic.then_some(&**name));
     }
     // Each broker's default is overruled by the next one's, so only all together show the effect.
@@ -253,17 +249,16 @@ fn plan(all: &[Held]) -> Plan<'_> {
 async fn confirm(endpoint: &Endpoint, held: &Held) -> Result<(), CliError> {
     match &held.target {
         Target::Topic { name, id } if held.change.deletes_topic => {
-            let id = TopicId::parse(id).ok_or_else(|| CliError::failed(format!("'{id}' is no topic id")))?;
-            Ok(endpoint.client.delete_topic_with_id(name, id).await?)
+            Ok(endpoint.client.delete_topic_with_id(name, topic_id(id)?).await?)
         }
-        Target::Topic { name, id } => request(endpoint, name, CONFIRM, id).await,
+        Target::Topic { name, id } => request(endpoint, name, HeldDecision::Confirm, id).await,
         Target::Broker(node) => decide(endpoint, node.0, HeldDefaults::Confirm).await,
     }
 }
 
 async fn discard(endpoint: &Endpoint, held: &Held) -> Result<(), CliError> {
     match &held.target {
-        Target::Topic { name, id } => request(endpoint, name, DISCARD, id).await,
+        Target::Topic { name, id } => request(endpoint, name, HeldDecision::Discard, id).await,
         Target::Broker(node) => decide(endpoint, node.0, HeldDefaults::Discard).await,
     }
 }
@@ -275,7 +270,11 @@ async fn decide(endpoint: &Endpoint, node: u32, decision: HeldDefaults) -> Resul
         .await?)
 }
 
-async fn request(endpoint: &Endpoint, topic: &str, key: &str, id: &str) -> Result<(), CliError> {
-    let set = vec![(key.to_owned(), id.to_owned())];
-    Ok(endpoint.client.alter_topic(topic, set, Vec::new()).await?)
+fn topic_id(id: &str) -> Result<TopicId, CliError> {
+    TopicId::parse(id).ok_or_else(|| CliError::failed(format!("'{id}' is no topic id")))
+}
+
+async fn request(endpoint: &Endpoint, topic: &str, decision: HeldDecision, id: &str) -> Result<(), CliError> {
+    let alteration = Alteration::Held(topic_id(id)?, decision);
+    Ok(super::alteration::send(&endpoint.client, topic, alteration).await?)
 }

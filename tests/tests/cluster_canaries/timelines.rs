@@ -249,13 +249,7 @@ fn anew_where_it_spoke() -> Result<(), String> {
         replicas: vec![NodeId(1), NodeId(2)],
         ..PartitionRecord::single(NodeId(1), LeaderEpoch(5))
     };
-    let topic = Topic {
-        id: at.topic,
-        name: "t".to_owned(),
-        config: TopicConfig::default(),
-        settings: TopicSettings::default(),
-        partitions: vec![record],
-    };
+    let topic = Topic::new(at.topic, "t".to_owned(), TopicConfig::default(), vec![record]);
     let mut suspects = FailedReplicas::default();
     suspects.mark_failed(at, 5);
     match suspects.begin_resyncs(NodeId(2), &[Arc::new(topic)]).is_empty() {

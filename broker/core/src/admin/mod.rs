@@ -34,6 +34,7 @@ use crate::metadata::records::{FollowedRecord, PartitionRecord};
 use crate::metadata::shard_load::ShardLoad;
 use crate::metadata::shutdown::StoppedLogs;
 use crate::metadata::topic::Topic;
+use crate::metadata::topic::command::Alteration;
 use crate::metadata::validation::TopicError;
 use crate::metadata::view::Records;
 use crate::metadata::{MetadataError, MetadataStore};
@@ -172,7 +173,7 @@ impl<S: MetadataStore> AdminService<S> {
             problems: Vec::new(),
             held: NotableTopics::new(notable_topics::held_change),
             thin: NotableTopics::new(notable_topics::name_if_thin),
-            copies: NotableTopics::new(|topic| Some((topic.name.clone(), topic.config.mark()?))),
+            copies: NotableTopics::new(|topic| Some((topic.name.clone(), *topic.state.mark.clone()?))),
             dropped: Vec::new(),
             suspects: FailedReplicas::default(),
             is_verified: false,
@@ -275,7 +276,7 @@ impl<S: MetadataStore> AdminService<S> {
     }
 
     fn note_settings(catalog: &mut Catalog<S>, topics: &[Arc<Topic>]) {
-        if let Err(error) = topics.iter().try_for_each(|it| catalog.note_settings(&it.config)) {
+        if let Err(error) = topics.iter().try_for_each(|it| catalog.note_settings(it)) {
             tracing::warn!(%error, "cannot mark the data directory as holding topics that earlier releases would misread; do not downgrade this broker");
         }
     }
@@ -291,7 +292,7 @@ impl<S: MetadataStore> AdminService<S> {
         {
             return;
         }
-        match self.catalog.alter(&topic.name, missing, []) {
+        match self.catalog.alter(&topic.name, &Alteration::of(missing, &[])) {
             Ok(altered) => *topic = altered,
             Err(error) => {
                 tracing::warn!(topic = topic.name, %error, "cannot update the topic's settings; the next start tries again");
@@ -302,7 +303,7 @@ impl<S: MetadataStore> AdminService<S> {
     fn send_topics(&mut self, job: Job, mut topics: Vec<Arc<Topic>>, commands: &mut Commands) {
         for topic in &mut topics {
             if let Some(closing) = self.closings.id(topic.id) {
-                Arc::make_mut(topic).config.closing = Some(closing);
+                Arc::make_mut(topic).closing = Some(closing);
             }
         }
         self.held.on_changed(&topics);

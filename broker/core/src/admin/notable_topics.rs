@@ -55,7 +55,7 @@ impl<T: Clone + PartialEq> NotableTopics<T> {
 /// The topic's [held change](crate::settings::held).
 pub(super) fn held_change(topic: &Topic) -> Option<Held> {
     Some(Held {
-        change: topic.config.held.as_deref()?.clone(),
+        change: topic.state.held.as_deref()?.clone(),
         target: Target::topic(&topic.name, topic.id),
     })
 }

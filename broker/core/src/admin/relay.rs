@@ -2,14 +2,16 @@
 //!
 //! The response and the metadata update travel on different connections, and a client relies on its change at once.
 
-use ringfence_protocol::native::{AlterTopic, ReassignRequest, Request, Response};
+use ringfence_protocol::native::{ReassignRequest, Request, Response};
 
 use super::RequestOrigin;
 use crate::metadata::records::PartitionRecord;
+use crate::metadata::topic::Topic;
+use crate::metadata::topic::command::{
+    AdminCommand, Alteration, HeldDecision, MarkEdit, SettingsEdit, TopicCommand,
+};
 use crate::metadata::view::Records;
-use crate::settings::TopicConfig;
 use crate::settings::goal::MIN_ISR;
-use crate::settings::held::{CONFIRM, DISCARD};
 use crate::{BufSlice, NodeId};
 
 /// What a successful request does to the metadata.
@@ -17,7 +19,7 @@ use crate::{BufSlice, NodeId};
 pub enum TopicChange {
     Create,
     Grow { name: String, total: u32 },
-    Alter(AlterTopic),
+    Alter { name: String, alteration: Alteration },
     Delete { name: String },
     Elect { name: String },
     Reassign(ReassignRequest),
@@ -25,23 +27,32 @@ pub enum TopicChange {
 }
 
 impl TopicChange {
-    pub fn of(request: &Request<BufSlice>) -> Option<TopicChange> {
-        Some(match request {
-            Request::CreateTopic(request) if !request.validate_only => TopicChange::Create,
-            Request::AddPartitions(request) if !request.validate_only => TopicChange::Grow {
-                name: request.name.clone(),
-                total: request.total,
-            },
-            Request::AlterTopic(request) => TopicChange::Alter(request.clone()),
-            Request::DeleteTopic(request) => TopicChange::Delete {
-                name: request.name.clone(),
-            },
-            Request::Elect(request) => TopicChange::Elect {
+    pub fn of(command: &AdminCommand) -> Option<TopicChange> {
+        Some(match command {
+            AdminCommand::Topic(command) => {
+                let name = command.name().to_owned();
+                match command {
+                    TopicCommand::Create(it) if !it.request.validate_only => TopicChange::Create,
+                    TopicCommand::Grow(it) if !it.validate_only => TopicChange::Grow {
+                        name,
+                        total: it.total,
+                    },
+                    TopicCommand::Alter(_, it) => TopicChange::Alter {
+                        name,
+                        alteration: it.clone(),
+                    },
+                    TopicCommand::Delete(_) => TopicChange::Delete { name },
+                    _ => return None,
+                }
+            }
+            AdminCommand::Other(Request::Elect(request)) => TopicChange::Elect {
                 name: request.topic.clone(),
             },
-            Request::Reassign(request) => TopicChange::Reassign(request.clone()),
-            Request::Throttle(request) => TopicChange::Throttle(request.bytes_per_second),
-            _ => return None,
+            AdminCommand::Other(Request::Reassign(request)) => TopicChange::Reassign(request.clone()),
+            AdminCommand::Other(Request::Throttle(request)) => {
+                TopicChange::Throttle(request.bytes_per_second)
+            }
+            AdminCommand::Other(_) => return None,
         })
     }
 
@@ -77,8 +88,8 @@ impl HeldResponse {
             (TopicChange::Grow { name, total }, _) => {
                 named(name).is_some_and(|topic| topic.partitions.len() >= *total as usize)
             }
-            (TopicChange::Alter(request), _) => {
-                named(&request.name).is_some_and(|topic| reflects(&topic.config, request))
+            (TopicChange::Alter { name, alteration }, _) => {
+                named(name).is_some_and(|topic| reflects(topic, alteration))
             }
             (TopicChange::Delete { name }, _) => named(name).is_none(),
             (TopicChange::Reassign(request), _) => named(&request.topic).is_some_and(|topic| {
@@ -108,15 +119,27 @@ fn has_target(record: &PartitionRecord, wanted: &[NodeId]) -> bool {
     }
 }
 
-/// Whether repeating the request would change nothing.
-fn reflects(config: &TopicConfig, request: &AlterTopic) -> bool {
-    if request
-        .set
-        .iter()
-        .any(|it| [CONFIRM, DISCARD].contains(&&*it.key))
-    {
-        return config.held.is_none();
+/// Whether repeating the alteration would change nothing.
+fn reflects(topic: &Topic, alteration: &Alteration) -> bool {
+    let mark = topic.state.mark.as_deref();
+    match alteration {
+        Alteration::Settings(edit) => {
+            let is_marked = match &edit.mark {
+                Some(MarkEdit::Source(source)) => mark.is_some_and(|it| it.source == *source),
+                Some(MarkEdit::Progress(progress)) => mark.is_some_and(|it| it.progress == *progress),
+                Some(MarkEdit::Promote) => mark.is_none(),
+                None => true,
+            };
+            is_marked && has_settings(topic, edit)
+        }
+        Alteration::Held(_, HeldDecision::Confirm | HeldDecision::Discard) => topic.state.held.is_none(),
+        Alteration::EnableShareGroups => topic.state.has_share_groups,
+        // A leader reads no response, and repeats these until it sees them.
+        Alteration::Held(_, HeldDecision::Keep(_)) | Alteration::ReportTier(..) => true,
     }
+}
+
+fn has_settings(Topic { config, .. }: &Topic, request: &SettingsEdit) -> bool {
     let mut altered = config.clone();
     // The controller replaces a removed minimum ISR, and waits for the brokers itself.
     let mut unset = request.unset.iter().filter(|key| *key != MIN_ISR);

@@ -4,20 +4,20 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ringfence_protocol::native::{
-    AddPartitions, AlterTopic, CreateTopic, DeleteTopic, PartitionInfo, Refusal, Request, Response,
-    TopicCreated, TopicDeletion, TopicDescription, TopicListed, TopicSetting,
+    AddPartitions, DeleteTopic, PartitionInfo, Refusal, Request, Response, TopicCreated, TopicDeletion,
+    TopicDescription, TopicListed, TopicSetting,
 };
 
 use super::{AdminService, Commands, Job, RequestOrigin, refused, respond};
 use crate::metadata::MetadataStore;
-use crate::metadata::assignment::{Assignable, check_drives, id_on_working_drives, of_new};
-use crate::metadata::catalog::NewTopic;
+use crate::metadata::assignment::Assignable;
 use crate::metadata::closing::TailReport;
+use crate::metadata::partition_infos::partition_infos;
 use crate::metadata::shard_load::ShardLoad;
 use crate::metadata::topic::Topic;
-use crate::metadata::topic_state::partition_infos;
+use crate::metadata::topic::command::{AdminCommand, Alteration, Creation, TopicCommand};
+use crate::metadata::topic::rules::Capacity;
 use crate::metadata::validation::TopicError;
-use crate::settings::TopicConfig;
 use crate::settings::describe::Describer;
 use crate::settings::goal::warn_of_shortfall;
 use crate::{BufSlice, PartitionId, TopicId, WireError};
@@ -26,39 +26,48 @@ impl<S: MetadataStore> AdminService<S> {
     pub(super) fn on_request(
         &mut self,
         origin: RequestOrigin,
-        request: Request<BufSlice>,
+        command: AdminCommand,
         fresh_id: TopicId,
         now_ms: i64,
         commands: &mut Commands,
     ) {
-        let result = match request {
-            Request::CreateTopic(request) => self.create(origin, &request, fresh_id, now_ms, commands),
-            Request::DeleteTopic(request) => self.delete(origin, &request, now_ms, commands),
-            Request::AlterTopic(request) => match TailReport::of(&request) {
-                Some(report) => {
-                    self.on_tail_report(&request.name, report, now_ms, commands);
-                    return respond(origin, Response::AlterTopic, commands);
-                }
-                None => self.alter(origin, &request, commands),
-            },
-            Request::AddPartitions(request) => self.grow(origin, &request, commands),
-            Request::ListTopics => self.list().map(|response| respond(origin, response, commands)),
-            Request::ListDeletions => self
-                .deletions()
-                .map(|response| respond(origin, response, commands)),
-            Request::DescribeTopic(request) => self
-                .describe(&request.name)
-                .map(|response| respond(origin, response, commands)),
+        let result = match command {
+            AdminCommand::Topic(TopicCommand::Create(it)) => {
+                self.create(origin, &it, fresh_id, now_ms, commands)
+            }
+            AdminCommand::Topic(TopicCommand::Grow(it)) => self.grow(origin, &it, commands),
+            AdminCommand::Topic(TopicCommand::Alter(name, it)) => self.alter(origin, &name, &it, commands),
+            AdminCommand::Topic(TopicCommand::Delete(it)) => self.delete(origin, &it, now_ms, commands),
+            AdminCommand::Topic(TopicCommand::ReportTail(name, report)) => {
+                self.on_tail_report(&name, &report, now_ms, commands);
+                return respond(origin, Response::AlterTopic, commands);
+            }
+            AdminCommand::Other(request) => self.on_other_request(origin, request, commands),
+        };
+        if let Err(error) = result {
+            tracing::info!(%error, "admin request refused");
+            respond(origin, refused(&error), commands);
+        }
+    }
+
+    fn on_other_request(
+        &mut self,
+        origin: RequestOrigin,
+        request: Request<BufSlice>,
+        commands: &mut Commands,
+    ) -> Result<(), TopicError> {
+        let response = match request {
+            Request::ListTopics => Ok(self.list()?),
+            Request::ListDeletions => Ok(self.deletions()?),
+            Request::DescribeTopic(request) => Ok(self.describe(&request.name)?),
             Request::ClusterInfo => {
                 self.request_report(origin, commands);
-                Ok(())
+                return Ok(());
             }
-            Request::Throttle(request) => self.throttle(origin, request.bytes_per_second, commands),
-            Request::Elect(request) => return respond_with(origin, self.elect(&request), commands),
-            Request::Reassign(request) => return respond_with(origin, self.reassign(&request), commands),
-            Request::ForgetBroker(request) => {
-                return respond_with(origin, Err(self.forget(request.node)), commands);
-            }
+            Request::Throttle(request) => return self.throttle(origin, request.bytes_per_second, commands),
+            Request::Elect(request) => self.elect(&request),
+            Request::Reassign(request) => self.reassign(&request),
+            Request::ForgetBroker(request) => Err(self.forget(request.node)),
             // Listed, so that the compiler asks what a single node does with a new request.
             Request::Hello(_)
             | Request::Metadata(_)
@@ -71,6 +80,10 @@ impl<S: MetadataStore> AdminService<S> {
             | Request::InitProducer
             | Request::DeleteRecords(_)
             | Request::DescribeProducers(_)
+            | Request::CreateTopic(_)
+            | Request::DeleteTopic(_)
+            | Request::AlterTopic(_)
+            | Request::AddPartitions(_)
             | Request::FaultAdd(_)
             | Request::FaultList
             | Request::FaultClear(_)
@@ -78,16 +91,23 @@ impl<S: MetadataStore> AdminService<S> {
             | Request::Repair(_)
             | Request::Session(_) => {
                 let message = format!("{} is not an admin request", request.api().name());
-                return respond_with(
-                    origin,
-                    Err(Refusal::because(WireError::InvalidRequest, message)),
-                    commands,
-                );
+                Err(Refusal::because(WireError::InvalidRequest, message))
             }
         };
-        if let Err(error) = result {
-            tracing::info!(%error, "admin request refused");
-            respond(origin, refused(&error), commands);
+        respond(origin, response.unwrap_or_else(Response::Refused), commands);
+        Ok(())
+    }
+
+    fn capacity(&self) -> Capacity<'static> {
+        let space = self.node.space.clone();
+        Capacity {
+            brokers: 1,
+            assignable: Assignable::only(self.node.node),
+            has_drive: Box::new(move |at, _| !space.is_on_failed_drive(at)),
+            default_partitions: self.default_partitions,
+            factors: self.factors,
+            is_cluster: false,
+            unreconciled: None,
         }
     }
 
@@ -113,49 +133,18 @@ impl<S: MetadataStore> AdminService<S> {
         Ok(self.shard_load.get_or_insert(load))
     }
 
-    pub(super) fn create(
+    fn create(
         &mut self,
         origin: RequestOrigin,
-        request: &CreateTopic,
+        creation: &Creation,
         random: TopicId,
         now_ms: i64,
         commands: &mut Commands,
     ) -> Result<(), TopicError> {
-        let me = self.node.node;
-        let id = self.shard_load()?.topic_id(random, me);
-        let settings = request
-            .settings
-            .iter()
-            .map(|s| (s.key.as_str(), s.value.as_str()));
-        let counted = (
-            match request.partitions {
-                0 => self.default_partitions,
-                count => count,
-            },
-            request.replication_factor.max(1),
-        );
-        let (partitions, replication_factor) = of_new(request, &Assignable::only(me))?.unwrap_or(counted);
-        let mut config = TopicConfig::new(settings)?;
-        config.goal = self.factors.shortfall(request, replication_factor);
-        let space = &self.node.space;
-        let first_round = partitions.min(space.drive_count().into());
-        let id =
-            match id_on_working_drives(&request.name, id, first_round, |at| !space.is_on_failed_drive(at)) {
-                // Applications that create their topics at each start expect this error.
-                Err(_) if self.catalog.topic(&request.name).is_ok() => {
-                    return Err(TopicError::Exists(request.name.clone()));
-                }
-                id => id?,
-            };
-        let new = NewTopic {
-            name: &request.name,
-            id,
-            partitions,
-            replication_factor,
-            config,
-        };
-        let topic = self.catalog.create(new, now_ms, request.validate_only)?;
-        let id = topic.id;
+        let (me, request) = (self.node.node, &creation.request);
+        let fresh = self.shard_load()?.topic_id(random, me);
+        let topic = self.catalog.create(creation, fresh, &self.capacity(), now_ms)?;
+        let (id, partitions, replication_factor) = (topic.id, topic.partitions.len() as u32, 1);
         let created = TopicCreated {
             id: if request.validate_only {
                 TopicId::default()
@@ -171,7 +160,7 @@ impl<S: MetadataStore> AdminService<S> {
         }
         tracing::info!(topic = %topic.name, %id, partitions = topic.partitions.len(), "topic created");
         self.shard_load()?.add_leaders(&topic);
-        warn_of_shortfall(&topic.name, replication_factor, topic.config.goal);
+        warn_of_shortfall(&topic.name, replication_factor, topic.state.goal);
         let response = Box::new(Response::CreateTopic(created));
         self.send_topics(Job::Respond { origin, response }, vec![topic], commands);
         Ok(())
@@ -184,10 +173,7 @@ impl<S: MetadataStore> AdminService<S> {
         commands: &mut Commands,
     ) -> Result<(), TopicError> {
         let before = self.catalog.topic(&request.name)?;
-        let (space, present) = (&self.node.space, before.partitions.len() as u32);
-        let first_round = present..request.total.min(present + u32::from(space.drive_count()));
-        check_drives(before.id, first_round, |at| !space.is_on_failed_drive(at))?;
-        let topic = self.catalog.add_partitions(request);
+        let topic = self.catalog.grow(request, &self.capacity());
         self.follow_shard_load(Some(&before), topic.as_deref().map(Some));
         // With `validate_only` the topic is unchanged, so the command has no effect.
         let response = Box::new(Response::AddPartitions);
@@ -205,7 +191,7 @@ impl<S: MetadataStore> AdminService<S> {
         let wanted = Some(request.id).filter(|id| *id != TopicId::default());
         let (topic, _) = self.catalog.deletable(&request.name, wanted)?;
         if self.closings.close(&topic, now_ms.unsigned_abs()) {
-            self.send_topics(Job::Closing, vec![Arc::new(topic.clone())], commands);
+            self.send_topics(Job::Closing, vec![Arc::clone(&topic)], commands);
         }
         if self.closings.holds(&topic, now_ms.unsigned_abs()) {
             self.waiting_deletions.push((origin, request.clone()));
@@ -220,7 +206,7 @@ impl<S: MetadataStore> AdminService<S> {
         self.copies.on_deleted(topic.id);
         let indexes = Vec::from_iter(0..topic.partitions.len() as u32);
         // A failed drive or bucket may never finish. The tombstone waits for it, and the response does not.
-        let awaits_files = !topic.config.needs_tiering()
+        let awaits_files = !topic.needs_tiering()
             && !indexes.iter().any(|&index| {
                 self.node.space.is_on_failed_drive(PartitionId {
                     topic: topic.id,
@@ -240,7 +226,7 @@ impl<S: MetadataStore> AdminService<S> {
     }
 
     /// Tries the waiting deletions again. The first shard keeps reporting, so they need no timer.
-    fn on_tail_report(&mut self, name: &str, report: TailReport, now_ms: i64, commands: &mut Commands) {
+    fn on_tail_report(&mut self, name: &str, report: &TailReport, now_ms: i64, commands: &mut Commands) {
         if let Ok(topic) = self.catalog.topic(name) {
             self.closings.on_report(&topic, report, now_ms.unsigned_abs());
         }
@@ -258,15 +244,14 @@ impl<S: MetadataStore> AdminService<S> {
         }
     }
 
-    pub(super) fn alter(
+    fn alter(
         &mut self,
         origin: RequestOrigin,
-        request: &AlterTopic,
+        name: &str,
+        alteration: &Alteration,
         commands: &mut Commands,
     ) -> Result<(), TopicError> {
-        let set = request.set.iter().map(|s| (s.key.as_str(), s.value.as_str()));
-        let unset = request.unset.iter().map(String::as_str);
-        let topic = self.catalog.alter(&request.name, set, unset)?;
+        let topic = self.catalog.alter(name, alteration)?;
         let response = Box::new(Response::AlterTopic);
         self.send_topics(Job::Respond { origin, response }, vec![topic], commands);
         Ok(())
@@ -332,8 +317,4 @@ impl<S: MetadataStore> AdminService<S> {
         }
         infos
     }
-}
-
-fn respond_with(origin: RequestOrigin, result: Result<Response<BufSlice>, Refusal>, commands: &mut Commands) {
-    respond(origin, result.unwrap_or_else(Response::Refused), commands);
 }

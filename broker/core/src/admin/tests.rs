@@ -10,6 +10,7 @@ use super::*;
 use crate::NodeId;
 use crate::metadata::boot::{Start, boot};
 use crate::metadata::memory::Memory;
+use crate::metadata::topic::command::AdminCommand;
 use crate::metadata::validation::TopicLimits;
 use crate::metadata_cache::broker_info;
 use crate::settings::TopicSettings;
@@ -54,7 +55,7 @@ impl Bench {
     }
 
     fn call(&mut self, request: Request<BufSlice>) -> Commands {
-        let request = Box::new(request);
+        let request = Box::new(request.try_into().unwrap());
         self.event(
             1,
             ShardEvent::AdminRequest {
@@ -122,14 +123,17 @@ fn refusal(response: Response<BufSlice>) -> WireError {
 fn topics_of_one_partition_take_turns_on_the_shards() {
     let mut bench = bench();
     let mut create = |number: u8| {
-        let request = Box::new(Request::CreateTopic(CreateTopic {
-            name: format!("t{number}"),
-            partitions: 1,
-            replication_factor: 1,
-            assignment: Vec::new(),
-            settings: Vec::new(),
-            validate_only: false,
-        }));
+        let request = Box::new(
+            AdminCommand::try_from(Request::CreateTopic(CreateTopic {
+                name: format!("t{number}"),
+                partitions: 1,
+                replication_factor: 1,
+                assignment: Vec::new(),
+                settings: Vec::new(),
+                validate_only: false,
+            }))
+            .unwrap(),
+        );
         let event = ShardEvent::AdminRequest {
             call: 9,
             request,
@@ -384,7 +388,7 @@ fn a_response_that_overtakes_its_change_waits_for_it_but_not_for_ever() {
             let kind = std::mem::discriminant(&response);
             bench
                 .service
-                .on_controller_response(origin, response, TopicChange::of(&request), &mut commands);
+                .on_controller_response(origin, response, change_of(&request), &mut commands);
             commands.extend(bench.update(1, Vec::new()));
             assert!(commands.is_empty(), "{request:?}");
             match arrives {
@@ -407,7 +411,7 @@ fn released_by(request: &Request<BufSlice>, response: Response<BufSlice>, update
         shard: ShardId(1),
         call: 9,
     };
-    assert!(TopicChange::of(request).unwrap().is_transient());
+    assert!(change_of(request).unwrap().is_transient());
     updates.iter().position(|edit| {
         let mut update = bench.full_update(TopicId(ID), "t", 1, Vec::new());
         edit(&mut update);
@@ -415,7 +419,7 @@ fn released_by(request: &Request<BufSlice>, response: Response<BufSlice>, update
         if let Some(response) = response.take() {
             bench
                 .service
-                .on_controller_response(origin, response, TopicChange::of(request), &mut commands);
+                .on_controller_response(origin, response, change_of(request), &mut commands);
         }
         matches!(commands[..], [(_, ControlCommand::AdminResponse { .. })])
     })
@@ -505,4 +509,8 @@ fn a_report_waits_for_every_shard() {
         }
         other => panic!("{other:?}"),
     }
+}
+
+fn change_of(request: &Request<BufSlice>) -> Option<TopicChange> {
+    TopicChange::of(&request.clone().try_into().unwrap())
 }

@@ -4,7 +4,7 @@ use ringfence_protocol::native::{Refusal, Request, Response};
 
 use super::{Controller, Outbox, StoredTopic, respond};
 use crate::metadata::assignment::Assignable;
-use crate::metadata::closing::TailReport;
+use crate::metadata::topic::command::{AdminCommand, TopicCommand};
 use crate::metadata::validation::TopicError;
 use crate::planner::Availability;
 use crate::{BufSlice, NodeId, Now, TopicId, WireError};
@@ -35,7 +35,7 @@ impl Controller {
         &mut self,
         now: Now,
         call: u64,
-        request: Request<BufSlice>,
+        request: AdminCommand,
         fresh: TopicId,
         out: &mut Outbox,
     ) {
@@ -44,22 +44,22 @@ impl Controller {
             return self.delayed.push((call, request, fresh));
         }
         let outcome = match &request {
-            Request::CreateTopic(request) => self.create(now, call, request, fresh, out),
-            Request::DeleteTopic(request) => self.delete(now, call, request, out),
-            Request::AlterTopic(request) => match TailReport::of(request) {
-                Some(report) => self.on_tail_report(&request.name, report),
-                None => self.alter(call, request, out),
-            },
-            Request::AddPartitions(request) => self.grow(call, request, out),
-            Request::Elect(request) => self.elect(call, request),
-            Request::Reassign(request) => self.reassign(call, request, out),
-            Request::ListDeletions => {
+            AdminCommand::Topic(TopicCommand::Create(it)) => self.create(now, call, it, fresh, out),
+            AdminCommand::Topic(TopicCommand::Grow(it)) => self.grow(call, it, out),
+            AdminCommand::Topic(TopicCommand::Alter(name, it)) => self.alter(call, name, it, out),
+            AdminCommand::Topic(TopicCommand::Delete(it)) => self.delete(now, call, it, out),
+            AdminCommand::Topic(TopicCommand::ReportTail(name, it)) => self.on_tail_report(name, it),
+            AdminCommand::Other(Request::Elect(it)) => self.elect(call, it),
+            AdminCommand::Other(Request::Reassign(it)) => self.reassign(call, it, out),
+            AdminCommand::Other(Request::ListDeletions) => {
                 let left = self.deletions_left();
                 Ok(Outcome::Ready(Response::ListDeletions(left)))
             }
-            Request::ForgetBroker(request) => self.forget(call, request.node, out),
-            Request::Throttle(request) => Ok(self.set_throttle(call, request.bytes_per_second, out)),
-            other => Err(Refusal::because(
+            AdminCommand::Other(Request::ForgetBroker(it)) => self.forget(call, it.node, out),
+            AdminCommand::Other(Request::Throttle(it)) => {
+                Ok(self.set_throttle(call, it.bytes_per_second, out))
+            }
+            AdminCommand::Other(other) => Err(Refusal::because(
                 WireError::InvalidRequest,
                 format!("{} is not served by the controller", other.api().name()),
             )),

@@ -7,11 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::metadata::copy::MetadataCopy;
 use crate::metadata::records::{decode, encode, topic_id};
 pub(super) use crate::metadata::stamp::Term;
-use ringfence_protocol::native::AlterTopic;
-
 use crate::metadata::topic::Topic;
 use crate::metadata::{MetadataError, Transaction, Versioned};
-use crate::settings::TopicConfig;
+use crate::settings::Aspect;
 use crate::{Canary, TopicId};
 
 const PREFIX: &str = "altered/";
@@ -50,18 +48,13 @@ impl Alterations {
         })
     }
 
-    /// Notes a valid request.
-    pub(super) fn note(&mut self, id: TopicId, request: &AlterTopic, term: Term) {
-        let keys = request
-            .set
-            .iter()
-            .map(|setting| &setting.key)
-            .chain(&request.unset);
+    /// Notes what a command has decided.
+    pub(super) fn note(&mut self, id: TopicId, decided: &[Aspect], term: Term) {
         self.requested
             .entry(id)
             .or_insert_with(|| self.committed.get(&id).cloned().unwrap_or_default())
             .terms
-            .extend(keys.map(|key| (key.clone(), term)));
+            .extend(decided.iter().map(|it| (it.key().to_owned(), term)));
     }
 
     /// Adds a topic's record to the transaction that stores its settings.
@@ -82,24 +75,21 @@ impl Alterations {
         transaction.remove(format!("{PREFIX}{id}"));
     }
 
-    /// The settings that `copy` has, with what later controllers have changed in `topic`.
-    pub(super) fn over(&self, topic: &Topic, copied: &TopicConfig, copy: &MetadataCopy) -> TopicConfig {
-        let mut config = copied.clone();
+    /// The topic as `copy` has it, with what later controllers have changed in `topic`.
+    pub(super) fn over(&self, topic: &Topic, mut copied: Topic, copy: &MetadataCopy) -> Topic {
         let terms = self
             .committed
             .get(&topic.id)
             .into_iter()
             .flat_map(|record| &record.terms);
         for (key, _) in terms.filter(|(_, term)| term.is_after(copy)) {
-            let result = match topic.config.overrides().find(|(name, _)| name == key) {
-                _ if Canary::AlteredTopicIgnoresCopy.is_on() => return topic.config.clone(),
-                Some((_, value)) => config.set(key, value),
-                None => config.unset(key).map(drop),
-            };
-            if let Err(error) = result {
+            if Canary::AlteredTopicIgnoresCopy.is_on() {
+                return topic.clone();
+            }
+            if let Err(error) = copied.adopt(&Aspect::of_key(key), topic) {
                 tracing::warn!(topic = topic.name, %error, "cannot keep a setting from a later release; set it again");
             }
         }
-        config
+        copied
     }
 }

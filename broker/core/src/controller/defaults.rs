@@ -424,6 +424,7 @@ impl ClusterDefaults {
     pub(super) fn topic_for(&self, node: NodeId, topic: &Topic) -> TopicUpdate {
         let mut update = TopicUpdate::of(topic);
         let Some(profile) = self.profiles.get(&node) else {
+            update.state.goal = None;
             return update;
         };
         let config = self.config_for(profile, topic);
@@ -433,7 +434,6 @@ impl ClusterDefaults {
         update.fallbacks = chosen
             .filter_map(|key| Some((key.to_owned(), self.fallback(profile, key)?)))
             .collect();
-        update.goal = config.goal;
         update
     }
 
@@ -551,15 +551,9 @@ mod tests {
     /// The settings that node 1 ends up with.
     fn applied(cluster: &ClusterDefaults, own: &[(&str, &str)], replicas: &[u32]) -> TopicSettings {
         let config = TopicConfig::new(own.iter().copied()).unwrap();
-        let topic = Topic {
-            id: TopicId([1; 16]),
-            name: "t".to_owned(),
-            settings: config.over(cluster.agreed()),
-            config,
-            partitions: vec![PartitionRecord::without_leader(
-                replicas.iter().copied().map(NodeId).collect(),
-            )],
-        };
+        let record = PartitionRecord::without_leader(replicas.iter().copied().map(NodeId).collect());
+        let mut topic = Topic::new(TopicId([1; 16]), "t".to_owned(), config, vec![record]);
+        topic.follow(cluster.agreed());
         cluster
             .topic_for(NodeId(1), &topic)
             .into_topic(None, &careless())
@@ -600,26 +594,20 @@ mod tests {
             with_extras(&[("log.cleaner.min.cleanable.ratio", "0.75"), (PARTITIONS, "6")])
         ));
         assert_eq!((cluster.factors(2, || 4).default, cluster.partitions(1)), (4, 6));
-        let mut config = TopicConfig::new([("cleanup.policy", "compact")]).unwrap();
-        config.goal = Some(cluster.factors(0, || 4).goal("t"));
-        let topic = Topic {
-            id: TopicId([1; 16]),
-            name: "t".to_owned(),
-            settings: careful(),
-            config,
-            partitions: Vec::new(),
-        };
-        let reported = cluster
-            .topic_for(NodeId(3), &topic)
-            .into_topic(None, &careful())
-            .config;
+        let mut topic = crate::metadata::topic::samples::topic("cleanup.policy=compact");
+        (topic.settings, topic.state.goal) = (careful(), Some(cluster.factors(0, || 4).goal("t")));
+        let reported = cluster.topic_for(NodeId(3), &topic).into_topic(None, &careful());
         let own = Config::of(&[("log.cleaner.delete.retention.ms".to_owned(), "5".to_owned())].into());
-        let policy = reported.over(&own.topic_defaults).compaction(None).unwrap();
+        let policy = reported
+            .config
+            .over(&own.topic_defaults)
+            .compaction(None)
+            .unwrap();
         assert_eq!(
             (policy.delete_retention_ms, policy.min_dirty_ratio),
             (86_400_000, 0.75)
         );
-        assert_eq!(reported.goal, topic.config.goal);
+        assert_eq!(reported.state.goal, topic.state.goal);
     }
 
     #[test]

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_protocol::native::{PartitionsDropped, Request, Response, TopicDeletion};
+use ringfence_protocol::native::{PartitionsDropped, Response, TopicDeletion};
 
 use super::admin::{Outcome, Result};
 use super::changes::Item;
@@ -16,6 +16,7 @@ use super::replica_machine::ReplicaStage;
 use super::{Controller, MS};
 use crate::metadata::closing::TailReport;
 use crate::metadata::records::Tombstone;
+use crate::metadata::topic::command::AdminCommand;
 use crate::{NodeId, PartitionId, TopicId};
 
 /// A deletion in progress.
@@ -131,7 +132,7 @@ impl Controller {
         self.closings.holds(topic, now_ms)
     }
 
-    pub(super) fn on_tail_report(&mut self, name: &str, report: TailReport) -> Result<Outcome> {
+    pub(super) fn on_tail_report(&mut self, name: &str, report: &TailReport) -> Result<Outcome> {
         let id = self.find(name)?.topic.id;
         self.closings
             .on_report(&self.topics[&id].topic, report, self.stepped_at.0 / MS);
@@ -141,8 +142,7 @@ impl Controller {
     /// A topic takes records again once its deletion was refused.
     pub(super) fn reopen_topics(&mut self) {
         let ended = self.closings.reopen_unless(|id, name| {
-            let deletes =
-                |request: &Request<_>| matches!(request, Request::DeleteTopic(it) if it.name == name);
+            let deletes = |command: &AdminCommand| command.deletion().is_some_and(|it| it.name == name);
             let is_requested = || self.delayed.iter().any(|(_, request, _)| deletes(request));
             self.topics.get(&id).is_some_and(|it| it.busy || is_requested())
         });

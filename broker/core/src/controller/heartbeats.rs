@@ -222,7 +222,10 @@ impl Controller {
     /// This controller, if silence would be its fault.
     pub(super) fn deposable(&self) -> Option<Suspect> {
         let node = self.holder.filter(|it| self.slow_brokers.must_respond(*it))?;
-        Some(Suspect { node, epoch: self.epoch })
+        Some(Suspect {
+            node,
+            epoch: self.epoch,
+        })
     }
 
     /// Responds to a superseded heartbeat. Only its sender can tell whether it was rolled back.
@@ -382,7 +385,6 @@ impl Controller {
                 continue;
             };
             let topic = topics.entry(id).or_insert_with(|| TopicUpdate {
-                held: stored.topic.config.held.clone(),
                 closing: self.closings.id(id),
                 ..self.defaults.topic_for(node, &stored.topic)
             });

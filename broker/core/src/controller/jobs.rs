@@ -13,7 +13,7 @@ use super::deletion::Deletion;
 use super::placement::Count;
 use super::writes::{MetadataBatch, Write};
 use super::{Controller, Outbox, StoredTopic, respond};
-use crate::metadata::records::{CHUNK, Tombstone, TopicRecord, encode, partitions_key, topic_key};
+use crate::metadata::records::{CHUNK, Tombstone, encode, partitions_key, topic_key};
 use crate::metadata::topic::Topic;
 use crate::metadata::{MetadataError, Transaction, Version};
 use crate::settings::goal::warn_of_shortfall;
@@ -154,7 +154,7 @@ impl Controller {
                 warn_of_shortfall(
                     &stored.topic.name,
                     created.replication_factor,
-                    stored.topic.config.goal,
+                    stored.topic.state.goal,
                 );
                 self.add_topic(*stored);
                 self.mark_topic_dirty(id);
@@ -167,8 +167,8 @@ impl Controller {
                 let id = topic.id;
                 self.alterations.on_written(id, true);
                 if let Some(stored) = self.topics.get_mut(&id) {
-                    stored.topic.config = topic.config;
-                    stored.topic.settings = stored.topic.config.over(self.defaults.agreed());
+                    (stored.topic.config, stored.topic.state) = (topic.config, topic.state);
+                    stored.topic.follow(self.defaults.agreed());
                     (stored.version, stored.busy) = (version, false);
                 }
                 self.changes.note(Item::Topic(id));
@@ -357,13 +357,5 @@ pub(super) fn put_topic(transaction: &mut Transaction, stored: &StoredTopic) {
     let topic = &stored.topic;
     let key = topic_key(&topic.name);
     transaction.guard(key.as_str(), stored.version);
-    transaction.put(
-        key,
-        encode(TopicRecord {
-            id: topic.id.to_string(),
-            partitions: topic.partitions.len() as u32,
-            settings: topic.config.clone(),
-            created_ms: stored.created_ms,
-        }),
-    );
+    transaction.put(key, encode(topic.record(stored.created_ms)));
 }

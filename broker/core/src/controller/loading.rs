@@ -113,14 +113,8 @@ impl Controller {
             });
         }
         self.add_topic(StoredTopic {
-            topic: Topic {
-                id,
-                name: name.to_owned(),
-                settings: record.settings.over(self.defaults.agreed()),
-                config: record.settings,
-                partitions,
-            },
             created_ms: record.created_ms,
+            topic: Topic::of_record(id, name.to_owned(), record, partitions),
             version: found.version,
             chunks: versions,
             moved,

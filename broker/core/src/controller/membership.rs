@@ -168,7 +168,7 @@ impl Controller {
         // Even without topics, the brokers' copies need the prevailing defaults.
         self.changes.note(Item::Brokers);
         for (id, stored) in &mut self.topics {
-            stored.topic.settings = stored.topic.config.over(self.defaults.agreed());
+            stored.topic.follow(self.defaults.agreed());
             self.changes.note(Item::Topic(*id));
             self.elections
                 .mark_dirty((0..stored.chunks.len() as u32).map(|chunk| (*id, chunk)));

@@ -5,7 +5,6 @@
 //!
 //! Unless the replicas have [followed](super::provenance) the copy, it passes a [`Gate`].
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
 use super::elections::rules::{target_of, without};
@@ -19,7 +18,6 @@ use crate::metadata::copy::{Assignment, CopiedTopic, MetadataCopy};
 use crate::metadata::records::{CHUNK, PartitionRecord, encode, partitions_key, tombstone_key, topic_key};
 use crate::metadata::topic::Topic;
 use crate::metadata::{Transaction, Version};
-use crate::settings::TopicConfig;
 use crate::settings::held::{Cause, Limits};
 use crate::{Canary, NodeId, TopicId};
 
@@ -36,13 +34,13 @@ pub(super) struct Gate {
 
 impl Gate {
     /// The defaults of either history may come to apply to the `merged` settings.
-    fn admit(&self, merged: &mut TopicConfig, stored: Option<&TopicConfig>, copied: Option<&TopicConfig>) {
-        for (config, defaults) in [(stored, &self.stored_defaults), (copied, &self.copied_defaults)] {
-            let Some(config) = config else { continue };
+    fn admit(&self, merged: &mut Topic, stored: Option<&Topic>, copied: Option<&Topic>) {
+        for (topic, defaults) in [(stored, &self.stored_defaults), (copied, &self.copied_defaults)] {
+            let Some(topic) = topic else { continue };
             for applied in [&self.stored_defaults, &self.copied_defaults] {
-                merged.keep_limits(Cause::BrokerCopy, applied, &defaults.under(config));
+                merged.keep_limits(Cause::BrokerCopy, applied, &defaults.under(&topic.config));
             }
-            merged.keep_tiering(Cause::BrokerCopy, config);
+            merged.keep_tiering(Cause::BrokerCopy, topic);
         }
     }
 }
@@ -101,23 +99,22 @@ impl<'a> Merge<'a> {
         self.gate.as_ref().is_some_and(|gate| gate.is_disputed)
     }
 
-    /// The settings of a topic that the copy lacks or has deleted.
-    fn protected(&self, topic: &Topic, copy: &MetadataCopy) -> TopicConfig {
-        let mut config = topic.config.clone();
+    /// What becomes of a topic that the copy lacks or has deleted.
+    fn protected(&self, original: &StoredTopic, copy: &MetadataCopy) -> StoredTopic {
+        let mut stored = original.clone();
         if let Some(gate) = &self.gate {
-            gate.admit(&mut config, Some(&topic.config), None);
-            if copy.is_deleted(topic.id) {
-                config.keep_topic(Cause::BrokerCopy);
+            gate.admit(&mut stored.topic, Some(&original.topic), None);
+            if copy.is_deleted(stored.topic.id) {
+                stored.topic.keep_topic(Cause::BrokerCopy);
             }
         }
-        config
+        stored
     }
 
-    fn protect(&mut self, stored: &StoredTopic, copy: &MetadataCopy) {
-        let config = self.protected(&stored.topic, copy);
-        if config != stored.topic.config {
-            let (mut stored, mut transaction) = (stored.clone(), Transaction::default());
-            stored.topic.config = config;
+    fn protect(&mut self, original: &StoredTopic, copy: &MetadataCopy) {
+        let stored = self.protected(original, copy);
+        if !stored.topic.is_stored_like(&original.topic) {
+            let mut transaction = Transaction::default();
             put_topic(&mut transaction, &stored);
             self.steps.push_back(transaction);
         }
@@ -126,14 +123,14 @@ impl<'a> Merge<'a> {
     /// Adds a topic that the store lacks, unless the store has deleted it. That deletion may be of an earlier topic with this id,
     /// or from another history, and is then held back. Returns the topic that was renamed for it.
     fn recover(&mut self, id: TopicId, copied: &CopiedTopic, copy: &MetadataCopy) -> Option<TopicId> {
-        let (deletion, mut copied) = (self.controller.deletions.get(&id), Cow::Borrowed(copied));
+        let (deletion, mut topic) = (self.controller.deletions.get(&id), copied.topic(id));
         if deletion.is_some() || self.controller.restore.is_deleted(id) {
-            let is_restored = copied.record.settings.tier_state().restored.is_some();
+            let is_restored = topic.state.tier.restored.is_some();
             let is_foreign = deletion.is_some() && self.is_disputed();
             if !is_restored && !is_foreign {
                 return None;
             }
-            copied.to_mut().record.settings.keep_topic(Cause::BrokerCopy);
+            topic.keep_topic(Cause::BrokerCopy);
         }
         if let Some(deletion) = deletion {
             let chunks = (0..deletion.partitions.div_ceil(CHUNK)).map(|chunk| partitions_key(id, chunk));
@@ -143,7 +140,7 @@ impl<'a> Merge<'a> {
                 self.steps.push_back(transaction);
             }
         }
-        self.create(id, &copied, copy)
+        self.create(topic, copied, copy)
     }
 
     fn is_altered(&self, id: TopicId) -> bool {
@@ -169,8 +166,8 @@ impl<'a> Merge<'a> {
 
     /// Adds a topic. If its name is taken, one of the two topics is renamed. Returns the stored topic if that was the
     /// one.
-    fn create(&mut self, id: TopicId, copied: &CopiedTopic, copy: &MetadataCopy) -> Option<TopicId> {
-        let rival = self.names.get(&copied.name).copied();
+    fn create(&mut self, topic: Topic, copied: &CopiedTopic, copy: &MetadataCopy) -> Option<TopicId> {
+        let (id, rival) = (topic.id, self.names.get(&copied.name).copied());
         // A partial copy may have stray logs of a deleted topic.
         let displaced = rival.filter(|_| !self.is_disputed()).filter(|rival| {
             !self.is_altered(*rival) && !copy.head.is_partial && self.controller.topics.contains_key(rival)
@@ -185,11 +182,8 @@ impl<'a> Merge<'a> {
         tracing::warn!(topic = name, %id, "recovering a topic that etcd lacks");
         let mut stored = StoredTopic {
             topic: Topic {
-                id,
                 name: name.clone(),
-                config: copied.record.settings.clone(),
-                settings: Default::default(),
-                partitions: Vec::new(),
+                ..topic.clone()
             },
             created_ms: copied.record.created_ms,
             version: Version(0),
@@ -199,7 +193,7 @@ impl<'a> Merge<'a> {
             busy: false,
         };
         if let Some(gate) = &self.gate {
-            gate.admit(&mut stored.topic.config, None, Some(&copied.record.settings));
+            gate.admit(&mut stored.topic, None, Some(&topic));
         }
         self.assign(&mut stored, copied, copy);
         self.names.insert(name, id);
@@ -212,8 +206,7 @@ impl<'a> Merge<'a> {
     }
 
     fn rename(&mut self, id: TopicId, copy: &MetadataCopy) {
-        let mut stored = self.controller.topics[&id].clone();
-        stored.topic.config = self.protected(&stored.topic, copy);
+        let mut stored = self.protected(&self.controller.topics[&id], copy);
         let mut transaction = Transaction::default();
         transaction.remove(topic_key(&stored.topic.name));
         (stored.topic.name, stored.version) = (recovered_name(&stored.topic.name, id), Version(0));
@@ -224,20 +217,19 @@ impl<'a> Merge<'a> {
     fn update(&mut self, original: &StoredTopic, copied: &CopiedTopic, copy: &MetadataCopy) {
         let (mut stored, id) = (original.clone(), original.topic.id);
         if !copy.head.is_partial {
-            let alterations = &self.controller.alterations;
-            stored.topic.config = alterations.over(&original.topic, &copied.record.settings, copy);
+            let merged = self
+                .controller
+                .alterations
+                .over(&original.topic, copied.topic(id), copy);
+            (stored.topic.config, stored.topic.state) = (merged.config, merged.state);
         }
         if let Some(gate) = &self.gate {
-            let config = &mut stored.topic.config;
-            config.held = config.held.take().or_else(|| original.topic.config.held.clone());
-            gate.admit(
-                config,
-                Some(&original.topic.config),
-                Some(&copied.record.settings),
-            );
+            let held = &mut stored.topic.state.held;
+            *held = held.take().or_else(|| original.topic.state.held.clone());
+            gate.admit(&mut stored.topic, Some(&original.topic), Some(&copied.topic(id)));
         }
         if self.is_altered(id) {
-            stored.topic.config.goal = original.topic.config.goal;
+            stored.topic.state.goal = original.topic.state.goal;
         }
         self.assign(&mut stored, copied, copy);
         let (before, after) = (&original.topic.partitions, &stored.topic.partitions);
@@ -256,7 +248,7 @@ impl<'a> Merge<'a> {
             );
         }
         self.steps.extend(batch.finish());
-        if after.len() > before.len() || stored.topic.config != original.topic.config {
+        if after.len() > before.len() || !stored.topic.is_stored_like(&original.topic) {
             self.steps.extend(
                 steps_of(&stored, first, &self.controller.tuning)
                     .into_iter()

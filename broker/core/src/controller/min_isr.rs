@@ -8,22 +8,12 @@ use crate::metadata::topic::Topic;
 use crate::settings::goal::MIN_ISR;
 use crate::settings::min_isr::MinIsrDefault;
 
-/// The value for a topic that has chosen none. Replicas count once they have been added.
-pub(super) fn derive(topic: &Topic, default: MinIsrDefault) -> u32 {
-    let counts = topic
-        .partitions
-        .iter()
-        .map(|record| record.settled_replica_count());
-    let (fewest, most) = (counts.clone().min().unwrap_or(1), counts.max().unwrap_or(1));
-    default.for_factor(&topic.name, most).min(fewest.max(1).into())
-}
-
 /// The value to store, if the topic's record lacks it.
 pub(super) fn due(topic: &Topic, default: MinIsrDefault, may_lower: bool) -> Option<u32> {
     if topic.config.is_chosen(MIN_ISR) || Canary::MinIsrIgnoresDefault.is_on() {
         return None;
     }
-    let (due, current) = (derive(topic, default), topic.settings.min_insync_replicas);
+    let (due, current) = (topic.derived_min_isr(default), topic.settings.min_insync_replicas);
     let is_stored = topic.config.inherited().contains_key(MIN_ISR);
     (!is_stored || due > current || (due < current && may_lower)).then_some(due)
 }

@@ -63,6 +63,7 @@ use ringfence_protocol::timeline::Change;
 use crate::metadata::closing::Closings;
 use crate::metadata::records::{CHUNK, PartitionRecord};
 use crate::metadata::topic::Topic;
+use crate::metadata::topic::command::AdminCommand;
 use crate::metadata::topic_memory::TopicBudget;
 use crate::metadata::validation::TopicLimits;
 use crate::metadata::{Commit, MetadataError, Transaction, Version, Versioned};
@@ -260,7 +261,7 @@ pub struct Controller {
     writes: Writes,
     waiters: Vec<Waiter>,
     /// Admin requests that wait for the takeover to complete or for a conflicting write.
-    delayed: Vec<(u64, Request<BufSlice>, TopicId)>,
+    delayed: Vec<(u64, AdminCommand, TopicId)>,
     metrics: ControllerMetrics,
     stepped_at: MonoTime,
     takeover: Takeover,
@@ -369,7 +370,7 @@ impl Controller {
     /// Adds a committed topic.
     fn add_topic(&mut self, mut stored: StoredTopic) {
         // The defaults may have changed while it was written.
-        stored.topic.settings = stored.topic.config.over(self.defaults.agreed());
+        stored.topic.follow(self.defaults.agreed());
         let id = stored.topic.id;
         self.changes.note(Item::Topic(id));
         for (index, record) in (0u32..).zip(&stored.topic.partitions) {
@@ -606,7 +607,10 @@ impl Controller {
     ) {
         match request {
             Request::Session(request) => self.on_heartbeat(now.instant(), call, (*request).into(), out),
-            other => self.on_admin_request(now, call, other, fresh, out),
+            other => match other.try_into() {
+                Ok(command) => self.on_admin_request(now, call, command, fresh, out),
+                Err(refusal) => respond(call, Response::Refused(refusal), out),
+            },
         }
     }
 

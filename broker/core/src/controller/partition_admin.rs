@@ -104,12 +104,14 @@ impl Controller {
             let least = least.min(topic.partitions[index].full_replica_count().into());
             check_count(counts[index].into(), least)?;
         }
-        if moves.iter().any(reduces) {
-            // Otherwise the replicas would be added again.
-            config.goal = shortfall::overruled(topic);
-        }
-        if config != topic.config {
-            self.store_config(None, id, config, out);
+        // Otherwise the replicas would be added again.
+        let goal = if moves.iter().any(reduces) {
+            shortfall::overruled(topic)
+        } else {
+            topic.state.goal
+        };
+        if config != topic.config || goal != topic.state.goal {
+            self.store_config(id, config, goal, out);
             return Ok(Outcome::Busy);
         }
         let partitions: Vec<PartitionId> = moves.iter().map(|(at, _)| *at).collect();

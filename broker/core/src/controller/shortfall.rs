@@ -54,15 +54,15 @@ impl Controller {
         if !self.has_taken_over() || !self.shortfalls.is_due(now, live) {
             return;
         }
-        let may_be_short = |topic: &&Topic| topic.config.goal.is_some() || is_internal_topic(&topic.name);
+        let may_be_short = |topic: &&Topic| topic.state.goal.is_some() || is_internal_topic(&topic.name);
         let topics: Vec<TopicId> = self.topics().filter(may_be_short).map(|topic| topic.id).collect();
         let mut short = Vec::new();
         for id in topics {
             let stored = &self.topics[&id];
-            let config = self.config_due(&stored.topic);
-            if config != stored.topic.config {
-                self.store_config(None, id, config, out);
-            } else if let Some(goal) = config.goal.filter(|_| !stored.busy) {
+            let (config, goal) = self.config_due(&stored.topic);
+            if config != stored.topic.config || goal != stored.topic.state.goal {
+                self.store_config(id, config, goal, out);
+            } else if let Some(goal) = goal.filter(|_| !stored.busy) {
                 short.push((id, usize::from(goal.replicas)));
             }
         }
@@ -77,7 +77,7 @@ impl Controller {
     }
 
     /// The topic's configuration with the goal and minimum ISR that fit its present replicas, and what an upgrade adds.
-    fn config_due(&self, topic: &Topic) -> TopicConfig {
+    fn config_due(&self, topic: &Topic) -> (TopicConfig, Option<ReplicaGoal>) {
         let (mut config, factor) = (topic.config.clone(), settled_factor(topic));
         for (key, value) in missing_settings(topic) {
             config.set(key, value).expect("these settings are valid");
@@ -86,8 +86,8 @@ impl Controller {
             topic.settings.min_insync_replicas,
             self.defaults.min_isr().for_factor(&topic.name, factor),
         );
-        let goal = match config.goal {
-            Some(goal) if goal.replicas == 0 => return config,
+        let goal = match topic.state.goal {
+            Some(goal) if goal.replicas == 0 => return (config, Some(goal)),
             Some(goal) if !is_internal_topic(&topic.name) => goal,
             // The offsets topic's goal follows the settings, even if an earlier release created the topic.
             stored => ReplicaGoal {
@@ -99,8 +99,7 @@ impl Controller {
         if goal.derives_min_isr && min_isr < derived {
             config.derive_min_isr(derived);
         }
-        config.goal = (factor < goal.replicas).then_some(goal);
-        config
+        (config, (factor < goal.replicas).then_some(goal))
     }
 
     /// The partitions that have fewer than `factor` replicas, and can get more now.

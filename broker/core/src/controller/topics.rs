@@ -3,9 +3,7 @@
 use std::cell::LazyCell;
 use std::collections::{BTreeSet, VecDeque};
 
-use ringfence_protocol::native::{
-    AddPartitions, AlterTopic, CreateTopic, DeleteTopic, Refusal, Response, TopicCreated,
-};
+use ringfence_protocol::native::{AddPartitions, CreateTopic, DeleteTopic, Response, TopicCreated};
 
 use super::admin::{Outcome, Result, nodes, refuse};
 use super::elections::unprompted_record;
@@ -15,22 +13,19 @@ use super::placement::{BrokerShape, Candidate, Count, Load, Placement};
 use super::restored::distinct_epoch;
 use super::writes::Write;
 use super::{ChunkId, Controller, Outbox, StoredTopic, min_isr};
-use crate::metadata::assignment::{check_added, check_drives, id_on_working_drives, of_new};
 use crate::metadata::records::{CHUNK, PartitionRecord, Tombstone, encode, tombstone_key, topic_key};
 use crate::metadata::topic::Topic;
+use crate::metadata::topic::command::{Alteration, Creation};
+use crate::metadata::topic::rules::{Capacity, NewTopic, TopicRules};
 use crate::metadata::topic_memory::{TopicBudget, TopicShape};
-use crate::metadata::validation::{
-    TopicError, authorize_deletion, check_growth, check_replicas, check_stored_name,
-};
+use crate::metadata::validation::{TopicError, authorize_deletion};
 use crate::metadata::{Transaction, Version};
-use crate::settings::goal::{Factors, MIN_ISR};
-use crate::settings::held::HoldRequest;
+use crate::settings::goal::{Factors, MIN_ISR, ReplicaGoal};
 use crate::settings::tier::{self, TierSupport};
-use crate::settings::{Inherited, TopicConfig};
-use crate::{Canary, NodeId, Now, PartitionId, TopicId, WireError};
+use crate::settings::{Aspect, Inherited, TopicConfig};
+use crate::{Canary, NodeId, Now, PartitionId, TopicId};
 
-const AWAITED_KEYS: [&str; 9] = [
-    crate::mirror::SOURCE,
+const AWAITED_KEYS: [&str; 8] = [
     tier::ENABLE,
     MIN_ISR,
     "durability",
@@ -126,17 +121,15 @@ impl Controller {
     }
 
     /// Changes that are being written count as made.
-    fn check_memory(&self, before: Option<TopicShape<'_>>, after: TopicShape<'_>) -> Result<()> {
+    fn check_memory(&self, topic: &str, before: Option<TopicShape>, after: TopicShape) -> Result<()> {
         let brokers = self.size();
-        let growth = after
-            .weight(brokers)
-            .saturating_sub(before.map_or(0, |it| it.weight(brokers)));
+        let growth = after.growth(before, brokers);
         if self.topic_budget.fits(self.topic_weight_bound, growth) {
             return Ok(());
         }
         let used = self.topic_weight(brokers);
         self.topic_budget.check(used, growth).map_err(|error| {
-            tracing::warn!(topic = after.name, %error, "admin request refused");
+            tracing::warn!(topic, %error, "admin request refused");
             refuse(&error)
         })
     }
@@ -146,74 +139,71 @@ impl Controller {
             .factors(self.settings.replication_factor, || self.size())
     }
 
+    fn rules(&self) -> TopicRules<'_> {
+        let tier = self.live.as_ref().map(|it| TierSupport::of(it.config()));
+        TopicRules {
+            limits: self.settings.limits,
+            defaults: self.defaults.agreed(),
+            current_defaults: None,
+            min_isr: Some(self.defaults.min_isr()),
+            tier: tier.unwrap_or_default(),
+        }
+    }
+
+    fn capacity(&self) -> Capacity<'_> {
+        let (failed, usable) = (self.brokers.failed_drives(), nodes(&self.usable_brokers()));
+        Capacity {
+            brokers: self.size(),
+            assignable: self.assignable(),
+            has_drive: Box::new(move |at, chosen| {
+                chosen
+                    .unwrap_or(&usable)
+                    .iter()
+                    .any(|node| !failed.holds(*node, at))
+            }),
+            default_partitions: self.defaults.partitions(self.settings.partitions),
+            factors: self.factors(),
+            is_cluster: true,
+            unreconciled: self.restore.awaited().first().copied(),
+        }
+    }
+
     pub(super) fn create(
         &mut self,
         now: Now,
         call: u64,
-        request: &CreateTopic,
-        id: TopicId,
+        creation: &Creation,
+        fresh: TopicId,
         out: &mut Outbox,
     ) -> Result<Outcome> {
-        let refused = |error: TopicError| refuse(&error);
-        check_stored_name(&request.name).map_err(|error| refused(error.into()))?;
-        if self.names.contains_key(&request.name) {
-            return Err(refused(TopicError::Exists(request.name.clone())));
-        }
-        let chosen = of_new(request, &self.assignable()).map_err(refused)?;
-        let (count, factor) = chosen.unwrap_or_else(|| self.resolve_size(request));
-        self.settings
-            .limits
-            .check_new(&request.name, count)
-            .map_err(refused)?;
-        let pairs = request
-            .settings
-            .iter()
-            .map(|setting| (&*setting.key, &*setting.value));
-        let mut config = TopicConfig::new(pairs).map_err(|error| refused(error.into()))?;
-        config.goal = self.factors().shortfall(request, factor);
-        if !config.is_chosen(MIN_ISR) {
-            config.derive_min_isr(self.defaults.min_isr().for_factor(&request.name, factor));
-        }
-        let settings = config.over(self.defaults.agreed());
-        self.settings.limits.check_settings(&config).map_err(refused)?;
-        check_replicas(factor, self.size()).map_err(refused)?;
-        let restored = config
-            .begin_tier(&request.name, &settings, self.tier_support())
-            .map_err(|error| refused(error.into()))?;
-        if let Some(id) =
-            restored.filter(|id| self.names.values().any(|it| it == id) || self.deletions.contains_key(id))
+        let request = &creation.request;
+        let is_taken = self.names.contains_key(&request.name);
+        let new = self.rules().create(creation, is_taken, fresh, &self.capacity());
+        let new = new.map_err(|error| refuse(&error))?;
+        let (id, shape) = (new.topic.id, TopicShape::of_new(&new));
+        if new.topic.state.tier.restored.is_some()
+            && (self.names.values().any(|it| *it == id) || self.deletions.contains_key(&id))
         {
-            return Err(refused(TopicError::Exists(id.to_string())));
+            return Err(refuse(&TopicError::Exists(id.to_string())));
         }
-        let shape = TopicShape {
-            name: &request.name,
-            config: &config,
-            partitions: count,
-            factor,
-        };
         if !self.topic_budget.fits(self.topic_weight_bound, shape.weight(1)) {
             self.topic_weight_bound = self.topic_weight(1);
         }
-        self.check_memory(None, shape)?;
-        let id = id_on_working_drives(&request.name, id, count, self.drive_test(0, &request.assignment))
-            .map_err(refused)?;
+        self.check_memory(&request.name, None, shape)?;
+        let NewTopic {
+            mut topic,
+            partitions,
+            factor,
+        } = new;
         if request.validate_only {
             let checked = TopicCreated {
                 id: TopicId::default(),
-                partitions: count,
+                partitions,
                 replication_factor: factor,
             };
             return Ok(Outcome::Ready(Response::CreateTopic(checked)));
         }
-        let id = restored.unwrap_or(id);
-        let mut topic = Topic {
-            id,
-            name: request.name.clone(),
-            settings,
-            config,
-            partitions: Vec::new(),
-        };
-        self.extend(&mut topic, count, factor, &request.assignment);
+        self.extend(&mut topic, partitions, factor, &request.assignment);
         let stored = StoredTopic {
             topic,
             created_ms: now.wall_ms,
@@ -230,32 +220,6 @@ impl Controller {
         }
         self.begin(call, steps, Finish::Create(Box::new(stored)), out);
         Ok(Outcome::Started)
-    }
-
-    /// Tells whether a new partition can have a replica on a working drive. The `assignment` begins at index `first`.
-    fn drive_test(&self, first: u32, assignment: &[Vec<NodeId>]) -> impl Fn(PartitionId) -> bool {
-        let (failed, usable) = (self.brokers.failed_drives(), nodes(&self.usable_brokers()));
-        move |at| match assignment.get((at.index - first) as usize) {
-            Some(chosen) => chosen.iter().any(|node| !failed.holds(*node, at)),
-            None => usable.iter().any(|node| !failed.holds(*node, at)),
-        }
-    }
-
-    fn tier_support(&self) -> TierSupport {
-        self.live
-            .as_ref()
-            .map(|it| TierSupport::of(it.config()))
-            .unwrap_or_default()
-    }
-
-    /// The partition count and replication factor from the request, or else the defaults. A configured factor that
-    /// cannot be met is refused later, except for the offsets topic, for which no client could choose another.
-    fn resolve_size(&self, request: &CreateTopic) -> (u32, u16) {
-        let factor = match request.replication_factor {
-            0 => self.factors().initial(&request.name, || self.size()),
-            asked => asked,
-        };
-        (self.partition_count(request), factor)
     }
 
     fn partition_count(&self, request: &CreateTopic) -> u32 {
@@ -303,7 +267,7 @@ impl Controller {
             .inherited_review
             .poll(&self.changes, &self.tuning, may_weaken, updated)
         {
-            self.store_config(None, id, config, out);
+            self.store_config(id, config, self.topics[&id].topic.state.goal, out);
         }
     }
 
@@ -330,7 +294,7 @@ impl Controller {
                 index,
             };
             let unled = PartitionRecord {
-                leader_epoch: leader_epoch.max(topic.config.tier_state().first_epoch()),
+                leader_epoch: leader_epoch.max(topic.state.tier.first_epoch()),
                 ..PartitionRecord::without_leader(replicas)
             };
             let record = unprompted_record(&unled, at, &topic.settings, &self.brokers);
@@ -340,38 +304,13 @@ impl Controller {
 
     pub(super) fn grow(&mut self, call: u64, request: &AddPartitions, out: &mut Outbox) -> Result<Outcome> {
         let stored = self.find(&request.name)?;
-        let present = stored.topic.partitions.len() as u32;
-        let id = stored.topic.id;
-        self.settings
-            .limits
-            .check_partitions(request.total)
-            .map_err(|error| refuse(&error))?;
-        if request.total <= present {
-            let asked = request.total;
-            return Err(refuse(&TopicError::FewerPartitions { present, asked }));
-        }
-        // Two logs of one partition cannot be merged.
-        if let Some(node) = self.restore.awaited().first() {
-            let message = format!(
-                "the metadata was restored, and broker {node} may know more partitions of this topic; start it, or \
-                 remove it with `ringfence cluster forget`, and retry"
-            );
-            return Err(Refusal::because(WireError::InvalidRequest, message));
-        }
-        let (added, factor) = (request.total - present, stored.topic.max_replica_count());
-        check_growth(&stored.topic, request.total)
-            .and_then(|()| check_replicas(factor, self.size()))
-            .and_then(|()| check_added(&request.assignment, added, factor, &self.assignable()))
-            .and_then(|()| {
-                check_drives(
-                    id,
-                    present..request.total,
-                    self.drive_test(present, &request.assignment),
-                )
-            })
-            .map_err(|error| refuse(&error))?;
-        let shape = TopicShape::of(&stored.topic);
-        self.check_memory(Some(shape), shape.with_partitions(request.total))?;
+        let (id, present) = (stored.topic.id, stored.topic.partitions.len() as u32);
+        let factor = self.rules().grow(&stored.topic, request, &self.capacity());
+        let (factor, shape) = (
+            factor.map_err(|error| refuse(&error))?,
+            TopicShape::of(&stored.topic),
+        );
+        self.check_memory(&request.name, Some(shape), shape.with_partitions(request.total))?;
         if request.validate_only {
             return Ok(Outcome::Ready(Response::AddPartitions));
         }
@@ -390,95 +329,75 @@ impl Controller {
         Ok(Outcome::Started)
     }
 
-    pub(super) fn alter(&mut self, call: u64, request: &AlterTopic, out: &mut Outbox) -> Result<Outcome> {
-        let stored = self.find(&request.name)?;
-        let refused = |error: TopicError| refuse(&error);
-        let mut changed = stored.clone();
-        let topic = &mut changed.topic;
-        let set = Vec::from_iter(request.set.iter().map(|it| (&*it.key, &*it.value)));
-        if let Some(hold) = HoldRequest::parse(&set, topic.id).map_err(|error| refused(error.into()))? {
-            return self.serve_hold_request(call, changed.topic, &hold, out);
-        }
-        let altered = topic.config.alter(set, request.unset.iter().map(String::as_str));
-        altered.map_err(|error| refused(error.into()))?;
-        if self.unreconciled() == 0 {
-            topic.config.follow_defaults(&self.defaults.all_agreed());
-        }
-        if topic.config.applied().all(|(key, _)| key != MIN_ISR) {
-            let replicas = min_isr::derive(topic, self.defaults.min_isr());
-            topic.config.derive_min_isr(replicas);
-        }
-        topic.settings = topic.config.over(self.defaults.agreed());
-        topic
-            .config
-            .change_tier(
-                (topic.id, &topic.name),
-                &stored.topic.config,
-                &topic.settings,
-                self.tier_support(),
-            )
-            .map_err(|error| refused(error.into()))?;
-        self.settings
-            .limits
-            .check_change(&stored.topic.config, &topic.config)
-            .map_err(refused)?;
-        self.check_memory(Some(TopicShape::of(&stored.topic)), TopicShape::of(topic))?;
-        Ok(self.store_change(call, request, changed.topic, out))
-    }
-
-    fn serve_hold_request(
+    pub(super) fn alter(
         &mut self,
         call: u64,
-        mut topic: Topic,
-        request: &HoldRequest,
+        name: &str,
+        alteration: &Alteration,
         out: &mut Outbox,
     ) -> Result<Outcome> {
-        let keys = topic.config.serve_hold_request(request, self.defaults.agreed());
-        // They count as an operator's changes, which no late copy undoes.
-        let decided = AlterTopic {
-            name: topic.name.clone(),
-            set: Vec::new(),
-            unset: keys.map_err(|error| refuse(&error.into()))?,
+        let before = &self.find(name)?.topic;
+        let current = (self.unreconciled() == 0).then(|| self.defaults.all_agreed());
+        let rules = TopicRules {
+            current_defaults: current.as_ref(),
+            ..self.rules()
         };
-        topic.settings = topic.config.over(self.defaults.agreed());
-        Ok(self.store_change(call, &decided, topic, out))
+        let (topic, decided) = rules.alter(before, alteration).map_err(|error| refuse(&error))?;
+        // A held change must be decided even at the limit.
+        if !matches!(alteration, Alteration::Held(..)) {
+            self.check_memory(name, Some(TopicShape::of(before)), TopicShape::of(&topic))?;
+        }
+        let has_started = self.store_topic(Some((call, &decided)), topic, out);
+        Ok(if has_started {
+            Outcome::Started
+        } else {
+            Outcome::Busy
+        })
     }
 
-    fn store_change(&mut self, call: u64, request: &AlterTopic, topic: Topic, out: &mut Outbox) -> Outcome {
-        match self.store_config(Some((call, request)), topic.id, topic.config, out) {
-            true => Outcome::Started,
-            false => Outcome::Busy,
+    /// Stores what the controller has derived, unless another write of the topic is pending.
+    pub(super) fn store_config(
+        &mut self,
+        id: TopicId,
+        config: TopicConfig,
+        goal: Option<ReplicaGoal>,
+        out: &mut Outbox,
+    ) {
+        if self.may_store(id) {
+            let mut topic = self.topics[&id].topic.clone();
+            (topic.config, topic.state.goal) = (config, goal);
+            self.store_topic(None, topic, out);
         }
     }
 
-    /// Starts to write a topic's settings, unless another write of the topic is pending. Returns whether it started.
-    pub(super) fn store_config(
-        &mut self,
-        requested: Option<(u64, &AlterTopic)>,
-        id: TopicId,
-        config: TopicConfig,
-        out: &mut Outbox,
-    ) -> bool {
+    fn may_store(&self, id: TopicId) -> bool {
         let stored = &self.topics[&id];
         // The partition records must reflect the previous change first: lowering the minimum ISR clears the eligible
         // set, even if it is raised again.
         let mut chunks = (0..stored.chunks.len() as u32).map(|chunk| (id, chunk));
-        if stored.busy || chunks.any(|chunk| self.elections.is_dirty(chunk) || self.writes.is_writing(chunk))
-        {
+        !stored.busy && !chunks.any(|chunk| self.elections.is_dirty(chunk) || self.writes.is_writing(chunk))
+    }
+
+    /// Starts to write a topic's record, unless another write of the topic is pending. Returns whether it started.
+    ///
+    /// What a command has decided is noted, so that no late copy undoes it.
+    fn store_topic(&mut self, requested: Option<(u64, &[Aspect])>, topic: Topic, out: &mut Outbox) -> bool {
+        let id = topic.id;
+        if !self.may_store(id) {
             return false;
         }
-        let (mut changed, mut transaction) = (stored.clone(), Transaction::default());
-        changed.topic.config = config;
+        let (mut changed, mut transaction) = (self.topics[&id].clone(), Transaction::default());
+        changed.topic = topic;
         put_topic(&mut transaction, &changed);
-        if let Some((_, request)) = requested {
+        if let Some((_, decided)) = requested {
             let term = self.term();
-            self.alterations.note(id, request, term);
+            self.alterations.note(id, decided, term);
         }
         self.alterations.store(id, &mut transaction);
         let steps = VecDeque::from([(transaction, Vec::new())]);
         let finish = Finish::Alter {
             topic: Box::new(changed.topic),
-            awaits_brokers: requested.is_some_and(|(_, request)| protects_records(request))
+            awaits_brokers: requested.is_some_and(|(_, decided)| decided.iter().any(protects_records))
                 && !Canary::RetentionAckedAtCommit.is_on(),
         };
         self.begin(requested.map(|(call, _)| call), steps, finish, out);
@@ -538,12 +457,14 @@ pub(super) fn replica_lists(topic: &Topic) -> Vec<&[NodeId]> {
 
 /// Whether a broker that misses the change may lose records that it keeps. The old values do not tell, because the
 /// request may repeat one that timed out.
-fn protects_records(request: &AlterTopic) -> bool {
-    let set = request.set.iter().map(|setting| &setting.key);
-    set.chain(&request.unset)
-        .filter(|key| !(Canary::DurabilityAckedAtCommit.is_on() && *key == "durability"))
-        .filter(|key| !(Canary::MinIsrAckedAtCommit.is_on() && *key == MIN_ISR))
-        .any(|key| AWAITED_KEYS.contains(&key.as_str()))
+fn protects_records(aspect: &Aspect) -> bool {
+    match aspect {
+        Aspect::Setting(key) if key == "durability" && Canary::DurabilityAckedAtCommit.is_on() => false,
+        Aspect::Setting(key) if key == MIN_ISR && Canary::MinIsrAckedAtCommit.is_on() => false,
+        Aspect::Setting(key) => AWAITED_KEYS.contains(&key.as_str()),
+        Aspect::Source => true,
+        Aspect::Tier | Aspect::Progress | Aspect::ShareGroups => false,
+    }
 }
 
 pub(super) fn tombstone_of(topic: &Topic, deleted_ms: i64) -> Tombstone {

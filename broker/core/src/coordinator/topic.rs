@@ -1,6 +1,6 @@
 //! The internal topics: one stores groups and their offsets, the other transactions.
 
-use ringfence_protocol::native::{AlterTopic, CreateTopic, Setting};
+use ringfence_protocol::native::{CreateTopic, Setting};
 use ringfence_protocol::topic_name::{OFFSETS_TOPIC, is_internal_topic};
 
 use crate::metadata::topic::Topic;
@@ -37,18 +37,6 @@ pub fn creation(name: &str, replication_factor: u16) -> CreateTopic {
         assignment: Vec::new(),
         settings: settings.into(),
         validate_only: false,
-    }
-}
-
-/// The controller refuses this while a broker lacks share groups, and such a broker afterwards.
-pub(crate) fn enabling_share_groups() -> AlterTopic {
-    AlterTopic {
-        name: OFFSETS_TOPIC.to_owned(),
-        set: vec![Setting {
-            key: crate::settings::share::SHARE_VERSION.to_owned(),
-            value: "1".to_owned(),
-        }],
-        unset: Vec::new(),
     }
 }
 

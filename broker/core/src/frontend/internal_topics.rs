@@ -1,16 +1,14 @@
 //! The internal topics at the frontend: coordinators read and write them, clients only read them.
 
-use ringfence_protocol::native::{
-    Acks, AlterTopic, CreateTopic, FetchPartition, Isolation, ProduceBatch, Refusal, Request,
-};
+use ringfence_protocol::native::{Acks, FetchPartition, Isolation, ProduceBatch, Refusal};
 use ringfence_protocol::topic_name::{KRAFT_TOPIC, is_internal_topic};
 
 use super::operation::{Fetch, Operation, OperationResult, Produce, ReplyTo};
 use crate::coordinator::{LogOperation, LogResult, READ_BYTES, Term};
+use crate::metadata::topic::command::{AdminCommand, Alteration, TopicCommand};
 use crate::metadata_cache::MetadataCache;
-use crate::settings::held::HoldRequest;
 use crate::work::{WorkResult, Writer};
-use crate::{BufSlice, TopicId, WireError};
+use crate::{TopicId, WireError};
 
 /// The settings that an operator may change.
 const ADJUSTABLE: [&str; 4] = [
@@ -38,33 +36,29 @@ pub(super) fn is_protected(
             .is_some_and(|topic| is_internal_topic(&topic.name))
 }
 
-pub(super) fn admit(request: &Request<BufSlice>) -> Result<(), Refusal> {
-    if let Request::CreateTopic(CreateTopic { settings: set, .. })
-    | Request::AlterTopic(AlterTopic { set, .. }) = request
-        && let Some(hidden) = set
-            .iter()
-            .find(|it| it.key == crate::settings::share::SHARE_VERSION)
-    {
-        let message = format!("{} is not a topic setting; share groups need none", hidden.key);
-        return Err(Refusal::because(WireError::InvalidConfig, message));
-    }
-    let name = match request {
-        Request::CreateTopic(topic) if topic.name == KRAFT_TOPIC => {
+pub(super) fn admit(command: &AdminCommand) -> Result<(), Refusal> {
+    let AdminCommand::Topic(command) = command else {
+        return Ok(());
+    };
+    let name = command.name();
+    match command {
+        TopicCommand::Create(_) if name == KRAFT_TOPIC => {
             let message = format!("Kafka reserves the name {KRAFT_TOPIC}; choose another");
             return Err(Refusal::because(WireError::InvalidRequest, message));
         }
-        Request::CreateTopic(topic) => &topic.name,
-        Request::DeleteTopic(topic) => &topic.name,
-        Request::AddPartitions(topic) => &topic.name,
-        Request::AlterTopic(change) => {
-            let mut keys = change.set.iter().map(|setting| &setting.key).chain(&change.unset);
-            if keys.all(|key| is_adjustable(key) || HoldRequest::is_key(key)) {
+        TopicCommand::Alter(_, Alteration::EnableShareGroups) => {
+            let message = "share groups need no topic setting; leave it out";
+            return Err(Refusal::because(WireError::InvalidConfig, message));
+        }
+        TopicCommand::Alter(_, Alteration::Held(..)) => return Ok(()),
+        TopicCommand::Alter(_, Alteration::Settings(edit)) => {
+            let mut keys = edit.set.iter().map(|setting| &setting.key).chain(&edit.unset);
+            if edit.mark.is_none() && keys.all(|key| is_adjustable(key)) {
                 return Ok(());
             }
-            &change.name
         }
-        _ => return Ok(()),
-    };
+        _ => {}
+    }
     if !is_internal_topic(name) {
         return Ok(());
     }

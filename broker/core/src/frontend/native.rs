@@ -12,8 +12,8 @@ use ringfence_protocol::native::{
 
 use super::kafka::max_items;
 use super::operation::{Fetch, Inspect, Operation, Produce, numbered};
+use crate::metadata::partition_infos::partition_infos;
 use crate::metadata::topic::Topic;
-use crate::metadata::topic_state::partition_infos;
 use crate::metadata_cache::{MetadataCache, broker_info};
 use crate::replica::leader::FollowerIdentity as Replica;
 use crate::settings::ValueSource;
@@ -84,7 +84,7 @@ pub(super) fn dispatch(
         Request::DeleteRecords(items) => Operation::DeleteRecords(items, 0),
         Request::DescribeProducers(items) => Operation::DescribeProducers(items),
         Request::InitProducer => Operation::InitProducer,
-        admin => Operation::Admin(Box::new(admin), None),
+        admin => Operation::Admin(Box::new(admin.try_into()?), None),
     }))
 }
 
@@ -210,6 +210,7 @@ fn own_settings(topic: &Topic) -> Vec<Setting> {
         .applied()
         .filter(|(key, _)| !is_default(key))
         .map(setting)
+        .chain(crate::wire::v1::topics::settings_of(&topic.state))
         .collect()
 }
 

@@ -5,8 +5,8 @@ use ringfence_protocol::acl::{AclOperation, ResourceType};
 use ringfence_protocol::native::{Inspection, Refusal, Request, Response, Scope, TopicInfo};
 
 use super::native::response::insert_failed;
+use crate::metadata::topic::command::{Alteration, TopicCommand};
 use crate::metadata_cache::MetadataCache;
-use crate::mirror::is_mark_key;
 use crate::security::Access;
 use crate::{BufSlice, PartitionId, TopicId, WireError};
 
@@ -102,27 +102,12 @@ impl Screen {
             Request::DescribeProducers(items) => screen.items(cache, Read, items, |item| *item),
             Request::InitProducer if access.may_get_producer_id() => {}
             Request::InitProducer => return Err(denial(access, Write, "a topic")),
-            // A restore chooses the topic's id, and so its files and objects. A copy takes imports.
-            Request::CreateTopic(topic)
-                if topic
-                    .settings
-                    .iter()
-                    .any(|it| it.key == crate::settings::tier::STATE || is_mark_key(&it.key)) =>
-            {
-                require_cluster(access, Alter)?;
-            }
-            Request::CreateTopic(topic) if access.may_create(&topic.name) => {}
-            Request::CreateTopic(_) => return Err(denial(access, Create, "the topic")),
-            Request::DeleteTopic(topic) => require_delete(access, cache, &topic.name, topic.id)?,
-            Request::AlterTopic(topic) => {
-                require_topic(access, AlterConfigs, &topic.name)?;
-                let mut keys = topic.set.iter().map(|it| &it.key).chain(&topic.unset);
-                if keys.any(|it| is_mark_key(it)) {
-                    require_cluster(access, Alter)?;
-                }
-            }
+            // See `Screen::command`.
+            Request::CreateTopic(_)
+            | Request::DeleteTopic(_)
+            | Request::AlterTopic(_)
+            | Request::AddPartitions(_) => {}
             Request::DescribeTopic(topic) => require_topic(access, Describe, &topic.name)?,
-            Request::AddPartitions(topic) => require_topic(access, Alter, &topic.name)?,
             Request::Inspect(request) if request.inspection == Inspection::Tell => {
                 require_cluster(access, Describe)?;
             }
@@ -139,6 +124,27 @@ impl Screen {
             | Request::Repair(_) => require_cluster(access, Alter)?,
         }
         Ok(screen)
+    }
+
+    pub(super) fn command(&self, cache: &MetadataCache, command: &TopicCommand) -> Result<(), Refusal> {
+        let (access, name) = (&self.access, command.name());
+        match command {
+            // A restore chooses the topic's id, and so its files and objects. A copy takes imports.
+            TopicCommand::Create(it) if it.restored.is_some() || it.mark.is_some() => {
+                require_cluster(access, Alter)
+            }
+            TopicCommand::Create(_) if access.may_create(name) => Ok(()),
+            TopicCommand::Create(_) => Err(denial(access, Create, "the topic")),
+            TopicCommand::Grow(_) => require_topic(access, Alter, name),
+            TopicCommand::Alter(_, Alteration::Settings(edit)) if edit.mark.is_some() => {
+                require_topic(access, AlterConfigs, name)?;
+                require_cluster(access, Alter)
+            }
+            TopicCommand::Alter(..) | TopicCommand::ReportTail(..) => {
+                require_topic(access, AlterConfigs, name)
+            }
+            TopicCommand::Delete(topic) => require_delete(access, cache, name, topic.id),
+        }
     }
 
     fn items<T>(

@@ -15,6 +15,7 @@ use super::operation::{NativeCall, Operation, ReplyTo};
 use super::{Action, Context, Frontend, json_calls, login, native, native_access, share_io};
 use crate::call::CallRef;
 use crate::message::{JsonCall, JsonResult, Message, TrafficSurvey};
+use crate::metadata::topic::command::AdminCommand;
 use crate::security::Access;
 use crate::share::ShareIo;
 use crate::transaction::TransactionCall;
@@ -268,6 +269,12 @@ impl Frontend {
             return Ok(());
         }
         let dispatch = native::dispatch(cx.metadata, self.listener.replica(conn), request)?;
+        if let Dispatch::Submit(Operation::Admin(command, _)) = &dispatch
+            && let AdminCommand::Topic(command) = &**command
+            && let Some(screen) = self.screens.get(&(conn, seq))
+        {
+            screen.command(cx.metadata, command)?;
+        }
         match dispatch {
             Dispatch::Respond(response) => self.respond(cx, call, response),
             Dispatch::Submit(Operation::Produce(request)) if request.acks == Acks::None => {

@@ -11,6 +11,7 @@ use super::gather::Gathered;
 use crate::call::Seq;
 use crate::coordinator::{Producer, Term};
 use crate::group::{GroupCall, GroupResponse, GroupResult};
+use crate::metadata::topic::command::{AdminCommand, TopicCommand};
 use crate::security::broker_settings::SettingsChange;
 use crate::share::{ShareCall, ShareResult};
 use crate::transaction::{TransactionCall, TransactionResponse, TransactionResult};
@@ -39,7 +40,7 @@ pub(crate) enum Operation {
     },
     /// Served by the control thread, which may forward it to the controller in the native protocol. It tries that until
     /// this monotonic deadline, if the client has named one.
-    Admin(Box<native::Request<BufSlice>>, Option<MonoTime>),
+    Admin(Box<AdminCommand>, Option<MonoTime>),
     /// With its name and replication factor.
     CreateInternalTopic(&'static str, u16),
     Group(Box<GroupCall>),
@@ -51,9 +52,15 @@ pub(crate) enum Operation {
     AlterSettings(Box<SettingsChange>),
 }
 
-impl From<native::Request<BufSlice>> for Operation {
-    fn from(request: native::Request<BufSlice>) -> Operation {
-        Operation::Admin(Box::new(request), None)
+impl From<AdminCommand> for Operation {
+    fn from(command: AdminCommand) -> Operation {
+        Operation::Admin(Box::new(command), None)
+    }
+}
+
+impl From<TopicCommand> for Operation {
+    fn from(command: TopicCommand) -> Operation {
+        AdminCommand::Topic(command).into()
     }
 }
 

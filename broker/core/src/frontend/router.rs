@@ -8,8 +8,9 @@ use ringfence_engine::io::ConnId;
 use ringfence_engine::store::validation::Inspection;
 use ringfence_protocol::native::{
     Acks, EpochLookup, FetchPartition, Isolation, OffsetLookup, ProduceBatch, ProducerAssigned,
-    RecordDeletion, RepairCommand, Request, Response,
+    RecordDeletion, RepairCommand, Response,
 };
+use ringfence_protocol::topic_name::OFFSETS_TOPIC;
 use smallvec::SmallVec;
 
 use super::by_shard::ByShard;
@@ -24,6 +25,7 @@ use crate::event::Outbox;
 use crate::group::{GroupCall, GroupRequest, GroupResult, ShareGroupRequest};
 use crate::message::{Message, SecurityCall};
 use crate::metadata::producer_ids::mix_with_time;
+use crate::metadata::topic::command::{AdminCommand, Alteration, TopicCommand};
 use crate::metadata_cache::MetadataCache;
 use crate::pieces::length;
 use crate::settings::Limits;
@@ -296,7 +298,7 @@ impl Router {
                 self.init_producer(cx, key, index, partitions);
             }
             Operation::Admin(request, deadline) => {
-                if let Request::DeleteTopic(topic) = &*request
+                if let Some(topic) = request.deletion()
                     && cx
                         .metadata
                         .named(&topic.name)
@@ -307,24 +309,20 @@ impl Router {
                 }
                 self.call_control(key, request, deadline, cx.out);
             }
-            Operation::CreateInternalTopic(name, factor) => self.call_control(
-                key,
-                Box::new(Request::CreateTopic(topic::creation(name, factor))),
-                None,
-                cx.out,
-            ),
+            Operation::CreateInternalTopic(name, factor) => {
+                let command = TopicCommand::Create(topic::creation(name, factor).into());
+                self.call_control(key, Box::new(AdminCommand::Topic(command)), None, cx.out);
+            }
             Operation::AlterSettings(change) => {
                 let call = Box::new(SecurityCall::AlterSettings(key, *change));
                 if self.begin_admin_call(key) {
                     cx.out.send_to_control(Message::SecurityAdmin(call));
                 }
             }
-            Operation::EnableShareGroups => self.call_control(
-                key,
-                Box::new(Request::AlterTopic(topic::enabling_share_groups())),
-                None,
-                cx.out,
-            ),
+            Operation::EnableShareGroups => {
+                let command = TopicCommand::Alter(OFFSETS_TOPIC.to_owned(), Alteration::EnableShareGroups);
+                self.call_control(key, Box::new(AdminCommand::Topic(command)), None, cx.out);
+            }
             Operation::Share(call) => self.call_session(key, call),
             Operation::Group(call) => self.call_coordinator(key, call),
             Operation::Transaction(call) => {
@@ -808,7 +806,7 @@ impl Router {
     fn call_control(
         &mut self,
         call: u64,
-        request: Box<Request<BufSlice>>,
+        request: Box<AdminCommand>,
         deadline: Option<MonoTime>,
         out: &mut Outbox,
     ) {

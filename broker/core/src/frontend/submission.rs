@@ -1,7 +1,7 @@
 //! Admits the operations of both protocols, and returns each result to its requester.
 
 use ringfence_engine::io::ConnId;
-use ringfence_protocol::native::{Api, FLAG_RESPONSE, Refusal, Request, Response, transaction};
+use ringfence_protocol::native::{Api, FLAG_RESPONSE, Refusal, Response, transaction};
 
 use super::metering::Metering;
 use super::operation::{NativeCall, Operation, OperationResult, ReplyTo};
@@ -31,7 +31,7 @@ impl Frontend {
     /// Every client operation passes through here.
     pub(super) fn submit(&mut self, cx: &mut Context<'_>, mut operation: Operation, reply_to: ReplyTo) {
         if let Operation::Admin(request, _) = &operation
-            && let Request::DeleteTopic(topic) = &**request
+            && let Some(topic) = request.deletion()
             && let Some(caller) = reply_to.conn().and_then(|conn| self.listener.caller(conn))
             && cx.metadata.named(&topic.name).is_some()
         {

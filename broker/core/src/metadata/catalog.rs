@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use ringfence_protocol::native::AddPartitions;
 
-use super::assignment::{Assignable, check_added};
 use super::records::{
     BOOT, BootRecord, CHUNK, CLEAN_SHUTDOWN, CLUSTER, CleanShutdownRecord, FOLLOWED, FollowedRecord,
     NEWER_SETTINGS_FORMAT, PRODUCER_IDS, PartitionChunk, PartitionRecord, ProducerIdRecord, THROTTLE,
@@ -17,15 +16,14 @@ use super::records::{
 };
 use super::shutdown::{LastShutdown, StoppedLogs};
 use super::topic::Topic;
+use super::topic::command::{Alteration, Creation};
+use super::topic::rules::{Capacity, NewTopic, TopicRules};
 use super::topic_memory::{TopicBudget, TopicShape, TopicTotal};
-use super::validation::{
-    TopicError, TopicLimits, authorize_deletion, check_growth, check_replicas, check_stored_name,
-};
+use super::validation::{TopicError, TopicLimits, authorize_deletion, check_stored_name};
 use super::{Commit, MetadataError, MetadataStore, Transaction, Version};
-use crate::settings::held::HoldRequest;
+use crate::settings::TopicSettings;
 use crate::settings::min_isr::MinIsrDefault;
 use crate::settings::tier::TierSupport;
-use crate::settings::{TopicConfig, TopicSettings};
 use crate::{LeaderEpoch, NodeId, TopicId};
 
 /// The broker count of a single node.
@@ -33,21 +31,6 @@ const NODES: u16 = 1;
 
 /// Producer ids in one durable block.
 pub const PRODUCER_BLOCK: i64 = 1000;
-
-/// A topic to create.
-#[derive(Debug, Clone)]
-pub(crate) struct NewTopic<'a> {
-    /// The topic name.
-    pub(crate) name: &'a str,
-    /// A fresh random id.
-    pub(crate) id: TopicId,
-    /// Number of partitions.
-    pub(crate) partitions: u32,
-    /// Replicas per partition.
-    pub(crate) replication_factor: u16,
-    /// The topic's config overrides.
-    pub(crate) config: TopicConfig,
-}
 
 /// The catalog of a single node.
 #[derive(Debug)]
@@ -98,14 +81,18 @@ impl<S: MetadataStore> Catalog<S> {
         self.limits.message_bytes = bytes;
     }
 
-    fn check_memory(
-        &mut self,
-        before: Option<TopicShape<'_>>,
-        after: TopicShape<'_>,
-    ) -> Result<(), TopicError> {
-        let growth = after
-            .weight(NODES)
-            .saturating_sub(before.map_or(0, |it| it.weight(NODES)));
+    fn rules(&self) -> TopicRules<'_> {
+        TopicRules {
+            limits: self.limits,
+            defaults: &self.defaults,
+            current_defaults: Some(&self.defaults),
+            min_isr: None,
+            tier: self.tier_support,
+        }
+    }
+
+    fn check_memory(&mut self, before: Option<TopicShape>, after: TopicShape) -> Result<(), TopicError> {
+        let growth = after.growth(before, NODES);
         let measure = || {
             Ok(self
                 .topics()?
@@ -139,7 +126,7 @@ impl<S: MetadataStore> Catalog<S> {
             .into_iter()
             .map(|(key, found)| {
                 let name = key.strip_prefix(TOPICS).unwrap_or(&key);
-                self.assemble(name, decode(&key, &found.value)?).map(Arc::new)
+                Ok(self.served(self.assemble(name, decode(&key, &found.value)?)?))
             })
             .collect()
     }
@@ -150,7 +137,7 @@ impl<S: MetadataStore> Catalog<S> {
     /// When it does not exist, the store fails or a record is damaged.
     pub(crate) fn topic(&self, name: &str) -> Result<Arc<Topic>, TopicError> {
         let (record, _) = self.record(name)?;
-        Ok(Arc::new(self.assemble(name, record)?))
+        Ok(self.served(self.assemble(name, record)?))
     }
 
     /// Topics whose deletion was accepted but is not known to be finished on every shard.
@@ -174,53 +161,31 @@ impl<S: MetadataStore> Catalog<S> {
     /// See [`TopicError`].
     pub(crate) fn create(
         &mut self,
-        mut new: NewTopic<'_>,
+        creation: &Creation,
+        fresh: TopicId,
+        capacity: &Capacity<'_>,
         now_ms: i64,
-        validate_only: bool,
     ) -> Result<Arc<Topic>, TopicError> {
-        check_stored_name(new.name)?;
-        self.limits.check_new(new.name, new.partitions)?;
-        let settings = self.resolve(new.name, &mut new.config.clone());
-        self.limits.check_settings(&new.config)?;
-        check_replicas(new.replication_factor, NODES)?;
-        let key = topic_key(new.name);
-        if self.store.read(&key)?.is_some() {
-            return Err(TopicError::Exists(new.name.to_owned()));
+        let key = topic_key(&creation.request.name);
+        let is_taken = self.store.read(&key)?.is_some();
+        let new = self.rules().create(creation, is_taken, fresh, capacity)?;
+        if let Some((id, _)) = new.topic.state.tier.restored
+            && (self.store.read(&tombstone_key(id))?.is_some()
+                || self.store.read(&partitions_key(id, 0))?.is_some())
+        {
+            return Err(TopicError::Exists(id.to_string()));
         }
-        if let Some(id) = new.config.begin_tier(new.name, &settings, self.tier_support)? {
-            if self
-                .store
-                .read(&tombstone_key(id))?
-                .or(self.store.read(&partitions_key(id, 0))?)
-                .is_some()
-            {
-                return Err(TopicError::Exists(id.to_string()));
-            }
-            new.id = id;
+        self.check_memory(None, TopicShape::of_new(&new))?;
+        let NewTopic {
+            mut topic,
+            partitions,
+            ..
+        } = new;
+        topic.partitions = vec![PartitionRecord::single(self.node, self.epoch); partitions as usize];
+        if !creation.request.validate_only {
+            self.put_topic(&topic, now_ms, Version(0), Some(0))?;
         }
-        let shape = TopicShape {
-            name: new.name,
-            config: &new.config,
-            partitions: new.partitions,
-            factor: NODES,
-        };
-        self.check_memory(None, shape)?;
-        let record = TopicRecord {
-            id: new.id.to_string(),
-            partitions: new.partitions,
-            settings: new.config,
-            created_ms: now_ms,
-        };
-        let states = vec![PartitionRecord::single(self.node, self.epoch); new.partitions as usize];
-        if !validate_only {
-            self.note_settings(&record.settings)?;
-            let mut transaction = Transaction::default();
-            transaction.guard(&key, Version(0));
-            transaction.put(&key, encode(&record));
-            put_chunks(&mut transaction, new.id, &states, 0);
-            self.apply(transaction)?;
-        }
-        Ok(Arc::new(self.build(new.name, new.id, record, states)))
+        Ok(self.served(topic))
     }
 
     /// Deletes a topic. Its name is free at once, and a tombstone causes the shards to delete its files.
@@ -252,7 +217,7 @@ impl<S: MetadataStore> Catalog<S> {
             }),
         );
         self.apply(transaction)?;
-        Ok(Arc::new(topic))
+        Ok(topic)
     }
 
     /// The topic and the version of its record, unless its deletion would be refused.
@@ -260,10 +225,10 @@ impl<S: MetadataStore> Catalog<S> {
         &self,
         name: &str,
         wanted: Option<TopicId>,
-    ) -> Result<(Topic, Version), TopicError> {
+    ) -> Result<(Arc<Topic>, Version), TopicError> {
         self.limits.check_deletion()?;
         let (record, version) = self.record(name)?;
-        let topic = self.assemble(name, record)?;
+        let topic = self.served(self.assemble(name, record)?);
         authorize_deletion(&topic)?;
         match wanted.filter(|wanted| *wanted != topic.id) {
             Some(wanted) => Err(TopicError::OtherId {
@@ -289,80 +254,56 @@ impl<S: MetadataStore> Catalog<S> {
     ///
     /// # Errors
     /// See [`TopicError`].
-    pub(crate) fn alter<'a>(
-        &mut self,
-        name: &str,
-        set: impl IntoIterator<Item = (&'a str, &'a str)>,
-        unset: impl IntoIterator<Item = &'a str>,
-    ) -> Result<Arc<Topic>, TopicError> {
-        let (mut record, version) = self.record(name)?;
-        let stored = record.settings.clone();
-        let (id, set) = (topic_id(name, &record.id)?, Vec::from_iter(set));
-        if let Some(request) = HoldRequest::parse(&set, id)? {
-            record.settings.serve_hold_request(&request, self.defaults())?;
-        } else {
-            record.settings.alter(set, unset)?;
-            record.settings.follow_defaults(&self.defaults);
-            self.limits.check_change(&stored, &record.settings)?;
-            let settings = self.resolve(name, &mut record.settings.clone());
-            record
-                .settings
-                .change_tier((id, name), &stored, &settings, self.tier_support)?;
-        }
-        let topic = self.assemble(name, record.clone())?;
-        let shape = TopicShape::of(&topic);
-        self.check_memory(Some(shape.with_config(&stored)), shape)?;
-        self.note_settings(&record.settings)?;
-        let mut transaction = Transaction::default();
-        transaction.guard(topic_key(name), version);
-        transaction.put(topic_key(name), encode(&record));
-        self.apply(transaction)?;
-        Ok(Arc::new(topic))
+    pub(crate) fn alter(&mut self, name: &str, alteration: &Alteration) -> Result<Arc<Topic>, TopicError> {
+        let (record, version) = self.record(name)?;
+        let created_ms = record.created_ms;
+        let before = self.assemble(name, record)?;
+        let (topic, _) = self.rules().alter(&before, alteration)?;
+        self.check_memory(Some(TopicShape::of(&before)), TopicShape::of(&topic))?;
+        self.put_topic(&topic, created_ms, version, None)?;
+        Ok(self.served(topic))
     }
 
     /// Raises a topic's number of partitions.
     ///
     /// # Errors
     /// See [`TopicError`].
-    pub(crate) fn add_partitions(&mut self, request: &AddPartitions) -> Result<Arc<Topic>, TopicError> {
-        let (name, total) = (&*request.name, request.total);
-        let (mut record, version) = self.record(name)?;
-        self.limits.check_partitions(total)?;
-        if total <= record.partitions {
-            return Err(TopicError::FewerPartitions {
-                present: record.partitions,
-                asked: total,
-            });
-        }
-        let mut topic = self.assemble(name, record.clone())?;
-        check_growth(&topic, total)?;
-        let added = total - record.partitions;
-        check_added(
-            &request.assignment,
-            added,
-            topic.max_replica_count(),
-            &Assignable::only(self.node),
-        )?;
+    pub(crate) fn grow(
+        &mut self,
+        request: &AddPartitions,
+        capacity: &Capacity<'_>,
+    ) -> Result<Arc<Topic>, TopicError> {
+        let (record, version) = self.record(&request.name)?;
+        let (created_ms, first_changed) = (record.created_ms, record.partitions / CHUNK);
+        let mut topic = self.assemble(&request.name, record)?;
+        self.rules().grow(&topic, request, capacity)?;
         let shape = TopicShape::of(&topic);
-        self.check_memory(Some(shape), shape.with_partitions(total))?;
-        let first_changed = record.partitions / CHUNK;
-        if request.validate_only {
-            return Ok(Arc::new(topic));
+        self.check_memory(Some(shape), shape.with_partitions(request.total))?;
+        if !request.validate_only {
+            let new = PartitionRecord::single(self.node, self.epoch);
+            topic.partitions.resize(request.total as usize, new);
+            self.raise_epochs(&mut topic);
+            self.put_topic(&topic, created_ms, version, Some(first_changed))?;
         }
-        topic.partitions.resize(
-            total as usize,
-            PartitionRecord::single(
-                self.node,
-                LeaderEpoch(topic.config.tier_state().first_epoch() + self.epoch.0),
-            ),
-        );
-        record.partitions = total;
-        let mut transaction = Transaction::default();
-        transaction.guard(topic_key(name), version);
-        transaction.put(topic_key(name), encode(&record));
-        put_chunks(&mut transaction, topic.id, &topic.partitions, first_changed);
-        self.apply(transaction)?;
-        Ok(Arc::new(topic))
+        Ok(self.served(topic))
+    }
+
+    /// Replaces this `version` of a topic's record, and its partitions from `first_chunk` on.
+    fn put_topic(
+        &mut self,
+        topic: &Topic,
+        created_ms: i64,
+        version: Version,
+        first_chunk: Option<u32>,
+    ) -> Result<(), TopicError> {
+        self.note_settings(topic)?;
+        let (key, mut transaction) = (topic_key(&topic.name), Transaction::default());
+        transaction.guard(&key, version);
+        transaction.put(&key, encode(topic.record(created_ms)));
+        if let Some(first) = first_chunk {
+            put_chunks(&mut transaction, topic.id, &topic.partitions, first);
+        }
+        self.apply(transaction)
     }
 
     /// The next block of this directory's counter, durable before it is returned. [`ProducerIds`](super::producer_ids::ProducerIds) maps it
@@ -448,8 +389,8 @@ impl<S: MetadataStore> Catalog<S> {
     }
 
     /// Keeps the releases that would misread a topic with these settings from opening this directory.
-    pub(crate) fn note_settings(&mut self, config: &TopicConfig) -> Result<(), MetadataError> {
-        let format = if config.has_newer_setting() {
+    pub(crate) fn note_settings(&mut self, topic: &Topic) -> Result<(), MetadataError> {
+        let format = if topic.has_newer_setting() {
             NEWER_SETTINGS_FORMAT
         } else {
             TOPICS_FORMAT
@@ -500,36 +441,29 @@ impl<S: MetadataStore> Catalog<S> {
                 ),
             });
         }
-        Ok(self.build(name, id, record, states))
+        Ok(Topic::of_record(id, name.to_owned(), record, states))
     }
 
-    /// A topic's settings on this node, which holds its only replica.
-    fn resolve(&self, name: &str, config: &mut TopicConfig) -> TopicSettings {
+    /// A stored topic with its settings and epochs on this node, which holds its only replica.
+    fn served(&self, mut topic: Topic) -> Arc<Topic> {
         let min_isr = MinIsrDefault {
             replicas: self.defaults.min_insync_replicas,
             is_stored: false,
         };
-        min_isr.apply(name, NODES, config);
-        config.resolve(name, &self.defaults)
+        min_isr.apply(&topic.name, NODES, &mut topic.config);
+        topic.resolve(&self.defaults);
+        self.raise_epochs(&mut topic);
+        Arc::new(topic)
     }
 
-    fn build(
-        &self,
-        name: &str,
-        id: TopicId,
-        mut record: TopicRecord,
-        mut states: Vec<PartitionRecord>,
-    ) -> Topic {
-        let epoch = record.settings.tier_state().first_epoch() + self.epoch.0;
-        for state in states.iter_mut().filter(|state| state.leader == Some(self.node)) {
-            state.leader_epoch = state.leader_epoch.max(epoch);
-        }
-        Topic {
-            id,
-            name: name.to_owned(),
-            settings: self.resolve(name, &mut record.settings),
-            config: record.settings,
-            partitions: states,
+    fn raise_epochs(&self, topic: &mut Topic) {
+        let epoch = topic.state.tier.first_epoch() + self.epoch.0;
+        for record in topic
+            .partitions
+            .iter_mut()
+            .filter(|it| it.leader == Some(self.node))
+        {
+            record.leader_epoch = record.leader_epoch.max(epoch);
         }
     }
 }
@@ -549,18 +483,58 @@ fn put_chunks(transaction: &mut Transaction, id: TopicId, states: &[PartitionRec
 mod tests {
     use crate::metadata::memory::Memory;
     use ringfence_protocol::error::WireError;
-    use ringfence_protocol::native::NodeId;
+    use ringfence_protocol::native::{CreateTopic, NodeId, Setting};
 
     use super::*;
+    use crate::metadata::assignment::Assignable;
     use crate::metadata::boot::{Boot, Start, boot};
+    use crate::settings::goal::Factors;
 
-    fn new(name: &str, id: u8, partitions: u32) -> NewTopic<'_> {
-        NewTopic {
-            name,
-            id: TopicId([id; 16]),
+    fn new(name: &str, id: u8, partitions: u32) -> (TopicId, CreateTopic) {
+        let request = CreateTopic {
+            name: name.to_owned(),
             partitions,
             replication_factor: 1,
-            config: TopicConfig::default(),
+            assignment: Vec::new(),
+            settings: Vec::new(),
+            validate_only: false,
+        };
+        (TopicId([id; 16]), request)
+    }
+
+    fn with(key: &str, value: &str) -> (TopicId, CreateTopic) {
+        let ((id, mut request), key, value) = (new("b", 2, 1), key.to_owned(), value.to_owned());
+        request.settings.push(Setting { key, value });
+        (id, request)
+    }
+
+    /// Its default partition count is invalid.
+    fn capacity() -> Capacity<'static> {
+        Capacity {
+            brokers: 1,
+            assignable: Assignable::only(NodeId(1)),
+            has_drive: Box::new(|_, _| true),
+            default_partitions: 0,
+            factors: Factors {
+                default: 0,
+                offsets: 0,
+            },
+            is_cluster: false,
+            unreconciled: None,
+        }
+    }
+
+    impl Catalog<Memory> {
+        fn make(&mut self, (id, request): (TopicId, CreateTopic)) -> Result<Arc<Topic>, TopicError> {
+            self.create(&request.into(), id, &capacity(), 5)
+        }
+
+        fn set(&mut self, name: &str, set: &[(&str, &str)]) -> Result<Arc<Topic>, TopicError> {
+            self.alter(name, &Alteration::of(set.iter().copied(), &[]))
+        }
+
+        fn add_partitions(&mut self, request: &AddPartitions) -> Result<Arc<Topic>, TopicError> {
+            self.grow(request, &capacity())
         }
     }
 
@@ -603,12 +577,12 @@ mod tests {
     #[test]
     fn a_topic_with_a_later_setting_keeps_earlier_releases_out() {
         let (_, mut catalog) = start(Memory::default());
-        catalog.create(new("orders", 1, 1), 5, false).unwrap();
+        catalog.make(new("orders", 1, 1)).unwrap();
         for (setting, format) in [
             ((crate::settings::RECORD_LIMIT, "1000"), TOPICS_FORMAT),
             ((crate::settings::tier::GRACE, "0"), NEWER_SETTINGS_FORMAT),
         ] {
-            catalog.alter("orders", [setting], []).unwrap();
+            catalog.set("orders", &[setting]).unwrap();
             let stored = catalog.store.read(CLUSTER).unwrap().unwrap();
             let record: serde_json::Value = serde_json::from_slice(&stored.value).unwrap();
             assert_eq!(record["format"], format);
@@ -619,10 +593,10 @@ mod tests {
     fn everything_is_there_after_a_restart_and_the_epoch_is_higher() {
         let (boot, mut catalog) = start(Memory::default());
         assert_eq!((boot.cluster_id, boot.epoch), ([7; 16], LeaderEpoch(1)));
-        let made = catalog.create(new("orders", 1, 300), 5, false).unwrap();
+        let made = catalog.make(new("orders", 1, 300)).unwrap();
         assert_eq!(made.partitions.len(), 300);
-        catalog.create(new("gone", 2, 3), 5, false).unwrap();
-        catalog.alter("orders", [("retention.ms", "9")], []).unwrap();
+        catalog.make(new("gone", 2, 3)).unwrap();
+        catalog.set("orders", &[("retention.ms", "9")]).unwrap();
         catalog.add_partitions(&grown("orders", 310)).unwrap();
         catalog.delete("gone", None, 6).unwrap();
         assert_eq!(catalog.producer_block().unwrap(), 0..1000);
@@ -650,44 +624,35 @@ mod tests {
     #[test]
     fn a_topic_can_be_altered_after_the_journal_has_shrunk_below_its_batches() {
         let (_, mut catalog) = start(Memory::default());
-        catalog.create(new("a", 1, 1), 0, false).unwrap();
-        catalog.alter("a", [("max.message.bytes", "90000")], []).unwrap();
+        catalog.make(new("a", 1, 1)).unwrap();
+        catalog.set("a", &[("max.message.bytes", "90000")]).unwrap();
         catalog.limits.message_bytes = 1_000;
-        catalog.alter("a", [("retention.ms", "1")], []).unwrap();
-        catalog.alter("a", [("max.message.bytes", "80000")], []).unwrap();
-        assert!(catalog.alter("a", [("max.message.bytes", "80001")], []).is_err());
+        catalog.set("a", &[("retention.ms", "1")]).unwrap();
+        catalog.set("a", &[("max.message.bytes", "80000")]).unwrap();
+        assert!(catalog.set("a", &[("max.message.bytes", "80001")]).is_err());
     }
 
     #[test]
     fn refused_commands_change_nothing() {
         let (_, mut catalog) = start(Memory::default());
-        catalog.create(new("a", 1, 2), 0, false).unwrap();
+        catalog.make(new("a", 1, 2)).unwrap();
         let before = catalog.topics().unwrap();
-        let min_two = NewTopic {
-            config: TopicConfig::new([("min.insync.replicas", "2")]).unwrap(),
-            ..new("b", 2, 1)
-        };
-        let heavy = NewTopic {
-            config: TopicConfig::new([("max.message.bytes", "6000000")]).unwrap(),
-            ..new("b", 2, 1)
-        };
-        let wide = NewTopic {
-            replication_factor: 3,
-            ..new("b", 2, 1)
-        };
+        let (mut min_two, mut wide) = (with("min.insync.replicas", "2"), new("b", 2, 1));
+        (min_two.1.validate_only, wide.1.replication_factor) = (true, 3);
+        let heavy = with("max.message.bytes", "6000000");
         let id = TopicId([9; 16]);
         let refused = [
-            catalog.create(new("a", 2, 1), 0, false),
-            catalog.create(new("..", 2, 1), 0, false),
-            catalog.create(new("b", 2, 0), 0, false),
-            catalog.create(new("b", 2, 20_001), 0, false),
-            catalog.create(wide, 0, false),
-            catalog.create(heavy, 0, false),
+            catalog.make(new("a", 2, 1)),
+            catalog.make(new("..", 2, 1)),
+            catalog.make(new("b", 2, 0)),
+            catalog.make(new("b", 2, 20_001)),
+            catalog.make(wide),
+            catalog.make(heavy),
             catalog.delete("b", None, 0),
             catalog.delete("a", Some(id), 0),
-            catalog.alter("a", [("retention.ms", "1"), ("nope", "1")], []),
-            catalog.alter("a", [], ["nope"]),
-            catalog.alter("a", [("max.message.bytes", "6000000")], []),
+            catalog.set("a", &[("retention.ms", "1"), ("nope", "1")]),
+            catalog.alter("a", &Alteration::of([], &["nope"])),
+            catalog.set("a", &[("max.message.bytes", "6000000")]),
             catalog.add_partitions(&grown("a", 2)),
             catalog.add_partitions(&grown("a", 20_001)),
             catalog.add_partitions(&AddPartitions {
@@ -698,7 +663,7 @@ mod tests {
         for (at, result) in refused.iter().enumerate() {
             assert!(result.is_err(), "command {at}");
         }
-        catalog.create(min_two, 0, true).unwrap();
+        catalog.make(min_two).unwrap();
         assert_eq!(catalog.topics().unwrap(), before);
         assert_eq!(deletions(&catalog), []);
     }
@@ -706,26 +671,26 @@ mod tests {
     #[test]
     fn topics_stay_where_deletion_is_disabled() {
         let (_, mut catalog) = start(Memory::default());
-        catalog.create(new("a", 1, 1), 0, false).unwrap();
+        catalog.make(new("a", 1, 1)).unwrap();
         catalog.limits.deletion = false;
         let refused = catalog.delete("a", None, 0).unwrap_err().refusal();
         assert_eq!(refused.error, Some(WireError::TopicDeletionDisabled));
         catalog.limits.deletion = true;
         let protect = |value| ("deletion.protection", value);
-        catalog.alter("a", [protect("true")], []).unwrap();
+        catalog.set("a", &[protect("true")]).unwrap();
         let refused = catalog.delete("a", None, 0).unwrap_err().refusal();
         assert_eq!(refused.error, Some(WireError::TopicDeletionDisabled));
         assert_eq!(catalog.topics().unwrap().len(), 1);
-        catalog.alter("a", [protect("false")], []).unwrap();
+        catalog.set("a", &[protect("false")]).unwrap();
         catalog.delete("a", None, 0).unwrap();
     }
 
     #[test]
     fn a_name_is_free_at_once_under_another_id() {
         let (_, mut catalog) = start(Memory::default());
-        catalog.create(new("a", 1, 200), 0, false).unwrap();
+        catalog.make(new("a", 1, 200)).unwrap();
         catalog.delete("a", Some(TopicId([1; 16])), 0).unwrap();
-        let again = catalog.create(new("a", 2, 1), 0, false).unwrap();
+        let again = catalog.make(new("a", 2, 1)).unwrap();
         assert_eq!((again.id, again.partitions.len()), (TopicId([2; 16]), 1));
         assert_eq!(deletions(&catalog), [(TopicId([1; 16]), 200)]);
     }

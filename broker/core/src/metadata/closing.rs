@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_protocol::native::AlterTopic;
 use serde::{Deserialize, Serialize};
 
 use super::topic::Topic;
@@ -15,22 +14,12 @@ use crate::{Canary, TopicId};
 pub(crate) const PATIENCE_MS: u64 = 15_000;
 
 /// What a shard says about a closed topic, again and again until that is gone.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct TailReport {
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct TailReport {
     pub(crate) closing: ClosingId,
     /// The partitions that have nothing left to upload.
     pub(crate) settled: Vec<u32>,
     pub(crate) is_uploading: bool,
-}
-
-impl TailReport {
-    /// The key with which an AlterTopic request carries it.
-    pub(crate) const KEY: &str = "remote.storage.tail";
-
-    pub(crate) fn of(request: &AlterTopic) -> Option<TailReport> {
-        let setting = request.set.iter().find(|it| it.key == TailReport::KEY)?;
-        serde_json::from_str(&setting.value).ok()
-    }
 }
 
 #[derive(Debug)]
@@ -84,14 +73,16 @@ impl Closings {
         true
     }
 
-    pub(crate) fn on_report(&mut self, topic: &Topic, report: TailReport, now_ms: u64) {
+    pub(crate) fn on_report(&mut self, topic: &Topic, report: &TailReport, now_ms: u64) {
         if let Some(closing) = self
             .topics
             .get_mut(&topic.id)
             .filter(|it| it.id == report.closing)
         {
             let exists = |index: &u32| (*index as usize) < topic.partitions.len();
-            closing.settled.extend(report.settled.into_iter().filter(exists));
+            closing
+                .settled
+                .extend(report.settled.iter().copied().filter(exists));
             if report.is_uploading {
                 closing.active_at_ms = now_ms;
             }

@@ -71,25 +71,23 @@ pub struct CopiedTopic {
 
 impl CopiedTopic {
     fn of(topic: &Topic) -> CopiedTopic {
-        let mut settings = topic.config.clone();
-        (settings.is_suspended, settings.closing) = (false, None);
         CopiedTopic {
             name: topic.name.clone(),
-            record: TopicRecord {
-                id: topic.id.to_string(),
-                partitions: topic.partitions.len() as u32,
-                settings,
-                created_ms: 0,
-            },
+            record: topic.record(0),
             partitions: topic.partitions.iter().map(Assignment::of).collect(),
         }
+    }
+
+    /// Without partitions.
+    pub(crate) fn topic(&self, id: TopicId) -> Topic {
+        Topic::of_record(id, self.name.clone(), self.record.clone(), Vec::new())
     }
 
     fn matches(&self, topic: &Topic) -> bool {
         let own = &self.record.settings;
         self.name == topic.name
-            && (own.goal == topic.config.goal && own.overrides().eq(topic.config.overrides()))
-            && (own.inherited() == topic.config.inherited() && own.held == topic.config.held)
+            && (own.overrides().eq(topic.config.overrides()) && own.inherited() == topic.config.inherited())
+            && self.record.state == topic.state
             && self.partitions.len() == topic.partitions.len()
             && std::iter::zip(&self.partitions, &topic.partitions).all(|(own, record)| own.matches(record))
     }
@@ -315,17 +313,10 @@ impl MetadataCopy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::{TopicConfig, TopicSettings};
 
     #[test]
     fn a_topic_that_returns_under_its_id_is_no_longer_deleted() {
-        let topic = Topic {
-            id: TopicId([1; 16]),
-            name: "t".to_owned(),
-            config: TopicConfig::default(),
-            settings: TopicSettings::default(),
-            partitions: Vec::new(),
-        };
+        let topic = crate::metadata::topic::samples::topic("");
         let mut copy = MetadataCopy::default();
         copy.note_deleted(topic.id);
         assert!(copy.is_deleted(topic.id));

@@ -12,10 +12,8 @@ use super::stamp::Notice;
 use super::topic::Topic;
 use crate::TopicId;
 use crate::metadata::unreached::UnreachedBrokers;
-use crate::settings::goal::ReplicaGoal;
-use crate::settings::held::HeldChange;
 use crate::settings::lifetimes::Lifetimes;
-use crate::settings::{Inherited, TopicConfig, TopicSettings};
+use crate::settings::{Inherited, TopicConfig, TopicSettings, TopicState};
 
 #[derive(Debug, Clone, Default)]
 pub struct MetadataPage {
@@ -63,8 +61,7 @@ pub struct TopicUpdate {
     pub(crate) inherited: Vec<(String, Inherited)>,
     /// What the topic would inherit without its override.
     pub(crate) fallbacks: Vec<(String, Inherited)>,
-    pub(crate) goal: Option<ReplicaGoal>,
-    pub(crate) held: Option<Box<HeldChange>>,
+    pub(crate) state: TopicState,
     pub(crate) closing: Option<crate::settings::tier::ClosingId>,
     pub(crate) partition_count: u32,
     /// By index.
@@ -77,6 +74,7 @@ impl TopicUpdate {
         let mut update = TopicUpdate {
             id: topic.id,
             name: topic.name.clone(),
+            state: topic.state.clone(),
             partition_count: topic.partitions.len() as u32,
             ..TopicUpdate::default()
         };
@@ -102,8 +100,6 @@ impl TopicUpdate {
             tracing::warn!(topic = %self.name, %error, "invalid topic settings from the controller");
             TopicConfig::default()
         });
-        (config.goal, config.held, config.closing) = (self.goal, self.held, self.closing);
-        config.fallbacks = self.fallbacks.into_iter().collect();
         config.replace_inherited(self.inherited.into_iter().collect());
         let mut partitions = known.map_or_else(Vec::new, |known| known.partitions);
         partitions.resize_with(self.partition_count as usize, || {
@@ -114,12 +110,13 @@ impl TopicUpdate {
                 *place = record;
             }
         }
-        Topic {
-            id: self.id,
-            settings: config.resolve(&self.name, defaults),
-            name: self.name,
-            config,
-            partitions,
-        }
+        let mut topic = Topic {
+            state: self.state,
+            fallbacks: self.fallbacks.into_iter().collect(),
+            closing: self.closing,
+            ..Topic::new(self.id, self.name, config, partitions)
+        };
+        topic.resolve(defaults);
+        topic
     }
 }

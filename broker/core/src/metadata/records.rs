@@ -198,6 +198,7 @@ pub struct TopicRecord {
     pub partitions: u32,
     /// The topic's config overrides.
     pub settings: TopicConfig,
+    pub state: crate::settings::TopicState,
     /// Milliseconds since 1970.
     pub created_ms: i64,
 }
@@ -555,6 +556,7 @@ mod tests {
             id: "00112233445566778899aabbccddeeff".into(),
             partitions: 2,
             settings: TopicConfig::new([("retention.ms", "5")]).unwrap(),
+            state: Default::default(),
             created_ms: 7,
         };
         let bytes = encode(&record);

@@ -3,10 +3,11 @@
 use ringfence_protocol::topic_name::is_internal_topic;
 
 use super::topic::Topic;
+use super::topic::rules::NewTopic;
 use super::validation::TopicError;
 use crate::budget::{Budget, Budgets};
+use crate::settings::TopicConfigError;
 use crate::settings::memory::{StateKind, TOPIC_MEMORY};
-use crate::settings::{TopicConfig, TopicConfigError};
 
 /// Every broker has the metadata of all topics and partitions.
 const TOPIC_BYTES: usize = 4 << 10;
@@ -18,18 +19,23 @@ const REPLICA_BYTES: usize = 8 << 10;
 
 /// What the memory of a topic depends on.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct TopicShape<'a> {
-    pub(crate) name: &'a str,
-    pub(crate) config: &'a TopicConfig,
-    pub(crate) partitions: u32,
-    pub(crate) factor: u16,
+pub(crate) struct TopicShape {
+    is_internal: bool,
+    settings_bytes: usize,
+    partitions: u32,
+    factor: u16,
 }
 
-impl<'a> TopicShape<'a> {
-    pub(crate) fn of(topic: &'a Topic) -> Self {
+impl TopicShape {
+    pub(crate) fn of(topic: &Topic) -> TopicShape {
+        let own = topic
+            .config
+            .overrides()
+            .map(|(key, value)| key.len() + value.len());
+        let state = topic.state.settings().map(|(key, value)| key.len() + value.len());
         TopicShape {
-            name: &topic.name,
-            config: &topic.config,
+            is_internal: is_internal_topic(&topic.name),
+            settings_bytes: own.chain(state).sum(),
             partitions: topic.partitions.len() as u32,
             factor: topic
                 .partitions
@@ -38,28 +44,34 @@ impl<'a> TopicShape<'a> {
         }
     }
 
-    pub(crate) fn with_config(self, config: &'a TopicConfig) -> Self {
-        TopicShape { config, ..self }
+    pub(crate) fn of_new(new: &NewTopic) -> TopicShape {
+        TopicShape {
+            partitions: new.partitions,
+            factor: new.factor,
+            ..TopicShape::of(&new.topic)
+        }
     }
 
-    pub(crate) fn with_partitions(self, partitions: u32) -> Self {
+    pub(crate) fn with_partitions(self, partitions: u32) -> TopicShape {
         TopicShape { partitions, ..self }
+    }
+
+    /// How much more it weighs than `before`.
+    pub(crate) fn growth(self, before: Option<TopicShape>, brokers: u16) -> usize {
+        self.weight(brokers)
+            .saturating_sub(before.map_or(0, |it| it.weight(brokers)))
     }
 
     /// Bytes on each of `brokers`, if replicas are spread evenly. The fixed part covers ordinary settings, so they can
     /// change at the limit. Internal topics are free, so that groups and transactions can start there.
     pub(crate) fn weight(self, brokers: u16) -> usize {
-        if is_internal_topic(self.name) {
+        if self.is_internal {
             return 0;
         }
-        let settings: usize = self
-            .config
-            .overrides()
-            .map(|(key, value)| key.len() + value.len())
-            .sum();
         let replicas =
             REPLICA_BYTES * usize::from(self.factor) / usize::from(brokers.max(self.factor).max(1));
-        TOPIC_BYTES.max(SETTING_COPIES * settings) + self.partitions as usize * (PARTITION_BYTES + replicas)
+        TOPIC_BYTES.max(SETTING_COPIES * self.settings_bytes)
+            + self.partitions as usize * (PARTITION_BYTES + replicas)
     }
 }
 

@@ -8,7 +8,7 @@ use thiserror::Error;
 use super::MetadataError;
 use super::topic::Topic;
 use crate::settings::{TopicConfig, TopicConfigError, TopicSettings};
-use crate::{TopicId, WireError};
+use crate::{NodeId, TopicId, WireError};
 
 /// The broker's limits on topics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,14 +109,6 @@ pub(crate) fn authorize_deletion(topic: &Topic) -> Result<(), TopicError> {
     }
 }
 
-/// A copy grows only as far as its mirror has seen the source grow.
-pub(crate) fn check_growth(topic: &Topic, total: u32) -> Result<(), TopicError> {
-    match topic.config.mark().is_some_and(|it| it.source.partitions < total) {
-        true => Err(TopicError::IsCopy(topic.name.clone())),
-        false => Ok(()),
-    }
-}
-
 /// Why a topic command was refused; nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum TopicError {
@@ -160,6 +152,10 @@ pub enum TopicError {
         "topic '{0}' is a read-only copy; add partitions at its source, or make it writable with `ringfence mirror promote`"
     )]
     IsCopy(String),
+    #[error(
+        "the metadata was restored, and broker {0} may know more partitions of this topic; start it, or remove it with `ringfence cluster forget`, and retry"
+    )]
+    Unreconciled(NodeId),
     /// Another writer changed the same records concurrently.
     #[error("the topic was changed concurrently; retry")]
     Conflict,
@@ -185,7 +181,7 @@ impl TopicError {
             }
             TopicError::Assignment(_) => WireError::InvalidReplicaAssignment,
             TopicError::NoDeletion | TopicError::Protected(_) => WireError::TopicDeletionDisabled,
-            TopicError::Counted => WireError::InvalidRequest,
+            TopicError::Counted | TopicError::Unreconciled(_) => WireError::InvalidRequest,
             TopicError::Conflict => WireError::NotController,
             TopicError::Store(_) => WireError::StorageError,
         };

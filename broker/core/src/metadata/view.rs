@@ -151,7 +151,7 @@ impl Records {
         }
         for id in &self.changed {
             if let Some(topic) = self.topics.get_mut(id) {
-                Arc::make_mut(topic).config.is_suspended = is_suspended;
+                Arc::make_mut(topic).is_suspended = is_suspended;
             }
         }
     }

@@ -1,15 +1,11 @@
-//! The two hidden settings that make a topic a copy. They are set when it is created, and a promotion removes them.
+//! What makes a topic a copy. The mark is set when the topic is created, and a promotion removes it.
 
 use std::collections::BTreeMap;
 
 use ringfence_protocol::health::{Impact, Problem, Subject};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::Stop;
-
-pub const SOURCE: &str = "mirror.source";
-pub const PROGRESS: &str = "mirror.progress";
 
 /// So that all kinds of stops fit into one setting.
 const MAX_RUNS: usize = 5;
@@ -18,10 +14,6 @@ const MAX_NAMED: usize = 10;
 const REPORTS_UNTIL_STALE: i64 = 4;
 /// Health does not mention a first catch-up that is shorter.
 const LONG_CATCH_UP_MS: i64 = 120_000;
-
-pub fn is_mark_key(key: &str) -> bool {
-    key == SOURCE || key == PROGRESS
-}
 
 /// What a topic is a copy of.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -153,23 +145,6 @@ pub struct Mark {
 }
 
 impl Mark {
-    /// That of a topic with these settings of its own, if it is a copy.
-    pub fn of<'a>(settings: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Mark> {
-        let own = BTreeMap::from_iter(settings.filter(|(key, _)| is_mark_key(key)));
-        Some(Mark {
-            source: parse(own.get(SOURCE)?)?,
-            progress: own.get(PROGRESS).and_then(|it| parse(it)).unwrap_or_default(),
-        })
-    }
-
-    pub fn source_setting(&self) -> (String, String) {
-        (SOURCE.to_owned(), encode(&self.source))
-    }
-
-    pub fn progress_setting(&self) -> (String, String) {
-        (PROGRESS.to_owned(), encode(&self.progress))
-    }
-
     /// When the copy was last known to be complete.
     pub fn complete_ms(&self) -> Option<i64> {
         (self.progress.caught_up > 0).then_some(self.progress.since_ms)
@@ -183,30 +158,6 @@ impl Mark {
         let is_going = self.progress.stopped.is_empty() && !self.is_stale(now_ms);
         is_going && self.progress.catching_up && now_ms - self.progress.since_ms > LONG_CATCH_UP_MS
     }
-
-    pub(crate) fn is_valid(key: &str, value: &str) -> bool {
-        match key {
-            SOURCE => parse::<Source>(value).is_some(),
-            _ => parse::<Progress>(value).is_some(),
-        }
-    }
-
-    /// Whether the setting belongs to this very copy. A mirror may not know yet that it was promoted, or replaced.
-    pub(crate) fn admits(&self, key: &str, value: &str) -> bool {
-        let identity = |it: &Source| (it.cluster.clone(), it.topic.clone(), it.created_ms);
-        match key {
-            SOURCE => parse(value).is_some_and(|it| identity(&it) == identity(&self.source)),
-            _ => parse(value).is_some_and(|it: Progress| it.created_ms == self.source.created_ms),
-        }
-    }
-}
-
-fn parse<T: DeserializeOwned>(text: &str) -> Option<T> {
-    serde_json::from_str(text).ok()
-}
-
-fn encode(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("it has only numbers, strings and lists")
 }
 
 /// What health says of these copies, each with its name. It needs no running mirror.

@@ -18,7 +18,7 @@ mod tests;
 
 pub use convert::{Converted, Position, convert};
 pub use copier::{Copier, Outcome, Rules, Step};
-pub use mark::{Mark, PROGRESS, Progress, SOURCE, Source, Stopped, is_mark_key, problems};
+pub use mark::{Mark, Progress, Source, Stopped, problems};
 pub use stop::Stop;
 
 use crate::{Canary, Offset};

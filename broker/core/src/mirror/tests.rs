@@ -8,7 +8,10 @@ use ringfence_protocol::kafka::wire::Records;
 use ringfence_protocol::native::MAX_STRING;
 
 use super::*;
-use crate::settings::TopicConfig;
+use crate::metadata::topic::Topic;
+use crate::metadata::topic::command::{Alteration, MarkEdit, SettingsEdit};
+use crate::metadata::topic::samples::{rules, topic};
+use crate::settings::stored::json;
 use crate::{BufSlice, LeaderEpoch};
 
 const EPOCH: LeaderEpoch = LeaderEpoch(4);
@@ -147,15 +150,25 @@ fn a_record_expires_once_neither_the_source_nor_the_copys_retention_keeps_it() {
 
 #[test]
 fn a_mark_is_changed_only_on_the_copy_that_has_it() {
-    let mut mark = Mark::default();
-    let [source, progress] = [mark.source_setting(), mark.progress_setting()];
-    let mut config = TopicConfig::new([(&*source.0, &*source.1)]).unwrap();
-    let mut set = |(key, value): &(String, String)| config.alter([(&**key, &**value)], []).is_ok();
-    assert!(set(&source) && set(&progress));
-    (mark.source.created_ms, mark.progress.created_ms) = (1, 1);
-    assert!(!set(&mark.source_setting()) && !set(&mark.progress_setting()));
-    config.alter([], [SOURCE, PROGRESS]).unwrap();
-    assert!(config.alter([(&*source.0, &*source.1)], []).is_err());
+    let edit = |topic: &Topic, edit| {
+        let edit = SettingsEdit {
+            mark: Some(edit),
+            ..SettingsEdit::default()
+        };
+        rules()
+            .alter(topic, &Alteration::Settings(edit))
+            .map(|(topic, _)| topic)
+    };
+    let admits = |topic: &Topic, mark: Mark| {
+        [MarkEdit::Source(mark.source), MarkEdit::Progress(mark.progress)].map(|it| edit(topic, it).is_ok())
+    };
+    let (mut copy, mut later) = (topic(""), Mark::default());
+    copy.state.mark = Some(Box::default());
+    assert_eq!(admits(&copy, Mark::default()), [true; 2]);
+    (later.source.created_ms, later.progress.created_ms) = (1, 1);
+    assert_eq!(admits(&copy, later), [false; 2]);
+    let promoted = edit(&copy, MarkEdit::Promote).unwrap();
+    assert_eq!(admits(&promoted, Mark::default()), [false; 2]);
 }
 
 #[test]
@@ -171,7 +184,7 @@ fn stops_of_any_number_fit_a_setting() {
     ];
     let mut mark = Mark::default();
     mark.progress.stopped = Stopped::of((50_000..100_000).zip(stops.into_iter().cycle()));
-    assert!(mark.progress_setting().1.len() < MAX_STRING - 100);
+    assert!(json(&mark.progress).len() < MAX_STRING - 100);
     assert!(mark.progress.stopped[0].covers(99_998));
     mark.source = Source {
         cluster: "c".repeat(64),
@@ -184,7 +197,7 @@ fn stops_of_any_number_fit_a_setting() {
         defaults: u16::MAX,
         built_in: true,
     };
-    assert!(mark.source_setting().1.len() <= MAX_STRING);
+    assert!(json(&mark.source).len() <= MAX_STRING);
     let few = Stopped::of([0, 1, 2, 7].map(|it| (it, Diverged)));
     assert_eq!(few[0].partitions(), "partitions 0-2, 7");
 }

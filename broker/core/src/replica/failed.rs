@@ -111,7 +111,7 @@ pub(crate) fn is_replaceable(record: &PartitionRecord, me: NodeId) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::{TopicConfig, TopicSettings};
+    use crate::settings::TopicConfig;
 
     const AT: PartitionId = PartitionId {
         topic: TopicId([7; 16]),
@@ -126,13 +126,12 @@ mod tests {
             eligible: eligible.iter().copied().map(NodeId).collect(),
             ..PartitionRecord::single(NodeId(1), LeaderEpoch(leader_epoch))
         };
-        vec![Arc::new(Topic {
-            id: AT.topic,
-            name: "t".to_owned(),
-            config: TopicConfig::default(),
-            settings: TopicSettings::default(),
-            partitions: vec![record],
-        })]
+        vec![Arc::new(Topic::new(
+            AT.topic,
+            "t".to_owned(),
+            TopicConfig::default(),
+            vec![record],
+        ))]
     }
 
     #[test]

@@ -24,7 +24,7 @@ pub(crate) fn accepts_loss(settings: &TopicSettings) -> bool {
 pub(crate) fn stays_unclean(before: &PartitionRecord, topic: &Topic) -> bool {
     before.unclean
         && before.isr.len() < before.replicas.len()
-        && (!accepts_loss(&topic.settings) || topic.config.is_tiered())
+        && (!accepts_loss(&topic.settings) || topic.is_tiered())
 }
 
 /// Whether the records show that `after` only inherits its mark. In doubt, the election counts as unclean.

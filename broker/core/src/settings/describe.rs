@@ -12,7 +12,7 @@ use ringfence_protocol::connection::redact;
 
 use super::live::{LiveSettings, Overrides};
 use super::topic::TopicKey;
-use super::{Inherited, KEYS, Key, TopicConfig, TopicSettings, ValueSource};
+use super::{Inheritance, Inherited, KEYS, Key, TopicConfig, TopicSettings, ValueSource};
 
 const NO_EFFECT: &str = "No effect.";
 
@@ -285,13 +285,16 @@ impl<'a> Describer<'a> {
     }
 
     /// Every setting of a topic whose own are `config` and whose effective ones are `settings`.
-    pub(crate) fn topic(self, config: &TopicConfig, settings: &TopicSettings) -> Vec<Described> {
+    pub(crate) fn topic(
+        self,
+        config: &TopicConfig,
+        settings: &TopicSettings,
+        fallbacks: &Inheritance,
+    ) -> Vec<Described> {
         let mut values = self.values(config, settings);
         for key in INERT_KEYS {
             values.entry(key.name).or_insert_with(|| key.default.to_owned());
         }
-        values.remove(super::share::SHARE_VERSION);
-        values.retain(|key, _| *key != super::tier::STATE && !crate::mirror::is_mark_key(key));
         let described = values.into_iter().map(|(name, value)| {
             let inherited = config
                 .inherited()
@@ -305,7 +308,7 @@ impl<'a> Describer<'a> {
                     value: Some(if inherited.is_some() { chosen } else { &value }.to_owned()),
                     origin: Origin::Topic,
                 });
-            let fallback = config.fallbacks.get(name).filter(|_| own.is_some());
+            let fallback = fallbacks.get(name).filter(|_| own.is_some());
             let own = own.filter(|_| !config.inherited().get(name).is_some_and(Inherited::is_stand_in));
             Described {
                 name: name.to_owned(),

@@ -14,7 +14,7 @@ pub(crate) const OFFSETS_FACTOR: &str = "offsets.topic.replication.factor";
 
 /// Stored in the topic's record until the goal is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ReplicaGoal {
+pub struct ReplicaGoal {
     pub(crate) replicas: u16,
     /// The explicitly configured factor. Fewer replicas are a shortfall even while there are too few brokers.
     pub(crate) configured: u16,

@@ -2,11 +2,10 @@
 
 use ringfence_protocol::connection::security::list;
 
-use self::Allowed::{Boolean, Double, Int, IntFrom, LongFrom, Mark, Only, Replicas, Text, TierState};
+use self::Allowed::{Boolean, Double, Int, IntFrom, LongFrom, Only, Replicas, Text};
 use super::key::ValueType;
 use super::parse::{UNLIMITED, truth};
 use super::tier;
-use crate::mirror;
 
 /// Kafka's reassignment tool sets it beside the replication throttle.
 pub(crate) const LOG_DIRS_THROTTLE: &str = "replica.alter.log.dirs.io.max.bytes.per.second";
@@ -22,9 +21,6 @@ pub(super) enum Allowed {
     Boolean,
     Text,
     Replicas,
-    TierState,
-    /// One of the settings of a copy, by its name.
-    Mark(&'static str),
     /// Any other value would promise a feature that does not exist.
     Only(ValueType, &'static str),
 }
@@ -69,11 +65,6 @@ pub(super) const INERT_KEYS: &[InertKey] = &[
     key("remote.copy.lag.ms", "0", LongFrom(-1)),
     // There are no dead-letter queues.
     key("errors.deadletterqueue.group.enable", "false", Only(ValueType::Boolean, "false")),
-    // Not Kafka's. Only brokers set them.
-    key(tier::STATE, "", TierState),
-    key(mirror::SOURCE, "", Mark(mirror::SOURCE)),
-    key(mirror::PROGRESS, "", Mark(mirror::PROGRESS)),
-    key(super::share::SHARE_VERSION, "1", Only(ValueType::Int, "1")),
 ];
 
 /// Those that Kafka changes at run time. They tune what does not exist here.
@@ -166,7 +157,7 @@ impl Allowed {
             Double => ValueType::Double,
             Boolean => ValueType::Boolean,
             Replicas => ValueType::List,
-            Text | TierState | Mark(_) => ValueType::Text,
+            Text => ValueType::Text,
             Only(value_type, _) => value_type,
         }
     }
@@ -194,14 +185,6 @@ impl Allowed {
                 format!("at most {MAX_TEXT_BYTES} bytes"),
             ),
             Replicas => (replica_list(value), "* or a list of PARTITION:BROKER".to_owned()),
-            TierState => (
-                tier::TierState::parse(value).map(|_| value.to_owned()),
-                "no value, because only brokers set it".to_owned(),
-            ),
-            Mark(key) => (
-                mirror::Mark::is_valid(key, value).then(|| value.to_owned()),
-                "no value, because only `ringfence mirror` sets it".to_owned(),
-            ),
             Only(_, only) => (
                 value.eq_ignore_ascii_case(only).then(|| only.to_owned()),
                 format!("{only}; other values are not supported"),

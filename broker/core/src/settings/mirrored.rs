@@ -218,7 +218,7 @@ impl TopicConfig {
     /// The limits of a copy that apply whatever its source keeps: those that an operator has set below the source's.
     ///
     /// Any other would delete records that the source still has, because segments, clocks and rules differ there.
-    pub(super) fn retention_below(&self, source: &Source, settings: &TopicSettings) -> Retention {
+    pub(crate) fn retention_below(&self, source: &Source, settings: &TopicSettings) -> Retention {
         let (own, theirs) = (settings.retention(), SourceSettings::seen(source).retention());
         let below = |key: &str, own: Option<u64>, theirs: Option<u64>| {
             let is_below = self.is_chosen(key) && theirs.is_none_or(|it| own < Some(it));
@@ -231,7 +231,7 @@ impl TopicConfig {
     }
 
     /// At a promotion, the settings that were only the source's defaults begin to stand in for this cluster's.
-    pub(super) fn promote(&mut self, source: &Source) {
+    pub(crate) fn promote(&mut self, source: &Source) {
         let seen = SourceSettings::seen(source);
         for key in &seen.defaults {
             if self.chosen(key) == seen.values.get(key).map(String::as_str) {
@@ -244,7 +244,10 @@ impl TopicConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mirror::{Mark, PROGRESS, SOURCE};
+    use crate::metadata::topic::Topic;
+    use crate::metadata::topic::command::{Alteration, MarkEdit, SettingsEdit};
+    use crate::metadata::topic::samples::{altered, stored};
+    use crate::mirror::Mark;
     use crate::settings::Config;
 
     fn pairs(text: &str) -> impl Iterator<Item = (&str, &str)> {
@@ -263,12 +266,23 @@ mod tests {
     }
 
     /// A new copy, after an operator has set `own`.
-    fn copy(settings: &SourceSettings, own: &str) -> TopicConfig {
-        let (key, value) = mark(settings).source_setting();
-        let all = settings.all().iter().chain([(&key, &value)]);
-        let mut config = TopicConfig::new(all.map(|(key, value)| (&**key, &**value))).unwrap();
-        config.alter(pairs(own), []).unwrap();
-        config
+    fn copy(settings: &SourceSettings, own: &str) -> Topic {
+        let all: Vec<_> = settings
+            .all()
+            .iter()
+            .map(|(key, value)| (&**key, &**value))
+            .collect();
+        let mut topic = stored(&all);
+        topic.state.mark = Some(Box::new(mark(settings)));
+        altered(&topic, &Alteration::of(pairs(own), &[]))
+    }
+
+    fn promoted(copy: &Topic) -> Topic {
+        let edit = SettingsEdit {
+            mark: Some(MarkEdit::Promote),
+            ..SettingsEdit::default()
+        };
+        altered(copy, &Alteration::Settings(edit))
     }
 
     fn defaults(text: &str) -> TopicSettings {
@@ -352,9 +366,9 @@ mod tests {
             ),
             ("cleanup.policy=delete", "", (None, None)),
         ] {
-            let log = copy(&source(Origin::Topic, theirs), own)
-                .over(&defaults("log.retention.ms=1"))
-                .log(None);
+            let mut copy = copy(&source(Origin::Topic, theirs), own);
+            copy.follow(&defaults("log.retention.ms=1"));
+            let log = copy.settings.log(None);
             assert_eq!(
                 (log.retention_ms, log.retention_bytes),
                 applied,
@@ -405,10 +419,10 @@ mod tests {
                 true,
             ),
         ] {
-            let (mut config, ours) = (copy(&source(origin, theirs), own), defaults(ours));
-            config.follow_defaults(&ours);
-            assert_eq!(config.overrides().count(), 2, "a copy keeps all");
-            config.alter([], [SOURCE, PROGRESS]).unwrap();
+            let (mut copy, ours) = (copy(&source(origin, theirs), own), defaults(ours));
+            copy.config.follow_defaults(&ours);
+            assert_eq!(copy.config.overrides().count(), 1, "a copy keeps all");
+            let mut config = promoted(&copy).config;
             config.follow_defaults(&ours);
             assert_eq!(
                 config.overrides().count(),
@@ -422,14 +436,15 @@ mod tests {
     fn a_stand_in_counts_a_records_age_as_its_source_did_until_an_operator_chooses() {
         let (short, long) = (defaults("log.retention.hours=1"), defaults("log.retention.ms=-1"));
         for (origin, ages_from_append) in [(Origin::Default, true), (Origin::Broker, false)] {
-            let mut config = copy(&source(origin, "retention.ms=604800000"), "");
-            config.alter([], [SOURCE]).unwrap();
-            assert_eq!(config.over(&short).log(None).ages_from_append, ages_from_append);
-            assert_eq!(config.outdated_stand_ins(&long), ["retention.ms"]);
-            let mut removed = config.clone();
-            removed.alter([], ["retention.ms"]).unwrap();
-            assert_eq!(removed, TopicConfig::default());
-            config.alter(pairs("retention.ms=604800000"), []).unwrap();
+            let topic = promoted(&copy(&source(origin, "retention.ms=604800000"), ""));
+            assert_eq!(
+                topic.config.over(&short).log(None).ages_from_append,
+                ages_from_append
+            );
+            assert_eq!(topic.config.outdated_stand_ins(&long), ["retention.ms"]);
+            let removed = altered(&topic, &Alteration::of([], &["retention.ms"]));
+            assert_eq!(removed.config, TopicConfig::default());
+            let config = altered(&topic, &Alteration::of(pairs("retention.ms=604800000"), &[])).config;
             assert!(
                 config.outdated_stand_ins(&long).is_empty()
                     && !config.over(&short).log(None).ages_from_append

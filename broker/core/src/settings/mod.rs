@@ -62,6 +62,8 @@ pub use key::Key;
 pub use keys::KEYS;
 pub use layer::{Layer, Source};
 pub use services::{BalanceConfig, GroupConfig, TransactionConfig};
-pub(crate) use topic::{CHOSEN_RETENTION, Holder, Inheritance, Inherited, RECORD_LIMIT, ValueSource};
+pub(crate) use topic::{
+    Aspect, CHOSEN_RETENTION, Holder, Inheritance, Inherited, RECORD_LIMIT, ValueSource, stored,
+};
 pub use topic::{COMMIT_RULE, MAX_MESSAGE_BYTES};
-pub use topic::{Durability, TopicConfig, TopicConfigError, TopicSettings};
+pub use topic::{Durability, TopicConfig, TopicConfigError, TopicSettings, TopicState};

@@ -3,8 +3,6 @@
 use super::group::ConsumerTiming;
 use super::services::Bounds;
 
-/// A hidden setting of the offsets topic. It precedes the first record of a share group.
-pub(crate) const SHARE_VERSION: &str = "share.version";
 /// The highest that any setting allows.
 pub(crate) const MAX_LOCKS: u64 = 10_000;
 

@@ -16,9 +16,7 @@ pub const URL: &str = "remote.storage.url";
 pub const OPTIONS: &str = "remote.storage.options";
 pub const ENABLE: &str = "remote.storage.enable";
 pub const COPY_DISABLE: &str = "remote.log.copy.disable";
-pub(super) const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
-/// Holds a [`TierState`]. Only brokers and `topics restore` set it, and it is never described.
-pub const STATE: &str = "remote.storage.state";
+pub(crate) const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
 /// How long the bucket keeps the objects of deleted records; of a topic, or else of the broker.
 pub const GRACE: &str = "remote.storage.delete.delay.ms";
 pub const DEFAULT_GRACE_MS: u64 = 86_400_000;
@@ -177,7 +175,7 @@ impl LocalLimit {
 pub struct TierOptions {
     pub is_enabled: bool,
     pub is_copy_disabled: bool,
-    pub(super) deletes_on_disable: bool,
+    pub(crate) deletes_on_disable: bool,
     pub(super) grace_ms: u64,
     pub(super) local_ms: LocalLimit,
     pub(super) local_bytes: LocalLimit,
@@ -222,17 +220,16 @@ pub struct TierState {
     pub is_created: bool,
     /// The id of a topic that came from the bucket, and a leader epoch above all that it had before.
     pub restored: Option<(TopicId, u32)>,
-    /// It follows the second `@` in the text.
     pub bucket: Option<BucketId>,
-    /// The highest revision of the settings that the descriptor may have. It follows the third `@`.
+    /// The highest revision of the settings that the descriptor may have.
     pub revision: Option<u32>,
-    /// The own settings of a restored topic that only stand in for its former cluster's defaults. It follows the fourth `@`.
+    /// The own settings of a restored topic that only stand in for its former cluster's defaults.
     pub stand_ins: Limits,
 }
 
 /// Some of the settings that decide what a tiered topic keeps, with a bit for each.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Limits(u8);
+pub struct Limits(pub(super) u8);
 
 impl Limits {
     const KEYS: [&str; 3] = ["retention.ms", "retention.bytes", POLICY];
@@ -257,60 +254,21 @@ impl Limits {
     pub(crate) fn has(self, key: &str) -> bool {
         self.keys().any(|it| it == key)
     }
+
+    pub(crate) fn remove(&mut self, key: &str) {
+        *self = Limits::such_that(|it| it != key && self.has(it));
+    }
 }
 
 impl TierState {
-    pub(super) fn parse(text: &str) -> Option<TierState> {
-        let mut fields = text.split('@').next()?.split(':');
-        let state = TierState {
-            bucket: text.split('@').nth(2).and_then(BucketId::parse),
-            revision: text.split('@').nth(3).and_then(|it| it.parse().ok()),
-            stand_ins: Limits(text.split('@').nth(4).and_then(|it| it.parse().ok()).unwrap_or(0)),
-            generation: fields.next()?.parse::<u16>().ok()?.into(),
-            is_created: fields.next()?.parse().ok()?,
-            restored: match fields.next() {
-                Some(id) => Some((
-                    TopicId::parse(id)?,
-                    fields.next()?.parse().ok().filter(|epoch| *epoch < 3 << 29)?,
-                )),
-                None => None,
-            },
-        };
-        fields.next().is_none().then_some(state)
-    }
-
-    /// The value by which a leader reports the descriptor. The id keeps a late report from another topic of the same name.
-    pub(crate) fn report(self, id: TopicId) -> String {
-        let known = TierState {
-            is_created: true,
-            bucket: None,
-            revision: None,
-            stand_ins: Limits::default(),
-            ..self
-        };
-        format!("{known}@{id}{}", self.suffix())
-    }
-
-    /// The fields that a stored text may lack.
-    fn suffix(self) -> String {
-        let fields = [
-            self.bucket.map(|it| it.to_string()),
-            self.revision.map(|it| it.to_string()),
-            (self.stand_ins.0 != 0).then(|| self.stand_ins.0.to_string()),
-        ];
-        let text = format!("@{}", fields.map(Option::unwrap_or_default).join("@"));
-        text.trim_end_matches('@').to_owned()
-    }
-
     /// A report only adds to what is known. Returns whether it counts, which means that the topic is tiered.
     ///
     /// The end of tiering raises the generation. So a report for one that has not begun here shows that the metadata is from a backup.
-    fn apply_report(&mut self, id: TopicId, text: &str) -> bool {
-        let is_own = text.split('@').nth(1).and_then(TopicId::parse) == Some(id);
-        let Some(report) = TierState::parse(text).filter(|it| is_own && it.generation >= self.generation)
-        else {
+    pub(crate) fn apply_report(&mut self, id: TopicId, report: TierState) -> bool {
+        self.stand_ins.0 &= report.stand_ins.0;
+        if report.generation < self.generation {
             return false;
-        };
+        }
         if report.generation > self.generation {
             self.begin_generation(report.generation);
         }
@@ -323,7 +281,7 @@ impl TierState {
         true
     }
 
-    fn begin_generation(&mut self, generation: u32) {
+    pub(crate) fn begin_generation(&mut self, generation: u32) {
         *self = TierState {
             generation,
             restored: self.restored,
@@ -336,19 +294,7 @@ impl TierState {
     }
 }
 
-impl fmt::Display for TierState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.generation, self.is_created)?;
-        self.restored
-            .map_or(Ok(()), |(id, epoch)| write!(f, ":{id}:{epoch}"))?;
-        match self.suffix().as_str() {
-            "" => Ok(()),
-            suffix => write!(f, "@{suffix}"),
-        }
-    }
-}
-
-fn refused(key: &str, value: impl ToString, reason: &str) -> Result<(), TopicConfigError> {
+pub(crate) fn refused(key: &str, value: impl ToString, reason: &str) -> Result<(), TopicConfigError> {
     Err(TopicConfigError::BadValue {
         key: key.to_owned(),
         value: value.to_string(),
@@ -361,29 +307,10 @@ impl TopicConfig {
         &self.tier
     }
 
-    pub fn tier_state(&self) -> TierState {
-        self.overrides()
-            .find(|(key, _)| *key == STATE)
-            .and_then(|(_, text)| TierState::parse(text))
-            .unwrap_or_default()
-    }
-
-    /// Whether a release without [`GRACE`] would discard these settings.
-    pub(crate) fn has_own_grace(&self) -> bool {
-        self.is_chosen(GRACE)
-    }
-
-    /// Whether the bucket may hold records that the brokers lack.
-    pub fn is_tiered(&self) -> bool {
-        self.tier().is_enabled && self.tier_state().is_created
-    }
-
     /// Whether a release without tiered storage would misread these settings.
-    pub(crate) fn needs_tiering(&self) -> bool {
+    pub(crate) fn mentions_tiering(&self) -> bool {
         let tier = self.tier();
-        tier.is_enabled
-            || self.is_chosen(STATE)
-            || [tier.local_ms, tier.local_bytes] != [LocalLimit::AsTotal; 2]
+        tier.is_enabled || [tier.local_ms, tier.local_bytes] != [LocalLimit::AsTotal; 2]
     }
 
     pub(crate) fn local_retention(&self, total: Retention, broker: &TierConfig) -> Retention {
@@ -393,44 +320,8 @@ impl TopicConfig {
         }
     }
 
-    /// Checks a change from `before`, and derives the state. A request can only carry a report, because
-    /// AlterConfigs removes every setting that it does not name.
-    fn follow_tier_change(&mut self, id: TopicId, before: &TopicConfig) -> Result<(), TopicConfigError> {
-        let (mut state, left) = (before.tier_state(), self.tier_state().stand_ins);
-        state.stand_ins.0 &= left.0;
-        let report = self.overrides().find(|(key, _)| *key == STATE);
-        if report.is_some_and(|(_, it)| state.apply_report(id, it)) && !before.tier().is_enabled {
-            self.set(ENABLE, "true")?;
-        }
-        if before.tier().is_enabled && !self.tier().is_enabled {
-            if !self.tier().deletes_on_disable {
-                return refused(
-                    ENABLE,
-                    false,
-                    "this deletes the records in the bucket; confirm it with remote.log.delete.on.disable=true, or only stop uploads with remote.log.copy.disable=true",
-                );
-            }
-            state.begin_generation(state.generation + 1);
-        }
-        match state == TierState::default() {
-            true => self.unset(STATE).map(drop),
-            false => self.set(STATE, &state.to_string()),
-        }
-    }
-
-    /// An operator has set or removed a setting, so it no longer stands in for a default.
-    pub(super) fn end_stand_in(&mut self, key: &str) -> Result<(), TopicConfigError> {
-        let mut state = self.tier_state();
-        if !state.stand_ins.has(key) {
-            return Ok(());
-        }
-        state.stand_ins = Limits::such_that(|it| it != key && state.stand_ins.has(it));
-        self.set(STATE, &state.to_string())
-    }
-
-    /// The stand-ins for which this broker has a default that keeps as much.
-    pub(crate) fn needless_stand_ins(&self, broker: TierSupport) -> Limits {
-        let stand_ins = self.tier_state().stand_ins;
+    /// Those of the `stand_ins` for which this broker has a default that keeps as much.
+    pub(crate) fn needless(&self, stand_ins: Limits, broker: TierSupport) -> Limits {
         let keeps = |key: &str, default: Option<u64>| {
             let own = self.chosen(key).and_then(|it| it.parse::<i64>().ok());
             // -1 is unlimited.
@@ -444,43 +335,8 @@ impl TopicConfig {
         })
     }
 
-    fn drop_needless_stand_ins(&mut self, broker: TierSupport) -> Result<(), TopicConfigError> {
-        for key in self.needless_stand_ins(broker).keys() {
-            self.unset(key)?;
-            self.end_stand_in(key)?;
-        }
-        Ok(())
-    }
-
-    /// Checks a new topic. Returns its id if it comes from the bucket.
-    pub(crate) fn begin_tier(
-        &mut self,
-        name: &str,
-        settings: &TopicSettings,
-        broker: TierSupport,
-    ) -> Result<Option<TopicId>, TopicConfigError> {
-        self.check_tier(name, settings, Some(broker))?;
-        match self.tier_state().restored.filter(|_| self.is_tiered()) {
-            Some((id, _)) => self.drop_needless_stand_ins(broker).map(|()| Some(id)),
-            None => self.unset(STATE).map(|_| None),
-        }
-    }
-
-    /// Checks a changed topic, and derives its state.
-    pub(crate) fn change_tier(
-        &mut self,
-        (id, name): (TopicId, &str),
-        before: &TopicConfig,
-        settings: &TopicSettings,
-        broker: TierSupport,
-    ) -> Result<(), TopicConfigError> {
-        self.follow_tier_change(id, before)?;
-        self.drop_needless_stand_ins(broker)?;
-        self.check_tier(name, settings, (!before.tier().is_enabled).then_some(broker))
-    }
-
     /// `broker` is the broker that decides, unless the topic is tiered already.
-    fn check_tier(
+    pub(crate) fn check_tier(
         &self,
         name: &str,
         settings: &TopicSettings,
@@ -510,10 +366,10 @@ impl TopicConfig {
 /// What a broker's settings mean for a topic that asks for tiering.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct TierSupport {
-    has_url: bool,
-    compacts_by_default: bool,
+    pub(crate) has_url: bool,
+    pub(crate) compacts_by_default: bool,
     /// That of its cluster keeps at least as much.
-    retention: Retention,
+    pub(crate) retention: Retention,
 }
 
 impl TierSupport {
@@ -553,112 +409,6 @@ impl TierOptions {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn no_request_loses_or_forges_the_state() {
-        const RECORDED: &str = "2:true@@02020202020202020202020202020202";
-        let config = |pairs: &[(&str, &str)]| TopicConfig::new(pairs.iter().copied()).unwrap();
-        let (on, deletes) = ((ENABLE, "true"), ("remote.log.delete.on.disable", "true"));
-        for (before, after, expected) in [
-            (
-                "2:false",
-                &[on, (STATE, "2:true@00000000000000000000000000000000")][..],
-                Some("2:true"),
-            ),
-            (
-                "2:false",
-                &[on, (STATE, "2:true@01010101010101010101010101010101")],
-                Some("2:false"),
-            ),
-            ("2:true", &[on, (STATE, "9:true")], Some("2:true")),
-            ("2:true", &[on], Some("2:true")),
-            (
-                "2:true",
-                &[
-                    on,
-                    (
-                        STATE,
-                        "2:true@00000000000000000000000000000000@02020202020202020202020202020202",
-                    ),
-                ],
-                Some(RECORDED),
-            ),
-            (
-                RECORDED,
-                &[
-                    on,
-                    (
-                        STATE,
-                        "2:true@00000000000000000000000000000000@03030303030303030303030303030303",
-                    ),
-                ],
-                Some(RECORDED),
-            ),
-            (RECORDED, &[deletes], Some("3:false")),
-            ("2:true", &[], None),
-            ("2:true", &[deletes], Some("3:false")),
-        ] {
-            let mut after = config(after);
-            let state = after
-                .follow_tier_change(TopicId::default(), &config(&[on, (STATE, before)]))
-                .map(|()| after.tier_state().to_string());
-            assert_eq!(state.ok().as_deref(), expected);
-        }
-    }
-
-    #[test]
-    fn a_report_brings_back_tiering_that_a_backup_lacks_but_none_that_has_ended() {
-        let id = TopicId::default();
-        for (is_enabled, before, report, expected) in [
-            ("false", "0:false", "0:true@ID@@0", (true, "0:true@@@0")),
-            ("true", "0:true@@ID@7", "1:true@ID@@0", (true, "1:true@@@0")),
-            ("true", "0:true@@ID@7", "0:true@ID@@3", (true, "0:true@@ID@7")),
-            ("true", "0:true@@ID@7", "0:true@ID@@8", (true, "0:true@@ID@8")),
-            ("false", "1:false", "0:true@ID@@0", (false, "1:false")),
-        ] {
-            let with_id = |text: &str| text.replace("ID", &id.to_string());
-            let config = |state| TopicConfig::new([(ENABLE, is_enabled), (STATE, &*with_id(state))]).unwrap();
-            let mut after = config(report);
-            after.follow_tier_change(id, &config(before)).unwrap();
-            assert_eq!(
-                (after.is_tiered(), after.tier_state().to_string()),
-                (expected.0, with_id(expected.1))
-            );
-        }
-    }
-
-    #[test]
-    fn a_stand_in_yields_to_a_default_that_keeps_as_much_unless_it_was_chosen_since() {
-        const KEY: &str = "retention.ms";
-        let state = TierState {
-            is_created: true,
-            stand_ins: Limits::such_that(|it| it == KEY),
-            ..TierState::default()
-        };
-        let before = TopicConfig::new([(ENABLE, "true"), (KEY, "30"), (STATE, &*state.to_string())]).unwrap();
-        for (default_ms, change, expected) in [
-            (Some(29), ("segment.ms", "5"), Some("30")),
-            (Some(30), ("segment.ms", "5"), None),
-            (None, (STATE, &*state.report(TopicId::default())), None),
-            (None, (KEY, "30"), Some("30")),
-        ] {
-            let broker = TierSupport {
-                has_url: true,
-                compacts_by_default: false,
-                retention: Retention {
-                    ms: default_ms,
-                    bytes: None,
-                },
-            };
-            let (mut after, topic) = (before.clone(), (TopicId::default(), "t"));
-            after.alter([change], []).unwrap();
-            after
-                .change_tier(topic, &before, &TopicSettings::default(), broker)
-                .unwrap();
-            assert_eq!(after.chosen(KEY), expected, "{default_ms:?} and {change:?}");
-            assert_eq!(after.tier_state().stand_ins.has(KEY), default_ms == Some(29));
-        }
-    }
 
     #[test]
     fn only_its_own_setting_shortens_the_grace_period() {

@@ -24,7 +24,7 @@ impl Shard {
         let last = self.metadata.topic(topic).map(|it| &**it);
         let purges = self.id.0 == 0
             && self.metadata.settings().tier.url.is_some()
-            && last.is_none_or(|it| it.config.needs_tiering());
+            && last.is_none_or(|it| it.needs_tiering());
         if purges {
             self.tier.purge(topic, u32::MAX, last, Some(command));
         }
@@ -123,7 +123,7 @@ impl Shard {
 /// How long the bucket can bring a deleted topic back.
 fn restorable_ms(metadata: &MetadataCache, topic: TopicId) -> u64 {
     match metadata.topic(topic) {
-        Some(last) if last.config.is_tiered() => tier::grace_of(metadata, last),
+        Some(last) if last.is_tiered() => tier::grace_of(metadata, last),
         Some(_) => 0,
         None => metadata.default_grace_ms(),
     }

@@ -1,8 +1,8 @@
 //! The partitions of a shard. A request resolves each id once, to a [`Slot`], and indexes by that afterwards.
 
 use super::partition::Partition;
+use crate::metadata::topic::Topic;
 use crate::metadata_cache::MetadataCache;
-use crate::settings::TopicConfig;
 use crate::table::{Map, Table};
 use crate::{LeaderEpoch, PartitionId, WireError};
 
@@ -59,11 +59,11 @@ impl Partitions {
             .or_insert_with(|| Slot(self.states.insert_with(open)))
     }
 
-    pub(super) fn set_tiered(&mut self, id: PartitionId, config: &TopicConfig) {
-        self.has_had_tiered |= config.tier().is_enabled;
+    pub(super) fn set_tiered(&mut self, id: PartitionId, topic: &Topic) {
+        self.has_had_tiered |= topic.config.tier().is_enabled;
         if let Some(state) = self.get_mut(&id) {
-            state.set_tiered(config.is_tiered());
-            state.set_closed(config.closing.is_some());
+            state.set_tiered(topic.is_tiered());
+            state.set_closed(topic.closing.is_some());
         }
     }
 

@@ -108,9 +108,7 @@ impl Shard {
     /// rejects learn the new leader.
     fn begin_delta(&mut self, epoch: LeaderEpoch, after: Arc<Topic>) -> TopicDelta {
         let before = self.metadata.topic(after.id).cloned();
-        let known = before.as_ref().filter(|it| {
-            (&it.name, &it.settings, &it.config) == (&after.name, &after.settings, &after.config)
-        });
+        let known = before.as_ref().filter(|it| it.is_same_but_for_partitions(&after));
         if known.is_none_or(|it| it.partitions.len() != after.partitions.len()) {
             self.tier.on_topic_changed(&after);
         }
@@ -250,7 +248,7 @@ impl Shard {
 
     /// Why the bucket may have records that the leader of `epoch` lacks. No other leader waits for the bucket.
     fn reason_to_wait(&self, id: PartitionId, epoch: LeaderEpoch, topic: &Topic) -> Option<Reason> {
-        if !topic.config.is_tiered() {
+        if !topic.is_tiered() {
             // It may have been tiered since a backup.
             return (!self.partitions.get(&id)?.has_served()).then_some(Reason::Restart);
         }
@@ -262,7 +260,7 @@ impl Shard {
             .is_some_and(|it| it.epoch().0 + 1 == epoch.0);
         let is_new = self.store.view(id).is_some_and(|view| view.log_end == Offset(0))
             && self.store.epoch_starts(id).next().is_none();
-        let may_be_replaced = record.replicas.len() == 1 || topic.config.tier_state().restored.is_some();
+        let may_be_replaced = record.replicas.len() == 1 || topic.state.tier.restored.is_some();
         let is_unclean = record.unclean && !Canary::UncleanLeaderSkipsBucket.is_on();
         if !succeeds_itself
             && (is_unclean || (is_new && may_be_replaced) || Canary::LeaderAwaitsBucket.is_on())
@@ -425,14 +423,14 @@ impl Shard {
         if let Some(state) = self.partitions.get_mut(&id) {
             state.set_log(self.store.handle_of(id));
         }
-        self.partitions.set_tiered(id, &topic.config);
+        self.partitions.set_tiered(id, topic);
         self.store.set_tiered(
             id,
             topic
                 .config
                 .tier()
                 .is_enabled
-                .then(|| topic.config.tier_state().generation),
+                .then(|| topic.state.tier.generation),
         );
         self.tier.watch(now, topic, self.store.remote_span(id));
         self.apply_retention(id, topic);

@@ -2,7 +2,6 @@
 
 use ringfence_engine::io::scheduler::IoClass;
 use ringfence_engine::store::{ReadRequest, Store};
-use ringfence_protocol::native::Request;
 
 use super::partition::{Partition, Role};
 use super::partitions::Partitions;
@@ -10,6 +9,7 @@ use super::{Shard, StoreCall};
 use crate::command::ShardEvent;
 use crate::event::Outbox;
 use crate::message::Message;
+use crate::metadata::topic::command::AdminCommand;
 use crate::metadata_cache::MetadataCache;
 use crate::tier::{Env, Io, Outcome, Output, Phase, Replicas, Tier, TierError};
 use crate::{Now, Offset, PartitionId};
@@ -118,10 +118,10 @@ impl Shard {
                 }
             }
             Output::Retention(topic) => self.reapply_retention(topic),
-            Output::Alter(change) => out.send_event(ShardEvent::AdminRequest {
+            Output::Command(command) => out.send_event(ShardEvent::AdminRequest {
                 deadline: None,
                 call: NO_CALL,
-                request: Box::new(Request::AlterTopic(change)),
+                request: Box::new(AdminCommand::Topic(*command)),
             }),
             Output::AbortTransactions(id) => {
                 for key in super::transactions::open_in(&self.partitions, &self.store, id) {

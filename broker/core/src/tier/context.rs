@@ -6,7 +6,7 @@ use std::fmt::Display;
 use ringfence_engine::clock::WallTime;
 use ringfence_engine::formats::remote_span::RemoteSpan;
 use ringfence_engine::store::{ReadBytes, ReadRequest, Store};
-use ringfence_protocol::native::{AlterTopic, ClusterId, Setting};
+use ringfence_protocol::native::ClusterId;
 
 use super::bucket::{Op, Prefix, Reply, TierError};
 use super::gate::Gates;
@@ -16,8 +16,9 @@ use super::reader::{Caches, Reader};
 use super::rollback::Rollback;
 use crate::metadata::closing::TailReport;
 use crate::metadata::topic::Topic;
+use crate::metadata::topic::command::{Alteration, HeldDecision, TopicCommand};
 use crate::metadata_cache::MetadataCache;
-use crate::settings::tier::{CopyTag, STATE, TierState};
+use crate::settings::tier::{CopyTag, TierState};
 use crate::stats::ShardStats;
 use crate::tuning::TierTuning;
 use crate::{LeaderEpoch, MonoTime, Now, Offset, PartitionId, TopicId};
@@ -26,8 +27,6 @@ const MIN_BACKOFF_MS: u64 = 100;
 const MAX_BACKOFF_MS: u64 = 5_000;
 const MAX_STRETCH_MS: u64 = 120_000;
 const PAUSE_MS: u64 = 200;
-/// Asks for those of the given settings that keep more records than the topic's own.
-const KEEP: &str = "recovery.keep";
 
 /// The shard's part in a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -146,7 +145,7 @@ pub(crate) enum Output {
     Current(PartitionId),
     /// The hold on the topic's retention has begun or ended.
     Retention(TopicId),
-    Alter(AlterTopic),
+    Command(Box<TopicCommand>),
     /// The partition's open transactions hold back its last upload.
     AbortTransactions(PartitionId),
     /// The control command with this token need not wait any longer.
@@ -155,32 +154,26 @@ pub(crate) enum Output {
 
 impl Output {
     pub(super) fn report(topic: &Topic, state: TierState) -> Output {
-        Output::alter(topic, STATE, state.report(topic.id))
-    }
-
-    pub(super) fn keep(topic: &Topic, settings: &Settings) -> Output {
-        let settings = serde_json::to_string(settings).expect("its keys are strings");
-        Output::alter(topic, KEEP, format!("{} {settings}", topic.id))
-    }
-
-    pub(super) fn tail(topic: &Topic, report: &TailReport) -> Output {
+        let is_created = true;
         Output::alter(
             topic,
-            TailReport::KEY,
-            serde_json::to_string(report).expect("it has no maps"),
+            Alteration::ReportTier(topic.id, TierState { is_created, ..state }),
         )
     }
 
-    pub(super) fn alter(topic: &Topic, key: &str, value: String) -> Output {
-        let set = vec![Setting {
-            key: key.to_owned(),
-            value,
-        }];
-        Output::Alter(AlterTopic {
-            name: topic.name.clone(),
-            set,
-            unset: Vec::new(),
-        })
+    pub(super) fn keep(topic: &Topic, settings: &Settings) -> Output {
+        Output::alter(
+            topic,
+            Alteration::Held(topic.id, HeldDecision::Keep(settings.clone())),
+        )
+    }
+
+    pub(super) fn tail(topic: &Topic, report: TailReport) -> Output {
+        Output::Command(Box::new(TopicCommand::ReportTail(topic.name.clone(), report)))
+    }
+
+    pub(super) fn alter(topic: &Topic, alteration: Alteration) -> Output {
+        Output::Command(Box::new(TopicCommand::Alter(topic.name.clone(), alteration)))
     }
 }
 

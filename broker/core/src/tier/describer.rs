@@ -10,7 +10,7 @@ use super::register::{Progress, Register};
 use super::rollback;
 use crate::MonoTime;
 use crate::metadata::topic::Topic;
-use crate::settings::tier::{Limits, STATE, TierState, TierSupport};
+use crate::settings::tier::{Limits, TierState, TierSupport};
 
 pub(super) const REPORT_RETRY_MS: u64 = 1_000;
 const MAX_REPORT_RETRY_MS: u64 = 60_000;
@@ -87,12 +87,10 @@ impl Describer {
 
     /// Any change of the topic drops those that the defaults have made needless, and so does a report.
     fn review_stand_ins(&mut self, cx: &mut Context<'_>, topic: &Topic) {
-        let (state, broker) = (topic.config.tier_state(), || {
-            TierSupport::of(cx.env.metadata.settings())
-        });
+        let (state, broker) = (topic.state.tier, || TierSupport::of(cx.env.metadata.settings()));
         if state.stand_ins != Limits::default()
             && self.stand_ins_due <= cx.env.now.instant()
-            && topic.config.needless_stand_ins(broker()) != Limits::default()
+            && topic.needless_stand_ins(broker()) != Limits::default()
         {
             self.stand_ins_due = cx.env.now.instant().after_ms(STAND_IN_RETRY_MS);
             cx.outputs.push_back(Output::report(topic, state));
@@ -125,7 +123,7 @@ impl Describer {
         topic: &Topic,
         reply: Reply,
     ) -> Result<Option<Op>, TierError> {
-        let (cluster, is_tiered) = (cx.env.cluster(), topic.config.is_tiered());
+        let (cluster, is_tiered) = (cx.env.cluster(), topic.is_tiered());
         match self.register.on_reply(reply)? {
             Progress::Next(op) => Ok(Some(op)),
             // Earlier versions stay until the topic is deleted.
@@ -145,7 +143,7 @@ impl Describer {
                 let state = TierState {
                     generation: self.prefix.generation,
                     revision: Some(found.revision.min(FIRST_REVISION)),
-                    ..topic.config.tier_state()
+                    ..topic.state.tier
                 };
                 self.request(cx, [Output::report(topic, state)]);
                 Ok(None)
@@ -166,7 +164,7 @@ impl Describer {
         topic: &Topic,
         found: &Descriptor,
     ) -> Result<Option<Op>, TierError> {
-        let (env, state) = (cx.env, topic.config.tier_state());
+        let (env, state) = (cx.env, topic.state.tier);
         cx.identity.on_descriptor(topic.id);
         if cx.rollback.on_descriptor(&env, self.prefix, found, cx.outputs) {
             self.request(cx, rollback::requests_to_keep(&env, topic, found));
@@ -220,7 +218,7 @@ impl Describer {
 }
 
 fn may_look(cx: &mut Context<'_>, topic: &Topic) -> Result<bool, TierError> {
-    match (cx.identity.verify(cx.env.now), topic.config.is_tiered()) {
+    match (cx.identity.verify(cx.env.now), topic.is_tiered()) {
         (Ok(true), false) => cx.identity.admits_new(&cx.env, topic),
         // The descriptor gives a copy of the bucket the identity that it lacks.
         (Err(TierError::WrongBucket(_)), true) => Ok(true),
@@ -239,9 +237,8 @@ pub(super) fn describe(topic: &Topic) -> Descriptor {
     let own = topic
         .config
         .overrides()
-        .filter(|(key, _)| *key != STATE && !crate::mirror::is_mark_key(key))
         .map(|(key, value)| (key, value.to_owned()));
-    let stand_ins = topic.config.tier_state().stand_ins;
+    let stand_ins = topic.state.tier.stand_ins;
     let defaults = Limits::such_that(|key| !topic.config.is_chosen(key) || stand_ins.has(key));
     Descriptor {
         defaults: defaults.keys().map(str::to_owned).collect(),

@@ -86,7 +86,7 @@ impl Follower {
             self.backoff = Backoff::default();
             return Ok(None);
         };
-        let state = topic.config.tier_state();
+        let state = topic.state.tier;
         // The end of tiering has deleted these records.
         if state.generation > self.prefix.topic.generation {
             self.covered = self.wanted;

@@ -130,7 +130,7 @@ impl Identity {
         if !topic.config.tier().is_enabled {
             return self.forget_topic(topic.id);
         }
-        let recorded = topic.config.tier_state().bucket;
+        let recorded = topic.state.tier.bucket;
         if self.topics.insert(topic.id, recorded) != Some(recorded) && recorded.is_none_or(|id| !self.has(id))
         {
             (self.due, self.recent_until) = (MonoTime::ZERO, MonoTime::ZERO);

@@ -217,14 +217,14 @@ impl Tier {
         self.unfollow(id);
         let prefix = TopicPrefix {
             topic: topic.id,
-            generation: topic.config.tier_state().generation,
+            generation: topic.state.tier.generation,
         };
         match id.index {
-            0 if topic.config.needs_tiering() => self.describe(prefix, topic.config.tier().is_enabled),
+            0 if topic.needs_tiering() => self.describe(prefix, topic.config.tier().is_enabled),
             0 => self.stop_describing(topic.id),
             _ => {}
         }
-        if !topic.config.is_tiered() {
+        if !topic.is_tiered() {
             self.close(id);
             return reason.is_some() && self.rollback.lead(now, (id, epoch), &mut self.outputs);
         }
@@ -314,7 +314,7 @@ impl Tier {
             }
         }
         self.closed.on_topic_changed(topic);
-        if topic.config.closing.is_some() {
+        if topic.closing.is_some() {
             (self.review_at, self.wake_at) = (MonoTime::ZERO, MonoTime::ZERO);
         }
         self.purges
@@ -785,7 +785,7 @@ impl Tier {
         match result.map(|it| it.into_reply().into_names()) {
             Ok(names) => {
                 for id in names.iter().filter_map(|it| TopicId::parse(it)) {
-                    match env.metadata.topic(id).map(|it| it.config.tier_state().generation) {
+                    match env.metadata.topic(id).map(|it| it.state.tier.generation) {
                         Some(0) => {}
                         generation => self.purge(id, generation.unwrap_or(0), None, None),
                     }

@@ -130,7 +130,7 @@ impl Purge {
 
     /// It may have another grace period, or may have been restored under the same id.
     pub(super) fn on_topic_changed(&mut self, topic: &Topic) {
-        self.below = self.below.min(topic.config.tier_state().generation);
+        self.below = self.below.min(topic.state.tier.generation);
         (self.stray_passes, self.due) = (0, Some(MonoTime::ZERO));
         self.extend(0, Some(topic), None);
     }
@@ -408,7 +408,7 @@ impl Purge {
 
 /// A restore has brought the topic back, or a backup from before its deletion has.
 fn is_in_use(env: &Env<'_>, prefix: TopicPrefix) -> bool {
-    env.metadata.topic(prefix.topic).is_some_and(|it| {
-        it.config.tier().is_enabled && it.config.tier_state().generation == prefix.generation
-    })
+    env.metadata
+        .topic(prefix.topic)
+        .is_some_and(|it| it.config.tier().is_enabled && it.state.tier.generation == prefix.generation)
 }

@@ -543,7 +543,7 @@ impl RemoteLog {
                 topic,
                 TierState {
                     restored: Some((id.topic, later)),
-                    ..topic.config.tier_state()
+                    ..topic.state.tier
                 },
             )
         });

@@ -17,6 +17,7 @@ use super::manifest::{Descriptor, Settings};
 use super::register::{Progress, Register};
 use super::wait::{Reason, Wait};
 use crate::metadata::topic::Topic;
+use crate::metadata::topic::command::Alteration;
 use crate::settings::compaction::DeletionHold;
 use crate::settings::tier::{GRACE, TierState};
 use crate::tuning::TierTuning;
@@ -31,14 +32,14 @@ enum Advance {
 
 impl Advance {
     fn of(env: &Env<'_>, topic: &Topic, generation: u32, found: &Descriptor) -> Option<Advance> {
-        let state = topic.config.tier_state();
+        let state = topic.state.tier;
         if generation < state.generation
             || found.cluster != env.cluster().to_string()
             || Canary::BackupOverrulesBucket.is_on()
         {
             return None;
         }
-        if generation > state.generation || !topic.config.is_tiered() {
+        if generation > state.generation || !topic.is_tiered() {
             return found.deleted_ms.is_none().then_some(Advance::Tiering);
         }
         // A topic that 0.5.0 stored has no revision.
@@ -64,7 +65,7 @@ pub(super) fn requests_to_keep(
     let grace_ms = grace::of_descriptor(env.metadata, found);
     let keep = retains_more.then(|| Output::keep(topic, &found.settings));
     let extend = (grace_ms > grace::of_topic(env.metadata, topic))
-        .then(|| Output::alter(topic, GRACE, grace_ms.to_string()));
+        .then(|| Output::alter(topic, Alteration::of([(GRACE, &*grace_ms.to_string())], &[])));
     keep.into_iter().chain(extend)
 }
 
@@ -152,7 +153,7 @@ impl Rollback {
 
     /// Why a topic may not delete now. Held changes and kept defaults need no entry, because the values that keep more stay in force.
     pub(super) fn deletion_hold(&self, topic: &Topic) -> Option<DeletionHold> {
-        match topic.config.is_suspended {
+        match topic.is_suspended {
             true => Some(DeletionHold::Unreconciled),
             false => self.holds(topic.id).then_some(DeletionHold::BucketIsAhead),
         }
@@ -168,7 +169,7 @@ impl Rollback {
         if self.has_bucket
             && !is_internal_topic(&topic.name)
             && self.seen.insert(topic.id)
-            && (topic.config.is_tiered() || !is_absent)
+            && (topic.is_tiered() || !is_absent)
         {
             self.open
                 .insert(topic.id, Open::new(now, self.is_new_copy && is_starting));
@@ -281,7 +282,7 @@ impl Rollback {
     ) -> Option<Op> {
         let (topic, open) = env.metadata.topic(id).zip(self.open.get_mut(&id))?;
         match &open.state {
-            State::Unknown if topic.config.is_tiered() || self.listed.as_ref()?.contains(&id) => {
+            State::Unknown if topic.is_tiered() || self.listed.as_ref()?.contains(&id) => {
                 open.backoff.is_over(env.now).then_some(())?;
                 loads.admit(env.now).map_err(|it| open.backoff.share(it)).ok()?;
                 open.state = State::FindingGeneration;
@@ -360,7 +361,7 @@ impl Rollback {
                 return Ok(Some(op));
             }
             // A directory that is not mounted says nothing about the topic.
-            None if env.metadata.topic(topic).is_some_and(|it| it.config.is_tiered()) => {
+            None if env.metadata.topic(topic).is_some_and(|it| it.is_tiered()) => {
                 return Err(TierError::Missing(format!("the descriptor below {topic}")));
             }
             None => self.close(topic, outputs),
@@ -414,7 +415,7 @@ impl Rollback {
 
 /// The state that continues the bucket's tiering. Its revision leaves the settings to be compared.
 fn adopted(topic: &Topic, generation: u32) -> TierState {
-    let state = topic.config.tier_state();
+    let state = topic.state.tier;
     let is_known = topic.config.tier().is_enabled && state.generation == generation;
     TierState {
         generation,

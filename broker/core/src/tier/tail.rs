@@ -98,7 +98,7 @@ impl ClosedTopics {
 
     pub(super) fn on_topic_changed(&mut self, topic: &Topic) {
         self.forget(topic.id);
-        self.0.extend(topic.config.closing.map(|id| {
+        self.0.extend(topic.closing.map(|id| {
             let (position, reported) = (None, None);
             (
                 topic.id,
@@ -150,7 +150,7 @@ impl ClosedTopics {
                     let aborts = closed.aborts(env.now, &tails);
                     outputs.extend(aborts.map(id).map(Output::AbortTransactions));
                 }
-                outputs.extend(reports.iter().map(|it| Output::tail(topic, it)));
+                outputs.extend(reports.into_iter().map(|it| Output::tail(topic, it)));
             }
         }
         outputs

@@ -201,7 +201,7 @@ impl UpdateExtension {
         let slow_broker_keeps_rack = page.slow.is_some_and(|it| it.keeps_rack);
         let topics = page.topics.iter();
         let held: BTreeMap<_, _> = topics
-            .filter_map(|it| it.held.clone().map(|held| (it.name.clone(), held)))
+            .filter_map(|it| it.state.held.clone().map(|held| (it.name.clone(), held)))
             .collect();
         let closed = page
             .topics
@@ -257,7 +257,7 @@ impl UpdateExtension {
             epoch: ControllerEpoch(it.epoch),
         });
         for topic in &mut page.topics {
-            topic.held = self.held.remove(&topic.name);
+            topic.state.held = self.held.remove(&topic.name);
             topic.closing = self.closing.remove(&topic.name);
         }
         page.unreached = self.unreached;

@@ -38,6 +38,7 @@
 //! | `ends` or `gone` with a topic id of `hb-count` and an incarnation id | Its heartbeat count, as the partition number or as `partitions` |
 //! | A follower's `Fetch` of no partitions and 0 bytes | A ping |
 //! | A shard in `fenced` with bit 15 set | That shard has a shortage |
+//! | The topic settings of [`v1::topics`] | The commands that are no change of settings, and a topic's tier state and mark |
 //! | The topic setting `replica.goal` | The JSON of `replica_goal` |
 //! | A topic setting `inherited.KEY` | The `value` and `source` of an inherited value, as JSON |
 //! | A topic setting `fallback.KEY` | The same for the value that would apply without the topic's override. It is only described |

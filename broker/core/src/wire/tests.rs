@@ -310,7 +310,7 @@ fn an_update_keeps_its_reserved_values() {
     let [topic] = &page.topics[..] else {
         panic!("{page:?}")
     };
-    assert_eq!((topic.settings.len(), topic.goal.unwrap().replicas), (1, 3));
+    assert_eq!((topic.settings.len(), topic.state.goal.unwrap().replicas), (1, 3));
     assert_eq!(
         [&topic.inherited[0].0, &topic.fallbacks[0].0],
         ["segment.ms", "retention.ms"]

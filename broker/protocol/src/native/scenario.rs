@@ -258,9 +258,7 @@ pub enum ScenarioRequest {
 pub enum LocalRequest {
     Arm(Box<Started>),
     List,
-    Clear {
-        restart: bool,
-    },
+    Clear { restart: bool },
     End(Kind),
 }
 

@@ -1,7 +1,8 @@
 //! The topics that are copies, as their mirror last reported them.
 
-use ringfence_core::mirror::{Mark, Stopped};
+use ringfence_core::mirror::Stopped;
 use ringfence_core::security::Access;
+use ringfence_core::settings::TopicState;
 use ringfence_engine::io::uring::now;
 use serde_json::{Value, json};
 
@@ -11,7 +12,7 @@ use super::cluster::Cluster;
 pub(super) async fn list(cluster: &Cluster, access: &Access, query: &Query) -> Result<Value, ApiError> {
     let topics = cluster.connect().await?.all_topics(|_| false).await?.topics;
     let copies = Vec::from_iter(topics.iter().filter_map(|topic| {
-        let mark = Mark::of(topic.settings.iter().map(|it| (&*it.key, &*it.value)))?;
+        let mark = TopicState::of_info(topic).mark?;
         (query.matches(&topic.name) && access.sees(&topic.name)).then_some((topic, mark))
     }));
     let now_ms = now().wall_ms;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use ringfence_core::admin::RequestOrigin;
 use ringfence_core::fault::{self, MAX_RULES, Plan, PlannedFault};
+use ringfence_core::metadata::topic::command::AdminCommand;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::uring::Injector;
 use ringfence_engine::types::ShardId;
@@ -140,10 +141,10 @@ impl FaultService {
     }
 
     /// Whether this is a fault injection request.
-    pub(super) fn takes(request: &Request<BufSlice>) -> bool {
+    pub(super) fn takes(command: &AdminCommand) -> bool {
         matches!(
-            request,
-            Request::FaultAdd(_) | Request::FaultList | Request::FaultClear(_)
+            command,
+            AdminCommand::Other(Request::FaultAdd(_) | Request::FaultList | Request::FaultClear(_))
         )
     }
 

@@ -590,7 +590,9 @@ impl Control {
     ) -> Result<(), ServeError> {
         match event {
             ShardEvent::AdminRequest { call, request, .. } if FaultService::takes(&request) => {
-                let effect = self.faults.on_request(RequestOrigin { shard, call }, *request);
+                let effect = self
+                    .faults
+                    .on_request(RequestOrigin { shard, call }, (*request).into());
                 self.on_fault_effect(effect);
             }
             event if self.is_in_cluster() && BrokerSession::takes(&event) => {

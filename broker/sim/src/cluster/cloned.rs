@@ -4,11 +4,11 @@
 
 use ringfence_core::clock::NodeClock;
 use ringfence_core::metadata::topic::Topic;
-use ringfence_core::settings::held::{CONFIRM, DISCARD};
+use ringfence_core::metadata::topic::command::{Alteration, HeldDecision, TopicCommand};
 use ringfence_core::wire::Heartbeat;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::TopicId;
-use ringfence_protocol::native::{AlterTopic, DeleteTopic, NodeId, Request, SessionRequest, Setting};
+use ringfence_protocol::native::{DeleteTopic, NodeId, Request, SessionRequest};
 
 use super::broker_session::Sender;
 use super::store::{self, Backup, EPOCH_STEP};
@@ -69,15 +69,15 @@ pub(super) fn run(original: &mut Cluster) -> Result<(), Violation> {
     original.judge.is_suspended = false;
     // The judge reports records that the clone's retention deletes.
     original.run_for(12 * SECOND)?;
-    let is_held = original.topics().iter().any(|topic| topic.config.held.is_some());
+    let is_held = original.topics().iter().any(|topic| topic.state.held.is_some());
     let is_unrefuted = matches!(arrival, Arrival::Alone | Arrival::InPlaceOfItsOriginal);
     if (is_merged, is_held) != (is_unrefuted, is_unrefuted) {
         return Err(Violation(format!(
             "a clone that arrives {arrival:?} changes the metadata: {is_merged}; its deletion is held back: {is_held}"
         )));
     }
-    while original.topics().iter().any(|topic| topic.config.held.is_some()) {
-        original.decide_held(|topic| hold_request(topic, DISCARD));
+    while original.topics().iter().any(|topic| topic.state.held.is_some()) {
+        original.decide_held(|topic| hold_request(topic, HeldDecision::Discard));
         original.run_for(100 * MS)?;
     }
     Ok(())
@@ -151,27 +151,20 @@ fn offer(cluster: &mut Cluster, from: Sender, heartbeat: &SessionRequest) -> Res
     Ok(records.any(|record| record.leader_epoch >= EPOCH_STEP))
 }
 
-fn hold_request(topic: &Topic, key: &str) -> Request<BufSlice> {
-    Request::AlterTopic(AlterTopic {
-        name: topic.name.clone(),
-        set: vec![Setting {
-            key: key.to_owned(),
-            value: topic.id.to_string(),
-        }],
-        unset: Vec::new(),
-    })
+fn hold_request(topic: &Topic, decision: HeldDecision) -> Request<BufSlice> {
+    TopicCommand::Alter(topic.name.clone(), Alteration::Held(topic.id, decision)).into()
 }
 
 impl Cluster {
     /// Confirms what restores have held back: without a clone, each such change goes back to a command. Returns a topic that had one.
     pub(super) fn confirm_held(&mut self) -> Option<String> {
         self.decide_held(
-            |topic| match topic.config.held.as_ref().is_some_and(|it| it.deletes_topic) {
+            |topic| match topic.state.held.as_ref().is_some_and(|it| it.deletes_topic) {
                 true => Request::DeleteTopic(DeleteTopic {
                     name: topic.name.clone(),
                     id: topic.id,
                 }),
-                false => hold_request(topic, CONFIRM),
+                false => hold_request(topic, HeldDecision::Confirm),
             },
         )
     }
@@ -180,7 +173,7 @@ impl Cluster {
         let topic = self
             .topics()
             .into_iter()
-            .find(|topic| topic.config.held.is_some())?;
+            .find(|topic| topic.state.held.is_some())?;
         self.count("held change decided");
         self.control
             .administer(self.now_at(NodeId(0)), decision(&topic), TopicId::default());

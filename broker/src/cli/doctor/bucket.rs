@@ -49,8 +49,8 @@ impl Recorded {
         let store = Embedded::inspect(&home.join(METADATA))?;
         let copy = MetadataCopy::load(&store)?;
         for (name, record) in local_topics(&store, &copy)? {
-            if record.settings.is_tiered() {
-                let state = record.settings.tier_state();
+            let state = record.state.tier;
+            if record.settings.tier().is_enabled && state.is_created {
                 let prefix = TopicPrefix {
                     topic: records::topic_id(&name, &record.id)?,
                     generation: state.generation,

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_client::{Client, ClientError, PartitionId, TopicId};
-use ringfence_core::mirror::{Mark, SOURCE, Stop, Stopped};
+use ringfence_core::mirror::{Mark, Stop, Stopped};
+use ringfence_core::settings::TopicState;
 use ringfence_core::settings::mirrored::SourceSettings;
 use ringfence_protocol::kafka::metadata::MetadataTopic;
 use ringfence_protocol::native::TopicInfo;
@@ -39,17 +40,18 @@ impl Inventory {
         is_selected: impl Fn(&str) -> bool,
     ) -> Result<Inventory, ClientError> {
         let is_copy =
-            |topic: &TopicInfo| is_selected(&topic.name) && topic.settings.iter().any(|it| it.key == SOURCE);
+            |topic: &TopicInfo| is_selected(&topic.name) && TopicState::of_info(topic).mark.is_some();
         let all = client.all_topics(is_copy).await?;
         let (mut copies, mut writable) = (Vec::new(), BTreeMap::new());
         for topic in all.topics.into_iter().filter(|it| is_selected(&it.name)) {
+            let mark = TopicState::of_info(&topic).mark;
             let settings = BTreeMap::from_iter(topic.settings.into_iter().map(|it| (it.key, it.value)));
-            match Mark::of(settings.iter().map(|(key, value)| (&**key, &**value))) {
+            match mark {
                 Some(mark) => copies.push(TopicCopy {
                     name: topic.name,
                     id: topic.id,
                     partitions: topic.partitions.len() as u32,
-                    mark,
+                    mark: *mark,
                     settings,
                 }),
                 None => _ = writable.insert(topic.name, topic.id),

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum};
 use futures_util::{StreamExt, stream};
 use ringfence_client::groups::Positions;
-use ringfence_core::mirror::{COPIED_OFFSET, FINAL_OFFSET, PROGRESS, SOURCE};
+use ringfence_core::metadata::topic::command::MarkEdit;
+use ringfence_core::mirror::{COPIED_OFFSET, FINAL_OFFSET};
 use serde_json::json;
 
 use super::access::{Differences, Sites};
@@ -265,15 +266,8 @@ impl Promotion {
 
     async fn remove_marks(&self) -> Result<(), CliError> {
         let removals = stream::iter(&self.copies).map(async |copy| {
-            let removed = self
-                .target
-                .client
-                .alter_topic(
-                    &copy.name,
-                    Vec::new(),
-                    vec![SOURCE.to_owned(), PROGRESS.to_owned()],
-                )
-                .await;
+            let removed =
+                crate::cli::alteration::mark(&self.target.client, &copy.name, MarkEdit::Promote, None).await;
             removed.map_err(|error| {
                 CliError::failed(format!(
                     "'{}' may still be a copy: {error}; repeat this command",

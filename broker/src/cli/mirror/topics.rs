@@ -7,9 +7,12 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
 use ringfence_client::{ClientError, LeaderEpoch, NewTopic};
+use ringfence_core::metadata::topic::command::MarkEdit;
 use ringfence_core::mirror::{Copier, Mark, Progress, Rules, Source, Stop, Stopped};
+use ringfence_core::settings::TopicState;
 use ringfence_core::settings::mirrored::SourceSettings;
 use ringfence_protocol::kafka::metadata::MetadataTopic;
+use ringfence_protocol::native::Setting;
 use tokio::sync::Notify;
 
 use super::copies::{Inventory, TopicCopy, broker_sums};
@@ -17,7 +20,7 @@ use super::matches;
 use super::partition::{Partition, Running, Shared};
 use super::run::Choices;
 use super::site::{self, Layout, SiteError};
-use crate::cli::wall_clock_ms;
+use crate::cli::{alteration, wall_clock_ms};
 
 const SETTINGS_AGE: Duration = Duration::from_secs(5);
 /// Each report is a write to the metadata, so many copies report more seldom.
@@ -48,14 +51,12 @@ pub(super) fn new_copy(
         progress: Progress::first(created_ms, REPORT_MS),
     };
     settings.note_defaults(&mut mark.source, |key| choices.has_setting(key));
+    let state = TopicState {
+        mark: Some(Box::new(mark)),
+        ..TopicState::default()
+    };
     let mut all = settings.all().clone();
-    all.extend(
-        choices
-            .config
-            .iter()
-            .cloned()
-            .chain([mark.source_setting(), mark.progress_setting()]),
-    );
+    all.extend(choices.config.iter().cloned().chain(state.settings()));
     NewTopic {
         name: original.name.clone().unwrap_or_default(),
         partitions,
@@ -222,15 +223,16 @@ impl Topics {
             mark.source.brokers = broker_sums(layout);
         }
         settings.note_defaults(&mut mark.source, |key| self.choices.has_setting(key));
-        let noted = self
-            .alter(copy, (mark != copy.mark).then(|| mark.source_setting()))
-            .await;
+        let noted = if mark.source == copy.mark.source {
+            Ok(())
+        } else {
+            self.note(copy, &mark.source, None).await
+        };
         // Before more records arrive, which the former settings might compact.
         let followed = self.follow_settings(copy, &mut mark, settings).await;
         self.run_partitions(copy, original, settings);
         mark.progress = self.progress(copy, REPORT_MS.max(copies * REPORT_MS_PER_COPY));
-        let report = (mark.progress != copy.mark.progress).then(|| mark.progress_setting());
-        let reported = self.alter(copy, report).await;
+        let reported = self.report(copy, mark.progress).await;
         if partitions > copy.partitions {
             self.shared
                 .target
@@ -255,11 +257,11 @@ impl Topics {
             let (key, mut changed) = (change.key, mark.clone());
             change.note_in(&mut changed.source);
             let value = change.value.filter(|_| !self.choices.has_setting(key));
-            let set = value
-                .map(|it| (key.to_owned(), it))
-                .into_iter()
-                .chain([changed.source_setting()]);
-            match self.alter(copy, set).await {
+            let setting = value.map(|value| Setting {
+                key: key.to_owned(),
+                value,
+            });
+            match self.note(copy, &changed.source, setting).await {
                 Ok(()) => *mark = changed,
                 Err(error) if error.wire().is_some_and(|it| !it.retriable()) => {
                     result = result.and(Err(SiteError(format!(
@@ -273,28 +275,34 @@ impl Topics {
         result
     }
 
-    async fn alter(
+    async fn note(
         &self,
         copy: &TopicCopy,
-        set: impl IntoIterator<Item = (String, String)>,
+        source: &Source,
+        setting: Option<Setting>,
     ) -> Result<(), ClientError> {
-        let set: Vec<_> = set.into_iter().collect();
-        if set.is_empty() {
+        let edit = MarkEdit::Source(source.clone());
+        alteration::mark(&self.shared.target.client, &copy.name, edit, setting).await
+    }
+
+    async fn report(&self, copy: &TopicCopy, progress: Progress) -> Result<(), ClientError> {
+        if progress == copy.mark.progress {
             return Ok(());
         }
-        self.shared
-            .target
-            .client
-            .alter_topic(&copy.name, set, Vec::new())
-            .await
+        alteration::mark(
+            &self.shared.target.client,
+            &copy.name,
+            MarkEdit::Progress(progress),
+            None,
+        )
+        .await
     }
 
     async fn stop_whole(&self, copy: &TopicCopy, stop: Stop) -> site::Result<()> {
         let mut mark = copy.mark.clone();
         mark.progress.stopped.retain(|it| it.stop.is_final());
         mark.progress.stopped.extend(copy.stopped_whole(stop));
-        self.alter(copy, (mark != copy.mark).then(|| mark.progress_setting()))
-            .await?;
+        self.report(copy, mark.progress).await?;
         Err(SiteError(format!(
             "it has stopped, because {}; {}",
             stop.cause(),

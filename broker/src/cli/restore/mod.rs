@@ -26,6 +26,7 @@ use self::report::{Outcome, PartitionReport, Report};
 pub(super) use self::requests::Requests;
 pub(super) use self::take_over::TakeOver;
 use ringfence_client::{ClusterView, NewTopic};
+use ringfence_core::settings::TopicState;
 use ringfence_core::settings::goal::MIN_ISR;
 use ringfence_core::settings::tier::{self, Limits, TierState};
 use ringfence_core::tier::{Descriptor, TopicPrefix};
@@ -229,7 +230,9 @@ impl Restore {
             revives: self.copy_name.is_some(),
         };
         let task = Task {
-            retention: expiry::retention(&self.definition(view, topic, 0).settings)?,
+            retention: expiry::retention(
+                &self.settings(&topic.descriptor, topic.descriptor.replication_factor),
+            )?,
             ..Task::new(topic, action)
         };
         if !cx.writes {
@@ -347,6 +350,24 @@ impl Restore {
             revision: Some(descriptor.revision),
             restored: Some((prefix.topic, last_epoch + EPOCH_MARGIN)),
         };
+        let mut settings = self.settings(descriptor, replication_factor);
+        settings.extend(
+            TopicState {
+                tier: state,
+                ..TopicState::default()
+            }
+            .settings(),
+        );
+        NewTopic {
+            name: descriptor.name.clone(),
+            partitions: descriptor.partitions,
+            replication_factor,
+            assignment: Vec::new(),
+            settings,
+        }
+    }
+
+    fn settings(&self, descriptor: &Descriptor, replication_factor: u16) -> Vec<(String, String)> {
         let mut settings = descriptor.settings.clone();
         settings.retain(|key, value| {
             key != MIN_ISR || value.parse().is_ok_and(|min: u16| min <= replication_factor)
@@ -358,17 +379,8 @@ impl Restore {
             settings.extend(UNLIMITED_RETENTION.map(|(key, value)| (key.to_owned(), value.to_owned())));
         }
         settings.extend(self.config.clone());
-        settings.extend([
-            (tier::STATE.to_owned(), state.to_string()),
-            (tier::ENABLE.to_owned(), true.to_string()),
-        ]);
-        NewTopic {
-            name: descriptor.name.clone(),
-            partitions: descriptor.partitions,
-            replication_factor,
-            assignment: Vec::new(),
-            settings: settings.into_iter().collect(),
-        }
+        settings.insert(tier::ENABLE.to_owned(), true.to_string());
+        settings.into_iter().collect()
     }
 }
 

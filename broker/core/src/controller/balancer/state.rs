@@ -104,7 +104,7 @@ impl<'a> ClusterState<'a> {
 
     /// Whether a partition is gaining the replicas that its topic lacked for want of brokers.
     pub(super) fn is_growing(self, partition: Partition<'_>) -> bool {
-        let has_goal = |it: &StoredTopic| it.topic.config.goal.is_some_and(|goal| goal.replicas > 0);
+        let has_goal = |it: &StoredTopic| it.topic.state.goal.is_some_and(|goal| goal.replicas > 0);
         partition.record.removing.is_empty() && self.topics.get(&partition.at.topic).is_some_and(has_goal)
     }
 

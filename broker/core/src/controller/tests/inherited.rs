@@ -73,7 +73,7 @@ fn shown(rig: &Rig, key: &str) -> String {
         .values()
         .find(|topic| topic.name == "t")
         .unwrap();
-    let all = Describer::new(&Overrides::new()).topic(&topic.config, &topic.settings);
+    let all = Describer::new(&Overrides::new()).topic(&topic.config, &topic.settings, &topic.fallbacks);
     let it = all.iter().find(|it| it.name == key).unwrap();
     let source = remark(&it.candidates[0].name).map_or(format!("{:?}", it.origin()), str::to_owned);
     format!("{}, {source}", it.value.as_ref().unwrap())

@@ -71,7 +71,7 @@ fn is_suspended(rig: &Rig, node: u32) -> bool {
     rig.keepers[&node]
         .records
         .topics()
-        .all(|topic| topic.config.is_suspended)
+        .all(|topic| topic.is_suspended)
 }
 
 #[test]

@@ -538,7 +538,8 @@ impl Rig {
             // These brokers report no profile, so they get no goal, and inherited values as overrides.
             for topic in &mut true_ones {
                 topic.config = crate::settings::TopicConfig::new(topic.config.applied()).unwrap();
-                topic.settings = topic.config.resolve(&topic.name, &TopicSettings::default());
+                topic.state.goal = None;
+                topic.resolve(&TopicSettings::default());
             }
             assert_eq!(told, true_ones, "broker {node}");
         }

@@ -62,7 +62,7 @@ fn only_topics_with_the_default_factor_grow_as_brokers_join() {
     rig.take_over();
     join(&mut rig, &[3, 4]);
     assert_eq!(shapes(&rig), [(3, 2), (3, 1), (1, 1), (3, 2)]);
-    assert!(rig.controller.topics().all(|topic| topic.config.goal.is_none()));
+    assert!(rig.controller.topics().all(|topic| topic.state.goal.is_none()));
     assert_eq!(rig.controller.metrics().illegal_transitions, 0);
 }
 
@@ -73,7 +73,7 @@ fn an_offsets_topic_of_an_earlier_release_grows_to_the_configured_factor() {
     let (mut record, _) = fetch::<TopicRecord>(&rig.store, &topic_key(OFFSETS))
         .unwrap()
         .unwrap();
-    record.settings.goal = None;
+    record.state.goal = None;
     let mut transaction = Transaction::default();
     transaction.put(topic_key(OFFSETS), encode(record));
     assert!(matches!(rig.store.commit(transaction), Ok(Commit::Applied(_))));

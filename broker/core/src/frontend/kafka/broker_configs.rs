@@ -10,6 +10,7 @@ use ringfence_protocol::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use super::configs::{Change, DELETE, SET, is_described, set_and_unset};
 use super::handler::Handler;
 use crate::frontend::operation::Operation;
+use crate::metadata::topic::command::AdminCommand;
 use crate::security::broker_settings::{BrokerChange, SettingsChange};
 use crate::settings::describe::{Described, Describer, ValueType};
 use crate::settings::forecast::meaning;
@@ -180,7 +181,8 @@ impl Handler<'_> {
             operations.push(self.store_settings(name, set, unset)?);
         }
         if let Some(bytes_per_second) = throttle.filter(|rate| *rate != self.metadata.throttle()) {
-            operations.push(Request::Throttle(ThrottleRequest { bytes_per_second }).into());
+            operations
+                .push(AdminCommand::Other(Request::Throttle(ThrottleRequest { bytes_per_second })).into());
         }
         Ok(operations)
     }

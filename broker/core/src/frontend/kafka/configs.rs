@@ -9,7 +9,7 @@ use ringfence_protocol::kafka::topics::{
     ListConfigResourcesResponse, ResourceAltered, ResourceDescribed, ResourceListed, SettingChange,
     SettingDescribed, SettingGiven, Synonym,
 };
-use ringfence_protocol::native::{AlterTopic, Refusal, Request, Setting};
+use ringfence_protocol::native::{Refusal, Setting};
 use ringfence_protocol::origin::Origin;
 use ringfence_protocol::topic_name::is_internal_topic;
 
@@ -22,13 +22,14 @@ use crate::frontend::internal_topics;
 use crate::frontend::native_access::{DENIED, denial, require_cluster, require_topic};
 use crate::frontend::operation::Operation;
 use crate::metadata::topic::Topic;
+use crate::metadata::topic::command::{AdminCommand, Alteration, SettingsEdit, TopicCommand};
+use crate::metadata::topic::rules::TopicRules;
 use crate::metadata::validation::TopicError;
-use crate::mirror::is_mark_key;
 use crate::security::broker_settings::SettingsChange;
 use crate::security::group_settings::GroupChange;
 use crate::settings::describe::{Described, Describer, ValueType, topic_value_type};
 use crate::settings::live::is_live;
-use crate::settings::tier::{STATE, TierSupport};
+use crate::settings::tier::TierSupport;
 use crate::settings::{MAX_MESSAGE_BYTES, TopicConfig};
 use crate::{GroupError, WireError};
 
@@ -155,7 +156,7 @@ impl Handler<'_> {
 
     fn topic_settings(&self, topic: &Topic) -> Vec<Described> {
         let (live, node) = (self.metadata.live_settings(), self.metadata.node().node);
-        let mut settings = Describer::live(live).topic(&topic.config, &topic.settings);
+        let mut settings = Describer::live(live).topic(&topic.config, &topic.settings, &topic.fallbacks);
         // The controller has applied the limits of smaller journals than this broker's.
         if let Some(limit) = settings.iter_mut().find(|it| it.name == MAX_MESSAGE_BYTES)
             && topic.partitions.iter().any(|it| it.replicas.contains(&node))
@@ -194,9 +195,7 @@ impl Handler<'_> {
                 BROKER_LOGGER => self.alter_loggers(&resource.name, &resource.changes),
                 GROUP => set_and_unset(&resource.changes, |_| None)
                     .and_then(|(set, unset)| self.alter_group(resource.name.clone(), set, Some(unset))),
-                TOPIC => self.alter_topic(&resource.name, |topic| {
-                    topic_changes(&resource.name, topic, &resource.changes)
-                }),
+                TOPIC => self.alter_topic(&resource.name, |topic| topic_changes(topic, &resource.changes)),
                 kind => Err(unsupported(kind)),
             };
             (resource.kind, resource.name, change)
@@ -209,12 +208,12 @@ impl Handler<'_> {
         let changes = request.resources.into_iter().map(|resource| {
             let change = match resource.kind {
                 TOPIC => self.alter_topic(&resource.name, |topic| {
-                    replacement_changes(&resource.name, topic, &resource.settings)
+                    replacement_changes(topic, &resource.settings)
                 }),
-                BROKER => replacement_changes(&resource.name, None, &resource.settings)
-                    .and_then(|change| self.alter_broker(&change.name, change.set, None)),
-                GROUP => replacement_changes(&resource.name, None, &resource.settings)
-                    .and_then(|change| self.alter_group(change.name, change.set, None)),
+                BROKER => replacement_changes(None, &resource.settings)
+                    .and_then(|change| self.alter_broker(&resource.name, change.set, None)),
+                GROUP => replacement_changes(None, &resource.settings)
+                    .and_then(|change| self.alter_group(resource.name.clone(), change.set, None)),
                 kind => Err(unsupported(kind)),
             };
             (resource.kind, resource.name, change)
@@ -227,7 +226,7 @@ impl Handler<'_> {
     fn alter_topic(
         &self,
         name: &str,
-        change: impl FnOnce(Option<&Topic>) -> Result<AlterTopic, Refusal>,
+        change: impl FnOnce(Option<&Topic>) -> Result<SettingsEdit, Refusal>,
     ) -> Change {
         let topic = self.metadata.named(name).map(|topic| &**topic);
         let mut change = change(topic)?;
@@ -237,15 +236,15 @@ impl Handler<'_> {
         }
         check_name(name)?;
         parse_settings(&change.set)?;
-        // A tool that replaces all settings must not promote a copy.
-        change.unset.retain(|key| !is_mark_key(key));
         let topic = topic.ok_or_else(|| Refusal::of(WireError::UnknownTopicOrPartition))?;
         if is_internal_topic(name) {
             let described = self.topic_settings(topic);
             (change.set)
                 .retain(|it| internal_topics::is_adjustable(&it.key) || !is_described(it, &described));
         }
-        Ok(vec![Request::AlterTopic(change).into()])
+        Ok(vec![
+            TopicCommand::Alter(name.to_owned(), Alteration::Settings(change)).into(),
+        ])
     }
 
     fn alter_group(&self, group: String, set: Vec<Setting>, unset: Option<Vec<String>>) -> Change {
@@ -257,33 +256,31 @@ impl Handler<'_> {
     }
 
     /// The controller's checks, for a change that is only validated and so never reaches it.
-    fn check_topic_change(&self, change: &AlterTopic) -> Result<(), TopicError> {
-        let topic = self.metadata.named(&change.name);
-        let topic = topic.ok_or_else(|| TopicError::Unknown(change.name.clone()))?;
-        let mut config = TopicConfig::new(topic.config.overrides())?;
-        for key in &change.unset {
-            config.unset(key)?;
-        }
-        for Setting { key, value } in &change.set {
-            config.set(key, value)?;
-        }
-        config.check_lags()?;
+    fn check_alteration(&self, name: &str, alteration: &Alteration) -> Result<(), TopicError> {
+        let served = self.metadata.named(name);
+        let served = served.ok_or_else(|| TopicError::Unknown(name.to_owned()))?;
+        // The controller's record lacks what the topic inherits on this broker.
+        let config = TopicConfig::new(served.config.overrides())?;
+        let mut topic = Topic::new(served.id, name.to_owned(), config, Vec::new());
+        topic.state.clone_from(&served.state);
         let broker = self.metadata.settings();
-        config.change_tier(
-            (topic.id, &topic.name),
-            &topic.config,
-            &config.over(&broker.topic_defaults),
-            TierSupport::of(broker),
-        )?;
-        Ok(())
+        let rules = TopicRules {
+            limits: Default::default(),
+            defaults: &broker.topic_defaults,
+            current_defaults: None,
+            min_isr: None,
+            tier: TierSupport::of(broker),
+        };
+        rules.alter(&topic, alteration).map(drop)
     }
 
     fn validate(&self, operation: &Operation) -> Result<(), Refusal> {
-        if let Operation::Admin(request, _) = operation
-            && let Request::AlterTopic(change) = &**request
+        if let Operation::Admin(command, _) = operation
+            && let AdminCommand::Topic(TopicCommand::Alter(name, alteration)) = &**command
         {
-            internal_topics::admit(request)?;
-            self.check_topic_change(change).map_err(|error| error.refusal())?;
+            internal_topics::admit(command)?;
+            self.check_alteration(name, alteration)
+                .map_err(|error| error.refusal())?;
         }
         Ok(())
     }
@@ -420,21 +417,17 @@ pub(super) fn set_and_unset(
     Ok((set, unset))
 }
 
-fn topic_changes(
-    name: &str,
-    topic: Option<&Topic>,
-    changes: &[SettingChange],
-) -> Result<AlterTopic, Refusal> {
+fn topic_changes(topic: Option<&Topic>, changes: &[SettingChange]) -> Result<SettingsEdit, Refusal> {
     let (set, mut unset) = set_and_unset(changes, |key| {
         let present = || topic?.config.describe(&topic?.settings).remove(key);
         (topic_value_type(key) == ValueType::List).then(|| present().unwrap_or_default())
     })?;
     // As in Kafka, deleting an unknown key changes nothing.
     unset.retain(|key| TopicConfig::default().unset(key).is_ok());
-    Ok(AlterTopic {
-        name: name.to_owned(),
+    Ok(SettingsEdit {
         set,
         unset,
+        mark: None,
     })
 }
 
@@ -449,11 +442,7 @@ fn changed_list(present: &str, append: bool, items: &str) -> String {
     kept.join(",")
 }
 
-fn replacement_changes(
-    name: &str,
-    topic: Option<&Topic>,
-    settings: &[SettingGiven],
-) -> Result<AlterTopic, Refusal> {
+fn replacement_changes(topic: Option<&Topic>, settings: &[SettingGiven]) -> Result<SettingsEdit, Refusal> {
     check_entries(
         settings
             .iter()
@@ -470,20 +459,14 @@ fn replacement_changes(
         .filter(|(key, _)| !stays(key))
         .map(|(key, _)| key.to_owned())
         .collect();
-    Ok(AlterTopic {
-        name: name.to_owned(),
+    Ok(SettingsEdit {
         set,
         unset,
+        mark: None,
     })
 }
 
 pub(super) fn parse_settings(settings: &[Setting]) -> Result<TopicConfig, Refusal> {
-    if let Some(Setting { key, .. }) = settings.iter().find(|it| it.key == STATE || is_mark_key(&it.key)) {
-        return Err(Refusal::because(
-            WireError::InvalidConfig,
-            format!("only Ringfence itself sets {key}; leave it out"),
-        ));
-    }
     TopicConfig::new(settings.iter().map(|setting| (&*setting.key, &*setting.value)))
         .map_err(|error| Refusal::because(WireError::InvalidConfig, error.to_string()))
 }

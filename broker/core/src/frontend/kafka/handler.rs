@@ -2,16 +2,17 @@
 //! once keep their position among the results of the other partitions.
 
 use ringfence_protocol::acl::AclOperation;
-use ringfence_protocol::native::{Isolation, Refusal, Request, Response, TopicCreated};
+use ringfence_protocol::native::{Isolation, Refusal, Response, TopicCreated};
 
 use super::broker_view::BrokerView;
 use super::plan::Results;
 use crate::frontend::native_access::DENIED;
 use crate::frontend::operation::OperationResult;
 use crate::metadata::topic::Topic;
+use crate::metadata::topic::command::TopicCommand;
 use crate::metadata_cache::MetadataCache;
 use crate::security::Access;
-use crate::{BufSlice, LeaderEpoch, MonoTime, Offset, PartitionId, ShardId, TopicId, WireError};
+use crate::{LeaderEpoch, MonoTime, Offset, PartitionId, ShardId, TopicId, WireError};
 
 pub(super) struct Handler<'a> {
     pub(super) metadata: &'a MetadataCache,
@@ -223,7 +224,7 @@ pub(super) struct PartitionOutcome<A> {
 }
 
 /// The admin request for one item, or why it is refused at once. `None` if the item is valid and needs no request.
-pub(super) type AdminItem<T = Request<BufSlice>> = Result<Option<T>, Refusal>;
+pub(super) type AdminItem<T = TopicCommand> = Result<Option<T>, Refusal>;
 
 /// Returns the only result, or why the request was refused. `take` extracts the expected variant.
 pub(super) fn single_result<T>(

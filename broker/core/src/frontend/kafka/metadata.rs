@@ -10,7 +10,7 @@ use ringfence_protocol::kafka::metadata::{
     DescribeClusterResponse, MetadataBroker, MetadataPartition, MetadataRequest, MetadataResponse,
     MetadataTopic, OPERATIONS_UNKNOWN, TopicNamed,
 };
-use ringfence_protocol::native::{CreateTopic, Request};
+use ringfence_protocol::native::CreateTopic;
 use ringfence_protocol::topic_name::{KRAFT_TOPIC, check_topic_name};
 
 use super::handler::{Handler, code, or_minus_1, outcome};
@@ -20,6 +20,7 @@ use super::topics::check_name;
 use crate::frontend::native_access::DENIED;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::topic::Topic;
+use crate::metadata::topic::command::{Creation, TopicCommand};
 use crate::{NodeId, PartitionId, TopicId, WireError};
 
 /// The maximum number of topics that one request auto-creates.
@@ -101,14 +102,14 @@ impl Handler<'_> {
             return Plan::Sliced(self.metadata_response(right, request, all, Vec::new()));
         }
         let create = |name: &String| {
-            Request::CreateTopic(CreateTopic {
+            TopicCommand::Create(Creation::from(CreateTopic {
                 name: name.clone(),
                 partitions: 0,
                 replication_factor: 0,
                 assignment: Vec::new(),
                 settings: Vec::new(),
                 validate_only: false,
-            })
+            }))
         };
         let requests = missing.iter().map(create).collect();
         let respond = finish(move |handler: &Handler<'_>, results| {

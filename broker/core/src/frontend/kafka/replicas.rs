@@ -23,6 +23,7 @@ use super::plan::{Plan, finish};
 use crate::frontend::operation::OperationResult;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::topic::Topic;
+use crate::metadata::topic::command::AdminCommand;
 use crate::{BufSlice, NodeId, PartitionId, TopicId, WireError};
 
 /// A broker has one data directory.
@@ -148,7 +149,7 @@ impl Handler<'_> {
                 ..ElectLeadersResponse::default()
             }) as _
         });
-        Plan::admin(requests, respond).within(timeout_ms)
+        Plan::admin(requests.into_iter().map(AdminCommand::Other).collect(), respond).within(timeout_ms)
     }
 
     pub(super) fn reassign(&self, right: AclOperation, request: AlterReassignmentsRequest) -> Plan {
@@ -210,7 +211,7 @@ impl Handler<'_> {
                 ..AlterReassignmentsResponse::default()
             }) as _
         });
-        Plan::admin(requests, respond).within(timeout_ms)
+        Plan::admin(requests.into_iter().map(AdminCommand::Other).collect(), respond).within(timeout_ms)
     }
 
     /// Validates a reassignment; `None` if the partition already has these replicas.
@@ -376,7 +377,9 @@ impl Handler<'_> {
             })
         });
         Plan::admin(
-            vec![Request::ForgetBroker(ForgetBroker { node: NodeId(node) })],
+            vec![AdminCommand::Other(Request::ForgetBroker(ForgetBroker {
+                node: NodeId(node),
+            }))],
             respond,
         )
     }
@@ -406,7 +409,7 @@ impl Handler<'_> {
                 }),
             }) as _
         });
-        Plan::admin(vec![Request::ClusterInfo], respond)
+        Plan::admin(vec![AdminCommand::Other(Request::ClusterInfo)], respond)
     }
 }
 

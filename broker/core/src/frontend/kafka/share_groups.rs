@@ -57,7 +57,7 @@ impl GroupHandler<'_> {
         let is_enabled = |metadata: &MetadataCache| {
             metadata
                 .named(OFFSETS_TOPIC)
-                .is_some_and(|it| it.config.has_share_groups())
+                .is_some_and(|it| it.state.has_share_groups)
         };
         let is_ready = call.is_err() || is_enabled(self.metadata);
         let plan = call_one(call, move |result| {

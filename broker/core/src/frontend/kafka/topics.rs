@@ -8,7 +8,7 @@ use ringfence_protocol::kafka::topics::{
     CreateTopicsResponse, CreatedTopic, CreatedTopicConfig, DeleteTopicsRequest, DeleteTopicsResponse,
     TopicDeleted, TopicGrown, TopicToGrow,
 };
-use ringfence_protocol::native::{AddPartitions, CreateTopic, DeleteTopic, Refusal, Request, Setting};
+use ringfence_protocol::native::{AddPartitions, CreateTopic, DeleteTopic, Refusal, Setting};
 use ringfence_protocol::topic_name::{TopicNameError, check_topic_name};
 
 use super::broker_view::BrokerView;
@@ -17,6 +17,7 @@ use super::handler::{AdminItem, Handler, Outcome, refused};
 use super::plan::{Body, Plan};
 use super::sliced;
 use crate::frontend::native_access::{DENIED, denial, require_topic};
+use crate::metadata::topic::command::{Creation, TopicCommand};
 use crate::metadata::validation::TopicError;
 use crate::metadata_cache::MetadataCache;
 use crate::security::Access;
@@ -126,7 +127,7 @@ impl Handler<'_> {
         let shape = shape.filter(|_| !is_hidden);
         let describer = Describer::live(self.metadata.live_settings());
         let settings = shape.as_ref().map(|shape| match self.metadata.topic(shape.id) {
-            Some(topic) => describer.topic(&topic.config, &topic.settings),
+            Some(topic) => describer.topic(&topic.config, &topic.settings, &topic.fallbacks),
             None if omits_settings => Vec::new(),
             None => {
                 let mut config = settings(&requested)
@@ -134,7 +135,8 @@ impl Handler<'_> {
                     .unwrap_or_default();
                 let min_isr = self.metadata.live_settings().min_isr();
                 min_isr.apply(&requested.name, shape.replication_factor, &mut config);
-                describer.topic(&config, &config.over(&self.metadata.settings().topic_defaults))
+                let settings = config.over(&self.metadata.settings().topic_defaults);
+                describer.topic(&config, &settings, &Default::default())
             }
         });
         CreatedTopic {
@@ -228,7 +230,7 @@ impl Handler<'_> {
                     .clone()
             }
         };
-        Ok(Some(Request::DeleteTopic(DeleteTopic { name, id })))
+        Ok(Some(TopicCommand::Delete(DeleteTopic { name, id })))
     }
 
     pub(super) fn create_partitions(
@@ -282,7 +284,7 @@ impl Handler<'_> {
             return Err(Refusal::because(WireError::InvalidReplicaAssignment, message));
         }
         let assignment = topic.assignments.iter().flatten();
-        Ok(Some(Request::AddPartitions(AddPartitions {
+        Ok(Some(TopicCommand::Grow(AddPartitions {
             name: topic.name.clone(),
             total,
             assignment: assignment
@@ -372,7 +374,7 @@ fn creation_request(view: BrokerView<'_>, topic: &CreatableTopic, validate_only:
     if !topic.assignments.is_empty() && (topic.partitions, topic.replication_factor) != (-1, -1) {
         return Err(TopicError::Counted.refusal());
     }
-    Ok(Some(Request::CreateTopic(CreateTopic {
+    Ok(Some(TopicCommand::Create(Creation::from(CreateTopic {
         name: topic.name.clone(),
         replication_factor: count(
             topic.replication_factor.into(),
@@ -382,5 +384,5 @@ fn creation_request(view: BrokerView<'_>, topic: &CreatableTopic, validate_only:
         assignment: assignment(view, topic)?,
         settings,
         validate_only,
-    })))
+    }))))
 }

@@ -7,9 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use thiserror::Error;
 
 use super::{Inheritance, Inherited, TopicKey, TopicSettings, ValueSource};
-use crate::mirror::{Mark, SOURCE, is_mark_key};
-use crate::settings::goal::{MIN_ISR, ReplicaGoal};
-use crate::settings::held::HeldChange;
+use crate::settings::goal::MIN_ISR;
 use crate::settings::inert::InertKey;
 use crate::settings::memory::TOPIC_MEMORY;
 use crate::settings::tier::TierOptions;
@@ -29,6 +27,8 @@ pub enum TopicConfigError {
     Twice(String),
     #[error("the topic is not that copy; only `ringfence mirror run` makes one, under a name that is free")]
     NotThisCopy,
+    #[error("the name belongs to another topic by now; see `ringfence recovery` again")]
+    OtherTopic,
 }
 
 /// A topic can also be refused by the broker's budget for topics.
@@ -47,31 +47,11 @@ pub struct TopicConfig {
     /// Parsed from both whenever they change.
     #[serde(skip)]
     pub(in crate::settings) tier: TierOptions,
-    /// The defaults of other brokers that would replace overrides which decide what is deleted. They are only described.
-    #[serde(skip)]
-    pub(crate) fallbacks: Inheritance,
-    /// A change of `min.insync.replicas` changes it too. Stored and sent apart from the overrides.
-    #[serde(skip)]
-    pub(crate) goal: Option<ReplicaGoal>,
-    /// What a recovery would have changed, until a setting is chosen. Stored and sent like the goal.
-    #[serde(skip)]
-    pub held: Option<Box<HeldChange>>,
-    /// Retention and compaction wait: the metadata was restored, and a missing broker may know newer settings.
-    #[serde(skip)]
-    pub(crate) is_suspended: bool,
-    /// The topic takes no more records, and is deleted once the bucket has all. Sent like the goal, but never stored.
-    #[serde(skip)]
-    pub(crate) closing: Option<crate::settings::tier::ClosingId>,
 }
 
 impl<'de> Deserialize<'de> for TopicConfig {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<TopicConfig, D::Error> {
-        let mut config = TopicConfig {
-            overrides: BTreeMap::deserialize(deserializer)?,
-            ..TopicConfig::default()
-        };
-        config.parse_tier();
-        Ok(config)
+        BTreeMap::deserialize(deserializer).map(TopicConfig::unchecked)
     }
 }
 
@@ -115,7 +95,6 @@ impl TopicConfig {
         self.overrides.insert(key.to_owned(), stored);
         self.inherited.remove(key);
         self.parse_tier();
-        self.note_min_isr(key, false);
         Ok(())
     }
 
@@ -127,45 +106,11 @@ impl TopicConfig {
         if InertKey::find(key).is_none() {
             find(key)?;
         }
-        self.note_min_isr(key, true);
         let was_set = self.overrides.remove(key).is_some();
         self.inherited
             .retain(|other, it| other != key || !it.is_stand_in());
         self.parse_tier();
         Ok(was_set)
-    }
-
-    /// Applies an operator's change.
-    pub(crate) fn alter<'a>(
-        &mut self,
-        set: impl IntoIterator<Item = (&'a str, &'a str)>,
-        unset: impl IntoIterator<Item = &'a str>,
-    ) -> Result<(), TopicConfigError> {
-        for key in unset {
-            if key == SOURCE
-                && let Some(mark) = self.mark()
-            {
-                self.promote(&mark.source);
-            }
-            self.unset(key)?;
-            self.release(key);
-            self.end_stand_in(key)?;
-        }
-        for (key, value) in set {
-            if is_mark_key(key) && !self.mark().is_some_and(|it| it.admits(key, value)) {
-                return Err(TopicConfigError::NotThisCopy);
-            }
-            self.set(key, value)?;
-            self.release(key);
-            self.end_stand_in(key)?;
-        }
-        Ok(())
-    }
-
-    fn note_min_isr(&mut self, key: &str, is_derived: bool) {
-        if let Some(goal) = self.goal.as_mut().filter(|_| key == MIN_ISR) {
-            goal.derives_min_isr = is_derived;
-        }
     }
 
     /// Stores a derived `min.insync.replicas`, which does not count as the user's choice.
@@ -178,19 +123,8 @@ impl TopicConfig {
         self.overrides.contains_key(key)
     }
 
-    /// Present if the topic is a copy.
-    pub fn mark(&self) -> Option<Mark> {
-        Mark::of(self.overrides())
-    }
-
-    /// Whether it has a setting for which 0.6.0 would discard all others.
-    pub(crate) fn has_newer_setting(&self) -> bool {
-        self.has_own_grace() || self.is_chosen(SOURCE)
-    }
-
-    /// Whether this is the offsets topic, and may hold the records of share groups.
-    pub(crate) fn has_share_groups(&self) -> bool {
-        self.is_chosen(crate::settings::share::SHARE_VERSION)
+    pub(crate) fn chosen(&self, key: &str) -> Option<&str> {
+        self.overrides.get(key).map(String::as_str)
     }
 
     pub(crate) fn inherit(&mut self, key: &str, value: impl ToString, source: ValueSource) {
@@ -214,13 +148,22 @@ impl TopicConfig {
         previous
     }
 
+    /// Stored overrides, which may come from another release.
+    pub(crate) fn unchecked(overrides: BTreeMap<String, String>) -> TopicConfig {
+        let mut config = TopicConfig {
+            overrides,
+            ..TopicConfig::default()
+        };
+        config.parse_tier();
+        config
+    }
+
     /// The overrides as a record has them, and the inherited values. [`Self::replace_inherited`] joins them again.
-    pub(crate) fn into_stored(mut self) -> (TopicConfig, Inheritance) {
-        let inherited = std::mem::take(&mut self.inherited);
-        if let Some(min_isr) = inherited.get(MIN_ISR) {
+    pub(crate) fn into_stored(mut self) -> (BTreeMap<String, String>, Inheritance) {
+        if let Some(min_isr) = self.inherited.get(MIN_ISR) {
             self.overrides.insert(MIN_ISR.to_owned(), min_isr.value.clone());
         }
-        (self, inherited)
+        (self.overrides, self.inherited)
     }
 
     /// Every value that replaces the broker's default, whether chosen or inherited.
@@ -256,12 +199,6 @@ impl TopicConfig {
         {
             settings.has_chosen_retention = !is_built_in;
         }
-        settings.is_copy = self.is_chosen(SOURCE);
-        if settings.is_copy
-            && let Some(mark) = self.mark()
-        {
-            settings.copy_retention = self.retention_below(&mark.source, &settings);
-        }
         settings
     }
 
@@ -274,7 +211,6 @@ impl TopicConfig {
                 all.insert(key, value.to_owned());
             }
         }
-        all.retain(|key, _| *key != crate::settings::tier::STATE && !is_mark_key(key));
         all
     }
 

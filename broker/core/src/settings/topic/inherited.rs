@@ -134,9 +134,8 @@ impl TopicConfig {
             })
     }
 
-    /// The settings of the topic `name` on a broker with `defaults`. An internal topic inherits the values that shield
-    /// it from defaults that are meant for users' topics.
-    pub(crate) fn resolve(&mut self, name: &str, defaults: &TopicSettings) -> TopicSettings {
+    /// An internal topic inherits the values that shield it from `defaults` that are meant for users' topics.
+    pub(crate) fn shield(&mut self, name: &str, defaults: &TopicSettings) {
         if is_internal_topic(name) {
             for key in BUILT_IN_FOR_INTERNAL {
                 if !self.is_chosen(key.name) {
@@ -148,7 +147,6 @@ impl TopicConfig {
                 self.inherit(MAX_MESSAGE_BYTES, least, ValueSource::InternalTopic);
             }
         }
-        self.over(defaults)
     }
 }
 
@@ -181,7 +179,8 @@ mod tests {
             let given = given.iter().map(|(key, value)| ((*key).into(), (*value).into()));
             let defaults = Config::of(&given.collect()).topic_defaults;
             let mut config = TopicConfig::new(crate::coordinator::topic::SETTINGS).unwrap();
-            let mut settings = config.resolve(OFFSETS_TOPIC, &defaults);
+            config.shield(OFFSETS_TOPIC, &defaults);
+            let mut settings = config.over(&defaults);
             // Its retention is unlimited either way.
             settings.has_chosen_retention = true;
             (settings.compaction(None), settings)

@@ -7,6 +7,8 @@ mod config;
 mod inherited;
 mod key;
 mod keys;
+mod state;
+pub(crate) mod stored;
 mod value;
 mod values;
 
@@ -17,4 +19,6 @@ pub(super) use key::{Ranking, TopicKey};
 pub use keys::COMMIT_RULE;
 pub(super) use keys::TOPIC_KEYS;
 pub(crate) use keys::{CHOSEN_RETENTION, RECORD_LIMIT};
+pub(crate) use state::Aspect;
+pub use state::TopicState;
 pub use values::{Durability, TopicSettings};

@@ -63,7 +63,7 @@ fn is_empty_restored_replica(metadata: &MetadataCache, fetched: &Fetched<'_>, vi
     let topic = metadata.topic(part.partition.topic);
     view.log_end == Offset(0)
         && (part.error, part.epoch) == (Some(WireError::OffsetOutOfRange), Some(fetched.epoch))
-        && topic.is_some_and(|it| it.config.tier_state().restored.is_some())
+        && topic.is_some_and(|it| it.state.tier.restored.is_some())
 }
 
 /// Does what must precede the `proposed` step, and returns the step to take now: [`Step::Rest`] if something is not ready.

@@ -66,7 +66,7 @@ pub(super) fn adopt_span(cx: &mut Context<'_>, id: PartitionId, restarts: bool) 
 
 /// The leader may learn before this replica that the topic is tiered.
 fn span_of(cx: &Context<'_>, id: PartitionId) -> Option<RemoteSpan> {
-    let generation = cx.metadata.topic(id.topic)?.config.tier_state().generation;
+    let generation = cx.metadata.topic(id.topic)?.state.tier.generation;
     let sent = cx.partitions.get(&id)?.tier.leader_span;
     let span = sent
         .filter(|it| it.generation >= generation)

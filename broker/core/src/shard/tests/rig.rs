@@ -26,7 +26,7 @@ use crate::message::{Message, Peer};
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::topic::Topic;
 use crate::metadata_cache::NodeInfo;
-use crate::settings::{Config, Layer, Limits, TopicConfig};
+use crate::settings::{Config, Layer, Limits};
 use crate::shard::{NodeResources, Shard};
 use crate::stats::ShardStats;
 use crate::tuning::Tuning;
@@ -458,7 +458,7 @@ impl Rig {
             match event {
                 ShardEvent::AdminRequest { call, request, .. } if count < most => {
                     count += 1;
-                    let response = Box::new(answer(&request));
+                    let response = Box::new(answer(&Request::from(*request)));
                     let command = Message::Command(ControlCommand::AdminResponse { call, response });
                     self.messages.push_back((Peer::Control, shard, command));
                 }
@@ -612,14 +612,11 @@ fn slot(id: ShardId, shards: u16, limits: &Limits, settings: &[(&str, &str)], tu
 }
 
 pub(crate) fn topic(id: u8, partitions: u32, settings: &[(&str, &str)]) -> Arc<Topic> {
-    let config = TopicConfig::new(settings.iter().copied()).unwrap();
-    let defaults = crate::settings::TopicSettings::default();
     Arc::new(Topic {
         id: TopicId([id; 16]),
         name: format!("topic-{id}"),
-        settings: config.over(&defaults),
-        config,
         partitions: vec![PartitionRecord::single(NodeId(1), LeaderEpoch(1)); partitions as usize],
+        ..crate::metadata::topic::samples::stored(settings)
     })
 }
 

@@ -5,7 +5,8 @@ use ringfence_protocol::native::RecordDeletion;
 use super::replicas::{Nodes, partition};
 use super::rig::MS;
 use crate::command::ControlCommand;
-use crate::settings::tier::{ENABLE, GRACE, STATE, TierState};
+use crate::settings::stored;
+use crate::settings::tier::{ENABLE, GRACE};
 use crate::wire::{LogRequest, RemoteStart};
 use crate::work::{WorkKind, WorkResult};
 use crate::{Offset, WireError};
@@ -62,15 +63,10 @@ fn a_trim_never_skips_a_member_of_the_isr() {
 
 /// Their bucket never responds. Node 1 leads, and has written five records.
 fn tiered() -> Nodes {
-    let state = TierState {
-        is_created: true,
-        ..TierState::default()
-    };
     let mut nodes = Nodes::new(2);
-    let state = &*state.to_string().leak();
     nodes
         .settings
-        .extend([(ENABLE, "true"), (GRACE, "0"), (STATE, state)]);
+        .extend([(ENABLE, "true"), (GRACE, "0"), (stored::TIER, "0:true")]);
     nodes.lead(1, 1, &[1, 2], &[1, 2]);
     nodes.write(1, 5, 100);
     nodes.run(50 * MS);

@@ -8,6 +8,7 @@ use ringfence_client::executor::spawn_local;
 use ringfence_client::{Bytes, ClientError};
 use ringfence_core::admin::{RequestOrigin, TopicChange};
 use ringfence_core::message::{JsonResult, Message};
+use ringfence_core::metadata::topic::command::AdminCommand;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::uring::now;
 use ringfence_engine::types::ShardId;
@@ -79,15 +80,15 @@ impl BrokerSession {
     pub(in crate::control) fn forward(
         &self,
         origin: RequestOrigin,
-        request: Request<BufSlice>,
+        command: AdminCommand,
         deadline: Option<u64>,
     ) {
         let (controller_watch, pool) = (self.controller_watch.clone(), Rc::clone(&self.pool));
         let mut current_as_of = self.current_as_of.subscribe();
         let session_events = self.session_events.clone();
         spawn_local(async move {
-            let change = TopicChange::of(&request);
-            let request = to_client_request(request).expect("only requests for the controller are forwarded");
+            let change = TopicChange::of(&command);
+            let request = to_client_request(command).expect("only requests for the controller are forwarded");
             let response = send_until(&pool, controller_watch, &request, deadline).await;
             let response = Box::new(response.map_or_else(Response::Refused, from_client_response));
             let is_transient = change.as_ref().map(TopicChange::is_transient);
@@ -148,14 +149,13 @@ async fn send_once(
 }
 
 /// Whether an admin request must be forwarded to the controller.
-pub(super) fn is_for_controller(request: &Request<BufSlice>) -> bool {
+pub(super) fn is_for_controller(command: &AdminCommand) -> bool {
+    let AdminCommand::Other(request) = command else {
+        return true;
+    };
     matches!(
         request,
-        Request::CreateTopic(_)
-            | Request::DeleteTopic(_)
-            | Request::AlterTopic(_)
-            | Request::AddPartitions(_)
-            | Request::Elect(_)
+        Request::Elect(_)
             | Request::Reassign(_)
             | Request::ListDeletions
             | Request::ForgetBroker(_)
@@ -164,14 +164,14 @@ pub(super) fn is_for_controller(request: &Request<BufSlice>) -> bool {
 }
 
 /// Converts a request for the controller to the client library's buffer type.
-fn to_client_request(request: Request<BufSlice>) -> Option<Request<Bytes>> {
+fn to_client_request(command: AdminCommand) -> Option<Request<Bytes>> {
+    let request = match command {
+        AdminCommand::Topic(command) => return Some(command.into()),
+        AdminCommand::Other(request) => request,
+    };
     Some(match request {
         Request::Elect(request) => Request::Elect(request),
         Request::Reassign(request) => Request::Reassign(request),
-        Request::CreateTopic(request) => Request::CreateTopic(request),
-        Request::DeleteTopic(request) => Request::DeleteTopic(request),
-        Request::AlterTopic(request) => Request::AlterTopic(request),
-        Request::AddPartitions(request) => Request::AddPartitions(request),
         Request::ListDeletions => Request::ListDeletions,
         Request::ForgetBroker(request) => Request::ForgetBroker(request),
         Request::Throttle(request) => Request::Throttle(request),

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_core::mirror::{Mark, PROGRESS, SOURCE};
+use ringfence_core::metadata::topic::command::{Alteration, Creation, MarkEdit, SettingsEdit, TopicCommand};
+use ringfence_core::mirror::Mark;
 use ringfence_core::settings::mirrored::SourceSettings;
 use ringfence_engine::io::rng::Rng;
-use ringfence_protocol::native::{AlterTopic, Request, Setting};
+use ringfence_protocol::native::Setting;
 use ringfence_protocol::origin::Origin;
 
 use super::{NAME, PARTITIONS, TOPIC};
@@ -63,8 +64,8 @@ impl Settings {
             0..8 => self.change_source(rng),
             // The source keeps everything, whatever its limits say.
             8 => _ = self.source.insert("cleanup.policy", ("", Origin::Topic)),
-            9 => alter(cluster, [(key.to_owned(), UNLIMITED.to_owned())], &[]),
-            10 if self.may_expire => alter(cluster, [], &[key]),
+            9 => alter(cluster, [(key.to_owned(), UNLIMITED.to_owned())], &[], None),
+            10 if self.may_expire => alter(cluster, [], &[key], None),
             20..35 => self.follow(cluster),
             _ => {}
         }
@@ -74,20 +75,22 @@ impl Settings {
         let (described, mut mark) = (self.described(), Mark::default());
         mark.source.settings = described.values();
         described.note_defaults(&mut mark.source, |_| false);
-        let (key, value) = mark.source_setting();
-        let all = described.all().iter().chain([(&key, &value)]);
-        let all: Vec<_> = all.map(|(key, value)| (&**key, &**value)).collect();
-        load::administer(
-            cluster,
-            Request::CreateTopic(load::topic(NAME, PARTITIONS, &all)),
-            TOPIC,
-        );
+        let all: Vec<_> = described
+            .all()
+            .iter()
+            .map(|(key, value)| (&**key, &**value))
+            .collect();
+        let creation = Creation {
+            mark: Some(Box::new(mark)),
+            ..load::topic(NAME, PARTITIONS, &all).into()
+        };
+        load::administer(cluster, TopicCommand::Create(creation).into(), TOPIC);
     }
 
     /// The mirror's next change.
     fn follow(&self, cluster: &mut Cluster) {
         let copy = cluster.topics().into_iter().find(|it| it.id == TOPIC);
-        let Some((mut mark, copy)) = copy.and_then(|it| Some((it.config.mark()?, it))) else {
+        let Some((mut mark, copy)) = copy.and_then(|it| Some((it.state.mark.clone()?, it))) else {
             return;
         };
         let own = copy
@@ -97,7 +100,7 @@ impl Settings {
         if let Some(change) = self.described().changes(&mark.source, &own.collect()).first() {
             change.note_in(&mut mark.source);
             let value = change.value.clone().map(|it| (change.key.to_owned(), it));
-            alter(cluster, value.into_iter().chain([mark.source_setting()]), &[]);
+            alter(cluster, value, &[], Some(MarkEdit::Source(mark.source)));
         }
     }
 }
@@ -105,17 +108,23 @@ impl Settings {
 /// The promoted topic keeps what the copy had, so that this can be checked.
 pub(super) fn promote(cluster: &mut Cluster) {
     let unlimited = LIMITS.map(|(key, _)| (key.to_owned(), UNLIMITED.to_owned()));
-    alter(cluster, unlimited, &[SOURCE, PROGRESS]);
+    alter(cluster, unlimited, &[], Some(MarkEdit::Promote));
 }
 
-fn alter(cluster: &mut Cluster, set: impl IntoIterator<Item = (String, String)>, unset: &[&str]) {
-    let request = AlterTopic {
-        name: NAME.to_owned(),
+fn alter(
+    cluster: &mut Cluster,
+    set: impl IntoIterator<Item = (String, String)>,
+    unset: &[&str],
+    mark: Option<MarkEdit>,
+) {
+    let edit = SettingsEdit {
         set: set
             .into_iter()
             .map(|(key, value)| Setting { key, value })
             .collect(),
         unset: unset.iter().map(|it| (*it).to_owned()).collect(),
+        mark,
     };
-    load::administer(cluster, Request::AlterTopic(request), TOPIC);
+    let command = TopicCommand::Alter(NAME.to_owned(), Alteration::Settings(edit));
+    load::administer(cluster, command.into(), TOPIC);
 }

@@ -1,9 +1,10 @@
 //! An operator's mistakes beside a bucket: a copy of the cluster that shares it, a deletion, and a backup with outdated settings.
 
-use ringfence_core::settings::tier::{STATE, TierState};
+use ringfence_core::metadata::topic::command::{Creation, TopicCommand};
+use ringfence_core::settings::tier::TierState;
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{Offset, PartitionId, TopicId};
-use ringfence_protocol::native::{DeleteTopic, NodeId, RecordDeletion, Request, Setting};
+use ringfence_protocol::native::{DeleteTopic, NodeId, RecordDeletion, Request};
 
 use super::backups::{Backup, OTHER_RECORDS, produce, stop};
 use super::checks::{DISPLACED, has_problem};
@@ -156,14 +157,13 @@ fn restore_topic(cluster: &mut Cluster) -> Result<(), Violation> {
         ..TierState::default()
     };
     cluster.control.requested_deletions.remove(&topic);
-    let mut definition = cluster.wanted.clone();
-    definition.settings.push(Setting {
-        key: STATE.to_owned(),
-        value: state.to_string(),
-    });
+    let creation = Creation {
+        restored: Some(state),
+        ..cluster.wanted.clone().into()
+    };
     request_until(
         cluster,
-        &Request::CreateTopic(definition),
+        &TopicCommand::Create(creation).into(),
         "the topic is back",
         |it| {
             it.partitions().into_iter().all(|id| {

@@ -3,6 +3,8 @@
 //! What they have no field for travels in list entries with reserved values (`docs/internals/native-protocol.md`). The
 //! order of the entries is part of the protocol.
 
+pub(crate) mod topics;
+
 use ringfence_protocol::drives::Drives;
 use ringfence_protocol::native::{
     BrokerInfo, InSync, IsrProposal, MAX_STRING, PartitionState, PartitionsDropped, ReplicaEnd,
@@ -626,6 +628,7 @@ fn take_json<T: DeserializeOwned>(settings: &mut Vec<Setting>, prefix: &str) -> 
 impl From<TopicUpdate> for TopicState {
     fn from(topic: TopicUpdate) -> TopicState {
         let mut settings = topic.settings;
+        settings.extend(topics::settings_of(&topic.state));
         for (prefix, values) in [(INHERITED, topic.inherited), (FALLBACK, topic.fallbacks)] {
             settings.extend(
                 values
@@ -633,7 +636,10 @@ impl From<TopicUpdate> for TopicState {
                     .map(|(key, value)| json_setting(format!("{prefix}{key}"), value)),
             );
         }
-        let goal = topic.goal.and_then(|goal| serde_json::to_string(&goal).ok());
+        let goal = topic
+            .state
+            .goal
+            .and_then(|goal| serde_json::to_string(&goal).ok());
         settings.extend(goal.map(|value| Setting {
             key: GOAL.to_owned(),
             value,
@@ -679,8 +685,10 @@ impl From<TopicState> for TopicUpdate {
             name: topic.name,
             inherited: take_json(&mut topic.settings, INHERITED),
             fallbacks: take_json(&mut topic.settings, FALLBACK),
-            goal: take_json(&mut topic.settings, GOAL).pop().map(|(_, goal)| goal),
-            held: None,
+            state: crate::settings::TopicState {
+                goal: take_json(&mut topic.settings, GOAL).pop().map(|(_, goal)| goal),
+                ..crate::settings::TopicState::of_settings(|key| topics::take(&mut topic.settings, key))
+            },
             closing: None,
             settings: topic.settings,
             partition_count: topic.count,

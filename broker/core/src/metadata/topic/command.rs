@@ -1,0 +1,118 @@
+//! The commands that change topics, from clients and from brokers.
+
+use ringfence_protocol::native::{AddPartitions, CreateTopic, DeleteTopic, Request, Setting};
+
+use crate::metadata::closing::TailReport;
+use crate::mirror::{Mark, Progress, Source};
+use crate::settings::live::Overrides;
+use crate::settings::tier::TierState;
+use crate::{BufSlice, TopicId};
+
+/// A request that the control thread or the controller serves.
+#[derive(Debug)]
+pub enum AdminCommand {
+    Topic(TopicCommand),
+    /// One that changes no topic's record.
+    Other(Request<BufSlice>),
+}
+
+#[derive(Debug, Clone)]
+pub enum TopicCommand {
+    Create(Creation),
+    Grow(AddPartitions),
+    /// With the topic's name.
+    Alter(String, Alteration),
+    Delete(DeleteTopic),
+    /// From a leader of a topic that is about to be deleted.
+    ReportTail(String, TailReport),
+}
+
+#[derive(Debug, Clone)]
+pub struct Creation {
+    pub request: CreateTopic,
+    /// Of a topic that is restored from the bucket.
+    pub restored: Option<TierState>,
+    /// Of a mirror's copy.
+    pub mark: Option<Box<Mark>>,
+}
+
+impl From<CreateTopic> for Creation {
+    fn from(request: CreateTopic) -> Creation {
+        Creation {
+            request,
+            restored: None,
+            mark: None,
+        }
+    }
+}
+
+/// Those with an id are refused or ignored if the name belongs to another topic by now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Alteration {
+    Settings(SettingsEdit),
+    Held(TopicId, HeldDecision),
+    /// A leader has found or written the topic's descriptor in the bucket.
+    ReportTier(TopicId, TierState),
+    EnableShareGroups,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SettingsEdit {
+    pub set: Vec<Setting>,
+    /// These return to their defaults.
+    pub unset: Vec<String>,
+    /// It is stored together with the settings.
+    pub mark: Option<MarkEdit>,
+}
+
+/// An update is refused unless it belongs to this very copy. A mirror may not know yet that it was promoted, or replaced.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MarkEdit {
+    Source(Source),
+    Progress(Progress),
+    Promote,
+}
+
+/// What an operator or a leader asks of the [gate](super::gate).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HeldDecision {
+    Confirm,
+    Discard,
+    /// The bucket has these newer settings. Those that keep more records are taken.
+    Keep(Overrides),
+}
+
+impl Alteration {
+    pub fn of<'a>(set: impl IntoIterator<Item = (&'a str, &'a str)>, unset: &[&str]) -> Alteration {
+        let setting = |(key, value): (&str, &str)| Setting {
+            key: key.to_owned(),
+            value: value.to_owned(),
+        };
+        Alteration::Settings(SettingsEdit {
+            set: set.into_iter().map(setting).collect(),
+            unset: unset.iter().map(|key| (*key).to_owned()).collect(),
+            mark: None,
+        })
+    }
+}
+
+impl TopicCommand {
+    pub(crate) fn name(&self) -> &str {
+        match self {
+            TopicCommand::Create(creation) => &creation.request.name,
+            TopicCommand::Grow(request) => &request.name,
+            TopicCommand::Delete(request) => &request.name,
+            TopicCommand::Alter(name, _) | TopicCommand::ReportTail(name, _) => name,
+        }
+    }
+}
+
+impl AdminCommand {
+    /// The deletion, if it is one.
+    pub(crate) fn deletion(&self) -> Option<&DeleteTopic> {
+        match self {
+            AdminCommand::Topic(TopicCommand::Delete(request)) => Some(request),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! What the cluster stores about a topic besides its settings and partitions.
+
+use crate::mirror::Mark;
+use crate::settings::goal::ReplicaGoal;
+use crate::settings::held::HeldChange;
+use crate::settings::tier::TierState;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TopicState {
+    /// Present while the topic has fewer replicas than its default.
+    pub goal: Option<ReplicaGoal>,
+    /// What a recovery would have changed, until an operator decides.
+    pub held: Option<Box<HeldChange>>,
+    pub tier: TierState,
+    /// Present if the topic is a copy.
+    pub mark: Option<Box<Mark>>,
+    /// This is the offsets topic, and it may hold the records of share groups.
+    pub has_share_groups: bool,
+}
+
+/// A part of a topic that a command changes by itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Aspect {
+    Setting(String),
+    Tier,
+    Source,
+    Progress,
+    ShareGroups,
+}
