@@ -8,6 +8,9 @@ use ringfence_protocol::native::{BrokerInfo, ClusterId};
 use ringfence_protocol::slow_broker::SlowBroker;
 use ringfence_protocol::topic_name::is_internal_topic;
 
+use crate::faults::scenario::ArmedScenarios;
+use crate::host::space::DiskSpace;
+use crate::limits::tuning::Tuning;
 use crate::metadata::drives::FailedDrives;
 use crate::metadata::fenced::FencedBrokers;
 use crate::metadata::handovers::PlannedHandover;
@@ -16,7 +19,6 @@ use crate::metadata::successors::Successors;
 use crate::metadata::topic::Topic;
 use crate::metadata::topic_memory::TopicShape;
 use crate::metadata::unreached::UnreachedBrokers;
-use crate::scenario::ArmedScenarios;
 use crate::security::SecurityState;
 use crate::settings::group::GroupOverrides;
 use crate::settings::lifetimes::Lifetimes;
@@ -25,9 +27,7 @@ use crate::settings::live::LiveSettings;
 use crate::settings::security::needs_state;
 use crate::settings::share::ShareSettings;
 use crate::settings::{Config, GroupConfig, tier};
-use crate::space::DiskSpace;
-use crate::table::Map;
-use crate::tuning::Tuning;
+use crate::util::table::Map;
 use crate::{MonoTime, NodeId, Now, PartitionId, ShardId, TopicId};
 
 /// What a shard knows about its node.

@@ -5,8 +5,8 @@ use std::fmt;
 
 use ringfence_client::ClusterView;
 use ringfence_core::metadata::records::awaited_replicas;
-use ringfence_core::text::joined;
 use ringfence_core::tier::Usage;
+use ringfence_core::util::text::joined;
 use ringfence_engine::types::TopicId;
 use ringfence_protocol::native::{NodeId, PartitionStatus};
 

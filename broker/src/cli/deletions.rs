@@ -3,7 +3,7 @@
 //! A name can be reused at once, so it may belong to a live topic and to several pending deletions.
 
 use ringfence_client::Client;
-use ringfence_core::text::joined;
+use ringfence_core::util::text::joined;
 use ringfence_protocol::native::{NodeId, TopicDeletion};
 use serde_json::{Value, json};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use clap::Args;
-use ringfence_core::text::joined;
+use ringfence_core::util::text::joined;
 use ringfence_protocol::history::{Detail, Timeline};
 use ringfence_protocol::timeline::ReplicaLog;
 

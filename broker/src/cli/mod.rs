@@ -53,7 +53,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use ringfence_client::{Client, ClientConfig, ClientError, Credentials, executor};
-use ringfence_core::fault::Plan;
+use ringfence_core::faults::plan::Plan;
 use ringfence_core::settings::units;
 use ringfence_protocol::connection::text;
 use ringfence_protocol::kafka::RequestHeader;

@@ -1,7 +1,7 @@
 //! `ringfence quotas`: limits on the bytes and the request time of clients.
 
 use clap::{ArgGroup, Args, Subcommand};
-use ringfence_core::quota::Resource;
+use ringfence_core::limits::quota::Resource;
 use ringfence_core::settings::units::{percent, rate};
 use ringfence_protocol::kafka::Api;
 use ringfence_protocol::kafka::security::{

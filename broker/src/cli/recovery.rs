@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use ringfence_client::Client;
-use ringfence_core::health::{Held, Target};
+use ringfence_core::host::health::{Held, Target};
 use ringfence_core::metadata::topic::command::{Alteration, HeldDecision};
 use ringfence_core::settings::forecast::{Edit, meaning};
 use ringfence_core::settings::held::HeldChange;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use ringfence_core::fault::Plan;
+use ringfence_core::faults::plan::Plan;
 use ringfence_core::settings::log_levels::LogLevels;
 use ringfence_core::settings::{Config, ConfigError, Environment, KEYS, Layer, MetadataChoice, Source};
 use ringfence_engine::io::probe::{self, Finding};

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use ringfence_client::{Client, ClientError, ClusterView, NewTopic};
 use ringfence_core::settings::MAX_MESSAGE_BYTES;
 use ringfence_core::settings::forecast::{Edit, Forecast};
-use ringfence_core::text::joined;
+use ringfence_core::util::text::joined;
 use ringfence_engine::types::TopicId;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::kafka::topics::SettingDescribed;

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use ringfence_client::groups::{GroupClient, ONGOING, only_open};
-use ringfence_core::text::joined;
+use ringfence_core::util::text::joined;
 use ringfence_protocol::group_error::GroupError;
 use ringfence_protocol::kafka::transactions::{
     DescribedTransaction, ListTransactionsRequest, ListedTransaction,

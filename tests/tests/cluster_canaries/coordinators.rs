@@ -1,6 +1,6 @@
 //! Bugs of groups and transactions.
 
-use ringfence_core::canary::Canary;
+use ringfence_core::testing::canary::Canary;
 use ringfence_engine::canary::Canary as Engine;
 use ringfence_tests::cluster::{Bug, Plan, Transactions};
 

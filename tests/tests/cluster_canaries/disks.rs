@@ -1,6 +1,6 @@
 //! Bugs with damaged, failed and full disks.
 
-use ringfence_core::canary::Canary;
+use ringfence_core::testing::canary::Canary;
 use ringfence_engine::canary::Canary as Engine;
 use ringfence_tests::cluster::{Bug, Plan, Scenario};
 

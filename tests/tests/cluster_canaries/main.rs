@@ -16,7 +16,7 @@ mod settings;
 mod tiering;
 mod timelines;
 
-use ringfence_core::canary::Canary;
+use ringfence_core::testing::canary::Canary;
 use ringfence_engine::canary::Canary as Engine;
 use ringfence_tests::cluster::{Bug, Compaction, Plan, Scenario, Transactions};
 

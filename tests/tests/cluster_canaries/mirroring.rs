@@ -1,6 +1,6 @@
 //! Bugs of a mirror, and of the broker that takes its imports.
 
-use ringfence_core::canary::Canary;
+use ringfence_core::testing::canary::Canary;
 use ringfence_tests::cluster::{Bug, Plan};
 
 use crate::{FAULTS, assert_mode_catches};

@@ -1,6 +1,6 @@
 //! Bugs in moves and other operations, and harm to a healthy cluster.
 
-use ringfence_core::canary::Canary;
+use ringfence_core::testing::canary::Canary;
 use ringfence_tests::cluster::{Bug, Scenario};
 
 use crate::{RECORDS, assert_mode_catches, scripted};

@@ -1,6 +1,6 @@
 //! Bugs with restored disks and restored metadata.
 
-use ringfence_core::canary::Canary;
+use ringfence_core::testing::canary::Canary;
 use ringfence_tests::cluster::{Bug, Compaction, Scenario};
 
 use crate::{COMPACTION, GROUPS, RECORDS, assert_caught, assert_mode_catches, scripted};

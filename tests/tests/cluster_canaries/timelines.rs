@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use ringfence_core::canary::Canary;
 use ringfence_core::controller::elections::rules::begin_reassignment;
 use ringfence_core::metadata::records::PartitionRecord;
 use ringfence_core::metadata::topic::Topic;
@@ -11,6 +10,7 @@ use ringfence_core::replica::follower::{Follower, Stage, Step};
 use ringfence_core::replica::leader::{FollowerIdentity, Leader};
 use ringfence_core::replica::unknown_producers::UnknownProducers;
 use ringfence_core::settings::{TopicConfig, TopicSettings};
+use ringfence_core::testing::canary::Canary;
 use ringfence_engine::store::PartitionView;
 use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset, PartitionId};
 use ringfence_protocol::error::WireError;

@@ -3,10 +3,10 @@
 use ringfence_protocol::native::{Refusal, Request, Response};
 
 use super::{Controller, Outbox, StoredTopic, respond};
+use crate::controller::planner::Availability;
 use crate::metadata::assignment::Assignable;
 use crate::metadata::topic::command::{AdminCommand, TopicCommand};
 use crate::metadata::validation::TopicError;
-use crate::planner::Availability;
 use crate::{BufSlice, NodeId, Now, TopicId, WireError};
 
 /// The immediate result of an admin request.

@@ -11,9 +11,9 @@ use super::jobs::Finish;
 use super::registrar::Registrar;
 use super::writes::Waiter;
 use super::{Controller, Outbox, chunk_of, respond};
+use crate::controller::planner::Layout;
 use crate::metadata::Transaction;
 use crate::metadata::records::{broker_key, encode};
-use crate::planner::Layout;
 use crate::{MonoTime, NodeId, PartitionId, WireError};
 
 const RESTORED: &str = "the metadata was restored, and some brokers have not reported since; start them, or `ringfence cluster forget` them";

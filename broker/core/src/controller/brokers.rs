@@ -12,12 +12,12 @@ use ringfence_protocol::slow_broker::SlowBroker;
 use super::balancer::Goals;
 use super::displaced::Directory;
 use super::newcomers::Newcomers;
+use crate::controller::planner::Availability;
 use crate::metadata::Version;
 use crate::metadata::drives::{DriveIds, FailedDrives};
 use crate::metadata::records::BrokerRecord;
 use crate::metadata::rollback::HeartbeatCounts;
 use crate::metadata::unreached::Incarnation;
-use crate::planner::Availability;
 use crate::wire::{Heartbeat, ShardHealth};
 use crate::{Canary, LeaderEpoch, MonoTime, NodeId, PartitionId, WireError};
 

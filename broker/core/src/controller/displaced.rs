@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::brokers::Brokers;
 use super::elections::comparison::candidates;
-use crate::drives::DriveId;
+use crate::host::drives::DriveId;
 use crate::metadata::quorum::Quorum;
 use crate::metadata::records::{CHUNK, PartitionRecord};
 use crate::settings::{Durability, TopicSettings};

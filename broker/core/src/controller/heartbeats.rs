@@ -11,12 +11,12 @@ use ringfence_protocol::native::{ControllerEpoch, Response, TopicGone};
 use super::brokers::BrokerState;
 use super::changes::Item;
 use super::{Controller, MS, Outbox, respond};
-use crate::clock::ClockVotes;
+use crate::host::clock::ClockVotes;
+use crate::limits::tuning::Threshold;
 use crate::metadata::fenced::RegisteredBrokers;
 use crate::metadata::handovers::SPARE_HEARTBEATS;
 use crate::metadata::page::{MetadataPage, TopicUpdate};
 use crate::metadata::silence::Suspect;
-use crate::tuning::Threshold;
 use crate::wire::{Heartbeat, LogRequest, Update};
 use crate::{Canary, MonoTime, NodeId, PartitionId, TopicId};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::changes::{Changes, Item};
 use crate::TopicId;
-use crate::tuning::{Threshold, Tuning};
+use crate::limits::tuning::{Threshold, Tuning};
 
 /// The topics whose inherited values may be outdated.
 #[derive(Debug, Default)]

@@ -2,9 +2,9 @@
 
 use super::elections::unprompted_record;
 use super::{Controller, StoredTopic, chunk_of};
-use crate::invariants::{Checked, Within, ensure, is_distinct, is_subset};
 use crate::metadata::records::{CHUNK, PartitionRecord};
 use crate::settings::TopicSettings;
+use crate::testing::invariants::{Checked, Within, ensure, is_distinct, is_subset};
 use crate::{NodeId, PartitionId};
 
 impl Controller {

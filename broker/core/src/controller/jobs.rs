@@ -13,11 +13,11 @@ use super::deletion::Deletion;
 use super::placement::Count;
 use super::writes::{MetadataBatch, Write};
 use super::{Controller, Outbox, StoredTopic, respond};
+use crate::limits::tuning::{Threshold, Tuning};
 use crate::metadata::records::{CHUNK, Tombstone, encode, partitions_key, topic_key};
 use crate::metadata::topic::Topic;
 use crate::metadata::{MetadataError, Transaction, Version};
 use crate::settings::goal::warn_of_shortfall;
-use crate::tuning::{Threshold, Tuning};
 use crate::{NodeId, PartitionId, TopicId, WireError};
 
 /// An admin operation that is being written to the store.

@@ -13,7 +13,7 @@ use super::slow_brokers::REPORT_LIFETIME_NS;
 use super::takeover::Readiness;
 use super::writes::Waiter;
 use super::{ChunkId, Controller, Effect, Outbox, respond};
-use crate::features::{self, FeatureLevel};
+use crate::metadata::features::{self, FeatureLevel};
 use crate::metadata::records::{CHUNK, PartitionRecord};
 use crate::wire::{Heartbeat, Profile};
 use crate::{Canary, MonoTime, NodeId, PartitionId, WireError};

@@ -939,7 +939,10 @@ fn a_disk_put_back_to_an_earlier_state_counts_as_another() {
     rig.start(2, 2);
     let fake = rig.brokers.get_mut(&2).unwrap();
     // Its boot generation equals that of the last incarnation.
-    (fake.generation, fake.lives) = (generation, vec![lives[0], crate::features::incarnation_id(99)]);
+    (fake.generation, fake.lives) = (
+        generation,
+        vec![lives[0], crate::metadata::features::incarnation_id(99)],
+    );
     rig.run(3);
     let record = rig.record(id, 0);
     assert!(

@@ -14,12 +14,12 @@ use super::jobs::Job;
 use super::lineage::LastWrite;
 use super::stored_chunk::StoredChunk;
 use super::{ChunkId, Controller, Effect, MS, Outbox, chunk_of, respond};
+use crate::limits::tuning::{Threshold, Tuning};
 use crate::metadata::records::{
     CHUNK, LAST_WRITE, PartitionRecord, broker_key, encode, partitions_key, tombstone_key,
 };
 use crate::metadata::topic::Topic;
 use crate::metadata::{Commit, MetadataError, Transaction, Version};
-use crate::tuning::{Threshold, Tuning};
 use crate::{MonoTime, NodeId, Now, PartitionId, TopicId, WireError};
 
 /// Bytes per transaction; etcd allows 1.5 MiB.

@@ -7,7 +7,7 @@ use ringfence_engine::formats::batch::{self, BatchHeader};
 
 use super::log::RETRY_MS;
 use super::{LogOperation, LogResult, RecordError};
-use crate::pieces::length;
+use crate::util::pieces::length;
 use crate::{BufSlice, Canary, MonoTime, Now, Offset, PartitionId};
 
 /// The state that a log is read into.

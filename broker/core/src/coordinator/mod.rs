@@ -6,7 +6,7 @@ mod log;
 mod record;
 pub mod topic;
 
-use crate::call::CallRef;
+use crate::listener::call::CallRef;
 use crate::{LeaderEpoch, PartitionId};
 pub(crate) use loader::{Loader, Replay};
 pub(crate) use log::{LogOperation, LogResult, LogWriter, Position};

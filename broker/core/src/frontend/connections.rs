@@ -14,14 +14,14 @@ use super::kafka::KafkaConnection;
 use super::operation::NativeCall;
 use super::sessions::{Policies, Session};
 use super::{Context, NATIVE_LISTENER};
+use crate::frontend::traffic::Account;
 use crate::listener::{self, Removed};
-use crate::message::{Handover, Message};
+use crate::mailbox::{Handover, Message};
 use crate::replica::leader::FollowerIdentity as Replica;
 use crate::security::Caller;
 use crate::settings::Limits;
 use crate::stats::ShardStats;
-use crate::table::Table;
-use crate::traffic::Account;
+use crate::util::table::Table;
 use crate::{NodeId, ShardId, WireError};
 
 /// Name and version of this software in Hello.

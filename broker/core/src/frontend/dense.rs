@@ -11,9 +11,9 @@ use ringfence_protocol::native::{FetchResponse, FetchedPartition, Response};
 
 use super::connections::Listener;
 use super::operation::{Fetch, NativeCall};
-use crate::call::Seq;
-use crate::pieces::{headers, length};
-use crate::tuning::{Threshold, Tuning};
+use crate::limits::tuning::{Threshold, Tuning};
+use crate::listener::call::Seq;
+use crate::util::pieces::{headers, length};
 use crate::{BufSlice, Offset};
 
 /// The budget, in bytes, that setting up a decoder costs.

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 use super::by_shard::ByShard;
 use super::gather::Gathered;
-use crate::pieces::{headers, length};
+use crate::util::pieces::{headers, length};
 use crate::work::{FetchResult, WorkKind, add_aborted};
 use crate::{BufSlice, MonoTime, NodeId, Offset, ShardId};
 

@@ -9,8 +9,8 @@ use ringfence_protocol::native::traffic::TrafficRequest;
 use ringfence_protocol::native::{Api, Frame, Refusal};
 
 use super::operation::NativeCall;
-use crate::message::{JsonCall, JsonResult};
-use crate::table::Table;
+use crate::mailbox::{JsonCall, JsonResult};
+use crate::util::table::Table;
 use crate::{BufSlice, WireError};
 
 /// Each takes a connection to another broker.

@@ -10,14 +10,14 @@ use ringfence_protocol::native::traffic::{ShardActivity, Traffic, TrafficRequest
 use super::Context;
 use super::connections::{ConnectionState, Listener};
 use super::operation::{NativeCall, Operation, OperationResult};
+use crate::frontend::traffic::{Account, Accounting, Stopwatch};
+use crate::limits::quota::Resource;
 use crate::listener::Incoming;
-use crate::pieces::length;
-use crate::quota::Resource;
 use crate::security::{Access, Caller};
 use crate::stats::ShardStats;
 use crate::stats::latency::{self, ApiIndex, Timer};
 use crate::stats::meter::Count;
-use crate::traffic::{Account, Accounting, Stopwatch};
+use crate::util::pieces::length;
 use crate::{BufSlice, MonoTime, ShardId, TopicId};
 
 #[derive(Debug)]

@@ -25,6 +25,7 @@ mod share_io;
 mod submission;
 #[cfg(test)]
 mod tests;
+mod traffic;
 mod withheld;
 
 use std::ops::Range;
@@ -42,22 +43,22 @@ use ringfence_protocol::native::{
 };
 use ringfence_protocol::timeline::Report;
 
-use crate::budget::Budgets;
-use crate::call::{CallRef, Seq};
 use crate::coordinator::{LogOperation, LogResult, Term};
-use crate::event::Outbox;
+use crate::faults::scenario::ArmedScenarios;
 use crate::group::GroupResult;
+use crate::limits::budget::Budgets;
+use crate::listener::call::{CallRef, Seq};
 use crate::listener::{ConnectionQuota, Incoming, Removed};
-use crate::message::{Handover, LoginCall, Message, SecurityEvent};
+use crate::mailbox::step::Outbox;
+use crate::mailbox::{Handover, LoginCall, Message, SecurityEvent};
 use crate::metadata_cache::MetadataCache;
 use crate::replica::leader::FollowerIdentity as Replica;
-use crate::scenario::ArmedScenarios;
 use crate::security::{Access, Authorizer, LogBudget, SecurityState};
 use crate::settings::Limits;
 use crate::share::{ShareIo, ShareIoResult, ShareMessage, ShareResult};
 use crate::stats::ShardStats;
-use crate::table::Table;
 use crate::transaction::{TransactionCall, TransactionResult};
+use crate::util::table::Table;
 use crate::work::{Work, WorkDone};
 use crate::{BufSlice, MonoTime, Now, PartitionId, ShardId, WireError};
 pub(crate) use connections::SOFTWARE;

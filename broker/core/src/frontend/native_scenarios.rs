@@ -10,9 +10,9 @@ use ringfence_protocol::native::{Acks, Refusal, Request, Response};
 
 use super::native::response::insert_failed;
 use super::operation::NativeCall;
-use crate::call::Seq;
+use crate::faults::scenario::{Armed, RequestFacts, Sender};
+use crate::listener::call::Seq;
 use crate::metadata_cache::MetadataCache;
-use crate::scenario::{Armed, RequestFacts, Sender};
 use crate::{BufSlice, PartitionId, WireError};
 
 pub(super) enum Interception {

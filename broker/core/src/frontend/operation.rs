@@ -8,9 +8,9 @@ use ringfence_protocol::native::{
 };
 
 use super::gather::Gathered;
-use crate::call::Seq;
 use crate::coordinator::{Producer, Term};
 use crate::group::{GroupCall, GroupResponse, GroupResult};
+use crate::listener::call::Seq;
 use crate::metadata::topic::command::{AdminCommand, TopicCommand};
 use crate::security::broker_settings::SettingsChange;
 use crate::share::{ShareCall, ShareResult};

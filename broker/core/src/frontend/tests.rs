@@ -7,7 +7,7 @@ use ringfence_protocol::kafka::metadata::{MetadataRequest, MetadataResponse};
 use ringfence_protocol::kafka::{Api, RequestHeader};
 
 use super::*;
-use crate::budget::Budgets;
+use crate::limits::budget::Budgets;
 use crate::metadata_cache::NodeInfo;
 use crate::shard::tests::rig::{limits, topic};
 

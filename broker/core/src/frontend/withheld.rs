@@ -7,8 +7,8 @@ use ringfence_engine::io::ConnId;
 
 use super::Context;
 use super::connections::Listener;
-use crate::call::Seq;
-use crate::scenario::{Armed, ArmedScenarios};
+use crate::faults::scenario::{Armed, ArmedScenarios};
+use crate::listener::call::Seq;
 use crate::{BufSlice, MonoTime};
 
 #[derive(Debug)]

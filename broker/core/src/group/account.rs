@@ -1,7 +1,7 @@
 //! One group's part of `group.memory.bytes`.
 
 use super::weight;
-use crate::budget::{Budget, Charge, Owner};
+use crate::limits::budget::{Budget, Charge, Owner};
 use crate::settings::memory::StateKind;
 use crate::{GroupError, Now};
 

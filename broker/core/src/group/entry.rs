@@ -23,7 +23,7 @@ use super::stored::Stored;
 use super::{
     Client, GroupRequest, GroupResponse, GroupResult, ShareGroupRequest, Ticket, TransactionalCommit, weight,
 };
-use crate::budget::Charge;
+use crate::limits::budget::Charge;
 use crate::{GroupError, MonoTime, TopicId};
 
 /// From this version on OffsetCommit knows KIP-848 and its errors.

@@ -4,7 +4,7 @@ use ringfence_protocol::kafka::groups::{DescribedConsumer, NamedAssignment};
 
 use super::{GroupResponse, GroupResult};
 use crate::GroupError;
-use crate::budget::Budget;
+use crate::limits::budget::Budget;
 
 /// The limit on requests in flight is enough for responses up to this size.
 const SMALL_BYTES: usize = 1_024;

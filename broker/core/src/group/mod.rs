@@ -29,11 +29,11 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::clock::Clock;
 
-use crate::budget::Budget;
 use crate::coordinator::{LogOperation, LogResult, Term, Ticket};
+use crate::limits::budget::Budget;
+use crate::limits::tuning::Threshold;
 use crate::metadata_cache::MetadataCache;
 pub(crate) use crate::settings::GroupConfig;
-use crate::tuning::Threshold;
 use crate::{GroupError, MonoTime, Now, PartitionId, TopicId};
 pub(crate) use consumer::pattern::compile as compile_pattern;
 pub(crate) use consumer::subscription::validate as validate_consumer_heartbeat;

@@ -15,10 +15,10 @@ use super::entry::Group;
 use super::{
     GroupCall, GroupConfig, GroupRequest, GroupResponse, GroupResult, LogOperation, LogResult, Term, Ticket,
 };
-use crate::budget::{Budget, Charge};
 use crate::coordinator::{Loader, LogWriter, Position};
+use crate::limits::budget::{Budget, Charge};
+use crate::limits::tuning::Threshold;
 use crate::metadata_cache::MetadataCache;
-use crate::tuning::Threshold;
 use crate::{Canary, GroupError, MonoTime, Now, TopicId, WireError};
 use groups::Groups;
 

@@ -12,8 +12,8 @@ use ringfence_protocol::kafka::share::{DescribedShareGroup, ShareHeartbeatReques
 use ringfence_protocol::native::share::{ShareState, StateRequest};
 use ringfence_protocol::native::transaction::Stamp;
 
-use crate::budget::Loan;
 use crate::coordinator::Producer;
+use crate::limits::budget::Loan;
 use crate::transaction::TransactionRef;
 use crate::{GroupError, PartitionId, TopicId};
 

@@ -11,8 +11,8 @@ use ringfence_protocol::kafka::groups::*;
 use ringfence_protocol::kafka::wire::Blob;
 
 use super::*;
-use crate::budget::Budgets;
 use crate::coordinator::topic;
+use crate::limits::budget::Budgets;
 use crate::metadata_cache::NodeInfo;
 use crate::settings::Config;
 use crate::shard::tests::rig;

@@ -10,7 +10,7 @@ use ringfence_protocol::native::HELLO_MAX_FRAME;
 use super::address::{self, Share};
 use super::assembler::Assembler;
 use super::quota::Permit;
-use crate::call::Seq;
+use crate::listener::call::Seq;
 use crate::settings::Limits;
 use crate::stats::latency::Timer;
 use crate::{BufSlice, MonoTime, Now};

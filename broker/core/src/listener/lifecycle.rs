@@ -8,7 +8,7 @@ use ringfence_protocol::Protocol;
 use super::connection::{Connection, Slot, Stage};
 use super::{Listener, WARNING_INTERVAL_MS};
 use crate::Now;
-use crate::call::Seq;
+use crate::listener::call::Seq;
 use crate::stats::latency::Timer;
 
 /// What remains of a removed connection.

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use ringfence_engine::io::ConnId;
 use ringfence_protocol::{kafka, native};
 
-use crate::budget::{Budgets, ListingPermit};
-use crate::call::Seq;
+use crate::limits::budget::{Budgets, ListingPermit};
+use crate::listener::call::Seq;
 use crate::stats::latency::ApiIndex;
 use crate::{MonoTime, Now};
 

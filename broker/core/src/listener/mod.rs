@@ -15,6 +15,7 @@ pub mod address;
 pub(crate) mod assembler;
 mod backpressure;
 mod by_conn;
+pub(crate) mod call;
 mod connection;
 mod lifecycle;
 mod listings;
@@ -35,8 +36,8 @@ use std::sync::Arc;
 use ringfence_engine::io::ConnId;
 use ringfence_protocol::Protocol;
 
-use crate::budget::Budgets;
-use crate::call::Seq;
+use crate::limits::budget::Budgets;
+use crate::listener::call::Seq;
 use crate::settings::Limits;
 use crate::stats::ShardStats;
 use crate::{BufSlice, MonoTime};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use ringfence_engine::io::ConnId;
 use ringfence_protocol::kafka::Api;
 
-use crate::call::Seq;
+use crate::listener::call::Seq;
 use crate::stats::latency::ApiIndex;
 
 #[derive(Debug, Default)]

@@ -8,7 +8,7 @@ use super::assembler::{Assembler, Step};
 use super::backpressure::{fits, is_worth_waiting};
 use super::connection::{Slot, Stage};
 use super::{Incoming, Listener, WARNING_INTERVAL_MS};
-use crate::call::Seq;
+use crate::listener::call::Seq;
 use crate::settings::Limits;
 use crate::stats::latency::Timer;
 use crate::{BufSlice, MonoTime, Now};

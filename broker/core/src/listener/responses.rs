@@ -4,7 +4,7 @@ use ringfence_engine::io::{ConnId, NetOp};
 
 use super::Listener;
 use super::connection::{Slot, Stage};
-use crate::call::Seq;
+use crate::listener::call::Seq;
 use crate::stats::stages::ProduceTimes;
 use crate::{BufSlice, Now};
 

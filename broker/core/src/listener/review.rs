@@ -6,7 +6,7 @@ use super::Listener;
 use super::assembler::Assembler;
 use super::backpressure::LEAST_IN_PROGRESS_DIVISOR;
 use super::connection::{Connection, Slot, Stage};
-use crate::call::Seq;
+use crate::listener::call::Seq;
 use crate::{Canary, MonoTime, Now};
 
 const REVIEW_INTERVAL_MS: u64 = 250;

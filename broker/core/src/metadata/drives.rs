@@ -1,4 +1,4 @@
-//! What brokers and the controller exchange about [drives](crate::drives).
+//! What brokers and the controller exchange about [drives](crate::host::drives).
 
 use std::collections::BTreeMap;
 
@@ -6,8 +6,8 @@ use ringfence_protocol::drives::Drives;
 use serde::{Deserialize, Serialize};
 
 use super::records::{encode, encode_upgraded};
-use crate::drives::DriveId;
-use crate::space::DiskSpace;
+use crate::host::drives::DriveId;
+use crate::host::space::DiskSpace;
 use crate::{NodeId, PartitionId};
 
 /// The ids of a broker's drives, in heartbeats and in its record. Empty if it has one directory.

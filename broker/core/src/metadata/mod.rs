@@ -12,6 +12,7 @@ pub(crate) mod closing;
 pub mod copy;
 pub mod directory;
 pub mod drives;
+pub mod features;
 pub mod fenced;
 pub mod handovers;
 pub mod memory;

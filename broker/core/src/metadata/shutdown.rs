@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::records::{CLEAN_SHUTDOWN, CleanShutdownRecord, fetch};
 use super::{MetadataError, MetadataStore};
-use crate::drives::ShardStore;
+use crate::host::drives::ShardStore;
 use crate::{Canary, Offset, PartitionId, ShardId, TopicId};
 
 /// Partition index, leader epoch and log end. A tuple keeps the record small.

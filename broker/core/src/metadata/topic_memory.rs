@@ -5,7 +5,7 @@ use ringfence_protocol::topic_name::is_internal_topic;
 use super::topic::Topic;
 use super::topic::rules::NewTopic;
 use super::validation::TopicError;
-use crate::budget::{Budget, Budgets};
+use crate::limits::budget::{Budget, Budgets};
 use crate::settings::TopicConfigError;
 use crate::settings::memory::{StateKind, TOPIC_MEMORY};
 

@@ -12,7 +12,7 @@ use ringfence_engine::formats::batch::BatchHeader;
 use ringfence_protocol::native::FetchedPartition;
 
 use super::read_failures::{Failure, ReadFailures};
-use crate::pieces::headers;
+use crate::util::pieces::headers;
 use crate::{BufSlice, Canary, MonoTime, NodeId, Now, PartitionId, WireError};
 use round::Round;
 pub(crate) use round::{Findings, Kept, Probe, Scope};

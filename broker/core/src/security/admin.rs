@@ -15,7 +15,7 @@ use super::registry::{Edit, write_revocation};
 use super::room::Room;
 use super::state::{Sources, Write, write_acl, write_user};
 use super::{Access, SecurityState};
-use crate::budget::Budget;
+use crate::limits::budget::Budget;
 use crate::settings::memory::StateKind;
 
 const INVALID_REQUEST: i16 = 42;

@@ -10,7 +10,7 @@ use super::group_settings::GroupChange;
 use super::registry::Edit;
 use super::room::Room;
 use super::state::{SETTINGS, Write};
-use crate::budget::Budget;
+use crate::limits::budget::Budget;
 use crate::metadata::records::encode;
 use crate::settings::GroupConfig;
 use crate::settings::live::{self, LiveSettings, Overrides, Scope};

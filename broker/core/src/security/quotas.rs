@@ -16,8 +16,8 @@ use super::admin::{
 };
 use super::registry::Edit;
 use super::state::{QUOTAS, Sources, Write};
+use crate::limits::quota::{Entity, Limits, Name, Resource};
 use crate::metadata::records::encode;
-use crate::quota::{Entity, Limits, Name, Resource};
 
 const USER: &str = "user";
 const CLIENT_ID: &str = "client-id";

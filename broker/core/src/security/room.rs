@@ -2,7 +2,7 @@
 
 use super::registry::Edit;
 use super::state::SecurityState;
-use crate::budget::Budget;
+use crate::limits::budget::Budget;
 use crate::settings::memory::StateKind;
 
 /// An existing record of up to this size can always change, so a full budget blocks no new password.
@@ -51,7 +51,7 @@ mod tests {
     use ringfence_protocol::native::Setting;
 
     use super::*;
-    use crate::budget::Budgets;
+    use crate::limits::budget::Budgets;
     use crate::security::broker_settings::SettingsChange;
     use crate::security::group_settings::GroupChange;
     use crate::settings::Config;

@@ -231,7 +231,7 @@ fn equal_filters_do_not_multiply_the_response_to_a_deletion() {
     let request = admin::AdminRequest::DeleteAcls(DeleteAclsRequest {
         filters: vec![any; 500],
     });
-    let (budget, mut edits) = (crate::budget::Budgets::default().security, Vec::new());
+    let (budget, mut edits) = (crate::limits::budget::Budgets::default().security, Vec::new());
     let frame = Api::DeleteAcls
         .header(1)
         .encode_response(&*request.execute(Ok(&state), &budget, &mut edits));
@@ -263,7 +263,7 @@ fn after_requests(requests: &str) -> String {
             }
         }
         let (state, mut edits) = (state_of(records.clone()), Vec::new());
-        let budget = crate::budget::Budgets::default().security;
+        let budget = crate::limits::budget::Budgets::default().security;
         admin::AdminRequest::AlterUsers(body).execute(Ok(&state), &budget, &mut edits);
         records.extend(
             edits

@@ -5,8 +5,8 @@ use ringfence_engine::error::CommandError;
 use super::sweeps::{Job, Sweep};
 use super::topic_updates::TopicUpdate;
 use super::{Map, Shard};
-use crate::command::{ControlCommand, ShardEvent};
-use crate::event::Outbox;
+use crate::mailbox::control::{ControlCommand, ShardEvent};
+use crate::mailbox::step::Outbox;
 use crate::{Canary, MonoTime, Now, PartitionId};
 
 /// Control commands whose effects are not all durable yet, by token.

@@ -10,10 +10,10 @@ use ringfence_protocol::native::{PartitionProducers, ProducerStatus, RecordDelet
 
 use super::partitions::Partitions;
 use super::{Shard, StoreCall, Task};
-use crate::call::CallRef;
-use crate::event::Outbox;
-use crate::table::Table;
+use crate::listener::call::CallRef;
+use crate::mailbox::step::Outbox;
 use crate::tier::Tail;
+use crate::util::table::Table;
 use crate::work::{ProducersResult, WorkResult};
 use crate::{Canary, LeaderEpoch, MonoTime, Now, Offset, PartitionId, WireError};
 

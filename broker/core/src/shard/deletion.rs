@@ -5,9 +5,9 @@ use ringfence_engine::error::CommandError;
 use super::partition::Role;
 use super::partitions::{Partitions, Slot};
 use super::{Shard, StoreCall};
-use crate::event::Outbox;
-use crate::in_doubt::InDoubt;
+use crate::mailbox::step::Outbox;
 use crate::metadata_cache::MetadataCache;
+use crate::work::in_doubt::InDoubt;
 use crate::{Canary, Now, PartitionId, TopicId, tier};
 
 /// One control command's deletion of one replica.

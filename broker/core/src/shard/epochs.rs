@@ -9,8 +9,8 @@ use ringfence_protocol::native::{EpochLookup, FetchPartition, FetchedPartition};
 
 use super::fetch::FetchTask;
 use super::{Shard, StoreCall};
-use crate::call::CallRef;
-use crate::event::Outbox;
+use crate::listener::call::CallRef;
+use crate::mailbox::step::Outbox;
 use crate::{BufSlice, NodeId, Now, PartitionId, WireError};
 
 /// An operation that waits for old epochs.

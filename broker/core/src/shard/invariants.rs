@@ -1,7 +1,7 @@
 //! Checks the invariants of all state machines of a shard.
 
 use super::Shard;
-use crate::invariants::{Checked, Within};
+use crate::testing::invariants::{Checked, Within};
 
 impl Shard {
     pub fn check_invariants(&self) -> Checked {

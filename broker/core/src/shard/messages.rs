@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::Shard;
 use super::waiting_calls::Call;
-use crate::event::Outbox;
-use crate::message::{Message, Peer, SecurityEvent};
+use crate::mailbox::step::Outbox;
+use crate::mailbox::{Message, Peer, SecurityEvent};
 use crate::tier::Outcome;
 use crate::{Now, ShardId};
 

@@ -32,6 +32,7 @@ mod parking;
 mod partition;
 mod partitions;
 mod peer_reads;
+mod peers;
 mod pings;
 mod preloads;
 mod produce;
@@ -65,23 +66,23 @@ use ringfence_engine::io::{ConnId, NetEvent};
 use ringfence_engine::store::validation::Validator;
 use ringfence_engine::store::{Store, StoreEvent};
 
-use crate::budget::Budgets;
-use crate::drives::{ShardKind, ShardStore};
-use crate::event::{Event, Outbox};
 use crate::frontend::{Action, Context, Frontend};
 use crate::group::GroupCoordinator;
-use crate::message::Peer;
+use crate::host::drives::{ShardKind, ShardStore};
+use crate::limits::budget::Budgets;
+use crate::limits::tuning::Threshold;
+use crate::mailbox::Peer;
+use crate::mailbox::step::{Event, Outbox};
 use crate::metadata_cache::MetadataCache;
-use crate::peers::{PeerResult, Peers};
 use crate::replica::moves::MoveProgress;
 use crate::settings::Limits;
+use crate::shard::peers::{PeerResult, Peers};
 use crate::share::{ShareIoResult, Shares};
 use crate::stats::stages::RecentStages;
 use crate::stats::{RecentLatency, ShardStats};
-use crate::table::{Map, Table};
 use crate::tier::Tier;
 use crate::transaction::TransactionCoordinator;
-use crate::tuning::Threshold;
+use crate::util::table::{Map, Table};
 use crate::{LeaderEpoch, MonoTime, Now, PartitionId, ShardId};
 use commands::PendingCommands;
 use fetch::Fetches;
@@ -134,7 +135,7 @@ pub struct Shard {
     roles_changed: bool,
     /// Monotonic time at which the controller session expires. `None` on a standalone node.
     session_expires_at: Option<MonoTime>,
-    /// See [`crate::command::ControlCommand::ControlledShutdown`].
+    /// See [`crate::mailbox::control::ControlCommand::ControlledShutdown`].
     in_controlled_shutdown: bool,
     follower_sessions: FollowerSessions,
     fetcher: Fetcher,
@@ -326,7 +327,7 @@ impl Shard {
         .min()
     }
 
-    pub fn set_scenarios(&mut self, scenarios: Arc<crate::scenario::ArmedScenarios>) {
+    pub fn set_scenarios(&mut self, scenarios: Arc<crate::faults::scenario::ArmedScenarios>) {
         self.frontend.on_scenarios(&scenarios);
         self.metadata.set_scenarios(scenarios);
     }

@@ -9,7 +9,7 @@ use super::handovers::Handovers;
 use super::partition::{Partition, Role};
 use super::partitions::Partitions;
 use super::produce::Intake;
-use crate::call::CallRef;
+use crate::listener::call::CallRef;
 use crate::replica::leader::FollowerIdentity;
 use crate::wire::replication::FollowerAck;
 use crate::work::{Work, WorkKind};

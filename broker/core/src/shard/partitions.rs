@@ -3,7 +3,7 @@
 use super::partition::Partition;
 use crate::metadata::topic::Topic;
 use crate::metadata_cache::MetadataCache;
-use crate::table::{Map, Table};
+use crate::util::table::{Map, Table};
 use crate::{LeaderEpoch, PartitionId, WireError};
 
 /// The handle of a replica. After the replica's deletion it finds nothing, even if the partition is assigned again.

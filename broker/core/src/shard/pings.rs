@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_protocol::native::BrokerInfo;
 
-use crate::command::ShardEvent;
+use crate::mailbox::control::ShardEvent;
 use crate::metadata::silence::SilentPeer;
 use crate::metadata::slowness::{STALL_NS, is_outlier};
 use crate::{Canary, MonoTime, NodeId};

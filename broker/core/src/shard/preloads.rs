@@ -13,7 +13,7 @@ use super::partitions::Partitions;
 use super::store_events::StoreCall;
 use crate::coordinator::{LogOperation, LogResult, READ_BYTES, Term};
 use crate::metadata::handovers::{HandoverId, PlannedHandover};
-use crate::table::Table;
+use crate::util::table::Table;
 use crate::{Canary, LeaderEpoch, MonoTime, Now, Offset, PartitionId};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,15 +6,15 @@ use ringfence_protocol::native::{self, PartitionStatus, ShardStatus};
 use super::lag::follower_metrics;
 use super::partition::{Partition, Role};
 use super::session::Authority;
-use crate::command::ShardEvent;
-use crate::event::Outbox;
-use crate::in_doubt::SESSION_EXPIRED;
+use crate::host::space::UNREADABLE;
+use crate::mailbox::control::ShardEvent;
+use crate::mailbox::step::Outbox;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata_cache::MetadataCache;
-use crate::space::UNREADABLE;
 use crate::stats::stages::RecentStages;
 use crate::stats::{METRICS, ShardStats};
 use crate::tier::Tier;
+use crate::work::in_doubt::SESSION_EXPIRED;
 use crate::{NodeId, PartitionId, ShardId};
 
 pub(super) struct Reporter<'a> {

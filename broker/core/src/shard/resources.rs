@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use ringfence_engine::clock::Clock;
 
-use crate::budget::Budgets;
-use crate::clock::NodeClock;
+use crate::host::clock::NodeClock;
+use crate::limits::budget::Budgets;
+use crate::limits::tuning::Tuning;
 use crate::listener::ConnectionQuota;
 use crate::metadata_cache::NodeInfo;
 use crate::settings::Limits;
 use crate::tier::claim::Claimant;
-use crate::tuning::Tuning;
 
 /// Each shard gets a clone, which draws on the same budgets.
 #[derive(Debug, Clone)]

@@ -10,10 +10,10 @@ use super::partition::{Partition, Role};
 use super::partitions::Partitions;
 use super::topic_updates::{TopicDelta, TopicUpdate};
 use super::{Shard, StoreCall, handovers};
-use crate::command::ShardEvent;
-use crate::drives::ShardKind;
-use crate::event::Outbox;
-use crate::in_doubt::InDoubt;
+use crate::host::drives::ShardKind;
+use crate::limits::tuning::Threshold;
+use crate::mailbox::control::ShardEvent;
+use crate::mailbox::step::Outbox;
 use crate::metadata::handovers::PlannedHandover;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::topic::Topic;
@@ -22,7 +22,7 @@ use crate::replica::leader::Leader;
 use crate::settings::compaction::DeletionHold;
 use crate::shard::timeline::record_change;
 use crate::tier::Reason;
-use crate::tuning::Threshold;
+use crate::work::in_doubt::InDoubt;
 use crate::{Canary, LeaderEpoch, NodeId, Now, Offset, PartitionId, TopicId, WireError};
 
 /// The token of a retry whose command has already been reported.

@@ -5,7 +5,7 @@ use ringfence_protocol::native::Acks;
 use super::Shard;
 use super::partitions::Partitions;
 use crate::Now;
-use crate::event::Outbox;
+use crate::mailbox::step::Outbox;
 use crate::metadata::shutdown::StoppedLogs;
 use crate::metadata_cache::MetadataCache;
 

@@ -9,7 +9,7 @@ use super::lag::PartitionCounts;
 use super::reporter::Reporter;
 use super::sweeps::{Job, Sweep};
 use super::topic_sizes::TopicSizes;
-use crate::event::Outbox;
+use crate::mailbox::step::Outbox;
 use crate::{Now, PartitionId};
 
 impl Shard {

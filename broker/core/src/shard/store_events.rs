@@ -7,11 +7,11 @@ use ringfence_engine::store::stall::Wait;
 
 use super::follower_session::FollowerRead;
 use super::{Shard, epochs, repair};
-use crate::call::CallRef;
-use crate::command::ShardEvent;
-use crate::event::Outbox;
-use crate::in_doubt::InDoubt;
+use crate::listener::call::CallRef;
+use crate::mailbox::control::ShardEvent;
+use crate::mailbox::step::Outbox;
 use crate::tier::Outcome;
+use crate::work::in_doubt::InDoubt;
 use crate::{BufSlice, Canary, LeaderEpoch, Now, Offset, PartitionId};
 
 /// The purpose of a pending store operation, looked up by its token.

@@ -7,7 +7,7 @@ use ringfence_protocol::native::PartitionStatus;
 use super::lag::PartitionCounts;
 use super::topic_sizes::TopicSizes;
 use crate::PartitionId;
-use crate::tuning::{Threshold, Tuning};
+use crate::limits::tuning::{Threshold, Tuning};
 
 #[derive(Debug)]
 pub(super) enum Job {

@@ -10,13 +10,13 @@ use super::parking::{Need, Outlook, Request};
 use super::partitions::{Key, Partitions, Slot};
 use super::produce::{self, Batches, Change, Finished, Intake, ProduceTask, Produces};
 use super::session::Authority;
-use crate::call::CallRef;
-use crate::event::Outbox;
-use crate::in_doubt::InDoubt;
-use crate::message::Message;
+use crate::limits::tuning::Threshold;
+use crate::listener::call::CallRef;
+use crate::mailbox::Message;
+use crate::mailbox::step::Outbox;
 use crate::stats::stages::ProduceTimes;
 use crate::transaction::TransactionResponse;
-use crate::tuning::Threshold;
+use crate::work::in_doubt::InDoubt;
 use crate::work::{Inspections, Work, WorkDone, WorkKind, WorkResult, Writer};
 use crate::{Now, PartitionId};
 

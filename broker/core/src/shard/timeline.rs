@@ -8,8 +8,8 @@ use super::partitions::Partitions;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata_cache::MetadataCache;
 use crate::replica::safety_stop::inherits_unclean;
+use crate::stats::timeline::change_between;
 use crate::stats::{ShardStats, TruncationKind};
-use crate::timeline::change_between;
 use crate::{Now, Offset, PartitionId};
 
 /// Adds to the timeline that a replica is about to truncate to `to`.

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::message::Message;
+use crate::mailbox::Message;
 use crate::metadata::topic::Topic;
 use crate::{LeaderEpoch, PartitionId};
 

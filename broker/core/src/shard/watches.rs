@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Map, Shard};
-use crate::event::Outbox;
-use crate::message::{Message, Seen, Watcher};
+use crate::mailbox::step::Outbox;
+use crate::mailbox::{Message, Seen, Watcher};
 use crate::{Now, PartitionId};
 
 #[derive(Debug, Default)]

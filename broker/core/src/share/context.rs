@@ -10,11 +10,11 @@ use ringfence_protocol::topic_name::OFFSETS_TOPIC;
 use super::lag::Place;
 use super::message::{OwnerMessage, SessionEvent, ShareMessage, ShareResult};
 use super::starts::StartLookup;
-use crate::call::CallRef;
 use crate::coordinator::{Ticket, topic};
 use crate::group::GroupResult;
+use crate::listener::call::CallRef;
 use crate::metadata_cache::MetadataCache;
-use crate::table::Table;
+use crate::util::table::Table;
 use crate::work::FetchResult;
 use crate::{LeaderEpoch, Now, Offset, PartitionId, ShardId, WireError};
 

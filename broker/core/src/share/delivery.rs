@@ -9,8 +9,8 @@ use super::message::{Allowance, Outcome};
 use super::pace::{Candidates, Pace};
 use super::window::{Lock, Window};
 use crate::Canary;
-use crate::pieces::{headers, select};
 use crate::settings::share::{MAX_LOCKS, ShareSettings};
+use crate::util::pieces::{headers, select};
 use crate::work::FetchResult;
 
 /// Even one batch does not extend a window beyond this, which bounds its stored size.

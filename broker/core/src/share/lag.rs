@@ -7,7 +7,7 @@ use super::context::{Context, Output, Purpose, ShareIo};
 use crate::PartitionId;
 use crate::coordinator::Ticket;
 use crate::group::{GroupResponse, GroupResult};
-use crate::table::Table;
+use crate::util::table::Table;
 
 /// A response, and the indexes of a topic and a partition in it.
 #[derive(Debug)]

@@ -7,8 +7,8 @@ use ringfence_engine::io::ConnId;
 use ringfence_protocol::kafka::share::AcquiredRecords;
 
 use super::Acknowledgements;
-use crate::call::CallRef;
 use crate::coordinator::{Ticket, topic};
+use crate::listener::call::CallRef;
 use crate::security::Access;
 use crate::{BufSlice, GroupError, MonoTime, PartitionId, ShardId};
 

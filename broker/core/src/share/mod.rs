@@ -17,9 +17,9 @@ mod sessions;
 mod starts;
 mod window;
 
-use crate::budget::Budgets;
 use crate::coordinator::Ticket;
 use crate::group::GroupResult;
+use crate::limits::budget::Budgets;
 use crate::{MonoTime, PartitionId};
 pub(crate) use acknowledgements::Acknowledgements;
 pub(crate) use context::target_of;

@@ -10,10 +10,10 @@ use super::context::{Context, LogView, Purpose};
 use super::message::{Interest, OwnerMessage, SessionEvent, SessionKey, Visited};
 use super::pace::Pace;
 use super::queue::{Identity, Offer, Queue};
-use crate::budget::Budget;
-use crate::call::CallRef;
+use crate::limits::budget::Budget;
+use crate::listener::call::CallRef;
 use crate::settings::share::ShareSettings;
-use crate::table::Table;
+use crate::util::table::Table;
 use crate::work::FetchResult;
 use crate::{GroupError, MonoTime, PartitionId, WireError};
 

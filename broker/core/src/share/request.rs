@@ -13,8 +13,8 @@ use super::context::{Context, Output};
 use super::message::{
     Allowance, FetchOptions, Interest, Outcome, OwnerMessage, SessionEvent, SessionKey, Visited,
 };
-use crate::call::CallRef;
 use crate::coordinator::Ticket;
+use crate::listener::call::CallRef;
 use crate::metadata_cache::MetadataCache;
 use crate::security::Access;
 use crate::{GroupError, MonoTime, PartitionId, ShardId, WireError};

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::context::{Context, Output};
 use super::message::{Connection, FetchOptions, OwnerMessage, SessionEvent, SessionKey, ShareCall};
 use super::request::Request;
-use crate::budget::{Budget, Charge, Owner};
-use crate::call::CallRef;
 use crate::coordinator::Ticket;
-use crate::table::Table;
+use crate::limits::budget::{Budget, Charge, Owner};
+use crate::listener::call::CallRef;
+use crate::util::table::Table;
 use crate::{GroupError, MonoTime, PartitionId, ShardId};
 
 const OPEN: i32 = 0;

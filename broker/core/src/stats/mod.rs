@@ -11,6 +11,7 @@ mod publish;
 mod recent;
 pub mod stages;
 mod table;
+pub(crate) mod timeline;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

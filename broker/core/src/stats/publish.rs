@@ -9,7 +9,7 @@ use ringfence_protocol::native::traffic::PartitionLoad;
 
 use super::{ShardStats, TruncationKind};
 use crate::WireError;
-use crate::budget::Budgets;
+use crate::limits::budget::Budgets;
 use crate::metadata::slowness::Latencies;
 
 impl ShardStats {

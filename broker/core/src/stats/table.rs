@@ -12,7 +12,7 @@ use super::meter::Meter;
 use super::stages::ProduceStages;
 use super::{Followers, Group, Histogram, Kind, Metric, MetricCell, TruncationKind};
 use crate::stats::latency::RequestLatencies;
-use crate::timeline::EventLog;
+use crate::stats::timeline::EventLog;
 use crate::{TopicId, WireError};
 
 macro_rules! define_metrics {
@@ -52,7 +52,7 @@ macro_rules! define_metrics {
             /// The name of each topic with replicas on this shard, and their bytes.
             pub topic_sizes: Mutex<Arc<BTreeMap<TopicId, (String, u64)>>>,
             pub(super) busiest_partitions: Mutex<Vec<ringfence_protocol::native::traffic::PartitionLoad>>,
-            pub bucket: crate::health::BucketHealth,
+            pub bucket: crate::host::health::BucketHealth,
             pub has_disputed_policy: std::sync::atomic::AtomicBool,
             pub(super) shortage: Mutex<Option<Shortage>>,
             pub(super) latencies: Mutex<crate::metadata::slowness::Latencies>,

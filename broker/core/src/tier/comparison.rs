@@ -8,7 +8,7 @@ use ringfence_engine::store::{ReadBytes, ReadRequest};
 use super::cache::Miss;
 use super::context::Env;
 use super::reader::Reader;
-use crate::pieces::headers;
+use crate::util::pieces::headers;
 use crate::{Canary, Offset};
 
 pub(super) enum Verdict {

@@ -14,13 +14,13 @@ use super::identity::Identity;
 use super::manifest::{Manifest, Settings};
 use super::reader::{Caches, Reader};
 use super::rollback::Rollback;
+use crate::limits::tuning::TierTuning;
 use crate::metadata::closing::TailReport;
 use crate::metadata::topic::Topic;
 use crate::metadata::topic::command::{Alteration, HeldDecision, TopicCommand};
 use crate::metadata_cache::MetadataCache;
 use crate::settings::tier::{CopyTag, TierState};
 use crate::stats::ShardStats;
-use crate::tuning::TierTuning;
 use crate::{LeaderEpoch, MonoTime, Now, Offset, PartitionId, TopicId};
 
 const MIN_BACKOFF_MS: u64 = 100;

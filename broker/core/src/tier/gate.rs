@@ -1,7 +1,7 @@
 //! Spaces a shard's attempts while the bucket fails, so that their number does not follow that of its partitions.
 
 use super::bucket::TierError;
-use crate::tuning::TierTuning;
+use crate::limits::tuning::TierTuning;
 use crate::{MonoTime, Now};
 
 /// Failures in a row that close a gate.

@@ -12,10 +12,10 @@ use super::bucket::{ClusterPrefix, LISTING_KEYS, Op, Reply, TierError};
 use super::claim::{Claim, Claimant, Standing, Version};
 use super::context::{Backoff, Env};
 use super::register::{self, Progress, Register};
+use crate::limits::tuning::TierTuning;
 use crate::metadata::stamp::Term;
 use crate::metadata::topic::Topic;
 use crate::settings::tier::BucketId;
-use crate::tuning::TierTuning;
 use crate::{BufSlice, Canary, MonoTime, NodeId, Now, TopicId};
 
 /// Obsolete versions of the claim are deleted once there are so many.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::cache::Location;
-use crate::table::Table;
+use crate::util::table::Table;
 use crate::{PartitionId, TopicId};
 
 const MAX_RUNNING: usize = 64;

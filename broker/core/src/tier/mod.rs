@@ -75,11 +75,11 @@ use self::rollback::Rollback;
 use self::tail::ClosedTopics;
 pub(crate) use self::tail::Tail;
 pub use self::usage::{COPY, DISPLACED, INCARNATION, LOCATION, PLACE, Usage};
+use crate::limits::tuning::{Threshold, TierTuning};
 use crate::metadata::stamp::Term;
 use crate::metadata::topic::Topic;
 use crate::metadata_cache::MetadataCache;
 use crate::settings::tier::TierConfig;
-use crate::tuning::{Threshold, TierTuning};
 use crate::{Canary, LeaderEpoch, MonoTime, Now, Offset, PartitionId, ShardId, TopicId};
 
 const REVIEW_MS: u64 = 250;

@@ -11,7 +11,7 @@ use super::context::{Backoff, Context};
 use super::grace::{Grace, Release};
 use super::manifest::{Entry, Manifest, Name};
 use super::reader::Reader;
-use crate::tuning::TierTuning;
+use crate::limits::tuning::TierTuning;
 use crate::{Canary, MonoTime, Now};
 
 /// A sweep finds the garbage that there is no room for.

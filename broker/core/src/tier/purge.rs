@@ -13,9 +13,9 @@ use super::identity::Identity;
 use super::manifest::{Descriptor, Manifest, Settings};
 use super::register::{Progress, Register};
 use super::restorable::Restorable;
+use crate::limits::tuning::TierTuning;
 use crate::metadata::topic::Topic;
 use crate::settings::tier::GRACE_KEYS;
-use crate::tuning::TierTuning;
 use crate::{Canary, MonoTime, Now, TopicId};
 
 /// The pause between two looks at a stray topic grows with each, up to this many.

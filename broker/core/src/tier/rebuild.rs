@@ -12,7 +12,7 @@ use ringfence_engine::formats::batch;
 use super::bucket::{LISTING_KEYS, Op, Prefix, parse_object};
 use super::manifest::{Entry, Index, Manifest, Name, Origin, Trailer, Writer};
 use super::upload::Staged;
-use crate::tuning::TierTuning;
+use crate::limits::tuning::TierTuning;
 
 /// The error has the objects to download first.
 type Lookup<T> = Result<T, Vec<Name>>;

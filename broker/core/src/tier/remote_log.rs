@@ -21,8 +21,8 @@ use super::register::{Progress, Register};
 use super::retention::{self, Expiry};
 use super::upload::{Staged, Upload};
 use super::wait::{Reason, Wait};
+use crate::limits::tuning::TierTuning;
 use crate::settings::tier::TierState;
-use crate::tuning::TierTuning;
 use crate::{Canary, LeaderEpoch, MonoTime, Now, Offset, PartitionId};
 
 #[derive(Debug)]
@@ -719,7 +719,7 @@ impl RemoteLog {
         };
         let has_read = read.next.0 > upload.offsets().end;
         let fits = upload.bytes() == 0
-            || upload.bytes() + crate::pieces::length(&read.batches) as u64 <= policy.object_bytes;
+            || upload.bytes() + crate::util::pieces::length(&read.batches) as u64 <= policy.object_bytes;
         if has_read && fits {
             upload.push(read, cx.tuning.chunk_bytes);
             if read.next < policy.stable_end && upload.bytes() < policy.object_bytes / 16 * 15 {

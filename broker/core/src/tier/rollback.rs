@@ -16,11 +16,11 @@ use super::identity::Identity;
 use super::manifest::{Descriptor, Settings};
 use super::register::{Progress, Register};
 use super::wait::{Reason, Wait};
+use crate::limits::tuning::TierTuning;
 use crate::metadata::topic::Topic;
 use crate::metadata::topic::command::Alteration;
 use crate::settings::compaction::DeletionHold;
 use crate::settings::tier::{GRACE, TierState};
-use crate::tuning::TierTuning;
 use crate::{Canary, LeaderEpoch, MonoTime, Now, PartitionId, TopicId};
 
 /// In what the bucket is ahead of a topic's metadata.

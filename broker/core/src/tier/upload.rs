@@ -9,7 +9,7 @@ use ringfence_engine::store::ReadBytes;
 use super::manifest::{Chunk, Entry, Index, Manifest, Origin, Trailer};
 use super::policy::Policy;
 use crate::BufSlice;
-use crate::pieces::{headers, length};
+use crate::util::pieces::{headers, length};
 
 /// An object that is ready to be stored.
 #[derive(Debug)]

@@ -13,8 +13,8 @@ use super::records::decode_key;
 use super::request::NamedPartition;
 use super::usage::{Footprint, Usage};
 use super::{Context, Stamp, TransactionRequest, TransactionResponse, TransactionResult, UNAVAILABLE};
-use crate::budget::Budget;
 use crate::coordinator::{Producer, RecordError, Replay, Value};
+use crate::limits::budget::Budget;
 use crate::{GroupError, LeaderEpoch, Now, PartitionId, TopicId};
 
 /// Transactional ids of one partition.

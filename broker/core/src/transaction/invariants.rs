@@ -1,7 +1,7 @@
 //! The invariants of the transaction coordinator. Each type that it is made of checks its own.
 
 use super::TransactionCoordinator;
-use crate::invariants::{Checked, Within, ensure};
+use crate::testing::invariants::{Checked, Within, ensure};
 
 impl TransactionCoordinator {
     pub(crate) fn check_invariants(&self) -> Checked {
@@ -21,10 +21,10 @@ impl TransactionCoordinator {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::budget::Budgets;
     use crate::coordinator::Term;
-    use crate::invariants::assert_each_breaks;
+    use crate::limits::budget::Budgets;
     use crate::settings::Config;
+    use crate::testing::invariants::assert_each_breaks;
 
     #[test]
     fn the_check_can_fail() {

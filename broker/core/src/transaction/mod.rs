@@ -25,8 +25,8 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::clock::Clock;
 
-use crate::budget::Budget;
 use crate::coordinator::{LogOperation, LogResult, Term, Ticket, topic};
+use crate::limits::budget::Budget;
 use crate::metadata_cache::MetadataCache;
 pub(crate) use request::{marker_of, peer_response, peer_result};
 pub(crate) use ringfence_protocol::native::transaction::Stamp;

@@ -12,8 +12,8 @@ use super::markers::{Delivery, Markers};
 use super::records::record;
 use super::timers::Timers;
 use super::{Context, Output, TransactionRequest, TransactionResponse, TransactionResult, UNAVAILABLE};
-use crate::budget::Budget;
 use crate::coordinator::{Loader, LogOperation, LogResult, LogWriter, Position, Term, Ticket};
+use crate::limits::budget::Budget;
 use crate::{Canary, GroupError, MonoTime, Now, WireError};
 
 /// Records share a batch up to this size, which the smallest journal takes.

@@ -4,7 +4,7 @@ use std::hash::Hash;
 
 use super::UNAVAILABLE;
 use crate::GroupError;
-use crate::table::Map;
+use crate::util::table::Map;
 
 type Outcome<T> = Result<T, GroupError>;
 

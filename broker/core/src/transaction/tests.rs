@@ -212,7 +212,7 @@ fn a_deposed_coordinator_refuses_nobody_by_its_old_state() {
 #[cfg(feature = "canary")]
 #[should_panic(expected = "it responds from old state")]
 fn a_response_of_a_deposed_coordinator_is_caught() {
-    use crate::canary::Canary;
+    use crate::testing::canary::Canary;
     Canary::set(Some(Canary::DeposedCoordinatorResponds));
     a_deposed_coordinator_refuses_nobody_by_its_old_state();
 }

@@ -2,7 +2,7 @@
 
 use super::entry::{Entry, State};
 use super::request::NamedPartition;
-use crate::budget::{Budget, Charge, Owner};
+use crate::limits::budget::{Budget, Charge, Owner};
 use crate::settings::memory::StateKind;
 use crate::{GroupError, Now};
 

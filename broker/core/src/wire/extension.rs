@@ -8,7 +8,7 @@ use ringfence_protocol::native::ControllerEpoch;
 use serde::{Deserialize, Serialize};
 
 use super::{Heartbeat, Reach, RemoteStart, Update};
-use crate::clock::{AgreedTime, ClockVote};
+use crate::host::clock::{AgreedTime, ClockVote};
 use crate::metadata::handovers::{HandoverId, Phase, PlannedHandover};
 use crate::metadata::silence::{SilentPeer, Suspect};
 use crate::metadata::unreached::UnreachedBrokers;

@@ -7,7 +7,7 @@ use ringfence_protocol::native::{
 };
 
 use super::Profile;
-use crate::clock::ClockVote;
+use crate::host::clock::ClockVote;
 use crate::metadata::copy::MetadataCopy;
 use crate::metadata::drives::DriveIds;
 use crate::metadata::handovers::HandoverId;

@@ -8,7 +8,7 @@ use ringfence_protocol::native::{
 use ringfence_protocol::slow_broker::{SlowBroker, SlowPart};
 
 use super::*;
-use crate::drives::DriveId;
+use crate::host::drives::DriveId;
 use crate::metadata::quorum::Quorum;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::slowness::Latencies;

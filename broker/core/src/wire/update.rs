@@ -1,6 +1,6 @@
 //! What the controller sends to a broker.
 
-use crate::clock::AgreedTime;
+use crate::host::clock::AgreedTime;
 use crate::metadata::page::MetadataPage;
 use crate::metadata::rollback::HeartbeatCounts;
 use crate::metadata::silence::Suspect;

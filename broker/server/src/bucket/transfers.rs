@@ -4,8 +4,8 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{io, thread};
 
-use ringfence_core::message::Message;
-use ringfence_core::scenario::ArmedScenarios;
+use ringfence_core::faults::scenario::ArmedScenarios;
+use ringfence_core::mailbox::Message;
 use ringfence_core::settings::tier::TierConfig;
 use ringfence_core::stats::ShardStats;
 use ringfence_core::tier::{Op, Reply, TierError};
@@ -102,7 +102,7 @@ impl Transfers {
             // A manifest is one piece, and does not queue behind records.
             Op::Create(_, pieces) if pieces.len() > 1 => self
                 .uploads
-                .reserve(ringfence_core::pieces::length(pieces) as u64),
+                .reserve(ringfence_core::util::pieces::length(pieces) as u64),
             Op::Get(_, Some(range)) => self.downloads.reserve(range.end - range.start),
             _ => Instant::now(),
         };

@@ -3,7 +3,7 @@
 use ringfence_client::ClusterView;
 use ringfence_client::broker_state::BrokerProblem;
 use ringfence_core::security::Access;
-use ringfence_core::text::joined;
+use ringfence_core::util::text::joined;
 use ringfence_engine::io::uring::now;
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::health::{Impact, Subject};

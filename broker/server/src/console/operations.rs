@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use ringfence_client::{Bytes, ClientError};
-use ringfence_core::fault::sentence;
+use ringfence_core::faults::plan::sentence;
 use ringfence_core::security::Access;
 use ringfence_engine::types::ShardId;
 use ringfence_protocol::native::scenario::{LocalRequest, ScenarioReport, ScenarioRequest, Started};

@@ -1,4 +1,4 @@
-//! A [member](ringfence_core::member)'s connections to the controller and to other brokers.
+//! A [member](ringfence_core::control_thread::member)'s connections to the controller and to other brokers.
 
 mod connector;
 mod forward;
@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 
 use ringfence_client::executor::spawn_local;
 use ringfence_client::{ClientConfig, ClientError, names};
-use ringfence_core::admin::{RequestOrigin, TopicChange};
-use ringfence_core::command::ShardEvent;
-use ringfence_core::member::HeartbeatId;
+use ringfence_core::control_thread::admin::{RequestOrigin, TopicChange};
+use ringfence_core::control_thread::member::HeartbeatId;
+use ringfence_core::mailbox::control::ShardEvent;
 use ringfence_core::metadata::fenced::RegisteredBrokers;
 use ringfence_core::metadata::unreached::Incarnation;
 use ringfence_core::wire::Update;
@@ -46,7 +46,7 @@ pub(super) enum SessionEvent {
     Connected(HeartbeatSender),
     Response(HeartbeatId, Box<Update>),
     Reached(Incarnation),
-    ForShard(ShardId, ringfence_core::message::Message),
+    ForShard(ShardId, ringfence_core::mailbox::Message),
     /// The connection to the controller has ended.
     Disconnected {
         is_copy_wanted: bool,

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ringfence_client::executor::spawn_local;
-use ringfence_core::admin::{Commands, RequestOrigin};
-use ringfence_core::command::{ControlCommand, ShardEvent};
-use ringfence_core::member::{DiskStatus, HeartbeatId, Identity, Member, Timing};
-use ringfence_core::message::Message;
+use ringfence_core::control_thread::admin::{Commands, RequestOrigin};
+use ringfence_core::control_thread::member::{DiskStatus, HeartbeatId, Identity, Member, Timing};
+use ringfence_core::limits::tuning::Tuning;
+use ringfence_core::mailbox::Message;
+use ringfence_core::mailbox::control::{ControlCommand, ShardEvent};
 use ringfence_core::metadata::topic_memory::TopicBudget;
 use ringfence_core::metadata_cache::broker_info;
-use ringfence_core::tuning::Tuning;
 use ringfence_core::wire::Update;
 use ringfence_engine::io::uring::now;
 use ringfence_engine::types::ShardId;

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use ringfence_client::executor::spawn_local;
+use ringfence_core::host::space::Drive;
 use ringfence_core::metadata_cache::NodeInfo;
-use ringfence_core::space::Drive;
 use ringfence_engine::names::{JOURNAL, LOGS};
 use rustix::fs::{Advice, fadvise};
 

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use ringfence_core::admin::RequestOrigin;
-use ringfence_core::fault::{self, MAX_RULES, Plan, PlannedFault};
+use ringfence_core::control_thread::admin::RequestOrigin;
+use ringfence_core::faults::plan::{self, MAX_RULES, Plan, PlannedFault};
 use ringfence_core::metadata::topic::command::AdminCommand;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::uring::Injector;
@@ -233,7 +233,7 @@ impl ActivePlan {
         }
         let faults: Arc<[Numbered]> = (self.next_id..).zip(faults).collect();
         for (id, planned) in faults.iter() {
-            tracing::warn!(rule = id, fault = %fault::sentence(&planned.rule), "fault rule added");
+            tracing::warn!(rule = id, fault = %plan::sentence(&planned.rule), "fault rule added");
             self.rules.insert(*id, planned.rule.clone());
         }
         self.next_id += faults.len() as u32;

@@ -5,8 +5,8 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use ringfence_core::command::ControlCommand;
-use ringfence_core::message::Message;
+use ringfence_core::mailbox::Message;
+use ringfence_core::mailbox::control::ControlCommand;
 use ringfence_core::metadata::MetadataError;
 use ringfence_core::metadata::records::{BOOT, FOLLOWED};
 use tokio::task::JoinHandle;

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use ringfence_client::{Client, ClientConfig, ClientError, executor};
-use ringfence_core::planner::{self, Layout, Move};
+use ringfence_core::controller::planner::{self, Layout, Move};
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::console::OwnBroker;

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ringfence_client::executor::spawn_local;
-use ringfence_core::message::{JsonResult, Message};
+use ringfence_core::mailbox::{JsonResult, Message};
 use ringfence_core::stats::ShardStats;
 use ringfence_engine::types::ShardId;
 use ringfence_protocol::error::WireError;
@@ -42,7 +42,7 @@ impl Scenarios {
         };
         if let Some(setup) = setup.as_ref().filter(|it| it.is_down() || it.is_disposable) {
             publish(
-                Arc::new(ringfence_core::scenario::ArmedScenarios {
+                Arc::new(ringfence_core::faults::scenario::ArmedScenarios {
                     all: Vec::new(),
                     is_down: setup.is_down(),
                     is_disposable: setup.is_disposable,

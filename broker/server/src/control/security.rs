@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ringfence_client::executor::spawn_local;
-use ringfence_core::budget;
-use ringfence_core::command::ControlCommand;
-use ringfence_core::member::SharedMirror;
-use ringfence_core::message::{AdminCall, Message, SecurityCall, SecurityEvent};
+use ringfence_core::control_thread::member::SharedMirror;
+use ringfence_core::limits::budget;
+use ringfence_core::mailbox::control::ControlCommand;
+use ringfence_core::mailbox::{AdminCall, Message, SecurityCall, SecurityEvent};
 use ringfence_core::metadata::MetadataError;
 use ringfence_core::security::SecurityState;
 use ringfence_core::security::admin::STORE_FAILED;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use ringfence_core::health::{Held, Target};
+use ringfence_core::host::health::{Held, Target};
 use ringfence_core::settings::kept::GivenLimits;
 use ringfence_core::settings::live::{LiveSettings, Reloaded};
 use ringfence_core::settings::log_levels::LogLevels;

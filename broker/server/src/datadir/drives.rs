@@ -1,4 +1,4 @@
-//! The files that [identify](ringfence_core::drives::identity) a broker's drives.
+//! The files that [identify](ringfence_core::host::drives::identity) a broker's drives.
 //!
 //! With several drives, identity and metadata are in a directory of their own, the *home*. A drive therefore holds records but
 //! no `node.meta`.
@@ -8,7 +8,7 @@ use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringfence_core::drives::identity::{Content, Directory, DriveSet, Label, Mismatch, Outage};
+use ringfence_core::host::drives::identity::{Content, Directory, DriveSet, Label, Mismatch, Outage};
 use ringfence_core::metadata::records::{decode, encode};
 use ringfence_core::settings::Config;
 use ringfence_engine::recovery::JOURNAL_SET;

@@ -1,9 +1,9 @@
-//! Stores the time of a running broker, by which its next start [recognizes a wrong clock](ringfence_core::clock).
+//! Stores the time of a running broker, by which its next start [recognizes a wrong clock](ringfence_core::host::clock).
 
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use ringfence_core::clock::RecordedTime;
+use ringfence_core::host::clock::RecordedTime;
 use ringfence_core::metadata::records::{decode, encode};
 
 use super::{METADATA, replace};

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ringfence_core::drives::identity::Outage;
+use ringfence_core::host::drives::identity::Outage;
 use ringfence_core::metadata::records::{decode, encode};
 use ringfence_protocol::native::NodeId;
 use serde::{Deserialize, Serialize};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
-use ringfence_core::space::DiskSpace;
+use ringfence_core::host::space::DiskSpace;
 use ringfence_core::stats::Kind;
 
 use super::encoding::encode_value;

@@ -5,7 +5,7 @@ use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, header};
 use ringfence_client::{Client, ClientError};
-use ringfence_core::fault::RuleFile;
+use ringfence_core::faults::plan::RuleFile;
 use ringfence_core::security::Access;
 use ringfence_protocol::acl::AclOperation;
 use ringfence_protocol::error::WireError;

@@ -1,4 +1,4 @@
-//! Gathers this broker's [list of problems](ringfence_core::health) from what it depends on, and exports it as a metric.
+//! Gathers this broker's [list of problems](ringfence_core::host::health) from what it depends on, and exports it as a metric.
 
 use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
-use ringfence_core::clock::{self, AGREEMENT_MS};
-use ringfence_core::health::Held;
+use ringfence_core::host::clock::{self, AGREEMENT_MS};
+use ringfence_core::host::health::Held;
+use ringfence_core::host::space::{DiskSpace, UNREADABLE};
 use ringfence_core::mirror::{self, Mark};
 use ringfence_core::settings::{Config, durability};
-use ringfence_core::space::{DiskSpace, UNREADABLE};
 use ringfence_core::stats::{Kind, ShardStats};
 use ringfence_engine::io::uring::now;
 use ringfence_engine::store::Shortage;

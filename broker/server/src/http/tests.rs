@@ -219,7 +219,7 @@ fn a_stuck_shard_fails_the_liveness_probe_unless_another_drive_works() {
             .iter()
             .for_each(|shard| stats[*shard].turned_at.set(stuck_since));
         let space = DiskSpace::of(Vec::from_iter(
-            (0..drives).map(|_| ringfence_core::space::Drive::default()),
+            (0..drives).map(|_| ringfence_core::host::space::Drive::default()),
         ));
         let health = Health::new(stats, Arc::new(space), Arc::default());
         assert_eq!(health.page("/livez").0, status, "{stuck:?} on {drives}");

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ringfence_core::event::Outbox;
-use ringfence_core::fault::MAX_STALL_MS;
-use ringfence_core::scenario::{Armed, ArmedScenarios};
+use ringfence_core::faults::plan::MAX_STALL_MS;
+use ringfence_core::faults::scenario::{Armed, ArmedScenarios};
+use ringfence_core::mailbox::step::Outbox;
 use ringfence_core::shard::Shard;
 use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::uring::{Injector, Reactor};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ringfence_core::scenario::{Armed, ArmedScenarios};
+use ringfence_core::faults::scenario::{Armed, ArmedScenarios};
 use ringfence_core::shard::Shard;
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::native::scenario::Kind;

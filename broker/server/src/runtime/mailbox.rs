@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 
-use ringfence_core::message::Message;
+use ringfence_core::mailbox::Message;
 use ringfence_core::metadata::shutdown::StoppedLogs;
 use ringfence_engine::io::Socket;
 use ringfence_engine::io::mailbox::{Endpoint, Full};
@@ -46,7 +46,10 @@ pub(crate) enum Post {
         command: FaultCommand,
     },
     /// To a shard's driver: the fault scenarios from now on.
-    Scenarios(std::sync::Arc<ringfence_core::scenario::ArmedScenarios>, Receipt),
+    Scenarios(
+        std::sync::Arc<ringfence_core::faults::scenario::ArmedScenarios>,
+        Receipt,
+    ),
     /// To a shard's driver: drop this after all earlier posts.
     Barrier(Receipt),
     /// To control: the fault command was applied; carries the counts per rule.

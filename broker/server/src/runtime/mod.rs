@@ -28,7 +28,7 @@ use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::{io, thread};
 
-use ringfence_core::fault::{self, Plan};
+use ringfence_core::faults::plan::{self, Plan};
 use ringfence_core::metadata::MetadataError;
 use ringfence_core::metadata::validation::TopicLimits;
 use ringfence_core::settings::{Config, durability};
@@ -429,6 +429,6 @@ fn announce_faults(plan: &Plan) {
         "fault injection is on: this broker damages its own data as its fault plan says"
     );
     for (number, planned) in numbered(&plan.faults).iter() {
-        tracing::warn!(rule = number, fault = %fault::sentence(&planned.rule), "fault rule loaded at startup");
+        tracing::warn!(rule = number, fault = %plan::sentence(&planned.rule), "fault rule loaded at startup");
     }
 }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringfence_core::scenario::{Armed, ArmedScenarios};
+use ringfence_core::faults::scenario::{Armed, ArmedScenarios};
 use ringfence_core::shard::Shard;
 use ringfence_engine::io::NetOp;
 use ringfence_engine::types::Now;

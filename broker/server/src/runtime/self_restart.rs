@@ -5,7 +5,7 @@ use std::sync::mpsc::Sender;
 use std::time::Duration;
 use std::{io, thread};
 
-use ringfence_core::fault::Plan;
+use ringfence_core::faults::plan::Plan;
 use ringfence_core::settings::{Config, MetadataChoice};
 
 use super::ports::{Binder, listen};

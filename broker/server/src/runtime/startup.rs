@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU16;
 use std::sync::mpsc::Sender;
 
-use ringfence_core::budget::Budgets;
-use ringfence_core::clock::{NodeClock, describe_downtime};
 use ringfence_core::controller;
+use ringfence_core::host::clock::{NodeClock, describe_downtime};
+use ringfence_core::limits::budget::Budgets;
 use ringfence_core::metadata::boot::{Boot, Start, boot, cluster_id};
 use ringfence_core::metadata::catalog::Catalog;
 use ringfence_core::metadata::directory::Directory;
@@ -438,7 +438,9 @@ fn open_metadata(
     let start = Start {
         fresh_id,
         // 48 bits, so that every JSON parser reads the id exactly.
-        life: ringfence_core::features::incarnation_id(u64::from_be_bytes([0, 0, a, b, c, d, e, f])),
+        life: ringfence_core::metadata::features::incarnation_id(u64::from_be_bytes([
+            0, 0, a, b, c, d, e, f,
+        ])),
         machine: machine.trim(),
         now_ms: now().wall_ms,
     };

@@ -6,10 +6,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ringfence_core::drives::identity::{Assignment, Label, Mismatch, Outage};
+use ringfence_core::host::drives::identity::{Assignment, Label, Mismatch, Outage};
+use ringfence_core::host::space::{DiskSpace, Drive};
 use ringfence_core::settings::live::LiveSettings;
 use ringfence_core::settings::{Config, MetadataChoice};
-use ringfence_core::space::{DiskSpace, Drive};
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::formats::meta::JournalSet;
 use ringfence_engine::io::probe::{self, Verdict};

@@ -1,6 +1,6 @@
 //! Rules and scenarios as `ringfence fault` and the HTTP API show them.
 
-use ringfence_core::fault::DEFAULT_SEED;
+use ringfence_core::faults::plan::DEFAULT_SEED;
 use ringfence_engine::io::fault::CERTAIN;
 use ringfence_protocol::native::scenario::ScenarioReport;
 use ringfence_protocol::native::{FaultPlanInfo, FaultRule, FaultStatus};

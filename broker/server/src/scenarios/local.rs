@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ringfence_client::executor::spawn_local;
-use ringfence_core::fault::MAX_RULES;
-use ringfence_core::scenario::{Armed, ArmedScenarios};
+use ringfence_core::faults::plan::MAX_RULES;
+use ringfence_core::faults::scenario::{Armed, ArmedScenarios};
 use ringfence_core::stats::ShardStats;
 use ringfence_engine::io::uring::now;
 use ringfence_protocol::native::Refusal;

@@ -18,7 +18,7 @@ use ringfence_client::executor::spawn_local;
 use ringfence_client::groups::address;
 use ringfence_client::scenarios::ScenarioClient;
 use ringfence_client::{Client, ClientConfig, ClientError};
-use ringfence_core::scenario;
+use ringfence_core::faults::scenario;
 use ringfence_core::stats::ShardStats;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::Refusal;

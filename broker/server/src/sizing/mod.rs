@@ -6,7 +6,7 @@ mod machine;
 
 use std::path::{Path, PathBuf};
 
-use ringfence_core::budget::Budgets;
+use ringfence_core::limits::budget::Budgets;
 use ringfence_core::settings::live::Overrides;
 use ringfence_core::settings::memory::{MIN_REQUEST_MEMORY, MemoryLimits};
 use ringfence_core::settings::{Config, Limits};

@@ -13,7 +13,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use ringfence_client::tls;
 use ringfence_core::frontend::NATIVE_LISTENER;
 use ringfence_core::listener::address::Share;
-use ringfence_core::message::{LoginCall, SecurityEvent};
+use ringfence_core::mailbox::{LoginCall, SecurityEvent};
 use ringfence_core::settings::security::Policy;
 use ringfence_core::stats::ShardStats;
 use ringfence_engine::io::buf::BufSlice;

@@ -7,7 +7,7 @@ mod subject;
 
 use std::cell::Ref;
 
-use ringfence_core::quota::Resource;
+use ringfence_core::limits::quota::Resource;
 use ringfence_core::security::registry::Mirror;
 use ringfence_core::security::registry::wire::Proposal;
 use ringfence_core::settings::goal::MIN_ISR;

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use ringfence_core::clock::NodeClock;
+use ringfence_core::control_thread::member::{DiskStatus, HeartbeatId, Identity, Member, Publisher, Timing};
 use ringfence_core::controller::Settings;
-use ringfence_core::member::{DiskStatus, HeartbeatId, Identity, Member, Publisher, Timing};
+use ringfence_core::host::clock::NodeClock;
+use ringfence_core::limits::tuning::Tuning;
 use ringfence_core::metadata::silence::Suspect;
 use ringfence_core::security::registry::Mirror;
 use ringfence_core::security::state::ListenersRecord;
 use ringfence_core::stats::ShardStats;
-use ringfence_core::tuning::Tuning;
 use ringfence_core::wire::Heartbeat;
 use ringfence_engine::types::Now;
 use ringfence_protocol::native::NodeId;

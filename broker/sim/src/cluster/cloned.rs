@@ -2,7 +2,7 @@
 //!
 //! A run depends only on its plan, so a second run of the same plan is a copy of every disk.
 
-use ringfence_core::clock::NodeClock;
+use ringfence_core::host::clock::NodeClock;
 use ringfence_core::metadata::topic::Topic;
 use ringfence_core::metadata::topic::command::{Alteration, HeldDecision, TopicCommand};
 use ringfence_core::wire::Heartbeat;

@@ -6,7 +6,9 @@
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
+use ringfence_core::controller::planner;
 use ringfence_core::controller::{Controller, Effect, Event, Settings};
+use ringfence_core::limits::tuning::Tuning;
 use ringfence_core::metadata::copy::MetadataCopy;
 use ringfence_core::metadata::memory::Memory;
 use ringfence_core::metadata::records::{
@@ -16,10 +18,8 @@ use ringfence_core::metadata::records::{
 use ringfence_core::metadata::silence::{SILENT_CONTROLLER, Step, Testimony};
 use ringfence_core::metadata::topic::Topic;
 use ringfence_core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Version};
-use ringfence_core::planner;
 use ringfence_core::security::registry::wire::Proposal;
 use ringfence_core::settings::BalanceConfig;
-use ringfence_core::tuning::Tuning;
 use ringfence_core::wire::{Heartbeat, Update};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::rng::Rng;

@@ -2,10 +2,10 @@
 //!
 //! The server's own wiring waits on tokio and sockets, so this repeats it. Decisions belong in the core, where both share them.
 
-use ringfence_core::admin::Commands;
-use ringfence_core::command::{ControlCommand, ShardEvent};
-use ringfence_core::member::{Identity, Member, Published};
-use ringfence_core::message::{Message, SecurityEvent};
+use ringfence_core::control_thread::admin::Commands;
+use ringfence_core::control_thread::member::{Identity, Member, Published};
+use ringfence_core::mailbox::control::{ControlCommand, ShardEvent};
+use ringfence_core::mailbox::{Message, SecurityEvent};
 use ringfence_core::metadata::boot::Boot;
 use ringfence_core::wire::{Heartbeat, Update};
 use ringfence_engine::io::rng::Rng;

@@ -2,9 +2,9 @@
 
 pub(super) mod scenario;
 
-use ringfence_core::drives::ShardStore;
-use ringfence_core::drives::identity::{Assignment, Content, Directory, DriveSet};
-use ringfence_core::space::{DiskSpace, Drive};
+use ringfence_core::host::drives::ShardStore;
+use ringfence_core::host::drives::identity::{Assignment, Content, Directory, DriveSet};
+use ringfence_core::host::space::{DiskSpace, Drive};
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::sim::{Crash, SimConfig, SimDisk};

@@ -1,9 +1,9 @@
-//! Decides when the state machines check [their invariants](ringfence_core::invariants).
+//! Decides when the state machines check [their invariants](ringfence_core::testing::invariants).
 //!
 //! A check costs more than most events, and broken state usually stays broken, so only a sample of events is followed by
 //! one. The sample is counted, not drawn, which leaves a seed's trace as it is.
 
-use ringfence_core::invariants::{Checked, Within};
+use ringfence_core::testing::invariants::{Checked, Within};
 use ringfence_engine::types::ShardId;
 use ringfence_protocol::native::NodeId;
 

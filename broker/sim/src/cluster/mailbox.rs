@@ -1,8 +1,8 @@
 //! Messages between the threads of a process. They are delayed, and lost only with their process.
 
-use ringfence_core::command::ControlCommand;
-use ringfence_core::event::Event;
-use ringfence_core::message::{Message, Peer};
+use ringfence_core::mailbox::control::ControlCommand;
+use ringfence_core::mailbox::step::Event;
+use ringfence_core::mailbox::{Message, Peer};
 use ringfence_engine::types::ShardId;
 use ringfence_protocol::native::NodeId;
 

@@ -83,14 +83,14 @@ pub use plan::{Plan, Summary};
 pub use scenarios::Scenario;
 
 use ringfence_core::controller::Event as ControlEvent;
-use ringfence_core::drives::ShardStore;
-use ringfence_core::event::Event;
+use ringfence_core::host::drives::ShardStore;
+use ringfence_core::limits::tuning::Tuning;
+use ringfence_core::mailbox::step::Event;
 use ringfence_core::metadata::Transaction;
 use ringfence_core::metadata::records::PartitionRecord;
 use ringfence_core::metadata::topic::Topic;
 use ringfence_core::metadata_cache::NodeInfo;
 use ringfence_core::stats::TruncationKind;
-use ringfence_core::tuning::Tuning;
 use ringfence_core::wire::{Heartbeat, Update};
 use ringfence_protocol::connection::HostPort;
 use ringfence_protocol::native::{BrokerInfo, ClusterId, CreateTopic, HelloRequest, NodeId, Request};

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_core::clock::NodeClock;
 use ringfence_core::controller::Event as ControlEvent;
+use ringfence_core::host::clock::NodeClock;
 use ringfence_core::metadata::records::PartitionRecord;
 use ringfence_core::metadata_cache::NodeInfo;
 use ringfence_engine::io::sim::{Crash, SimDisk};

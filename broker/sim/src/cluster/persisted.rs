@@ -3,12 +3,12 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use ringfence_core::admin::AdminService;
-use ringfence_core::clock::RecordedTime;
-use ringfence_core::drives::ShardStore;
-use ringfence_core::features::incarnation_id;
+use ringfence_core::control_thread::admin::AdminService;
+use ringfence_core::host::clock::RecordedTime;
+use ringfence_core::host::drives::ShardStore;
 use ringfence_core::metadata::boot::{Boot, Start, boot};
 use ringfence_core::metadata::catalog::{Catalog, PRODUCER_BLOCK};
+use ringfence_core::metadata::features::incarnation_id;
 use ringfence_core::metadata::memory::Memory;
 use ringfence_core::metadata::records::{PRODUCER_IDS, ProducerIdRecord, encode};
 use ringfence_core::metadata::validation::TopicLimits;

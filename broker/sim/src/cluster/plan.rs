@@ -441,7 +441,7 @@ impl Plan {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bug {
     Engine(ringfence_engine::canary::Canary),
-    Broker(ringfence_core::canary::Canary),
+    Broker(ringfence_core::testing::canary::Canary),
 }
 
 #[cfg(feature = "canary")]
@@ -454,7 +454,7 @@ impl Bug {
             None => (None, None),
         };
         ringfence_engine::canary::Canary::set(engine);
-        ringfence_core::canary::Canary::set(broker);
+        ringfence_core::testing::canary::Canary::set(broker);
     }
 }
 

@@ -3,10 +3,11 @@
 use std::cell::OnceCell;
 use std::sync::Arc;
 
-use ringfence_core::budget::Budgets;
-use ringfence_core::clock::NodeClock;
-use ringfence_core::drives::ShardStore;
-use ringfence_core::event::{Event, Outbox};
+use ringfence_core::host::clock::NodeClock;
+use ringfence_core::host::drives::ShardStore;
+use ringfence_core::limits::budget::Budgets;
+use ringfence_core::limits::tuning::Tuning;
+use ringfence_core::mailbox::step::{Event, Outbox};
 use ringfence_core::metadata::boot::Boot;
 use ringfence_core::metadata::directory::Directory;
 use ringfence_core::metadata::drives::DriveIds;
@@ -16,7 +17,6 @@ use ringfence_core::settings::Config;
 use ringfence_core::shard::{NodeResources, Shard};
 use ringfence_core::stats::ShardStats;
 use ringfence_core::tier::claim::{Claimant, Site};
-use ringfence_core::tuning::Tuning;
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::io::scheduler::DeviceQueue;
 use ringfence_engine::io::sim::SimDisk;

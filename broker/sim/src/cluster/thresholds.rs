@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_core::tuning::{Threshold, Tuning};
+use ringfence_core::limits::tuning::{Threshold, Tuning};
 use ringfence_engine::io::FileClass;
 use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::rng::Rng;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_client::ClusterView;
-use ringfence_core::text::joined;
+use ringfence_core::util::text::joined;
 use ringfence_protocol::topic_name::is_internal_topic;
 
 use super::text::{self, Row};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use indicatif::HumanBytes;
 use ringfence_client::broker_state::metric;
 use ringfence_client::{Client, ClusterView};
-use ringfence_core::planner::Broker;
+use ringfence_core::controller::planner::Broker;
 use ringfence_protocol::native::balance::BalanceStatus;
 use ringfence_protocol::native::traffic::{Traffic, TrafficRequest};
 use ringfence_protocol::native::{NodeId, PartitionStatus};

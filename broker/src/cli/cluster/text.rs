@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfence_client::ClusterView;
 use ringfence_client::broker_state::BrokerProblem;
 use ringfence_core::metadata::view::UNRECONCILED;
-use ringfence_core::text::joined;
+use ringfence_core::util::text::joined;
 use ringfence_protocol::native::{ClusterInfo, NodeId, PartitionStatus, ShardStatus};
 
 use super::super::followers;

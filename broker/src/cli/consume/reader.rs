@@ -7,7 +7,7 @@ use std::time::Duration;
 use ringfence_client::{
     Client, ClientError, Consumer, ConsumerConfig, Fetched, Lookups, StableOffsets, StartAt,
 };
-use ringfence_core::text::joined;
+use ringfence_core::util::text::joined;
 use ringfence_engine::types::{Offset, PartitionId};
 use ringfence_protocol::error::WireError;
 use tokio::time::{Instant, sleep_until, timeout};

@@ -1,10 +1,10 @@
-//! Tries each subject of a broker's [list of problems](ringfence_core::health), as a broker that started now would find it.
+//! Tries each subject of a broker's [list of problems](ringfence_core::host::health), as a broker that started now would find it.
 
 use std::error::Error;
 use std::path::Path;
 
 use ringfence_client::executor;
-use ringfence_core::clock::{NodeClock, describe_downtime, describe_step};
+use ringfence_core::host::clock::{NodeClock, describe_downtime, describe_step};
 use ringfence_core::settings::etcd::EtcdConfig;
 use ringfence_core::settings::{Config, MetadataChoice, durability};
 use ringfence_engine::io::probe::{Finding, Verdict};

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
 use ringfence_client::Client;
-use ringfence_core::fault::{MAX_STALL_MS, bound, per_million, sentence};
-use ringfence_core::text::joined;
+use ringfence_core::faults::plan::{MAX_STALL_MS, bound, per_million, sentence};
+use ringfence_core::util::text::joined;
 use ringfence_engine::io::FileClass;
 use ringfence_engine::io::fault::{Effect, OpKind};
 use ringfence_engine::types::{PartitionId, ShardId};
@@ -172,7 +172,7 @@ impl Add {
     }
 
     async fn rule(&self, client: &Client) -> Result<FaultRule, CliError> {
-        let usage = |error: ringfence_core::fault::RuleError| CliError::Usage(error.to_string());
+        let usage = |error: ringfence_core::faults::plan::RuleError| CliError::Usage(error.to_string());
         let word = |word: &Option<String>| word.clone().unwrap_or_default();
         Ok(FaultRule {
             effect: word(&self.effect),

@@ -39,7 +39,7 @@ pub(super) struct Start {
 
 impl Start {
     pub(super) async fn run(self) -> Result<(), CliError> {
-        let scenario = ringfence_core::scenario::complete(self.scenario)
+        let scenario = ringfence_core::faults::scenario::complete(self.scenario)
             .map_err(|error| CliError::Usage(error.to_string()))?;
         let report = call(&self.remote, ScenarioRequest::Start(scenario.into())).await?;
         if self.remote.json {

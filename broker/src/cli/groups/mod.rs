@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand};
 use ringfence_client::Client;
 use ringfence_client::groups::{Description, GroupClient, GroupClientError, RETRY_TIMEOUT, SHARE, total_lag};
-use ringfence_core::text::joined;
+use ringfence_core::util::text::joined;
 use serde_json::{Value, json};
 
 use super::Remote;

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Args};
 use ringfence_client::{Client, ClusterView};
-use ringfence_core::planner::shards::{Planned, Shards, avoidable_imbalance, balance_leaders};
-use ringfence_core::planner::{Availability, Broker, Partition};
-use ringfence_core::text::joined;
+use ringfence_core::controller::planner::shards::{Planned, Shards, avoidable_imbalance, balance_leaders};
+use ringfence_core::controller::planner::{Availability, Broker, Partition};
+use ringfence_core::util::text::joined;
 use ringfence_protocol::native::balance::BalanceStatus;
 use ringfence_protocol::native::{Move, NodeId, PartitionStatus};
 use serde_json::json;

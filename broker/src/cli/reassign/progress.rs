@@ -3,7 +3,7 @@
 use std::fmt;
 
 use ringfence_client::ClusterView;
-use ringfence_core::text::joined;
+use ringfence_core::util::text::joined;
 use ringfence_protocol::native::{NodeId, PartitionStatus};
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_core::planner::{self, Availability, Broker, Layout, Outage, Partition, Scope};
+use ringfence_core::controller::planner::{self, Availability, Broker, Layout, Outage, Partition, Scope};
 use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_protocol::native::NodeId;
 

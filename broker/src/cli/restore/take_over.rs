@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
+use ringfence_core::limits::tuning::TierTuning;
 use ringfence_core::tier::TierError;
 use ringfence_core::tier::claim::Claim;
-use ringfence_core::tuning::TierTuning;
 
 use super::archive::{Archive, ArchivedTopic, Location, TOPICS_AT_ONCE};
 use super::partitions::{Action, Partitions, Task};

@@ -81,7 +81,7 @@ pub(crate) fn heartbeat(node: NodeId) -> Box<SessionRequest> {
         fenced: vec![],
         suspect: vec![],
         rebooted: false,
-        lives: vec![ringfence_core::features::incarnation_id(1)],
+        lives: vec![ringfence_core::metadata::features::incarnation_id(1)],
         wanted: vec![],
         dropped: vec![],
         ends: vec![],

@@ -13,7 +13,7 @@ use ringfence_protocol::native::DiskId;
 use ringfence_protocol::native::balance::{BalanceRequest, BalanceStatus, BrokerStatus};
 
 use super::MS;
-use crate::planner::{Availability, Healing, Layout, Move, Scope};
+use crate::controller::planner::{Availability, Healing, Layout, Move, Scope};
 use crate::settings::BalanceConfig;
 use crate::{Canary, MonoTime, NodeId, PartitionId};
 use drives::DriveFailures;

@@ -8,8 +8,8 @@ use ringfence_protocol::drives::Drives;
 use crate::controller::StoredTopic;
 use crate::controller::brokers::{BrokerState, Brokers};
 use crate::controller::elections::rules::target_of;
+use crate::controller::planner::{self, Availability, Healing, Layout, Outage, Scope};
 use crate::metadata::records::PartitionRecord;
-use crate::planner::{self, Availability, Healing, Layout, Outage, Scope};
 use crate::{NodeId, PartitionId, TopicId};
 
 #[derive(Clone, Copy)]

@@ -13,7 +13,7 @@ use crate::controller::{ChunkId, ElectionCause, StoredTopic, chunk_of};
 use crate::metadata::Version;
 use crate::metadata::records::{CHUNK, PartitionRecord};
 use crate::replica::safety_stop::stays_unclean;
-use crate::timeline::change_between;
+use crate::stats::timeline::change_between;
 use crate::{NodeId, PartitionId};
 
 /// The new records of a chunk, which count once they are committed.

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ChunkId, Context, IsrChange, IsrRequest, MS, chunk_of};
+use crate::limits::tuning::Threshold;
 use crate::metadata::records::CHUNK;
-use crate::tuning::Threshold;
 use crate::{MonoTime, PartitionId};
 
 const MAX_WAIT_NS: u64 = 2_000 * MS;

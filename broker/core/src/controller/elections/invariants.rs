@@ -5,9 +5,9 @@ use super::rules::{has_lost_tail, has_unverified_candidate};
 use crate::PartitionId;
 use crate::controller::brokers::Brokers;
 use crate::controller::{ChunkId, chunk_of};
-use crate::invariants::{Checked, ensure};
 use crate::metadata::records::PartitionRecord;
 use crate::settings::TopicSettings;
+use crate::testing::invariants::{Checked, ensure};
 
 impl Elections {
     pub(in crate::controller) fn is_postponed(&self, chunk: ChunkId) -> bool {

@@ -46,10 +46,10 @@ use super::brokers::Brokers;
 use super::heartbeats::Sessions;
 use super::restored::RestoreState;
 use super::{ChunkId, ControllerMetrics, MS, Settings, StoredTopic, chunk_of};
+use crate::limits::tuning::Tuning;
 use crate::metadata::handovers::PlannedHandover;
 use crate::metadata::records::PartitionRecord;
 use crate::settings::TopicSettings;
-use crate::tuning::Tuning;
 use crate::wire::{Heartbeat, IsrChange, IsrRequest};
 use crate::{MonoTime, NodeId, PartitionId, TopicId};
 

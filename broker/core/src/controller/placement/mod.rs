@@ -8,8 +8,8 @@ mod revision;
 
 use std::collections::BTreeMap;
 
+use crate::controller::planner::Availability;
 use crate::metadata::shard_load::ShardLoad;
-use crate::planner::Availability;
 use crate::{NodeId, PartitionId, TopicId};
 pub(super) use load::{BrokerShape, Count, Load};
 use revision::{Draft, Home, Revision};

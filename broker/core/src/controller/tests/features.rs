@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::NodeId;
-use crate::features::FeatureLevel;
+use crate::metadata::features::FeatureLevel;
 
 fn restart(rig: &mut Rig, node: u32, announce: impl Fn(u64) -> u64) {
     rig.start(node, node as u8);

@@ -138,7 +138,7 @@ fn a_move_that_keeps_its_leader_begins_an_epoch_only_to_readmit_a_replica() {
 #[test]
 #[should_panic(expected = "a late fetch would count")]
 fn a_readmission_in_the_same_epoch_is_caught() {
-    crate::canary::Canary::set(Some(crate::canary::Canary::ReadmissionKeepsEpoch));
+    crate::testing::canary::Canary::set(Some(crate::testing::canary::Canary::ReadmissionKeepsEpoch));
     a_move_that_keeps_its_leader_begins_an_epoch_only_to_readmit_a_replica();
 }
 

@@ -6,7 +6,7 @@ use ringfence_protocol::native::balance::BalanceRequest;
 use super::restores::{cluster, restore};
 use super::*;
 use crate::NodeId;
-use crate::features::incarnation_id;
+use crate::metadata::features::incarnation_id;
 use crate::metadata::memory::Memory;
 use crate::metadata::records::topic_key;
 use crate::security::broker_settings::write_settings;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::NodeId;
-use crate::invariants::assert_each_breaks;
+use crate::testing::invariants::assert_each_breaks;
 
 fn controller() -> Controller {
     let mut rig = Rig::new(3);

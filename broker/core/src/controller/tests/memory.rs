@@ -1,7 +1,7 @@
 //! `topic.memory.bytes`.
 
 use super::*;
-use crate::budget::Budgets;
+use crate::limits::budget::Budgets;
 use crate::metadata::topic_memory::TopicBudget;
 use crate::settings::Config;
 

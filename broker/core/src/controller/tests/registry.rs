@@ -11,7 +11,7 @@ use ringfence_protocol::scram::Verifier;
 use super::restores::{alter, cluster, restore, run_terms};
 use super::*;
 use crate::NodeId;
-use crate::budget::Budgets;
+use crate::limits::budget::Budgets;
 use crate::metadata::memory::Memory;
 use crate::metadata::records::encode;
 use crate::security::admin::AdminRequest;

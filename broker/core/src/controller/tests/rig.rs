@@ -142,7 +142,7 @@ impl Rig {
         if fake.disk != disk {
             lives.clear();
         }
-        lives.push(crate::features::incarnation_id(fake.generation + 1));
+        lives.push(crate::metadata::features::incarnation_id(fake.generation + 1));
         self.mirrors.entry(node).or_insert_with(|| {
             let (local, listeners) = (
                 Memory::default(),

@@ -5,7 +5,7 @@ use ringfence_protocol::topic_name::OFFSETS_TOPIC as OFFSETS;
 
 use super::*;
 use crate::coordinator::topic::creation;
-use crate::features::incarnation_id;
+use crate::metadata::features::incarnation_id;
 use crate::metadata::records::{encode, fetch, topic_key};
 
 fn join(rig: &mut Rig, nodes: &[u32]) {

@@ -226,7 +226,7 @@ fn a_clone_does_not_displace_the_running_original() {
         clone.generation += starts;
         // A copy from before the original's start reaches the same generation.
         clone.lives.retain(|_| starts > 0);
-        clone.lives.push(crate::features::incarnation_id(99));
+        clone.lives.push(crate::metadata::features::incarnation_id(99));
         rig.send_heartbeat(1);
         let response = rig.responses.pop_last();
         assert!(
@@ -246,7 +246,7 @@ fn a_reused_boot_generation_gets_a_new_leader_epoch() {
     rig.kill(2);
     rig.start(2, 2);
     let fake = rig.brokers.get_mut(&2).unwrap();
-    (fake.generation, fake.lives) = (1, vec![crate::features::incarnation_id(99)]);
+    (fake.generation, fake.lives) = (1, vec![crate::metadata::features::incarnation_id(99)]);
     rig.run(5);
     let after = rig.record(id, 0);
     assert_eq!(

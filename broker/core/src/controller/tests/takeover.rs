@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::NodeId;
-use crate::tuning::Threshold;
+use crate::limits::tuning::Threshold;
 
 /// An operation on a cluster of four nodes, of which 1 to 3 have the topic `t`.
 struct Story {
@@ -371,7 +371,7 @@ fn a_new_controller_waits_for_all_brokers_that_lost_power() {
 #[cfg(feature = "canary")]
 #[should_panic(expected = "node 3 may have lost something")]
 fn a_new_controller_that_hurries_after_an_outage_is_caught() {
-    use crate::canary::Canary;
+    use crate::testing::canary::Canary;
     Canary::set(Some(Canary::UnverifiedBrokerEndsWait));
     a_new_controller_waits_for_all_brokers_that_lost_power();
 }

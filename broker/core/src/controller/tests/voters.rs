@@ -2,7 +2,7 @@
 
 use super::rig::Rig;
 use crate::controller::elections::comparison::candidates;
-use crate::features::incarnation_id;
+use crate::metadata::features::incarnation_id;
 use crate::wire::{IsrChange, IsrRequest};
 use crate::{LeaderEpoch, NodeId, PartitionId, TopicId};
 

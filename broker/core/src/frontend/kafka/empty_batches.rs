@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use crate::BufSlice;
-use crate::pieces::{headers, length, select};
+use crate::util::pieces::{headers, length, select};
 
 #[inline]
 pub(super) fn without_empty_batches(pieces: Vec<BufSlice>) -> Vec<BufSlice> {

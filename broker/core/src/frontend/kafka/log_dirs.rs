@@ -4,8 +4,8 @@ use ringfence_protocol::drives::Drives;
 use ringfence_protocol::kafka::replicas::{LogDir, TopicSizes};
 use ringfence_protocol::native::ClusterInfo;
 
+use crate::host::space::Usage;
 use crate::metadata_cache::{MetadataCache, NodeInfo};
-use crate::space::Usage;
 use crate::{PartitionId, ShardId, WireError};
 
 const INVALID_REPLICA_ASSIGNMENT: i16 = 39;

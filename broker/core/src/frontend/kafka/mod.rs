@@ -46,19 +46,19 @@ use self::sliced::SlicedResponse;
 use super::Context;
 use super::connections::Listener;
 use super::operation::{Operation, OperationResult, ReplyTo};
-use crate::budget::Budgets;
-use crate::call::Seq;
+use crate::faults::scenario::Armed;
+use crate::frontend::traffic::Account;
 use crate::group::GroupConfig;
+use crate::limits::budget::Budgets;
+use crate::limits::quota::Resource;
+use crate::limits::tuning::Threshold;
 use crate::listener::Incoming;
-use crate::message::{AdminCall, Message, SecurityCall};
+use crate::listener::call::Seq;
+use crate::mailbox::{AdminCall, Message, SecurityCall};
 use crate::metadata_cache::MetadataCache;
-use crate::quota::Resource;
-use crate::scenario::Armed;
 use crate::security::Access;
 use crate::settings::Limits;
-use crate::table::Table;
-use crate::traffic::Account;
-use crate::tuning::Threshold;
+use crate::util::table::Table;
 use crate::{BufSlice, MonoTime, ShardId, WireError};
 use draft::Draft;
 use fetch_session::{FetchSession, FetchSessions};
@@ -131,7 +131,7 @@ impl Origin {
         body: &dyn kafka::wire::Field,
     ) -> Output {
         let (mut frame, has_error) = encoder.encode(&self.header, body, None);
-        let bytes = crate::pieces::length(&frame);
+        let bytes = crate::util::pieces::length(&frame);
         self.account.on_response(cx.now.mono, bytes, has_error);
         // A fetch is charged by the size of its response, so that is encoded twice. Its records are not copied.
         if self.account.has_quota()

@@ -45,7 +45,7 @@ pub(super) enum Plan {
     Security(AdminRequest),
     Close,
     /// The scenario `hang-requests` has hit the request.
-    Hang(std::sync::Arc<crate::scenario::Armed>),
+    Hang(std::sync::Arc<crate::faults::scenario::Armed>),
 }
 
 pub(super) fn finish(build: impl FnOnce(&Handler<'_>, Results) -> Box<dyn Field> + 'static) -> Finish {

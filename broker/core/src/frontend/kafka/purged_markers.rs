@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::pieces::{headers, select};
+use crate::util::pieces::{headers, select};
 use crate::{BufSlice, Canary, Offset};
 
 /// `aborted` has the producer and the marker's offset of each listed transaction, by marker.

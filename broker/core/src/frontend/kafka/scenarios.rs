@@ -13,9 +13,9 @@ use ringfence_protocol::native::scenario::{Kind, Scenario};
 use super::Origin;
 use super::fetch_session::{FINAL_EPOCH, SESSION_NOT_FOUND};
 use super::plan::Plan;
+use crate::faults::scenario::{RequestFacts, Sender};
 use crate::frontend::NATIVE_LISTENER;
 use crate::metadata_cache::MetadataCache;
-use crate::scenario::{RequestFacts, Sender};
 use crate::security::Denied;
 use crate::{PartitionId, TopicId};
 

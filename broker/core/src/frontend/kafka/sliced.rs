@@ -5,7 +5,7 @@ use std::fmt;
 use ringfence_protocol::kafka::wire::{EncodedList, Field, Shape, WithList};
 
 use super::handler::Handler;
-use crate::tuning::Threshold;
+use crate::limits::tuning::Threshold;
 
 pub(super) trait SlicedResponse {
     /// The estimated size of what is left.

@@ -5,7 +5,7 @@ use ringfence_engine::formats::batch::{self, BatchHeader};
 use ringfence_protocol::native::FetchedPartition;
 
 use crate::BufSlice;
-use crate::pieces::headers;
+use crate::util::pieces::headers;
 use crate::work::FetchResult;
 
 pub(super) fn hide(mut result: FetchResult) -> FetchedPartition<BufSlice> {

@@ -4,7 +4,7 @@ use super::{ClassicGroup, Phase};
 use crate::group::protocols::Protocols;
 use crate::group::records::{ClassicValue, Key, Value};
 use crate::group::stored::Stored;
-use crate::invariants::{Checked, ensure};
+use crate::testing::invariants::{Checked, ensure};
 
 impl ClassicGroup {
     pub(in crate::group) fn check_invariants(&self, stored: &Stored) -> Checked {
@@ -73,7 +73,7 @@ mod tests {
 
     use super::*;
     use crate::coordinator::Ticket;
-    use crate::invariants::assert_each_breaks;
+    use crate::testing::invariants::assert_each_breaks;
 
     #[test]
     fn each_check_can_fail() {

@@ -5,7 +5,7 @@ use super::member::Member;
 use crate::group::protocols::Protocols;
 use crate::group::records::{CurrentValue, Key, Value};
 use crate::group::stored::Stored;
-use crate::invariants::{Checked, ensure};
+use crate::testing::invariants::{Checked, ensure};
 
 impl ConsumerGroup {
     pub(in crate::group) fn check_invariants(&self, stored: &Stored) -> Checked {
@@ -71,7 +71,7 @@ mod tests {
     use ringfence_engine::types::PartitionId;
 
     use super::*;
-    use crate::invariants::assert_each_breaks;
+    use crate::testing::invariants::assert_each_breaks;
 
     fn holder() -> Member {
         Member::holding(Default::default(), 0, [PartitionId::default()].into())

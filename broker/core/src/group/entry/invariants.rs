@@ -3,7 +3,7 @@
 use super::{Group, Membership};
 use crate::MonoTime;
 use crate::group::records::Key;
-use crate::invariants::{Checked, ensure};
+use crate::testing::invariants::{Checked, ensure};
 
 impl Group {
     /// No session expires while the log `is_stalled`.
@@ -42,7 +42,7 @@ impl Group {
 mod tests {
     use super::*;
     use crate::group::records::{ClassicValue, Value};
-    use crate::invariants::assert_each_breaks;
+    use crate::testing::invariants::assert_each_breaks;
 
     fn group() -> Group {
         let value = ClassicValue {

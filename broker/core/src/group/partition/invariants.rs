@@ -2,7 +2,7 @@
 
 use super::OffsetsPartition;
 use crate::group::entry::Group;
-use crate::invariants::{Checked, Within, ensure};
+use crate::testing::invariants::{Checked, Within, ensure};
 
 impl OffsetsPartition {
     pub(in crate::group) fn check_invariants(&self) -> Checked {
@@ -51,12 +51,12 @@ mod tests {
     use ringfence_engine::types::ShardId;
 
     use super::*;
-    use crate::budget::Budgets;
     use crate::coordinator::{Position, Record, Term, Ticket};
     use crate::group::GroupResponse;
     use crate::group::partition::Held;
     use crate::group::records::Key;
-    use crate::invariants::assert_each_breaks;
+    use crate::limits::budget::Budgets;
+    use crate::testing::invariants::assert_each_breaks;
 
     fn loading() -> OffsetsPartition {
         OffsetsPartition::new(Term::default(), 1 << 20, &Budgets::default().groups)

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use ringfence_protocol::native::Setting;
 
 use super::*;
+use crate::limits::tuning::Tuning;
 use crate::metadata::Versioned;
 use crate::security::SecurityState;
 use crate::security::group_settings::GroupChange;
-use crate::tuning::Tuning;
 
 fn allocations(work: impl FnOnce()) -> u64 {
     allocation_counter::measure(work).count_total
@@ -159,7 +159,7 @@ fn no_partition_is_granted_from_a_half_stored_assignment() {
     assert!(!(0..150).any(gains_early));
     #[cfg(feature = "canary")]
     {
-        use crate::canary::Canary;
+        use crate::testing::canary::Canary;
         Canary::set(Some(Canary::SlicedAssignmentGrantsEarly));
         let is_caught = (0..150).any(gains_early);
         Canary::set(None);

@@ -2,7 +2,7 @@
 
 use super::{Follower, Stage};
 use crate::Offset;
-use crate::invariants::{Checked, ensure};
+use crate::testing::invariants::{Checked, ensure};
 
 impl Follower {
     /// The local log ends at `log_end`.
@@ -33,8 +33,8 @@ mod tests {
     use ringfence_protocol::native::NodeId;
 
     use super::*;
-    use crate::invariants::assert_each_breaks;
     use crate::metadata::records::PartitionRecord;
+    use crate::testing::invariants::assert_each_breaks;
 
     #[test]
     fn each_check_can_fail() {

@@ -1,7 +1,7 @@
 //! The invariants of a leader.
 
 use super::Leader;
-use crate::invariants::{Checked, ensure, is_distinct, is_subset};
+use crate::testing::invariants::{Checked, ensure, is_distinct, is_subset};
 
 impl Leader {
     pub(crate) fn check_invariants(&self) -> Checked {
@@ -62,10 +62,10 @@ mod tests {
     use ringfence_protocol::native::NodeId;
 
     use super::*;
-    use crate::invariants::assert_each_breaks;
     use crate::metadata::records::PartitionRecord;
     use crate::replica::leader::FollowerIdentity;
     use crate::settings::TopicSettings;
+    use crate::testing::invariants::assert_each_breaks;
 
     const FOLLOWER: FollowerIdentity = FollowerIdentity {
         node: NodeId(2),

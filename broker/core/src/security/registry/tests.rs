@@ -6,7 +6,7 @@ use ringfence_protocol::kafka::wire::Blob;
 use ringfence_protocol::sasl::Hash;
 
 use super::*;
-use crate::budget::Budgets;
+use crate::limits::budget::Budgets;
 use crate::metadata::MetadataStore;
 use crate::metadata::memory::Memory;
 use crate::security::SecurityState;

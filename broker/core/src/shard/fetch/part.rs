@@ -6,10 +6,10 @@ use ringfence_engine::partition::compaction::Horizon;
 use ringfence_engine::store::{PartitionView, ReadBytes, Store, Unread};
 use ringfence_protocol::native::{FetchPartition, FetchedPartition};
 
-use crate::pieces::{headers, length};
 use crate::replica::leader::divergence;
 use crate::shard::partition::Partition;
 use crate::shard::partitions::{Partitions, Slot};
+use crate::util::pieces::{headers, length};
 use crate::wire::replication::{Divergence, FetchOutcome};
 use crate::{BufSlice, Canary, LeaderEpoch, Offset, PartitionId, WireError};
 

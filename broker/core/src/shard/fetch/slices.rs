@@ -8,7 +8,7 @@ use ringfence_protocol::native::FetchPartition;
 
 use super::source::Source;
 use super::{FetchTask, Fetches, Stage, await_epochs};
-use crate::tuning::Threshold;
+use crate::limits::tuning::Threshold;
 use crate::work::{FetchResult, WorkDone};
 
 #[derive(Debug)]

@@ -6,14 +6,14 @@ use ringfence_protocol::native::FetchPartition;
 use ringfence_protocol::topic_name::is_internal_topic;
 
 use super::part::{FetchPart, compare, view_of};
+use crate::limits::tuning::Tuning;
 use crate::shard::partition::Partition;
 use crate::shard::partitions::Partitions;
 use crate::shard::session::Authority;
 use crate::shard::store_events::StoreCall;
 use crate::stats::ShardStats;
-use crate::table::Table;
 use crate::tier::Tier;
-use crate::tuning::Tuning;
+use crate::util::table::Table;
 use crate::{Canary, LeaderEpoch, NodeId, Offset, PartitionId, WireError};
 
 /// What a fetch's first batch counts for until it is read.

@@ -16,12 +16,12 @@ use ringfence_protocol::native::{FetchPartition, FetchedPartition};
 
 use super::part::{FetchPart, expected_bytes, view_of};
 use super::source::{Replica, Source};
-use crate::call::CallRef;
-use crate::pieces::length;
+use crate::listener::call::CallRef;
 use crate::shard::partition::Partition;
 use crate::shard::partitions::{Slot, not_hosted};
 use crate::shard::store_events::StoreCall;
 use crate::tier::Miss;
+use crate::util::pieces::length;
 use crate::work::{FetchResult, Reader, Stability, WorkDone, WorkResult, add_aborted};
 use crate::{BufSlice, MonoTime, Now, Offset, PartitionId, WireError};
 

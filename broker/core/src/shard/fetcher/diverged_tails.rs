@@ -17,7 +17,7 @@ use ringfence_engine::store::{Outbox, ReadBytes, ReadRequest, Store};
 use crate::replica::read_failures::{Failure, ReadFailures};
 use crate::shard::StoreCall;
 use crate::stats::ShardStats;
-use crate::table::Table;
+use crate::util::table::Table;
 use crate::{Canary, LeaderEpoch, Now, Offset, PartitionId};
 
 /// Together these bound the memory of all saves.

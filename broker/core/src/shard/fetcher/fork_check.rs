@@ -16,8 +16,8 @@ use ringfence_engine::io::DiskError;
 use ringfence_engine::store::{PartitionView, ReadBytes};
 use ringfence_protocol::native::FetchedPartition;
 
-use crate::pieces::headers;
 use crate::replica::read_failures::{Failure, ReadFailures};
+use crate::util::pieces::headers;
 use crate::wire::replication::{Divergence, FetchOutcome};
 use crate::{BufSlice, Canary, LeaderEpoch, Now, Offset, PartitionId, WireError};
 

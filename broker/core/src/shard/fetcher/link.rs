@@ -12,14 +12,14 @@ use ringfence_protocol::native::{
 
 use super::feedback::Feedback;
 use super::{FETCH_BYTES, LinkId};
-use crate::command::ShardEvent;
-use crate::event::Outbox;
 use crate::frontend::SOFTWARE;
+use crate::limits::tuning::{Threshold, Tuning};
 use crate::listener::assembler::Assembler;
+use crate::mailbox::control::ShardEvent;
+use crate::mailbox::step::Outbox;
 use crate::metadata_cache::NodeInfo;
 use crate::shard::partitions::Slot;
 use crate::shard::peer_reads::{PeerRead, PeerReads};
-use crate::tuning::{Threshold, Tuning};
 use crate::wire::replication::{Capability, FollowerAck, MAX_BATCHED_READS};
 use crate::{BufSlice, Canary, MonoTime, Now};
 

@@ -10,14 +10,14 @@ use super::LinkId;
 use super::link::{Link, Windows};
 use super::open_fetch::OpenFetch;
 use super::probe::Probing;
-use crate::event::Outbox;
+use crate::mailbox::step::Outbox;
 use crate::metadata_cache::{MetadataCache, NodeInfo};
 use crate::replica::follower::Stage;
 use crate::replica::parts;
 use crate::shard::partition::Partition;
 use crate::shard::partitions::{Partitions, Slot};
 use crate::shard::peer_reads::{PeerReads, Purpose};
-use crate::table::Map;
+use crate::util::table::Map;
 use crate::{MonoTime, NodeId, Now, Offset, PartitionId, ShardId};
 
 /// The position of a link. Links are never removed.

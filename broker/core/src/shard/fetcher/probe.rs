@@ -10,7 +10,7 @@ use crate::metadata_cache::MetadataCache;
 use crate::replica::follower::Follower;
 use crate::shard::StoreCall;
 use crate::shard::peer_reads::{PeerRead, PeerReads, Purpose};
-use crate::table::Table;
+use crate::util::table::Table;
 use crate::wire::replication::ReplicaRead;
 use crate::{BufSlice, Canary, LeaderEpoch, NodeId, Now, Offset, PartitionId};
 

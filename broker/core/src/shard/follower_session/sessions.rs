@@ -17,6 +17,7 @@ use super::shipment::{len_of, may_stream, must_send_starts, ship, ship_open, spa
 use super::unclean_copies::{UncleanCopies, purgeable};
 use super::window::Window;
 use super::{Context, PendingRequest};
+use crate::limits::tuning::Threshold;
 use crate::metadata_cache::MetadataCache;
 use crate::replica::acceptance::Acceptance;
 use crate::replica::leader::{FollowerIdentity, Leader};
@@ -27,7 +28,6 @@ use crate::shard::epochs::EpochLookupWaiter;
 use crate::shard::fetch::{FetchPart, expected_bytes};
 use crate::shard::partition::Partition;
 use crate::shard::partitions::{Slot, not_hosted};
-use crate::tuning::Threshold;
 use crate::wire::replication::{FetchOutcome, FetchPosition};
 use crate::{BufSlice, Canary, MonoTime, NodeId, Now, Offset, PartitionId, WireError};
 

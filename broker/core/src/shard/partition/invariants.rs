@@ -3,7 +3,7 @@
 use ringfence_engine::store::PartitionView;
 
 use super::{Partition, Role};
-use crate::invariants::{Checked, ensure};
+use crate::testing::invariants::{Checked, ensure};
 
 impl Partition {
     pub(in crate::shard) fn check_invariants(&self, log: &PartitionView) -> Checked {
@@ -43,12 +43,12 @@ mod tests {
     use ringfence_protocol::native::NodeId;
 
     use super::*;
-    use crate::invariants::assert_each_breaks;
     use crate::metadata::records::PartitionRecord;
     use crate::replica::follower::Follower;
     use crate::replica::leader::Leader;
     use crate::settings::TopicSettings;
     use crate::shard::Slot;
+    use crate::testing::invariants::assert_each_breaks;
 
     fn following() -> Partition {
         let mut partition = Partition::opening(PartitionId::default(), Slot::at(0));

@@ -2,7 +2,7 @@
 
 use ringfence_engine::store::{AppendRequest, LogHandle, ProducerCounts, Store};
 
-use crate::budget::{Budgets, Charge, Owner};
+use crate::limits::budget::{Budgets, Charge, Owner};
 use crate::settings::memory::StateKind;
 use crate::{Now, PartitionId};
 

@@ -32,14 +32,14 @@ use super::repair::Repairs;
 use super::session::Authority;
 use super::store_events::StoreCall;
 use super::transactions::{GatedWrite, ShardTransactions};
-use crate::call::CallRef;
-use crate::in_doubt::{InDoubt, SESSION_EXPIRED};
+use crate::limits::tuning::{Threshold, Tuning};
+use crate::listener::call::CallRef;
 use crate::metadata_cache::MetadataCache;
 use crate::replica::unknown_producers::UnknownProducers;
 use crate::stats::ShardStats;
-use crate::table::Table;
 use crate::transaction::{Applicant, Participation};
-use crate::tuning::{Threshold, Tuning};
+use crate::util::table::Table;
+use crate::work::in_doubt::{InDoubt, SESSION_EXPIRED};
 use crate::work::{Inspections, ProduceResult, Writer};
 use crate::{
     BufSlice, Canary, GroupError, LeaderEpoch, MonoTime, Now, Offset, PartitionId, TopicId, WireError,

@@ -9,9 +9,9 @@ use ringfence_protocol::native::ProduceBatch;
 use smallvec::SmallVec;
 
 use super::{Batches, ProduceTask};
-use crate::in_doubt::InDoubt;
-use crate::table::Table;
+use crate::util::table::Table;
 use crate::work::ProduceResult;
+use crate::work::in_doubt::InDoubt;
 use crate::{BufSlice, MonoTime, Now, Offset};
 
 /// The deadlines of finished requests are removed once they outnumber the others by this many.
@@ -280,7 +280,7 @@ mod tests {
     use ringfence_protocol::native::Acks;
 
     use super::*;
-    use crate::call::CallRef;
+    use crate::listener::call::CallRef;
     use crate::work::Writer;
 
     const APPENDED: Appended = Appended {

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use ringfence_engine::store::validation::Inspection;
 
 use super::{Batches, Intake};
-use crate::table::Map;
+use crate::util::table::Map;
 use crate::{Canary, MonoTime, TopicId};
 
 /// A queue that never empties forgets the topics of past requests beyond this number.

@@ -16,8 +16,8 @@ use ringfence_protocol::native::{
 };
 
 use super::{Context, Output, Repairs};
-use crate::call::CallRef;
-use crate::command::ShardEvent;
+use crate::listener::call::CallRef;
+use crate::mailbox::control::ShardEvent;
 use crate::metadata_cache::MetadataCache;
 use crate::replica::copy_check::{Findings, Kept, Probe, Scope, Step};
 use crate::shard::StoreCall;

@@ -7,7 +7,7 @@ use ringfence_engine::store::{ReadBytes, ReadRequest, Store};
 use ringfence_protocol::native::{FetchPartition, FetchedPartition};
 
 use super::{Context, Output, Repairs};
-use crate::call::CallRef;
+use crate::listener::call::CallRef;
 use crate::replica::leader::Leader;
 use crate::shard::StoreCall;
 use crate::shard::partition::Partition;

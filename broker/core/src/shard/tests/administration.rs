@@ -12,7 +12,7 @@ use ringfence_protocol::kafka::topics::{
 use ringfence_protocol::native::{Refusal, Request, Response, TopicCreated};
 
 use super::rig::{MS, Rig, limits};
-use crate::command::ControlCommand;
+use crate::mailbox::control::ControlCommand;
 use crate::settings::Limits;
 use crate::{BufSlice, TopicId, WireError};
 

@@ -74,7 +74,7 @@ fn a_tail_outlasts_an_outage_of_its_disk() {
 #[test]
 #[should_panic(expected = "readable batches are gone")]
 fn a_save_that_ends_at_the_first_bad_sector_is_caught() {
-    use crate::canary::Canary;
+    use crate::testing::canary::Canary;
     Canary::set(Some(Canary::SaveEndsAtDamage));
     a_tail_is_saved_around_its_unreadable_batches();
 }

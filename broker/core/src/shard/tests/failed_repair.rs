@@ -9,7 +9,7 @@ use super::replica_repair::rot;
 use super::replicas::{Nodes, partition};
 use super::rig::MS;
 #[cfg(feature = "canary")]
-use crate::canary::Canary;
+use crate::testing::canary::Canary;
 use ringfence_protocol::native::{Acks, ProduceBatch};
 
 use crate::work::WorkKind;

@@ -7,7 +7,7 @@ use ringfence_protocol::kafka::records::{
 use ringfence_protocol::native::Acks;
 
 use super::rig::{Client, MS, Rig, SentRequest, at, batch, produce};
-use crate::command::ControlCommand;
+use crate::mailbox::control::ControlCommand;
 use crate::{TopicId, WireError};
 
 const PARTITIONS: i32 = 20;

@@ -10,7 +10,7 @@ use ringfence_protocol::native::{
 };
 
 use super::rig::{Client, MS, Rig, at, batch as record, fetch, fetched, limits, produce, produced, topic};
-use crate::command::{ControlCommand, ShardEvent};
+use crate::mailbox::control::{ControlCommand, ShardEvent};
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::topic::Topic;
 use crate::settings::Limits;

@@ -87,7 +87,7 @@ fn an_eligible_replica_trusts_no_tail_that_it_cannot_read() {
     assert!(!hides_fork());
     #[cfg(feature = "canary")]
     {
-        use crate::canary::Canary;
+        use crate::testing::canary::Canary;
         Canary::set(Some(Canary::CandidateTrustsUnreadTail));
         assert!(hides_fork(), "the canary is caught");
     }

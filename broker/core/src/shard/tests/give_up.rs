@@ -85,7 +85,7 @@ fn an_outage_of_a_followers_disk_costs_no_record() {
 #[test]
 #[should_panic(expected = "a copy is hidden")]
 fn a_give_up_during_an_outage_is_caught() {
-    use crate::canary::Canary;
+    use crate::testing::canary::Canary;
     Canary::set(Some(Canary::GivesUpDuringOutage));
     an_outage_of_a_followers_disk_costs_no_record();
 }
@@ -94,7 +94,7 @@ fn a_give_up_during_an_outage_is_caught() {
 #[test]
 #[should_panic(expected = "a copy is hidden after 40 s")]
 fn a_give_up_on_an_old_response_is_caught() {
-    use crate::canary::Canary;
+    use crate::testing::canary::Canary;
     Canary::set(Some(Canary::GivesUpOnOldResponse));
     an_outage_of_a_followers_disk_costs_no_record();
 }
@@ -178,7 +178,7 @@ fn offsets_that_the_leader_can_read_again_are_not_given_up() {
 #[test]
 #[should_panic(expected = "done: true")]
 fn a_give_up_of_the_leaders_own_copy_is_caught() {
-    use crate::canary::Canary;
+    use crate::testing::canary::Canary;
     Canary::set(Some(Canary::GivesUpOwnCopy));
     offsets_that_the_leader_can_read_again_are_not_given_up();
 }
@@ -376,7 +376,7 @@ fn the_retry_of_a_damaged_batch_is_acknowledged_only_once_it_is_stored() {
 #[test]
 #[should_panic(expected = "a lost batch is acknowledged")]
 fn an_acknowledgement_of_a_damaged_batch_is_caught() {
-    use crate::canary::Canary;
+    use crate::testing::canary::Canary;
     Canary::set(Some(Canary::AcknowledgesGivenUp));
     the_retry_of_a_damaged_batch_is_acknowledged_only_once_it_is_stored();
 }
@@ -431,7 +431,7 @@ fn a_retry_waits_while_a_damaged_copy_may_bring_its_original_back() {
 #[test]
 #[should_panic(expected = "a batch is stored twice")]
 fn a_retry_that_overlooks_a_damaged_copy_is_caught() {
-    use crate::canary::Canary;
+    use crate::testing::canary::Canary;
     Canary::set(Some(Canary::SequenceIgnoresDamagedCopy));
     a_retry_waits_while_a_damaged_copy_may_bring_its_original_back();
 }
@@ -466,7 +466,7 @@ fn a_produce_that_waits_for_offsets_that_are_given_up_is_not_acknowledged() {
 #[test]
 #[should_panic(expected = "a lost batch is acknowledged")]
 fn an_acknowledgement_of_offsets_that_are_given_up_is_caught() {
-    use crate::canary::Canary;
+    use crate::testing::canary::Canary;
     Canary::set(Some(Canary::AcknowledgesGivenUp));
     a_produce_that_waits_for_offsets_that_are_given_up_is_not_acknowledged();
 }

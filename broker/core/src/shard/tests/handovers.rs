@@ -4,7 +4,7 @@ use ringfence_protocol::native::{Acks, OffsetLookup, ProduceBatch};
 
 use super::replicas::{Nodes, partition};
 use super::rig::{MS, batch_of};
-use crate::command::ControlCommand;
+use crate::mailbox::control::ControlCommand;
 use crate::metadata::handovers::{HandoverId, Phase, PlannedHandover};
 use crate::work::{ProduceResult, WorkKind, WorkResult};
 use crate::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId, WireError};
@@ -156,6 +156,6 @@ fn a_write_waits_for_a_new_epoch_but_not_for_a_stalled_disk() {
 #[test]
 #[should_panic(expected = "the write is still held")]
 fn an_endless_hold_is_caught() {
-    crate::canary::Canary::set(Some(crate::canary::Canary::HoldNeverEnds));
+    crate::testing::canary::Canary::set(Some(crate::testing::canary::Canary::HoldNeverEnds));
     a_hold_ends_by_itself_and_does_not_begin_again();
 }

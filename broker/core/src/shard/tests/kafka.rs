@@ -29,7 +29,7 @@ use ringfence_protocol::native::{Acks, BrokerInfo};
 use ringfence_protocol::topic_name::TRANSACTIONS_TOPIC;
 
 use super::rig::{MS, Rig, SentRequest, at, batch, produce, topic};
-use crate::command::ControlCommand;
+use crate::mailbox::control::ControlCommand;
 use crate::metadata::handovers::{HandoverId, Phase, PlannedHandover};
 use crate::metadata::topic::Topic;
 use crate::{BufSlice, LeaderEpoch, NodeId, TopicId, WireError};

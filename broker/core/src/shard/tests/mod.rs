@@ -36,8 +36,8 @@ use ringfence_protocol::native::{
     Role, Scope, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST,
 };
 
-use crate::command::{ControlCommand, ShardEvent};
-use crate::message::Message;
+use crate::mailbox::Message;
+use crate::mailbox::control::{ControlCommand, ShardEvent};
 use crate::metadata::records::PartitionRecord;
 use crate::settings::Limits;
 use crate::{BufSlice, LeaderEpoch, MonoTime, NodeId, Offset, WireError};
@@ -883,7 +883,7 @@ fn a_stop_completes_every_request_and_ends() {
 fn a_mail_of_an_unknown_call_is_ignored() {
     let mut rig = Rig::new(1);
     let client = rig.connect(0);
-    rig.post_message(Message::CompleteNow(crate::call::CallRef {
+    rig.post_message(Message::CompleteNow(crate::listener::call::CallRef {
         home: ringfence_engine::types::ShardId(0),
         call: 5,
     }));

@@ -184,7 +184,7 @@ fn a_gap_is_fetched_at_once() {
 
 #[cfg(feature = "canary")]
 mod canaries {
-    use crate::canary::Canary;
+    use crate::testing::canary::Canary;
 
     #[test]
     #[should_panic(expected = "the gap remains")]

@@ -10,7 +10,7 @@ use super::budgets::{append, transactional};
 use super::replica_repair::{place_of, rot};
 use super::replicas::partition;
 use super::rig::{MS, Rig};
-use crate::pieces::headers;
+use crate::util::pieces::headers;
 use crate::{BufSlice, Offset};
 
 const PRODUCER: i64 = 7;

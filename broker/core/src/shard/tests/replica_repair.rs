@@ -343,7 +343,7 @@ fn a_leader_repairs_and_supplies_records_above_a_stale_high_watermark() {
 #[test]
 #[should_panic(expected = "the damage stays")]
 fn a_repair_that_ends_at_a_stale_high_watermark_is_caught() {
-    use crate::canary::Canary;
+    use crate::testing::canary::Canary;
     Canary::set(Some(Canary::RepairEndsAtStaleWatermark));
     a_leader_repairs_and_supplies_records_above_a_stale_high_watermark();
 }

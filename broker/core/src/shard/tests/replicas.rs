@@ -15,10 +15,10 @@ use ringfence_protocol::native::{Acks, BrokerInfo, ClusterId, FetchPartition, Pr
 
 use super::meter::shard_call;
 use super::rig::{MS, at, batch_of, limits, topic};
-use crate::call::CallRef;
-use crate::command::{ControlCommand, ShardEvent};
-use crate::event::{Event, Outbox};
-use crate::message::{Message, Peer};
+use crate::listener::call::CallRef;
+use crate::mailbox::control::{ControlCommand, ShardEvent};
+use crate::mailbox::step::{Event, Outbox};
+use crate::mailbox::{Message, Peer};
 use crate::metadata::handovers::HandoverId;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata_cache::NodeInfo;
@@ -1129,7 +1129,7 @@ fn a_stop_outlasts_the_deletion_of_its_offsets_on_the_leader() {
 #[test]
 #[should_panic(expected = "the records are gone")]
 fn a_stop_that_ends_at_the_leaders_log_start_is_caught() {
-    use crate::canary::Canary;
+    use crate::testing::canary::Canary;
     Canary::set(Some(Canary::StopEndsAtLogStart));
     a_stop_outlasts_the_deletion_of_its_offsets_on_the_leader();
 }
@@ -1138,7 +1138,7 @@ fn a_stop_that_ends_at_the_leaders_log_start_is_caught() {
 #[test]
 #[should_panic(expected = "the replica is gone")]
 fn a_resync_without_a_comparison_is_caught() {
-    use crate::canary::Canary;
+    use crate::testing::canary::Canary;
     Canary::set(Some(Canary::ResyncSkipsComparison));
     assert_kept_until_the_loss_is_accepted(true, &[1, 3], 8);
 }

@@ -11,7 +11,7 @@ use ringfence_protocol::native::Acks;
 use super::rig::{MS, Rig, SentRequest, at, batch, produce, produced};
 use super::stall_journal;
 use crate::TopicId;
-use crate::pieces::length;
+use crate::util::pieces::length;
 
 const VALUE: usize = 10_000;
 

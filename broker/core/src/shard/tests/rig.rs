@@ -19,17 +19,17 @@ use ringfence_protocol::native::{
 };
 
 use super::meter::shard_call;
-use crate::command::{ControlCommand, ShardEvent};
-use crate::event::{Event, Outbox};
 use crate::frontend::KAFKA_LISTENER;
-use crate::message::{Message, Peer};
+use crate::limits::tuning::Tuning;
+use crate::mailbox::control::{ControlCommand, ShardEvent};
+use crate::mailbox::step::{Event, Outbox};
+use crate::mailbox::{Message, Peer};
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::topic::Topic;
 use crate::metadata_cache::NodeInfo;
 use crate::settings::{Config, Layer, Limits};
 use crate::shard::{NodeResources, Shard};
 use crate::stats::ShardStats;
-use crate::tuning::Tuning;
 use crate::{BufSlice, LeaderEpoch, MonoTime, NodeId, Now, Offset, PartitionId, ShardId, TopicId};
 
 pub(super) const MS: u64 = 1_000_000;

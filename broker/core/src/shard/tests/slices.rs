@@ -9,8 +9,8 @@ use ringfence_protocol::kafka::topics::{ConfigResource, DescribeConfigsRequest, 
 use ringfence_protocol::native::Acks;
 
 use super::rig::{MS, Rig, at, batch, fetch, fetched, produce, produced, topic};
-use crate::command::{ControlCommand, ShardEvent};
-use crate::tuning::{Threshold, Tuning};
+use crate::limits::tuning::{Threshold, Tuning};
+use crate::mailbox::control::{ControlCommand, ShardEvent};
 use crate::{LeaderEpoch, WireError};
 
 #[test]

@@ -8,7 +8,7 @@ use ringfence_protocol::native::{Acks, Response, ShardStatus};
 
 use super::rig::{MS, Rig, STALL_LIMIT, at, batch, batch_of, fetch, fetched, produce, produced, topic};
 use super::{metadata, stall_journal};
-use crate::command::{ControlCommand, ShardEvent};
+use crate::mailbox::control::{ControlCommand, ShardEvent};
 use crate::metadata::records::PartitionRecord;
 use crate::{LeaderEpoch, NodeId, PartitionId, WireError};
 

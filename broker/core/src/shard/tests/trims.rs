@@ -4,7 +4,7 @@ use ringfence_protocol::native::RecordDeletion;
 
 use super::replicas::{Nodes, partition};
 use super::rig::MS;
-use crate::command::ControlCommand;
+use crate::mailbox::control::ControlCommand;
 use crate::settings::stored;
 use crate::settings::tier::{ENABLE, GRACE};
 use crate::wire::{LogRequest, RemoteStart};

@@ -5,7 +5,7 @@ use ringfence_protocol::topic_name::TRANSACTIONS_TOPIC;
 
 use super::{Action, Context, HeldWrite, ShardTransactions};
 use crate::coordinator::{Term, Ticket, topic};
-use crate::peers::PeerCall;
+use crate::shard::peers::PeerCall;
 use crate::transaction::{
     Delivery, Output, Participation, TransactionCall, TransactionRequest, TransactionResponse,
     TransactionResult, UNAVAILABLE,

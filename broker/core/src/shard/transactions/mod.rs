@@ -16,15 +16,15 @@ use super::partitions::Partitions;
 use super::produce::PartRef;
 use super::session::Authority;
 use crate::coordinator::{LogOperation, Term, Ticket};
-use crate::event::Outbox;
 use crate::group::{GroupCoordinator, GroupResponse, GroupResult};
+use crate::mailbox::step::Outbox;
 use crate::metadata_cache::MetadataCache;
-use crate::peers::Peers;
-use crate::table::Table;
+use crate::shard::peers::Peers;
 use crate::transaction::{
     Admissions, HeldResponses, Inquiries, OpenTransaction, Participation, ProducerLog, StuckOffsets,
     TransactionCall, TransactionCoordinator, TransactionRequest, TransactionResult, Verdict,
 };
+use crate::util::table::Table;
 use crate::{GroupError, LeaderEpoch, Now, PartitionId, ShardId};
 use calls::{Outgoing, Purpose};
 pub(super) use gate::{GatedWrite, HeldWrite, for_group};

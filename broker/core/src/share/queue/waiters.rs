@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use crate::MonoTime;
-use crate::call::CallRef;
+use crate::listener::call::CallRef;
 use crate::share::context::Context;
 use crate::share::message::SessionEvent;
 

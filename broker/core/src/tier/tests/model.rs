@@ -151,7 +151,7 @@ fn a_remembered_end_exposes_a_stale_bucket_and_no_other() {
 #[cfg(feature = "canary")]
 #[test]
 fn without_the_listing_one_does() {
-    use crate::canary::Canary;
+    use crate::testing::canary::Canary;
     Canary::set(Some(Canary::ManifestSkipsListing));
     assert_eq!(explore([2, 5, 1], None, false), None);
     Canary::set(None);

@@ -1,7 +1,7 @@
 //! The invariants of one transactional id.
 
 use super::{Entry, LAST_EPOCH, State};
-use crate::invariants::{Checked, ensure};
+use crate::testing::invariants::{Checked, ensure};
 
 impl Entry {
     pub(in crate::transaction) fn check_invariants(&self) -> Checked {
@@ -35,7 +35,7 @@ impl Entry {
 mod tests {
     use super::*;
     use crate::coordinator::Producer;
-    use crate::invariants::assert_each_breaks;
+    use crate::testing::invariants::assert_each_breaks;
 
     fn ongoing() -> Entry {
         let producer = Producer { id: 7, epoch: 0 };

@@ -3,7 +3,7 @@
 use ringfence_protocol::native::transaction::InquiryRequest;
 
 use super::{Effect, Held, StatePartition};
-use crate::invariants::{Checked, Within, ensure};
+use crate::testing::invariants::{Checked, Within, ensure};
 use crate::transaction::TransactionRequest;
 use crate::transaction::entry::Entry;
 use crate::transaction::usage::Footprint;
@@ -74,11 +74,11 @@ mod tests {
     use ringfence_engine::types::{Now, ShardId};
 
     use super::*;
-    use crate::budget::Budgets;
     use crate::coordinator::{Position, Producer, Term, Ticket};
-    use crate::invariants::assert_each_breaks;
+    use crate::limits::budget::Budgets;
     use crate::metadata_cache::{MetadataCache, NodeInfo};
     use crate::settings::Config;
+    use crate::testing::invariants::assert_each_breaks;
     use crate::transaction::Context;
 
     /// The transaction of `a` is aborted, and nothing is committed.

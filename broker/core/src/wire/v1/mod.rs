@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 
 use super::extension::{HeartbeatExtension, UpdateExtension};
 use super::{Heartbeat, IsrChange, IsrRequest, LogReport, LogRequest, Profile, ShardHealth, Update};
-use crate::drives::DriveId;
+use crate::host::drives::DriveId;
 use crate::metadata::copy::MetadataCopy;
 use crate::metadata::fenced::RegisteredBrokers;
 use crate::metadata::page::{MetadataPage, TopicUpdate};

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use ringfence_client::{Bytes, ClientConfig, ClientError, Connection};
-use ringfence_core::features;
-use ringfence_core::member::HeartbeatId;
+use ringfence_core::control_thread::member::HeartbeatId;
 use ringfence_core::metadata::copy::MetadataCopy;
+use ringfence_core::metadata::features;
 use ringfence_core::wire::Heartbeat;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::cause::RefusalCause;

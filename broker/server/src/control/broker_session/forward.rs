@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use ringfence_client::executor::spawn_local;
 use ringfence_client::{Bytes, ClientError};
-use ringfence_core::admin::{RequestOrigin, TopicChange};
-use ringfence_core::message::{JsonResult, Message};
+use ringfence_core::control_thread::admin::{RequestOrigin, TopicChange};
+use ringfence_core::mailbox::{JsonResult, Message};
 use ringfence_core::metadata::topic::command::AdminCommand;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::uring::now;

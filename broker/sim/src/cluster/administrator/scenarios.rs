@@ -1,6 +1,6 @@
 //! Scenarios in which no record outlives the retention that was requested, so that none may expire.
 
-use ringfence_core::quota::Resource;
+use ringfence_core::limits::quota::Resource;
 use ringfence_core::security::broker_settings::write_settings;
 use ringfence_core::security::registry::wire::Proposal;
 use ringfence_core::settings::{Durability, TopicSettings};

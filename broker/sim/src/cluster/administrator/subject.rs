@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, LazyLock};
 
-use ringfence_core::budget::Budgets;
-use ringfence_core::quota::{Entity, Name, Resource};
+use ringfence_core::limits::budget::Budgets;
+use ringfence_core::limits::quota::{Entity, Name, Resource};
 use ringfence_core::security::SecurityState;
 use ringfence_core::security::admin::AdminRequest;
 use ringfence_core::security::broker_settings::{BrokerChange, SettingsChange};

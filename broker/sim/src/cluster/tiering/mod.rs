@@ -13,11 +13,11 @@ mod service;
 pub(super) mod uneven_batches;
 mod wrong_bucket;
 
-use ringfence_core::message::Message;
+use ringfence_core::limits::tuning::TierTuning;
+use ringfence_core::mailbox::Message;
 use ringfence_core::settings::tier::{self, COPY_DISABLE};
 use ringfence_core::tier::claim::{Etcd, Site};
 use ringfence_core::tier::{Manifest, Op, TierError};
-use ringfence_core::tuning::TierTuning;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{PartitionId, ShardId};

@@ -7,7 +7,7 @@ use proptest::test_runner::RngSeed;
 
 use crate::NodeId;
 use crate::controller::placement::*;
-use crate::planner::{self, Broker, Layout, Move, Outage, Partition, Scope};
+use crate::controller::planner::{self, Broker, Layout, Move, Outage, Partition, Scope};
 
 /// Equal brokers from 0 on, each on the rack that its letter names.
 struct Cluster {

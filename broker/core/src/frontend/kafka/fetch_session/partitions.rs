@@ -9,7 +9,7 @@ use ringfence_protocol::kafka::records::{
 };
 
 use crate::frontend::kafka::handler::{Handler, known, partition};
-use crate::message::Seen;
+use crate::mailbox::Seen;
 use crate::{LeaderEpoch, PartitionId, TopicId};
 
 /// The memory of a partition, with its watch. Each of the three maps may have its own copy of the topic's name.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::TopicId;
-use crate::health::{Held, Target};
+use crate::host::health::{Held, Target};
 use crate::metadata::topic::Topic;
 
 /// A benchmark may leave thousands of thin topics behind.

@@ -6,7 +6,7 @@ use ringfence_protocol::native::{
 };
 
 use super::{AdminService, Commands, Job, RequestOrigin, to_all};
-use crate::command::ControlCommand;
+use crate::mailbox::control::ControlCommand;
 use crate::metadata::MetadataStore;
 use crate::metadata::assignment::check_brokers;
 use crate::metadata::validation::TopicError;

@@ -10,10 +10,10 @@ use ringfence_protocol::native::share::{StateRequest, StateResponse};
 use ringfence_protocol::native::transaction::{self};
 use ringfence_protocol::native::{Api, BrokerInfo, Frame, HelloRequest, Request, Role};
 
-use crate::command::ShardEvent;
-use crate::event::Outbox;
 use crate::frontend::SOFTWARE;
 use crate::listener::assembler::{Assembler, Step};
+use crate::mailbox::control::ShardEvent;
+use crate::mailbox::step::Outbox;
 use crate::metadata_cache::NodeInfo;
 use crate::transaction::{TransactionCall, TransactionRequest, TransactionResult, UNAVAILABLE};
 use crate::{BufSlice, MonoTime, NodeId, Now, PartitionId, ShardId};

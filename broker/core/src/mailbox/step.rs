@@ -4,8 +4,8 @@ use ringfence_engine::io::{Completion, NetEvent, NetOp};
 use ringfence_engine::store;
 
 use crate::ShardId;
-use crate::command::ShardEvent;
-use crate::message::{Message, Peer};
+use crate::mailbox::control::ShardEvent;
+use crate::mailbox::{Message, Peer};
 
 /// An input to a shard.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Client;
-use crate::quota::{Bucket, Buckets, Resource};
+use crate::limits::quota::{Bucket, Buckets, Resource};
 use crate::security::Caller;
 use crate::stats::MetricCell;
 use crate::stats::meter::{Count, Meter};

@@ -8,7 +8,7 @@ use ringfence_protocol::native::{
 };
 
 use super::{AdminService, Commands, Job, RequestOrigin, refused};
-use crate::command::ControlCommand;
+use crate::mailbox::control::ControlCommand;
 use crate::metadata::MetadataStore;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::topic::Topic;

@@ -7,8 +7,8 @@ use ringfence_protocol::native::{FailedReplica, PartitionsDropped};
 
 use super::HeartbeatId;
 use crate::PartitionId;
+use crate::limits::tuning::{Threshold, Tuning};
 use crate::metadata::handovers::HandoverId;
-use crate::tuning::{Threshold, Tuning};
 use crate::wire::{IsrChange, LogReport, ShardHealth};
 
 /// The reports in one heartbeat.

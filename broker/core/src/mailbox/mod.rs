@@ -1,5 +1,8 @@
 //! The messages between the threads of a broker. Those from one sender to one receiver arrive in order.
 
+pub mod control;
+pub mod step;
+
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -13,10 +16,10 @@ use ringfence_protocol::native::scenario::{ScenarioReport, ScenarioRequest};
 use ringfence_protocol::native::traffic::{Traffic, TrafficRequest};
 use ringfence_protocol::native::{HelloRequest, Refusal};
 
-use crate::call::{CallRef, Seq};
-use crate::command::{ControlCommand, ShardEvent};
 use crate::coordinator::Ticket;
 use crate::group::{GroupCall, GroupResult};
+use crate::listener::call::{CallRef, Seq};
+use crate::mailbox::control::{ControlCommand, ShardEvent};
 use crate::security::admin::AdminRequest;
 use crate::security::broker_settings::SettingsChange;
 use crate::security::sasl::{Check, Verified};

@@ -23,9 +23,10 @@ pub use self::session::{HeartbeatId, Timing};
 use self::witness::Witness;
 use ringfence_protocol::native::{BrokerInfo, ControllerEpoch, DiskId};
 
-use crate::admin::{AdminService, Commands, to_all};
-use crate::clock::{AGREEMENT_MS, NodeClock};
-use crate::command::{ControlCommand, ShardEvent};
+use crate::control_thread::admin::{AdminService, Commands, to_all};
+use crate::host::clock::{AGREEMENT_MS, NodeClock};
+use crate::limits::tuning::Tuning;
+use crate::mailbox::control::{ControlCommand, ShardEvent};
 use crate::metadata::drives::DriveIds;
 use crate::metadata::rollback::{RollbackDetector, RolledBack};
 use crate::metadata::silence::Suspect;
@@ -34,7 +35,6 @@ use crate::metadata::unreached::Incarnation;
 use crate::metadata::{MetadataError, MetadataStore};
 use crate::settings::live::LiveSettings;
 use crate::stats::ShardStats;
-use crate::tuning::Tuning;
 use crate::wire::{Heartbeat, IsrChange, Profile, ShardHealth, Update};
 use crate::{Canary, MonoTime, NodeId, Now, ShardId};
 

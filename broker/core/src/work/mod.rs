@@ -4,6 +4,8 @@
 //! one [`Work`] per shard that owns some of its partitions, and each *owner* responds with [`WorkDone`]. The home
 //! shard's own partitions use the same structures without a mailbox.
 
+pub(crate) mod in_doubt;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -16,10 +18,10 @@ use ringfence_protocol::native::{
     RepairCommand, Repaired,
 };
 
-use crate::call::CallRef;
-use crate::in_doubt::InDoubt;
+use crate::listener::call::CallRef;
 use crate::stats::stages::ProduceTimes;
 use crate::transaction::TransactionRef;
+use crate::work::in_doubt::InDoubt;
 use crate::{BufSlice, MonoTime, NodeId, Offset, PartitionId, WireError};
 
 /// The part of a request that one owning shard executes. Each item is paired with its index in the request.

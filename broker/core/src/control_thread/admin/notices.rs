@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ringfence_protocol::slow_broker::SlowBroker;
 
 use super::{Commands, to_all};
-use crate::command::ControlCommand;
+use crate::mailbox::control::ControlCommand;
 use crate::metadata::drives::FailedDrives;
 use crate::metadata::unreached::UnreachedBrokers;
 use crate::metadata::view::Records;

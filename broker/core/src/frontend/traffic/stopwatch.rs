@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ringfence_engine::io::ConnId;
 
 use super::Account;
-use crate::quota::Resource;
+use crate::limits::quota::Resource;
 
 #[derive(Debug, Default)]
 pub(crate) struct Stopwatch {

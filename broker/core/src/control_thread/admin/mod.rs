@@ -24,7 +24,7 @@ use ringfence_protocol::native::{
     Response, ShardStatus, TopicGone,
 };
 
-use crate::command::{ControlCommand, ShardEvent};
+use crate::mailbox::control::{ControlCommand, ShardEvent};
 use crate::metadata::catalog::Catalog;
 use crate::metadata::closing::Closings;
 use crate::metadata::copy::MetadataCopy;
@@ -118,7 +118,7 @@ pub struct AdminService<S> {
     copy: MetadataCopy,
     /// This broker's problems, as figures of its report.
     problems: Vec<MetricValue>,
-    held: NotableTopics<crate::health::Held>,
+    held: NotableTopics<crate::host::health::Held>,
     thin: NotableTopics<String>,
     copies: NotableTopics<(String, Mark)>,
     /// Deleted replicas that the controller must be told of.
@@ -341,7 +341,7 @@ impl<S: MetadataStore> AdminService<S> {
     }
 
     /// The topics' held changes, if they have changed since the last call.
-    pub fn take_held(&mut self) -> Option<Vec<crate::health::Held>> {
+    pub fn take_held(&mut self) -> Option<Vec<crate::host::health::Held>> {
         self.held.take_if_changed()
     }
 

@@ -11,7 +11,7 @@ use ringfence_engine::io::rng::Rng;
 use ringfence_protocol::kafka::{Api, error_names};
 use ringfence_protocol::native::scenario::{BROKER, COMMANDS, Kind, Moment, Scenario, Started};
 
-use super::fault::{DEFAULT_SEED, MAX_STALL_MS, RuleError, per_million};
+use super::plan::{DEFAULT_SEED, MAX_STALL_MS, RuleError, per_million};
 use crate::{PartitionId, TopicId, WireError};
 
 /// How long a broker runs between two pauses.

@@ -1,0 +1,4 @@
+//! The state machines of a broker's control thread.
+
+pub mod admin;
+pub mod member;
