@@ -213,7 +213,7 @@ impl Client {
         call!(self, request, Response::Throttle => ())
     }
 
-    /// One broker's view of brokers, shards and partitions. [`Client::look`] queries all brokers.
+    /// One broker's view of brokers, shards and partitions. [`Client::cluster_view`] queries all brokers.
     #[doc(hidden)]
     pub async fn cluster_info(&self) -> Result<ClusterInfo, ClientError> {
         call!(self, Request::ClusterInfo, Response::ClusterInfo(info) => info)

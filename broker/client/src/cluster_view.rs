@@ -74,28 +74,28 @@ impl ClusterView {
         let without_controller = detached.map(|(node, _)| *node).collect();
         let mut replicas = HashMap::new();
         for (node, response) in responses {
-            for standing in response.partitions {
-                replicas.insert((standing.partition, node), standing);
+            for status in response.partitions {
+                replicas.insert((status.partition, node), status);
             }
         }
         let mut newest: HashMap<PartitionId, &PartitionStatus> = HashMap::new();
-        for standing in replicas.values() {
-            let best = newest.entry(standing.partition).or_insert(standing);
-            if standing.partition_epoch > best.partition_epoch {
-                *best = standing;
+        for status in replicas.values() {
+            let best = newest.entry(status.partition).or_insert(status);
+            if status.partition_epoch > best.partition_epoch {
+                *best = status;
             }
         }
-        for standing in &mut info.partitions {
-            if let Some(newer) = newest.get(&standing.partition)
-                && newer.partition_epoch > standing.partition_epoch
+        for status in &mut info.partitions {
+            if let Some(newer) = newest.get(&status.partition)
+                && newer.partition_epoch > status.partition_epoch
             {
-                *standing = (*newer).clone();
+                *status = (*newer).clone();
             }
-            let leader = standing
+            let leader = status
                 .leader
-                .and_then(|leader| replicas.get(&(standing.partition, leader)));
+                .and_then(|leader| replicas.get(&(status.partition, leader)));
             if let Some(leader) = leader {
-                take_offsets(standing, leader);
+                take_offsets(status, leader);
             }
         }
         super::broker_state::name_failed_drives(&mut info);
@@ -120,7 +120,7 @@ impl ClusterView {
     #[must_use]
     pub fn replica(&self, partition: PartitionId, node: NodeId) -> Option<&PartitionStatus> {
         let report = self.replicas.get(&(partition, node));
-        report.filter(|standing| standing.log_end.is_some())
+        report.filter(|status| status.log_end.is_some())
     }
 }
 
@@ -131,7 +131,7 @@ fn authority(responses: &BTreeMap<NodeId, ClusterInfo>) -> Option<NodeId> {
         let epochs = info
             .partitions
             .iter()
-            .map(|standing| u64::from(standing.partition_epoch));
+            .map(|status| u64::from(status.partition_epoch));
         (info.controller == Some(**node), epochs.sum::<u64>())
     };
     responses.iter().max_by_key(weight).map(|(node, _)| *node)
@@ -146,19 +146,19 @@ fn sort(info: &mut ClusterInfo) {
         .sort_by_cached_key(|it| (ranks.get(&it.partition.topic).copied(), it.partition));
 }
 
-fn take_offsets(standing: &mut PartitionStatus, leader: &PartitionStatus) {
-    standing.log_start = leader.log_start;
-    standing.high_watermark = leader.high_watermark;
-    standing.durable_end = leader.durable_end;
-    standing.log_end = leader.log_end;
-    standing.fenced.clone_from(&leader.fenced);
+fn take_offsets(status: &mut PartitionStatus, leader: &PartitionStatus) {
+    status.log_start = leader.log_start;
+    status.high_watermark = leader.high_watermark;
+    status.durable_end = leader.durable_end;
+    status.log_end = leader.log_end;
+    status.fenced.clone_from(&leader.fenced);
 }
 
 #[doc(hidden)]
 impl Client {
     /// Queries all brokers, waiting up to `timeout` for each, and fails if none responds. Later requests go to the
     /// controller if it responded, and otherwise to another broker that did.
-    pub async fn look(&self, timeout: Duration) -> Result<ClusterView, ClientError> {
+    pub async fn cluster_view(&self, timeout: Duration) -> Result<ClusterView, ClientError> {
         let mut addresses: BTreeSet<String> = self.config().bootstrap.iter().cloned().collect();
         addresses.extend(self.topology().addresses());
         let request_cluster_info =
@@ -178,29 +178,29 @@ impl Client {
             }
         }
         let authority = authority(&responses);
-        let mut look = ClusterView::of(responses).ok_or(failed)?;
+        let mut view = ClusterView::of(responses).ok_or(failed)?;
         let software =
             |(node, connection): (&NodeId, &Connection)| (*node, connection.hello().software.clone());
-        look.software = connections.iter().map(software).collect();
+        view.software = connections.iter().map(software).collect();
         if let Some(connection) = authority.and_then(|node| connections.remove(&node)) {
             *self.inner.any.borrow_mut() = Some(Rc::new(connection));
         }
         self.inner.topology.borrow_mut().learn(MetadataResponse {
-            cluster: look.info.cluster,
-            controller: look.info.controller,
-            brokers: look.info.brokers.clone(),
+            cluster: view.info.cluster,
+            controller: view.info.controller,
+            brokers: view.info.brokers.clone(),
             topics: Vec::new(),
         });
-        Ok(look)
+        Ok(view)
     }
 
     /// Whether the brokers that responded for `look` still accept a connection. Unlike a new look, this costs them nothing per partition.
-    pub async fn still_respond(&self, look: &ClusterView, timeout: Duration) -> bool {
-        let responsive = look
+    pub async fn still_respond(&self, view: &ClusterView, timeout: Duration) -> bool {
+        let responsive = view
             .info
             .brokers
             .iter()
-            .filter(|it| !look.silent.contains(&it.node));
+            .filter(|it| !view.silent.contains(&it.node));
         let tasks = Vec::from_iter(responsive.map(|broker| {
             let opening = self.open(&crate::groups::address(&broker.host, broker.port.into()), None);
             spawn_local(async move { matches!(tokio::time::timeout(timeout, opening).await, Ok(Ok(_))) })
@@ -288,20 +288,17 @@ mod tests {
         }
     }
 
-    fn look(responses: &[(u32, ClusterInfo)]) -> ClusterView {
+    fn merged(responses: &[(u32, ClusterInfo)]) -> ClusterView {
         let responses = responses.iter().map(|(node, info)| (NodeId(*node), info.clone()));
         ClusterView::of(responses.collect()).unwrap()
     }
 
     #[test]
     fn offsets_are_the_leaders() {
-        let look = look(&[(1, report(1, 2, 4, 70)), (2, report(1, 2, 4, 90))]);
-        assert_eq!(look.info.partitions[0].log_end, Some(Offset(90)));
-        assert_eq!(look.silent, BTreeSet::from([NodeId(3)]));
-        let end = |node| {
-            look.replica(AT, NodeId(node))
-                .and_then(|standing| standing.log_end)
-        };
+        let view = merged(&[(1, report(1, 2, 4, 70)), (2, report(1, 2, 4, 90))]);
+        assert_eq!(view.info.partitions[0].log_end, Some(Offset(90)));
+        assert_eq!(view.silent, BTreeSet::from([NodeId(3)]));
+        let end = |node| view.replica(AT, NodeId(node)).and_then(|status| status.log_end);
         assert_eq!(
             [end(1), end(2), end(3)],
             [Some(Offset(70)), Some(Offset(90)), None]
@@ -329,7 +326,7 @@ mod tests {
             });
             (node, info)
         });
-        let info = look(&responses).info;
+        let info = merged(&responses).info;
         assert!(info.topics.iter().map(|it| &it.name).eq(["a", "b", "c"]));
         let partitions = info.partitions.iter().map(|it| it.partition);
         assert_eq!(
@@ -342,15 +339,15 @@ mod tests {
     #[test]
     fn a_frozen_broker_does_not_hide_newer_metadata() {
         // Broker 1 does not know yet that it is no longer the controller.
-        let look = look(&[(1, report(1, 1, 4, 70)), (2, report(2, 3, 5, 90))]);
-        assert_eq!(look.info.controller, Some(NodeId(2)));
-        assert_eq!(look.info.partitions[0].leader, Some(NodeId(3)));
+        let view = merged(&[(1, report(1, 1, 4, 70)), (2, report(2, 3, 5, 90))]);
+        assert_eq!(view.info.controller, Some(NodeId(2)));
+        assert_eq!(view.info.partitions[0].leader, Some(NodeId(3)));
     }
 
     #[test]
     fn the_newest_record_of_a_partition_counts() {
-        let look = look(&[(1, report(1, 1, 4, 70)), (2, report(1, 3, 5, 90))]);
-        assert_eq!(look.info.partitions[0].leader, Some(NodeId(3)));
+        let view = merged(&[(1, report(1, 1, 4, 70)), (2, report(1, 3, 5, 90))]);
+        assert_eq!(view.info.partitions[0].leader, Some(NodeId(3)));
         assert!(ClusterView::of(BTreeMap::new()).is_none());
     }
 }

@@ -52,44 +52,40 @@ impl State {
 }
 
 /// Like [`state`], but also reports a leader that is among the `silent` brokers.
-pub fn observed_state(
-    standing: &PartitionStatus,
-    live: &BTreeSet<NodeId>,
-    silent: &BTreeSet<NodeId>,
-) -> State {
-    let leader = standing.leader.filter(|leader| silent.contains(leader));
-    leader.map_or_else(|| state(standing, live), State::LeaderUnresponsive)
+pub fn observed_state(status: &PartitionStatus, live: &BTreeSet<NodeId>, silent: &BTreeSet<NodeId>) -> State {
+    let leader = status.leader.filter(|leader| silent.contains(leader));
+    leader.map_or_else(|| state(status, live), State::LeaderUnresponsive)
 }
 
 /// The state according to the partition's metadata and its leader's report.
-pub fn state(standing: &PartitionStatus, live: &BTreeSet<NodeId>) -> State {
-    if standing.leader.is_none() {
+pub fn state(status: &PartitionStatus, live: &BTreeSet<NodeId>) -> State {
+    if status.leader.is_none() {
         return State::Offline {
-            wait_for: awaited(standing, live),
-            cause: standing.fenced.clone(),
+            wait_for: awaited(status, live),
+            cause: status.fenced.clone(),
         };
     }
-    if !standing.fenced.is_empty() {
-        return State::Fenced(standing.fenced.clone());
+    if !status.fenced.is_empty() {
+        return State::Fenced(status.fenced.clone());
     }
-    let without = out_of_sync(standing);
+    let without = out_of_sync(status);
     if !without.is_empty() {
         return State::UnderReplicated { without };
     }
-    let (to, from) = (standing.adding.clone(), standing.removing.clone());
+    let (to, from) = (status.adding.clone(), status.removing.clone());
     match to.is_empty() && from.is_empty() {
-        true if standing.unclean => State::Unclean,
+        true if status.unclean => State::Unclean,
         true => State::Healthy,
         false => State::Moving { to, from },
     }
 }
 
 /// The `worst` state of a partition, and the milder ones that it hides but that are counted too.
-pub fn conditions(worst: State, standing: &PartitionStatus) -> Vec<State> {
-    let without = out_of_sync(standing);
+pub fn conditions(worst: State, status: &PartitionStatus) -> Vec<State> {
+    let without = out_of_sync(status);
     let hidden = [
         (!without.is_empty()).then_some(State::UnderReplicated { without }),
-        standing.unclean.then_some(State::Unclean),
+        status.unclean.then_some(State::Unclean),
     ];
     let rank = worst.rank();
     let mut all = vec![worst];
@@ -97,11 +93,11 @@ pub fn conditions(worst: State, standing: &PartitionStatus) -> Vec<State> {
     all
 }
 
-fn awaited(standing: &PartitionStatus, live: &BTreeSet<NodeId>) -> Vec<NodeId> {
-    let candidates = [standing.isr.as_slice(), &standing.eligible].concat();
-    let missing = awaited_replicas(&candidates, &standing.replicas, |node| live.contains(&node));
+fn awaited(status: &PartitionStatus, live: &BTreeSet<NodeId>) -> Vec<NodeId> {
+    let candidates = [status.isr.as_slice(), &status.eligible].concat();
+    let missing = awaited_replicas(&candidates, &status.replicas, |node| live.contains(&node));
     // A candidate may have failed although its broker runs.
-    let is_for_missing = !candidates.is_empty() && !missing.is_empty() && standing.fenced.is_empty();
+    let is_for_missing = !candidates.is_empty() && !missing.is_empty() && status.fenced.is_empty();
     Vec::from_iter(BTreeSet::from_iter(if is_for_missing {
         missing
     } else {
@@ -110,29 +106,29 @@ fn awaited(standing: &PartitionStatus, live: &BTreeSet<NodeId>) -> Vec<NodeId> {
 }
 
 /// Replicas outside the ISR, except those that a reassignment is adding.
-pub fn out_of_sync(standing: &PartitionStatus) -> Vec<NodeId> {
-    let there = |node: &&NodeId| !standing.isr.contains(node) && !standing.adding.contains(node);
-    standing.replicas.iter().filter(there).copied().collect()
+pub fn out_of_sync(status: &PartitionStatus) -> Vec<NodeId> {
+    let there = |node: &&NodeId| !status.isr.contains(node) && !status.adding.contains(node);
+    status.replicas.iter().filter(there).copied().collect()
 }
 
 /// Whether the partition is under-replicated, regardless of more severe conditions.
-pub fn is_under_replicated(standing: &PartitionStatus) -> bool {
-    !out_of_sync(standing).is_empty()
+pub fn is_under_replicated(status: &PartitionStatus) -> bool {
+    !out_of_sync(status).is_empty()
 }
 
 /// Whether a reassignment is in progress, regardless of more severe conditions.
-pub fn is_moving(standing: &PartitionStatus) -> bool {
-    !standing.adding.is_empty() || !standing.removing.is_empty()
+pub fn is_moving(status: &PartitionStatus) -> bool {
+    !status.adding.is_empty() || !status.removing.is_empty()
 }
 
 /// The leader's report of its replica; `None` without a leader that responded.
-pub fn leader_report<'a>(look: &'a ClusterView, standing: &PartitionStatus) -> Option<&'a PartitionStatus> {
-    look.replica(standing.partition, standing.leader?)
+pub fn leader_report<'a>(view: &'a ClusterView, status: &PartitionStatus) -> Option<&'a PartitionStatus> {
+    view.replica(status.partition, status.leader?)
 }
 
 /// The size of one copy of a topic, given that of its leaders' replicas. Records that the bucket has too count once.
-pub fn with_bucket(look: &ClusterView, topic: TopicId, local_bytes: u64) -> u64 {
-    let tier = Usage::of(&look.info, topic);
+pub fn with_bucket(view: &ClusterView, topic: TopicId, local_bytes: u64) -> u64 {
+    let tier = Usage::of(&view.info, topic);
     local_bytes.max(tier.map_or(0, |it| it.remote_bytes + it.upload_lag_bytes))
 }
 
@@ -178,7 +174,7 @@ mod tests {
         ids.iter().copied().map(NodeId).collect()
     }
 
-    fn standing(leader: Option<u32>, replicas: &[u32], isr: &[u32]) -> PartitionStatus {
+    fn status(leader: Option<u32>, replicas: &[u32], isr: &[u32]) -> PartitionStatus {
         PartitionStatus {
             partition: PartitionId {
                 topic: TopicId([1; 16]),
@@ -205,7 +201,7 @@ mod tests {
 
     #[test]
     fn an_unresponsive_leader_is_reported() {
-        let whole = standing(Some(1), &[1, 2], &[1, 2]);
+        let whole = status(Some(1), &[1, 2], &[1, 2]);
         let reported = |silent: &[u32]| {
             observed_state(&whole, &BTreeSet::new(), &nodes(silent).into_iter().collect()).to_string()
         };
@@ -222,42 +218,42 @@ mod tests {
         ] {
             let offline = PartitionStatus {
                 eligible: nodes(eligible),
-                ..standing(None, &[1, 2, 3], &[])
+                ..status(None, &[1, 2, 3], &[])
             };
             let shown = state(&offline, &nodes(live).into_iter().collect()).to_string();
             assert_eq!(shown, format!("offline, waits for {awaited}"));
         }
     }
 
-    fn ranks(standing: &PartitionStatus) -> Vec<u8> {
-        let all = conditions(state(standing, &BTreeSet::new()), standing);
+    fn ranks(status: &PartitionStatus) -> Vec<u8> {
+        let all = conditions(state(status, &BTreeSet::new()), status);
         all.iter().map(State::rank).collect()
     }
 
     #[test]
     fn an_offline_partition_counts_as_under_replicated_too() {
-        assert_eq!(ranks(&standing(None, &[1, 2], &[1])), [0, 3]);
-        assert_eq!(ranks(&standing(Some(1), &[1, 2], &[1])), [3]);
-        assert_eq!(ranks(&standing(Some(1), &[1, 2], &[1, 2])), [6]);
+        assert_eq!(ranks(&status(None, &[1, 2], &[1])), [0, 3]);
+        assert_eq!(ranks(&status(Some(1), &[1, 2], &[1])), [3]);
+        assert_eq!(ranks(&status(Some(1), &[1, 2], &[1, 2])), [6]);
     }
 
     #[test]
     fn a_missing_replica_hides_no_unclean_election() {
         let unclean = PartitionStatus {
             unclean: true,
-            ..standing(Some(1), &[1, 2], &[1])
+            ..status(Some(1), &[1, 2], &[1])
         };
         assert_eq!(ranks(&unclean), [3, 5]);
     }
 
     #[test]
     fn the_worst_state_is_reported() {
-        let whole = standing(Some(1), &[1, 2], &[2, 1]);
-        let short = standing(Some(1), &[1, 2, 3], &[1]);
+        let whole = status(Some(1), &[1, 2], &[2, 1]);
+        let short = status(Some(1), &[1, 2, 3], &[1]);
         let moving = PartitionStatus {
             adding: nodes(&[4]),
             removing: nodes(&[2]),
-            ..standing(Some(1), &[1, 4, 2], &[1, 2])
+            ..status(Some(1), &[1, 4, 2], &[1, 2])
         };
         let unclean = PartitionStatus {
             unclean: true,
@@ -269,7 +265,7 @@ mod tests {
         };
         let offline = PartitionStatus {
             eligible: nodes(&[2]),
-            ..standing(None, &[1, 2, 3], &[3])
+            ..status(None, &[1, 2, 3], &[3])
         };
         let reported = [
             (&offline, "offline, waits for 2,3"),
@@ -279,9 +275,9 @@ mod tests {
             (&unclean, "unclean election, records may be lost"),
             (&whole, "ok"),
         ];
-        let state = |standing| state(standing, &BTreeSet::new());
-        for (standing, text) in reported {
-            assert_eq!(state(standing).to_string(), text);
+        let state = |status| state(status, &BTreeSet::new());
+        for (status, text) in reported {
+            assert_eq!(state(status).to_string(), text);
         }
         assert!(
             reported

@@ -25,10 +25,10 @@ pub struct TierSums {
 
 impl TierSums {
     /// `None` unless the topic is tiered, or the bucket still has its records. Without a look, all is unknown.
-    pub fn of(look: Option<&ClusterView>, topic: TopicId, settings: &[TopicSetting]) -> Option<TierSums> {
+    pub fn of(view: Option<&ClusterView>, topic: TopicId, settings: &[TopicSetting]) -> Option<TierSums> {
         let is_tiered = settings.iter().any(|it| it.key == ENABLE && it.value == "true");
-        let usage = look.and_then(|it| Usage::of(&it.info, topic));
-        let is_whole = usage.is_some() && look.is_some_and(|it| all_leaders_report(it, topic, is_tiered));
+        let usage = view.and_then(|it| Usage::of(&it.info, topic));
+        let is_whole = usage.is_some() && view.is_some_and(|it| all_leaders_report(it, topic, is_tiered));
         (is_tiered || usage.is_some()).then(|| TierSums::new(usage.unwrap_or_default(), !is_whole))
     }
 
@@ -56,19 +56,19 @@ impl TierSums {
 }
 
 /// A new leader responds before its shard has figures. Once the tiering has ended, it has none to report.
-fn all_leaders_report(look: &ClusterView, topic: TopicId, is_tiered: bool) -> bool {
+fn all_leaders_report(view: &ClusterView, topic: TopicId, is_tiered: bool) -> bool {
     // A shard may report zeros before it has measured a partition, but not this.
     let figure = format!("tier_grace_ms/{topic}");
-    let shards = look.info.shards.iter();
+    let shards = view.info.shards.iter();
     let reporting = shards.filter(|shard| shard.figures.iter().any(|it| it.name == figure));
     let reporting = BTreeSet::from_iter(reporting.map(|it| (it.node, it.shard)));
-    let mut own = look
+    let mut own = view
         .info
         .partitions
         .iter()
         .filter(|it| it.partition.topic == topic);
-    own.all(|standing| {
-        let leader = standing.leader.zip(leader_report(look, standing));
+    own.all(|status| {
+        let leader = status.leader.zip(leader_report(view, status));
         leader.is_some_and(|(node, report)| !is_tiered || reporting.contains(&(node, report.shard)))
     })
 }

@@ -58,8 +58,8 @@ impl Elect {
         }
         let topic = client.topic(self.topic()).await?;
         choose_partitions(&topic, &self.only.partition)?;
-        let look = cluster::look(&client).await?;
-        let before = self.chosen(&look, &topic);
+        let view = cluster::view(&client).await?;
+        let before = self.chosen(&view, &topic);
         let asks =
             self.confirmation.is_needed(self.remote.json) && before.iter().any(|it| it.leader.is_none());
         if self.kind == Kind::Unclean && (!self.confirm || asks) {
@@ -67,7 +67,7 @@ impl Elect {
             let has_quorum = settings
                 .iter()
                 .any(|it| it.key == COMMIT_RULE && it.value == "quorum");
-            self.report_unclean_cost(&look, &before, has_quorum)?;
+            self.report_unclean_cost(&view, &before, has_quorum)?;
             if !self.confirm {
                 return Ok(());
             }
@@ -82,7 +82,7 @@ impl Elect {
 
     /// Holds a preferred election wherever another replica leads.
     async fn elect_all(&self, client: &Client) -> Result<(), CliError> {
-        let info = cluster::look(client).await?.info;
+        let info = cluster::view(client).await?.info;
         let mut displaced: std::collections::BTreeMap<_, Vec<u32>> = Default::default();
         for status in info
             .partitions
@@ -129,11 +129,12 @@ impl Elect {
     }
 
     /// The current state of the selected partitions.
-    fn chosen<'a>(&self, look: &'a ClusterView, topic: &Topic) -> Vec<&'a PartitionStatus> {
-        let all = look.info.partitions.iter();
-        all.filter(|standing| standing.partition.topic == topic.id)
-            .filter(|standing| {
-                self.only.partition.is_empty() || self.only.partition.contains(&standing.partition.index)
+    fn chosen<'a>(&self, view: &'a ClusterView, topic: &Topic) -> Vec<&'a PartitionStatus> {
+        let all = view.info.partitions.iter();
+        all.filter(|partition_status| partition_status.partition.topic == topic.id)
+            .filter(|partition_status| {
+                self.only.partition.is_empty()
+                    || self.only.partition.contains(&partition_status.partition.index)
             })
             .collect()
     }
@@ -151,10 +152,12 @@ impl Elect {
             .iter()
             .map(|result| {
                 let index = result.partition;
-                let old = before.iter().find(|standing| standing.partition.index == index);
+                let old = before
+                    .iter()
+                    .find(|partition_status| partition_status.partition.index == index);
                 (
                     result,
-                    Outcome::of(result, old.and_then(|standing| standing.leader)),
+                    Outcome::of(result, old.and_then(|partition_status| partition_status.leader)),
                 )
             })
             .collect();
@@ -193,13 +196,19 @@ impl Elect {
     /// Reports what an unclean election may lose, without changing anything.
     fn report_unclean_cost(
         &self,
-        look: &ClusterView,
+        view: &ClusterView,
         chosen: &[&PartitionStatus],
         has_quorum: bool,
     ) -> Result<(), CliError> {
-        let offline = || chosen.iter().filter(|standing| standing.leader.is_none());
+        let offline = || {
+            chosen
+                .iter()
+                .filter(|partition_status| partition_status.leader.is_none())
+        };
         if self.remote.json {
-            let partitions: Vec<Value> = offline().map(|standing| cost_object(look, standing)).collect();
+            let partitions: Vec<Value> = offline()
+                .map(|partition_status| cost_object(view, partition_status))
+                .collect();
             return output::json(
                 &json!({"topic": self.topic(), "done": false, "quorum": has_quorum, "partitions": partitions}),
             );
@@ -214,11 +223,11 @@ impl Elect {
             "COMPLETE REPLICAS",
             "DURABLE END",
         ]);
-        for standing in offline() {
-            for node in &standing.replicas {
-                let replica = Replica::of(look, standing, *node);
+        for partition_status in offline() {
+            for node in &partition_status.replicas {
+                let replica = Replica::of(view, partition_status, *node);
                 table.row(vec![
-                    standing.partition.index.to_string(),
+                    partition_status.partition.index.to_string(),
                     node.to_string(),
                     if replica.is_live { "lives" } else { "down" }.to_owned(),
                     if replica.is_complete { "yes" } else { "no" }.to_owned(),
@@ -227,12 +236,12 @@ impl Elect {
             }
         }
         table.print()?;
-        let has_complete_replica = |standing: &&&PartitionStatus| {
-            let mut replicas = standing.replicas.iter();
-            replicas.any(|node| Replica::of(look, standing, *node).is_complete)
+        let has_complete_replica = |partition_status: &&&PartitionStatus| {
+            let mut replicas = partition_status.replicas.iter();
+            replicas.any(|node| Replica::of(view, partition_status, *node).is_complete)
         };
         line("The live replica with the longest log would lead; the others would truncate to match it.")?;
-        if offline().any(|standing| has_complete_replica(&standing)) {
+        if offline().any(|partition_status| has_complete_replica(&partition_status)) {
             line(
                 "Records beyond its end, which only offline replicas hold, are permanently lost, \
                  acknowledged or not.\nRestarting a complete replica instead loses nothing: it becomes \
@@ -245,7 +254,7 @@ impl Elect {
                  two of them to elect\na leader, or three if any of those has crashed.",
             )?;
         }
-        if !offline().all(|standing| has_complete_replica(&standing)) {
+        if !offline().all(|partition_status| has_complete_replica(&partition_status)) {
             line(
                 "If no complete replica is listed, they all returned with a new or older disk, and only an \
                  unclean election can\nchoose a leader. If the original disk is back, its replica has the \
@@ -268,11 +277,11 @@ struct Replica {
 }
 
 impl Replica {
-    fn of(look: &ClusterView, standing: &PartitionStatus, node: NodeId) -> Replica {
-        let reported = look.replica(standing.partition, node);
+    fn of(view: &ClusterView, partition_status: &PartitionStatus, node: NodeId) -> Replica {
+        let reported = view.replica(partition_status.partition, node);
         Replica {
-            is_live: look.info.brokers.iter().any(|broker| broker.node == node),
-            is_complete: standing.isr.contains(&node) || standing.eligible.contains(&node),
+            is_live: view.info.brokers.iter().any(|broker| broker.node == node),
+            is_complete: partition_status.isr.contains(&node) || partition_status.eligible.contains(&node),
             end: reported
                 .and_then(|reported| reported.durable_end)
                 .map(|end| end.0),
@@ -280,9 +289,9 @@ impl Replica {
     }
 }
 
-fn cost_object(look: &ClusterView, standing: &PartitionStatus) -> Value {
-    let replicas = standing.replicas.iter().map(|node| {
-        let replica = Replica::of(look, standing, *node);
+fn cost_object(view: &ClusterView, partition_status: &PartitionStatus) -> Value {
+    let replicas = partition_status.replicas.iter().map(|node| {
+        let replica = Replica::of(view, partition_status, *node);
         json!({
             "node": node.0,
             "lives": replica.is_live,
@@ -291,7 +300,7 @@ fn cost_object(look: &ClusterView, standing: &PartitionStatus) -> Value {
         })
     });
     json!({
-        "partition": standing.partition.index,
+        "partition": partition_status.partition.index,
         "replicas": replicas.collect::<Vec<_>>(),
     })
 }

@@ -84,7 +84,7 @@ impl Recovery {
 
     /// Asks every running broker, because each knows only its own defaults.
     async fn find(&self, client: &Client) -> Result<Vec<Held>, CliError> {
-        let info = client.look(BROKER_TIMEOUT).await?.info;
+        let info = client.cluster_view(BROKER_TIMEOUT).await?.info;
         let figures = info.shards.iter().flat_map(|shard| &shard.figures);
         let found: BTreeMap<_, _> = figures
             .filter_map(Held::of_figure)

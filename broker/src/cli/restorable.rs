@@ -12,8 +12,8 @@ use super::groups::printable;
 const TIMEOUT: Duration = Duration::from_millis(250);
 const SHOWN_NAMES: usize = 10;
 
-pub(super) fn note_all(look: &ClusterView) {
-    if let Some(note) = summary(&Restorable::all(&look.info)) {
+pub(super) fn note_all(view: &ClusterView) {
+    if let Some(note) = summary(&Restorable::all(&view.info)) {
         eprintln!("note: {note}");
     }
 }
@@ -23,10 +23,10 @@ pub(super) async fn note_namesakes(client: &Client, created: &BTreeSet<String>) 
     if created.is_empty() {
         return;
     }
-    let Ok(look) = client.look(TIMEOUT).await else {
+    let Ok(view) = client.cluster_view(TIMEOUT).await else {
         return;
     };
-    let all = Restorable::all(&look.info);
+    let all = Restorable::all(&view.info);
     for deleted in all.iter().filter(|it| created.contains(&it.name)) {
         eprintln!("note: {}", way_past_namesake(deleted));
     }

@@ -230,10 +230,10 @@ impl List {
     async fn run(self) -> Result<(), CliError> {
         let client = self.remote.connect().await?;
         let (topics, deletions) = (client.list_topics().await?, deletions::all(&client).await);
-        let look = client.look(cluster::REQUEST_TIMEOUT).await;
+        let view = client.cluster_view(cluster::REQUEST_TIMEOUT).await;
         // Listing needs no right on the cluster, so it goes on without sizes.
-        let sizes = look.as_ref().map(sizes).unwrap_or_default();
-        look.iter().for_each(restorable::note_all);
+        let sizes = view.as_ref().map(sizes).unwrap_or_default();
+        view.iter().for_each(restorable::note_all);
         if self.remote.json {
             let topic = |topic: &TopicListed| {
                 json!({
@@ -270,16 +270,16 @@ impl List {
 }
 
 /// The size of one copy of each topic whose leaders have all reported.
-fn sizes(look: &ClusterView) -> BTreeMap<TopicId, u64> {
+fn sizes(view: &ClusterView) -> BTreeMap<TopicId, u64> {
     let mut sums: BTreeMap<TopicId, Option<u64>> = BTreeMap::new();
-    for standing in &look.info.partitions {
-        let sum = sums.entry(standing.partition.topic).or_insert(Some(0));
+    for status in &view.info.partitions {
+        let sum = sums.entry(status.partition.topic).or_insert(Some(0));
         *sum = sum
-            .zip(leader_report(look, standing))
+            .zip(leader_report(view, status))
             .map(|(bytes, leader)| bytes + leader.bytes);
     }
     sums.into_iter()
-        .filter_map(|(topic, local)| Some((topic, with_bucket(look, topic, local?))))
+        .filter_map(|(topic, local)| Some((topic, with_bucket(view, topic, local?))))
         .collect()
 }
 
@@ -304,28 +304,28 @@ impl Describe {
         let sources = Endpoint::any(&client).await?.describe(&resources, None).await;
         let mut sources = sources.unwrap_or_default().into_iter();
         // A topic description lacks offline brokers and reassignments.
-        let look = cluster::look_if_allowed(&client).await?;
-        let sizes = look.as_ref().map(sizes).unwrap_or_default();
+        let view = cluster::view_if_allowed(&client).await?;
+        let sizes = view.as_ref().map(sizes).unwrap_or_default();
         let mut described = Vec::with_capacity(topics.len());
         for mut topic in topics {
             let sources = sources.next().unwrap_or_default();
             apply_journal_limit(&mut topic, &sources);
             let count = topic.partitions.len() as u32;
             let partitions: Vec<Named> = damage::partitions(&topic.name, topic.id, count).collect();
-            let (found, standings) = match &look {
-                Some(look) => (
+            let (found, statuses) = match &view {
+                Some(view) => (
                     damage::inspect(&client, Inspection::Tell, 0, &partitions).await?,
-                    standings(look, &topic),
+                    statuses(view, &topic),
                 ),
                 None => Default::default(),
             };
             described.push(Described {
                 bytes: sizes.get(&topic.id).copied(),
-                tier: TierSums::of(look.as_ref(), topic.id, &topic.settings),
+                tier: TierSums::of(view.as_ref(), topic.id, &topic.settings),
                 topic,
                 found,
-                standings,
-                live: look.as_ref().map(|it| it.live.clone()).unwrap_or_default(),
+                statuses,
+                live: view.as_ref().map(|it| it.live.clone()).unwrap_or_default(),
                 sources,
             });
         }
@@ -398,7 +398,7 @@ struct Described {
     topic: TopicDescription,
     found: Vec<(Named, Inspected)>,
     /// The state of its partitions, by index.
-    standings: BTreeMap<u32, PartitionStatus>,
+    statuses: BTreeMap<u32, PartitionStatus>,
     live: BTreeSet<NodeId>,
     sources: Vec<SettingDescribed>,
 }
@@ -410,10 +410,10 @@ impl Described {
     }
 }
 
-fn standings(look: &ClusterView, topic: &TopicDescription) -> BTreeMap<u32, PartitionStatus> {
-    let all = look.info.partitions.iter();
-    let own = all.filter(|standing| standing.partition.topic == topic.id);
-    own.map(|standing| (standing.partition.index, standing.clone()))
+fn statuses(view: &ClusterView, topic: &TopicDescription) -> BTreeMap<u32, PartitionStatus> {
+    let all = view.info.partitions.iter();
+    let own = all.filter(|status| status.partition.topic == topic.id);
+    own.map(|status| (status.partition.index, status.clone()))
         .collect()
 }
 
@@ -434,7 +434,7 @@ fn topic_object(described: &Described) -> Value {
     let Described {
         topic,
         found,
-        standings,
+        statuses,
         ..
     } = described;
     let settings: serde_json::Map<String, Value> = topic
@@ -456,14 +456,14 @@ fn topic_object(described: &Described) -> Value {
         "partitions": topic
             .partitions
             .iter()
-            .map(|partition| partition_object(partition, standings.get(&partition.index)))
+            .map(|partition| partition_object(partition, statuses.get(&partition.index)))
             .collect::<Vec<_>>(),
         "damage": damage::objects(found),
         "tier": described.tier,
     })
 }
 
-fn partition_object(partition: &PartitionInfo, standing: Option<&PartitionStatus>) -> Value {
+fn partition_object(partition: &PartitionInfo, status: Option<&PartitionStatus>) -> Value {
     json!({
         "partition": partition.index,
         "error": partition.error.map(WireError::name),
@@ -473,9 +473,9 @@ fn partition_object(partition: &PartitionInfo, standing: Option<&PartitionStatus
         "shard": partition.shard.0,
         "replicas": ids(&partition.replicas),
         "isr": ids(&partition.isr),
-        "unclean": standing.map(|standing| standing.unclean),
-        "adding": standing.map(|standing| ids(&standing.adding)),
-        "removing": standing.map(|standing| ids(&standing.removing)),
+        "unclean": status.map(|status| status.unclean),
+        "adding": status.map(|status| ids(&status.adding)),
+        "removing": status.map(|status| ids(&status.removing)),
     })
 }
 
@@ -483,7 +483,7 @@ fn print_topic(described: &Described) -> Result<(), CliError> {
     let Described {
         topic,
         found,
-        standings,
+        statuses,
         ..
     } = described;
     line(&format!(
@@ -520,8 +520,8 @@ fn print_topic(described: &Described) -> Result<(), CliError> {
             partition.shard.to_string(),
             joined(&partition.replicas),
             joined(&partition.isr),
-            match standings.get(&partition.index) {
-                Some(standing) => state(standing, &described.live).to_string(),
+            match statuses.get(&partition.index) {
+                Some(status) => state(status, &described.live).to_string(),
                 None => partition.error.map_or("ok", WireError::name).to_owned(),
             },
         ]);

@@ -84,7 +84,7 @@ impl Trim {
     async fn grace_note(&self, client: &Client, topic: &TopicDescription) -> Option<String> {
         let is_shown = !self.remote.json && (!self.execute || self.confirmation.is_needed(false));
         (is_shown && has_flag(topic, tier::ENABLE)).then_some(())?;
-        let view = super::cluster::look_if_allowed(client).await.ok()??;
+        let view = super::cluster::view_if_allowed(client).await.ok()??;
         let sums = TierSums::of(Some(&view), topic.id, &topic.settings)?;
         let mut note = grace_note(sums.grace_ms?);
         let is_stuck = has_flag(topic, tier::COPY_DISABLE) || sums.failing_partitions > Some(0);

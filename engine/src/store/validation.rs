@@ -16,7 +16,7 @@ use std::task::{Poll, ready};
 use thiserror::Error;
 
 use crate::formats::batch::recompress::{Recompressor, Target};
-use crate::formats::batch::scheduler::{Budget, Scan, Scheduler, Turn};
+use crate::formats::batch::scheduler::{Scan, Scheduler, Turn, WorkBytes};
 use crate::formats::batch::stream::RecordStream;
 use crate::formats::batch::{self, BatchError, BatchHeader, TimeRange, TimestampType};
 use crate::io::buf::BufSlice;
@@ -427,7 +427,7 @@ impl Validation {
         }
     }
 
-    fn scan(&mut self, budget: &mut Budget) -> Poll<Result<(), Rejection>> {
+    fn scan(&mut self, budget: &mut WorkBytes) -> Poll<Result<(), Rejection>> {
         let stream = match &mut self.stream {
             Some(stream) => stream,
             none => none.insert(Box::new(RecordStream::new(
@@ -459,7 +459,7 @@ impl Validation {
         Poll::Ready(Ok(()))
     }
 
-    fn recompress(&mut self, target: Target, budget: &mut Budget) -> Poll<Result<(), Rejection>> {
+    fn recompress(&mut self, target: Target, budget: &mut WorkBytes) -> Poll<Result<(), Rejection>> {
         let recompressor = match &mut self.recompressor {
             Some(recompressor) => recompressor,
             none => {
@@ -499,7 +499,7 @@ impl Scan for Validation {
         self.found.header.size
     }
 
-    fn advance(&mut self, budget: &mut Budget) -> Poll<Self::Output> {
+    fn advance(&mut self, budget: &mut WorkBytes) -> Poll<Self::Output> {
         if self.found.are_final(&self.rules) {
             // Appending copies the batch, so a backlog is released in slices too.
             budget.spend(self.found.header.size);

@@ -463,7 +463,7 @@ fn earliest(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
 mod tests {
     use ringfence_protocol::error::WireError;
 
-    use super::super::receipt::Budget;
+    use super::super::receipt::BatchMemory;
     use super::*;
 
     type Fate = Result<Option<Offset>, ClientError>;
@@ -471,7 +471,7 @@ mod tests {
     /// A lane driven by the test, with one record per batch.
     struct Rig {
         lane: Lane,
-        budget: Rc<Budget>,
+        budget: Rc<BatchMemory>,
         receipts: Vec<Rc<Receipt>>,
         now: Instant,
     }
@@ -489,7 +489,7 @@ mod tests {
             };
             let mut rig = Rig {
                 lane: Lane::new(config, Some(Identity { id: 1, epoch: 0 })),
-                budget: Rc::new(Budget::new(1 << 20)),
+                budget: Rc::new(BatchMemory::new(1 << 20)),
                 receipts: Vec::new(),
                 now: Instant::now(),
             };

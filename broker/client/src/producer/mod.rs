@@ -21,7 +21,7 @@ pub use self::receipt::Totals;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{Acks, CurrentLeader, ProduceBatch, ProduceRequest, Request, Response};
 
-use self::receipt::{Budget, Receipt};
+use self::receipt::{BatchMemory, Receipt};
 use super::{Bytes, Client, ClientError};
 use crate::executor::spawn_local;
 
@@ -145,7 +145,7 @@ pub struct Producer {
 struct Shared {
     client: Client,
     config: ProducerConfig,
-    budget: Rc<Budget>,
+    budget: Rc<BatchMemory>,
     closed: Cell<bool>,
 }
 
@@ -176,7 +176,7 @@ impl Producer {
         Ok(Producer {
             shared: Rc::new(Shared {
                 client: client.clone(),
-                budget: Rc::new(Budget::new(config.buffer_bytes)),
+                budget: Rc::new(BatchMemory::new(config.buffer_bytes)),
                 config,
                 closed: Cell::new(false),
             }),

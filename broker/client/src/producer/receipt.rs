@@ -11,7 +11,7 @@ use crate::ClientError;
 
 /// The memory budget for all batches of a producer.
 #[derive(Debug)]
-pub(super) struct Budget {
+pub(super) struct BatchMemory {
     limit: usize,
     used: Cell<usize>,
     unsettled: Cell<usize>,
@@ -34,9 +34,9 @@ pub struct Totals {
     pub first_error: Option<ClientError>,
 }
 
-impl Budget {
-    pub(super) fn new(limit: usize) -> Budget {
-        Budget {
+impl BatchMemory {
+    pub(super) fn new(limit: usize) -> BatchMemory {
+        BatchMemory {
             limit,
             used: Cell::new(0),
             unsettled: Cell::new(0),
@@ -64,7 +64,7 @@ impl Budget {
         self.wait_until(|budget| budget.unsettled.get() == 0).await;
     }
 
-    async fn wait_until(&self, enough: impl Fn(&Budget) -> bool) {
+    async fn wait_until(&self, enough: impl Fn(&BatchMemory) -> bool) {
         loop {
             let changed = self.changed.notified();
             if enough(self) {
@@ -78,7 +78,7 @@ impl Budget {
 /// The result of one batch.
 #[derive(Debug)]
 pub(super) struct Receipt {
-    budget: Rc<Budget>,
+    budget: Rc<BatchMemory>,
     bytes: Cell<usize>,
     records: Cell<u32>,
     result: RefCell<Option<Result<Option<Offset>, ClientError>>>,
@@ -87,7 +87,7 @@ pub(super) struct Receipt {
 }
 
 impl Receipt {
-    pub(super) fn new(budget: &Rc<Budget>) -> Rc<Receipt> {
+    pub(super) fn new(budget: &Rc<BatchMemory>) -> Rc<Receipt> {
         budget.unsettled.set(budget.unsettled.get() + 1);
         Rc::new(Receipt {
             budget: Rc::clone(budget),

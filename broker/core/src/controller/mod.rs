@@ -157,7 +157,7 @@ pub enum Event {
         fresh: TopicId,
     },
     /// The connection of a broker's session closed.
-    Hung { node: NodeId, generation: u64 },
+    Disconnected { node: NodeId, generation: u64 },
     /// The result of [`Effect::Probe`]: the port of this broker incarnation refuses connections.
     Refused { node: NodeId, generation: u64 },
     /// The store has lost writes of this term: it was restored from a backup. The driver checks `LAST_WRITE`
@@ -550,7 +550,7 @@ impl Controller {
             Event::Listed(listing) => self.registrar.on_listing(*listing),
             Event::Configured(node) => self.configure(&node),
             Event::Request { call, request, fresh } => self.on_request(now, call, *request, fresh, out),
-            Event::Hung { node, generation } => self.probe(node, generation, out),
+            Event::Disconnected { node, generation } => self.probe(node, generation, out),
             Event::Refused { node, generation } => self.mark_dead(node, generation),
             Event::Restored if Canary::BackupUnnoticed.is_on() => {}
             Event::Restored => self.on_restored(out),

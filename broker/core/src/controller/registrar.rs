@@ -11,7 +11,7 @@ use crate::metadata::records::encode;
 use crate::metadata::{Commit, MetadataError, Transaction, Version, Versioned};
 use crate::security::broker_settings::settings_key;
 use crate::security::registry::wire::{Page, Position, Proposal, Report, Start};
-use crate::security::registry::{Batch, Budget, Edit, Listing, Registry, Serial, Writer};
+use crate::security::registry::{Batch, Edit, Listing, PageLimit, Registry, Serial, Writer};
 use crate::security::state::{DRAINED, DrainedRecord, PREFIX};
 use crate::settings::live::StoredSettings;
 use crate::{BufSlice, Canary, MonoTime, NodeId, WireError};
@@ -248,7 +248,7 @@ impl Registrar {
         self.settle_queue(now, out);
         let write = match self.queue.front() {
             Some(Queued { proposal, .. }) => {
-                let edits = Budget::TRANSACTION.first_of(&proposal.edits);
+                let edits = PageLimit::TRANSACTION.first_of(&proposal.edits);
                 InFlight {
                     batch: self.registry.edit(edits, serial),
                     edits: edits.len(),
@@ -429,7 +429,7 @@ impl Registrar {
             is_last: true,
             batch: self.registry.batch(),
         };
-        let mut budget = Budget::MESSAGE;
+        let mut budget = PageLimit::MESSAGE;
         for (sequence, key) in self.index.since(after) {
             let entry = self.registry.get(&key);
             if !budget.take(key.len() + entry.bytes()) {

@@ -16,7 +16,7 @@ use super::sessions::{Policies, Session};
 use super::{Context, NATIVE_LISTENER};
 use crate::frontend::traffic::Account;
 use crate::listener::{self, Removed};
-use crate::mailbox::{Handover, Message};
+use crate::mailbox::{ConnectionTransfer, Message};
 use crate::replica::leader::FollowerIdentity as Replica;
 use crate::security::Caller;
 use crate::settings::Limits;
@@ -231,19 +231,19 @@ impl Connections {
                 correlation,
             } = *departure;
             self.stats.handovers.add(1);
-            let handover = Handover {
+            let handover = ConnectionTransfer {
                 socket,
                 peer: left.peer,
                 hello,
                 correlation,
                 rest: left.rest,
             };
-            cx.out.send(to, Message::Handover(Box::new(handover)));
+            cx.out.send(to, Message::ConnectionTransfer(Box::new(handover)));
         }
     }
 
-    pub(super) fn adopt(&mut self, handover: Handover) -> NetOp {
-        let Handover {
+    pub(super) fn adopt(&mut self, handover: ConnectionTransfer) -> NetOp {
+        let ConnectionTransfer {
             socket,
             peer,
             hello,

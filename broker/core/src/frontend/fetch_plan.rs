@@ -180,21 +180,14 @@ impl FetchPlan {
         let mut work = RoundWork::new();
         for (owner, (budget, parts)) in &mut round {
             let (max_bytes, parts) = (least.max(*budget), std::mem::take(parts));
-            let kind = match self.limits.is_committed || self.nearby.is_some() {
-                true => WorkKind::FetchAs {
-                    reader: crate::work::Reader {
-                        is_committed: self.limits.is_committed,
-                        nearby: self.nearby.clone(),
-                    },
-                    min_bytes,
-                    max_bytes,
-                    parts,
+            let kind = WorkKind::Fetch {
+                reader: crate::work::Reader {
+                    is_committed: self.limits.is_committed,
+                    nearby: self.nearby.clone(),
                 },
-                false => WorkKind::Fetch {
-                    min_bytes,
-                    max_bytes,
-                    parts,
-                },
+                min_bytes,
+                max_bytes,
+                parts,
             };
             work.push((*owner, kind));
         }

@@ -50,7 +50,7 @@ use crate::limits::budget::Budgets;
 use crate::listener::call::{CallRef, Seq};
 use crate::listener::{ConnectionQuota, Incoming, Removed};
 use crate::mailbox::step::Outbox;
-use crate::mailbox::{Handover, LoginCall, Message, SecurityEvent};
+use crate::mailbox::{ConnectionTransfer, LoginCall, Message, SecurityEvent};
 use crate::metadata_cache::MetadataCache;
 use crate::replica::leader::FollowerIdentity as Replica;
 use crate::security::{Access, Authorizer, LogBudget, SecurityState};
@@ -482,7 +482,7 @@ impl Frontend {
         self.listener.answer(cx.now, conn, seq, frame, &mut cx.out.net);
     }
 
-    pub(crate) fn adopt(&mut self, handover: Handover, out: &mut Outbox) {
+    pub(crate) fn adopt(&mut self, handover: ConnectionTransfer, out: &mut Outbox) {
         out.net.push(self.connections.adopt(handover));
     }
 

@@ -271,13 +271,9 @@ impl Router {
                 cx,
                 key,
                 numbered(items),
-                Scatter::new(
-                    WorkResult::ListOffsets,
-                    match isolation {
-                        Isolation::Committed => WorkKind::CommittedOffsets,
-                        _ => WorkKind::ListOffsets,
-                    },
-                ),
+                Scatter::new(WorkResult::ListOffsets, |lookups| {
+                    WorkKind::ListOffsets(isolation, lookups)
+                }),
             ),
             Operation::Inspect(request) => self.inspect(cx, key, request),
             Operation::Repair(items) => self.scatter(
@@ -347,19 +343,16 @@ impl Router {
         let is_untimed = acks == Acks::None || (acks == Acks::Leader && timeout_ms == 0);
         let deadline = self.deadline(cx, if is_untimed { u32::MAX } else { timeout_ms });
         let (is_owner, metadata) = (self.id.0 < self.shards, cx.metadata);
-        let scatter = Scatter::new(WorkResult::Produce, |batches| match writer.clone() {
-            Writer::Client if is_owner => WorkKind::Produce { acks, batches },
-            writer => WorkKind::ProduceAs {
-                // An owner has no time to spare for another.
-                inspections: if is_owner || matches!(writer, Writer::Mirror) {
-                    Inspections::default()
-                } else {
-                    inspect(&batches, metadata)
-                },
-                writer,
-                acks,
-                batches,
+        let scatter = Scatter::new(WorkResult::Produce, |batches: Vec<_>| WorkKind::Produce {
+            // An owner has no time to spare for another.
+            inspections: if is_owner || matches!(writer, Writer::Mirror) {
+                Inspections::default()
+            } else {
+                inspect(&batches, metadata)
             },
+            writer: writer.clone(),
+            acks,
+            batches,
         });
         self.scatter(cx, key, batches, scatter.until(deadline));
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::sliced::Budget;
+use super::sliced::StepBudget;
 use crate::{PartitionId, TopicId};
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl Assignor {
         members: usize,
         topics: &Subscriptions,
         previous: Vec<(PartitionId, usize)>,
-        budget: &Budget,
+        budget: &StepBudget,
     ) -> Owners {
         match self {
             Assignor::Uniform => uniform(members, topics, previous, budget).await,
@@ -55,7 +55,7 @@ fn partitions(topic: TopicId, count: u32) -> impl Iterator<Item = PartitionId> {
     (0..count).map(move |index| PartitionId { topic, index })
 }
 
-async fn range(topics: &Subscriptions, budget: &Budget) -> Owners {
+async fn range(topics: &Subscriptions, budget: &StepBudget) -> Owners {
     let mut owners = Owners::new();
     for (id, topic) in topics {
         let (count, members) = (topic.partitions as usize, topic.subscribers.len());
@@ -74,7 +74,7 @@ async fn uniform(
     members: usize,
     topics: &Subscriptions,
     previous: Vec<(PartitionId, usize)>,
-    budget: &Budget,
+    budget: &StepBudget,
 ) -> Owners {
     let mut owners = Owners::new();
     for (at, member) in previous {
@@ -100,7 +100,7 @@ async fn balance(
     owners: &mut Owners,
     loads: &mut [usize],
     keep: usize,
-    budget: &Budget,
+    budget: &StepBudget,
 ) -> bool {
     let mut has_moved = false;
     for (id, topic) in topics {
@@ -144,7 +144,7 @@ mod tests {
 
     /// Runs an assignor in slices of three steps.
     fn assign(assignor: Assignor, members: usize, topics: Subscriptions, previous: &Owners) -> Owners {
-        let (budget, previous) = (Budget::default(), previous.clone().into_iter().collect());
+        let (budget, previous) = (StepBudget::default(), previous.clone().into_iter().collect());
         let own = budget.clone();
         let mut work = Sliced::new(async move { assignor.assign(members, &topics, previous, &own).await });
         loop {

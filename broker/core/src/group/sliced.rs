@@ -1,6 +1,6 @@
 //! Runs a long computation in slices, between which the shard serves other requests.
 //!
-//! The computation is an `async` block that awaits nothing but its [`Budget`], so it needs no executor.
+//! The computation is an `async` block that awaits nothing but its [`StepBudget`], so it needs no executor.
 
 use std::cell::Cell;
 use std::fmt;
@@ -11,9 +11,9 @@ use std::task::{Context, Poll, Waker};
 
 /// The steps that are left in the current slice. A step is about one operation on a map.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Budget(Rc<Cell<usize>>);
+pub(super) struct StepBudget(Rc<Cell<usize>>);
 
-impl Budget {
+impl StepBudget {
     pub(super) fn refill(&self, steps: usize) {
         self.0.set(steps);
     }

@@ -43,7 +43,7 @@ pub enum Peer {
 #[derive(Debug)]
 pub enum Message {
     /// A connection changes shards.
-    Handover(Box<Handover>),
+    ConnectionTransfer(Box<ConnectionTransfer>),
     /// Home to owner: a part of a request.
     Work(Box<Work>),
     /// Home to owner: stop waiting and respond with what is available.
@@ -119,7 +119,7 @@ pub struct TrafficSurvey {
 
 /// A connection that is moving to the shard named in its Hello request.
 #[derive(Debug)]
-pub struct Handover {
+pub struct ConnectionTransfer {
     /// The descriptor; closed when dropped.
     pub socket: Socket,
     /// The peer's address.

@@ -20,7 +20,7 @@ impl Shard {
 
     pub(super) fn on_message(&mut self, now: Now, from: Peer, message: Message, out: &mut Outbox) {
         match message {
-            Message::Handover(handover) => self.frontend.adopt(*handover, out),
+            Message::ConnectionTransfer(handover) => self.frontend.adopt(*handover, out),
             Message::Work(work) => self.begin_work(now, *work, out),
             Message::CompleteNow(call) => self.complete_fetch_now(now, call, out),
             Message::WorkDone(done) => {

@@ -122,11 +122,11 @@ impl Parking {
                 .is_some_and(|state| self.must_wait(outlook, state, *need))
         };
         match kind {
-            WorkKind::Fetch { parts, .. } | WorkKind::FetchAs { parts, .. } => parts
+            WorkKind::Fetch { parts, .. } => parts
                 .iter()
                 .map(|(_, it)| (it.partition, Need::Read(it.epoch)))
                 .find(waits),
-            WorkKind::ListOffsets(parts) | WorkKind::CommittedOffsets(parts) => parts
+            WorkKind::ListOffsets(_, parts) => parts
                 .iter()
                 .map(|(_, it)| (it.partition, Need::Offsets(it.current)))
                 .find(waits),

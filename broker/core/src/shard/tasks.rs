@@ -44,11 +44,7 @@ impl Shard {
     fn run_work(&mut self, now: Now, work: Work, out: &mut Outbox) {
         let Work { call, deadline, kind } = work;
         match kind {
-            WorkKind::Produce { acks, batches } => {
-                let task = ProduceTask::new(call, deadline, Writer::Client, acks);
-                self.begin_produce(now, task, batches, Inspections::default(), out);
-            }
-            WorkKind::ProduceAs {
+            WorkKind::Produce {
                 writer,
                 inspections,
                 acks,
@@ -62,7 +58,7 @@ impl Shard {
                     out,
                 );
             }
-            WorkKind::FetchAs {
+            WorkKind::Fetch {
                 reader,
                 min_bytes,
                 max_bytes,
@@ -71,25 +67,14 @@ impl Shard {
                 let task = FetchTask::new(call, deadline, min_bytes, max_bytes);
                 self.begin_fetch(now, task.with_reader(reader), parts, out);
             }
-            WorkKind::CommittedOffsets(lookups) => {
-                self.begin_lookup(now, call, Isolation::Committed, lookups, out);
-            }
-            WorkKind::Fetch {
-                min_bytes,
-                max_bytes,
-                parts,
-            } => {
-                let task = FetchTask::new(call, deadline, min_bytes, max_bytes);
-                self.begin_fetch(now, task, parts, out);
-            }
             WorkKind::RepairRead(index, part) => {
                 self.with_repairs(now, out, |it, cx| it.serve_repair_read(cx, call, (index, &part)));
             }
             WorkKind::EpochEnd(lookups) => {
                 self.look_up_epoch_ends(now, call, lookups, Vec::new(), out);
             }
-            WorkKind::ListOffsets(lookups) => {
-                self.begin_lookup(now, call, Isolation::Uncommitted, lookups, out);
+            WorkKind::ListOffsets(isolation, lookups) => {
+                self.begin_lookup(now, call, isolation, lookups, out);
             }
             WorkKind::Inspect {
                 inspection,

@@ -203,7 +203,7 @@ pub(super) type Version = (u64, u64);
 
 /// What a broker may do under a claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum Permission {
     Holds,
     /// It may change the bucket, and writes this version first.
     Renews {
@@ -294,12 +294,12 @@ impl Claimant {
     }
 
     /// `held` is from before the claim was looked for. `has_majority` tells whether most of the cluster's brokers are live.
-    pub(super) fn standing(
+    pub(super) fn permission(
         &self,
         found: Option<&(u64, Claim)>,
         held: Option<Version>,
         has_majority: &dyn Fn() -> bool,
-    ) -> Standing {
+    ) -> Permission {
         let Some((number, claim)) = found else {
             let first = Claim {
                 id: self.incarnation(),
@@ -310,18 +310,18 @@ impl Claimant {
         let (holder, term) = (claim.brokers.get(&self.node), self.progress().term);
         if claim.is_held_by(self.node, self.incarnation()) {
             return match holder.is_some_and(|it| it.site.as_ref() == Some(&self.site)) && term <= claim.term {
-                true => Standing::Holds,
+                true => Permission::Holds,
                 false => self.renew(claim.clone(), true),
             };
         }
         let continues = holder.is_some_and(|it| self.continues(it, has_majority));
         if !continues && !claim.is_home(self.node, &self.site, term) && !Canary::CopySharesBucket.is_on() {
-            return Standing::Displaced(None);
+            return Permission::Displaced(None);
         }
         let was_displaced = holder
             .is_some_and(|it| it.displaced.and_then(|it| self.position(it)) > self.position(it.incarnation));
         match was_displaced || held.is_some_and(|(id, own)| id == claim.id && own < *number) {
-            true => Standing::Displaced(self.note_displacement(claim)),
+            true => Permission::Displaced(self.note_displacement(claim)),
             false => self.renew(claim.clone(), continues),
         }
     }
@@ -347,12 +347,12 @@ impl Claimant {
         }
     }
 
-    fn renew(&self, mut next: Claim, is_restart: bool) -> Standing {
+    fn renew(&self, mut next: Claim, is_restart: bool) -> Permission {
         let holder = next.brokers.entry(self.node).or_default();
         (holder.incarnation, holder.directory) = (self.incarnation(), self.directory.fingerprint);
         holder.site = Some(self.site.clone());
         (next.term, next.former) = (self.progress().term, Vec::new());
-        Standing::Renews { next, is_restart }
+        Permission::Renews { next, is_restart }
     }
 
     fn note_displacement(&self, claim: &Claim) -> Option<Claim> {
@@ -412,8 +412,8 @@ mod tests {
             has_majority: true,
             term: 1,
         };
-        match claimant(&start).standing(None, None, &|| true) {
-            Standing::Renews { next, .. } => (start, next),
+        match claimant(&start).permission(None, None, &|| true) {
+            Permission::Renews { next, .. } => (start, next),
             other => panic!("the first broker is {other:?}"),
         }
     }
@@ -422,24 +422,24 @@ mod tests {
         let (mut start, claim) = first_start(etcd);
         (start.incarnations, start.term) = (vec![1, 2], 2);
         change(&mut start);
-        let standing = claimant(&start).standing(Some(&(1, claim)), None, &|| start.has_majority);
-        matches!(standing, Standing::Renews { .. })
+        let permission = claimant(&start).permission(Some(&(1, claim)), None, &|| start.has_majority);
+        matches!(permission, Permission::Renews { .. })
     }
 
     #[test]
     fn a_holder_records_a_later_term_once() {
         let (mut start, claim) = first_start(etcd(&["a"]));
-        let standing = |start: &Start, claim: &Claim| {
-            claimant(start).standing(Some(&(1, claim.clone())), None, &|| true)
+        let permission = |start: &Start, claim: &Claim| {
+            claimant(start).permission(Some(&(1, claim.clone())), None, &|| true)
         };
-        assert_eq!(standing(&start, &claim), Standing::Holds);
+        assert_eq!(permission(&start, &claim), Permission::Holds);
         start.term = 2;
-        let Standing::Renews { next, .. } = standing(&start, &claim) else {
+        let Permission::Renews { next, .. } = permission(&start, &claim) else {
             panic!("the claim keeps the earlier term");
         };
         for term in [1, 2] {
             start.term = term;
-            assert_eq!(standing(&start, &next), Standing::Holds);
+            assert_eq!(permission(&start, &next), Permission::Holds);
         }
     }
 

@@ -9,7 +9,7 @@ use std::mem::replace;
 use std::sync::Arc;
 
 use super::bucket::{ClusterPrefix, LISTING_KEYS, Op, Reply, TierError};
-use super::claim::{Claim, Claimant, Standing, Version};
+use super::claim::{Claim, Claimant, Permission, Version};
 use super::context::{Backoff, Env};
 use super::register::{self, Progress, Register};
 use crate::limits::tuning::TierTuning;
@@ -337,13 +337,13 @@ impl Identity {
             self.to_create = None;
             return Err(TierError::Unclaimed);
         }
-        let standing = self
+        let permission = self
             .claimant
-            .standing(self.claim.as_ref(), self.held, &|| has_majority(env));
-        if standing == Standing::Displaced(None) && self.awaits_term(env.now, tuning) {
+            .permission(self.claim.as_ref(), self.held, &|| has_majority(env));
+        if permission == Permission::Displaced(None) && self.awaits_term(env.now, tuning) {
             return Ok(None);
         }
-        if let Standing::Displaced(note) = standing {
+        if let Permission::Displaced(note) = permission {
             return self.on_displaced(env, tuning, note);
         }
         (self.displaced_by, self.doubt_until) = (None, None);
@@ -358,7 +358,7 @@ impl Identity {
             None => self.backoff = Backoff::default(),
         }
         self.conclude(env, tuning, None);
-        Ok(self.plan_write(env, standing, lacks_mark))
+        Ok(self.plan_write(env, permission, lacks_mark))
     }
 
     /// The holders record a new controller's term a moment after a new member has it. Until then, that gets no verdict.
@@ -390,15 +390,15 @@ impl Identity {
             .map(|it| self.write_claim(env, it, false)))
     }
 
-    fn plan_write(&mut self, env: &Env<'_>, standing: Standing, lacks_mark: bool) -> Option<(Step, Op)> {
-        if let (Standing::Holds, Some((number, claim))) = (&standing, &self.claim)
+    fn plan_write(&mut self, env: &Env<'_>, permission: Permission, lacks_mark: bool) -> Option<(Step, Op)> {
+        if let (Permission::Holds, Some((number, claim))) = (&permission, &self.claim)
             && self.is_first_shard
         {
             self.claimant.on_held(claim, *number);
             self.claimant.on_renewal_ended(env.now.instant());
         }
-        let is_due =
-            self.to_create.is_some() || (self.is_first_shard && (lacks_mark || standing != Standing::Holds));
+        let is_due = self.to_create.is_some()
+            || (self.is_first_shard && (lacks_mark || permission != Permission::Holds));
         if !is_due {
             self.write_backoff = Backoff::default();
             return None;
@@ -407,8 +407,8 @@ impl Identity {
             self.due = self.due.min(self.write_backoff.until());
             return None;
         }
-        Some(match standing {
-            Standing::Renews { next, is_restart } => self.write_claim(env, next, is_restart),
+        Some(match permission {
+            Permission::Renews { next, is_restart } => self.write_claim(env, next, is_restart),
             _ => mark(prefix(env).broker(env.metadata.node().node)),
         })
     }

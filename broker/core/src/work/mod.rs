@@ -13,9 +13,9 @@ use ringfence_engine::formats::batch::BatchHeader;
 use ringfence_engine::formats::transactions::{EndedTransaction, Participant};
 use ringfence_engine::store::validation::InvalidRecord;
 use ringfence_protocol::native::{
-    Acks, EpochEnd, EpochLookup, FetchPartition, FetchedPartition, Inspected, Inspection, OffsetFound,
-    OffsetLookup, PartitionProducers, ProduceBatch, ProducedPartition, RecordDeletion, RecordsDeleted,
-    RepairCommand, Repaired,
+    Acks, EpochEnd, EpochLookup, FetchPartition, FetchedPartition, Inspected, Inspection, Isolation,
+    OffsetFound, OffsetLookup, PartitionProducers, ProduceBatch, ProducedPartition, RecordDeletion,
+    RecordsDeleted, RepairCommand, Repaired,
 };
 
 use crate::listener::call::CallRef;
@@ -38,29 +38,16 @@ pub struct Work {
 /// Kinds of work.
 #[derive(Debug)]
 pub(crate) enum WorkKind {
-    /// Append batches.
+    /// Append batches, which a connection shard may have inspected.
     Produce {
-        acks: Acks,
-        batches: Vec<(u32, ProduceBatch<BufSlice>)>,
-    },
-    /// Append batches that only this writer may append, or that a connection shard has inspected.
-    ProduceAs {
         writer: Writer,
         inspections: Inspections,
         acks: Acks,
         batches: Vec<(u32, ProduceBatch<BufSlice>)>,
     },
-    /// Like `Fetch`, for a consumer with an isolation level or a rack.
-    FetchAs {
-        reader: Reader,
-        min_bytes: usize,
-        max_bytes: usize,
-        parts: Vec<(u32, FetchPartition)>,
-    },
-    /// Like `ListOffsets`, up to the last stable offset.
-    CommittedOffsets(Vec<(u32, OffsetLookup)>),
     /// Read ranges. `min_bytes` counts the bytes of this work's partitions.
     Fetch {
+        reader: Reader,
         min_bytes: usize,
         max_bytes: usize,
         parts: Vec<(u32, FetchPartition)>,
@@ -71,7 +58,7 @@ pub(crate) enum WorkKind {
     /// Look up the end offsets of leader epochs.
     EpochEnd(Vec<(u32, EpochLookup)>),
     /// Look up offsets by timestamp.
-    ListOffsets(Vec<(u32, OffsetLookup)>),
+    ListOffsets(Isolation, Vec<(u32, OffsetLookup)>),
     /// Report the damage of partitions. Only scrubs that began at `since_ms` or later count.
     Inspect {
         inspection: Inspection,
@@ -84,6 +71,19 @@ pub(crate) enum WorkKind {
     DeleteRecords(Vec<(u32, RecordDeletion)>),
     /// Describe the producers of partitions.
     Producers(Vec<(u32, PartitionId)>),
+}
+
+#[cfg(test)]
+impl WorkKind {
+    /// That of a client whose connection is on an owner.
+    pub(crate) fn produce(acks: Acks, batches: Vec<(u32, ProduceBatch<BufSlice>)>) -> WorkKind {
+        WorkKind::Produce {
+            writer: Writer::Client,
+            inspections: Inspections::default(),
+            acks,
+            batches,
+        }
+    }
 }
 
 /// One for each batch, or none at all.

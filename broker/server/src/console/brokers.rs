@@ -17,7 +17,7 @@ pub(super) async fn list(cluster: &Cluster, access: &Access) -> Result<Value, Ap
     let snapshot = cluster.checked_snapshot().await?;
     let (balance, traffic) = tokio::join!(cluster.balance(&snapshot), cluster.traffic(Sort::Bytes));
     let balance = balance.as_deref().ok().and_then(Option::as_ref);
-    let mut nodes = snapshot.look.nodes();
+    let mut nodes = snapshot.view.nodes();
     // Only the controller knows of a stopped broker without replicas.
     nodes.extend(
         balance
@@ -46,7 +46,7 @@ fn balancer(snapshot: &Snapshot, access: &Access, status: &BalanceStatus) -> Val
     // The reason may name any topic.
     let sees_all = || {
         snapshot
-            .look
+            .view
             .info
             .topics
             .iter()
@@ -69,13 +69,13 @@ fn balancer(snapshot: &Snapshot, access: &Access, status: &BalanceStatus) -> Val
 
 fn replica_bytes(snapshot: &Snapshot, node: NodeId) -> u64 {
     let hosted = snapshot
-        .look
+        .view
         .info
         .partitions
         .iter()
         .filter(|status| status.replicas.contains(&node));
     hosted
-        .filter_map(|status| snapshot.look.replica(status.partition, node))
+        .filter_map(|status| snapshot.view.replica(status.partition, node))
         .map(|replica| replica.bytes)
         .sum()
 }
@@ -86,10 +86,10 @@ fn broker(
     registered: Option<&BrokerStatus>,
     disk: Option<&Disk>,
 ) -> Value {
-    let info = &snapshot.look.info;
+    let info = &snapshot.view.info;
     let live = info.brokers.iter().find(|broker| broker.node == node);
     let shards = info.shards.iter().filter(|shard| shard.node == node);
-    let worst = snapshot.look.broker_problems(node).first().copied();
+    let worst = snapshot.view.broker_problems(node).first().copied();
     json!({
         "id": node.0,
         "state": match worst {
@@ -98,16 +98,16 @@ fn broker(
             _ => "up",
         },
         "severity": worst.map_or(Severity::Ok, Severity::of_broker),
-        "problems": snapshot.look.broker_problem_names(node),
+        "problems": snapshot.view.broker_problem_names(node),
         "controller": info.controller == Some(node),
         "address": live.map(|broker| address(&broker.host, broker.port.into())),
         "kafka_address": live.filter(|broker| broker.kafka_port > 0).map(|broker| address(&broker.kafka_host, broker.kafka_port.into())),
         "rack": live.map(|broker| &broker.rack).or(registered.map(|broker| &broker.rack)),
         "mode": registered.and_then(BrokerStatus::mode),
         "replicas": registered.map(|broker| broker.replicas),
-        "replica_bytes": live.filter(|_| !snapshot.look.silent.contains(&node)).map(|_| replica_bytes(snapshot, node)),
+        "replica_bytes": live.filter(|_| !snapshot.view.silent.contains(&node)).map(|_| replica_bytes(snapshot, node)),
         "disk": disk,
-        "shards": shards.map(|standing| shard(snapshot, standing)).collect::<Vec<_>>(),
+        "shards": shards.map(|partition| shard(snapshot, partition)).collect::<Vec<_>>(),
     })
 }
 

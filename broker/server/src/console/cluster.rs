@@ -46,7 +46,7 @@ type Shards = BTreeMap<(NodeId, ShardId), ShardStatus>;
 
 pub(super) struct Snapshot {
     pub(super) client: Client,
-    pub(super) look: ClusterView,
+    pub(super) view: ClusterView,
     pub(super) time_ms: i64,
     taken: Instant,
     names: HashMap<TopicId, String>,
@@ -57,12 +57,12 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    fn new(client: Client, look: ClusterView, earlier: Option<&Snapshot>) -> Snapshot {
+    fn new(client: Client, view: ClusterView, earlier: Option<&Snapshot>) -> Snapshot {
         let earlier = earlier
             .filter(|earlier| earlier.taken.elapsed() < MAX_RATE_INTERVAL)
             .map(|earlier| {
                 let shards = earlier
-                    .look
+                    .view
                     .info
                     .shards
                     .iter()
@@ -70,7 +70,7 @@ impl Snapshot {
                 (shards.collect(), earlier.taken.elapsed().as_secs_f64())
             });
         Snapshot {
-            names: look
+            names: view
                 .info
                 .topics
                 .iter()
@@ -79,7 +79,7 @@ impl Snapshot {
             settings: RefCell::default(),
             stable_offsets: RefCell::default(),
             client,
-            look,
+            view,
             time_ms: now().wall_ms,
             taken: Instant::now(),
             earlier,
@@ -88,14 +88,13 @@ impl Snapshot {
 
     /// All partitions, with their topic names.
     pub(super) fn partitions(&self) -> impl Iterator<Item = (&str, &PartitionStatus)> {
-        let partitions = self.look.info.partitions.iter();
-        partitions
-            .filter_map(|standing| Some((self.names.get(&standing.partition.topic)?.as_str(), standing)))
+        let partitions = self.view.info.partitions.iter();
+        partitions.filter_map(|status| Some((self.names.get(&status.partition.topic)?.as_str(), status)))
     }
 
     /// The shards on which a metric is not zero, and its value.
     pub(super) fn nonzero(&self, name: &str) -> impl Iterator<Item = (&ShardStatus, u64)> {
-        let shards = self.look.info.shards.iter();
+        let shards = self.view.info.shards.iter();
         shards.filter_map(move |shard| Some((shard, metric(shard, name).filter(|value| *value > 0)?)))
     }
 
@@ -134,7 +133,7 @@ impl Snapshot {
     }
 
     pub(super) fn group_client(&self) -> GroupClient {
-        let silent = self.look.silent.iter().map(|node| node.0.cast_signed());
+        let silent = self.view.silent.iter().map(|node| node.0.cast_signed());
         GroupClient::new(self.addresses(), self.client.transport()).without(silent.collect())
     }
 
@@ -146,8 +145,8 @@ impl Snapshot {
     }
 
     fn responsive(&self) -> impl Iterator<Item = &BrokerInfo> {
-        let brokers = self.look.info.brokers.iter();
-        brokers.filter(|broker| !self.look.silent.contains(&broker.node))
+        let brokers = self.view.info.brokers.iter();
+        brokers.filter(|broker| !self.view.silent.contains(&broker.node))
     }
 
     fn addresses(&self) -> Vec<String> {
@@ -160,7 +159,7 @@ impl Snapshot {
         let brokers: Vec<_> = self.responsive().cloned().collect();
         let (traffic, mut errors) = self.client.traffic(&brokers, request, OPTIONAL_TIMEOUT).await?;
         errors.extend(
-            self.look
+            self.view
                 .silent
                 .iter()
                 .map(|node| format!("broker {node} does not respond")),
@@ -241,9 +240,9 @@ impl Cluster {
     pub(super) async fn snapshot(&self) -> Result<Rc<Snapshot>, ApiError> {
         let load = async |earlier: Option<&Snapshot>| {
             let client = self.connect().await?;
-            let look = client.look(REQUEST_TIMEOUT).await?;
-            let age = AGE_PER_PARTITION.mul_f64(look.info.partitions.len() as f64);
-            Ok((Snapshot::new(client, look, earlier), age))
+            let view = client.cluster_view(REQUEST_TIMEOUT).await?;
+            let age = AGE_PER_PARTITION.mul_f64(view.info.partitions.len() as f64);
+            Ok((Snapshot::new(client, view, earlier), age))
         };
         self.snapshot.get(load).await
     }
@@ -258,7 +257,7 @@ impl Cluster {
             if !is_fresh
                 && !snapshot
                     .client
-                    .still_respond(&snapshot.look, REQUEST_TIMEOUT)
+                    .still_respond(&snapshot.view, REQUEST_TIMEOUT)
                     .await
             {
                 self.snapshot.expire().await;
@@ -290,7 +289,7 @@ impl Cluster {
 
     pub(super) async fn balance(&self, snapshot: &Snapshot) -> Result<Rc<Option<BalanceStatus>>, ApiError> {
         let load = async |_: Option<&Option<BalanceStatus>>| {
-            Ok((snapshot.client.balance_status(&snapshot.look).await, MIN_AGE))
+            Ok((snapshot.client.balance_status(&snapshot.view).await, MIN_AGE))
         };
         self.balance.get(load).await
     }

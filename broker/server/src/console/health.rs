@@ -107,9 +107,9 @@ pub(super) async fn get(cluster: &Cluster, request: &ApiRequest) -> Value {
         )),
     }
     problems.sort_by_key(|problem| problem.severity);
-    let look = snapshot.as_ref().ok().map(|snapshot| &snapshot.look);
-    let info = look.map(|look| &look.info);
-    let unclean = look.map(|look| look.unclean_elections(|topic| request.access.sees(topic)));
+    let view = snapshot.as_ref().ok().map(|snapshot| &snapshot.view);
+    let info = view.map(|view| &view.info);
+    let unclean = view.map(|view| view.unclean_elections(|topic| request.access.sees(topic)));
     json!({
         "status": problems.first().map_or(Severity::Ok, |problem| problem.severity),
         "cluster": info.map(|info| info.cluster.to_string()),
@@ -117,18 +117,18 @@ pub(super) async fn get(cluster: &Cluster, request: &ApiRequest) -> Value {
         "version": env!("CARGO_PKG_VERSION"),
         "controller": info.and_then(|info| info.controller).map(|node| node.0),
         "time_ms": snapshot.as_ref().map_or_else(|_| now().wall_ms, |snapshot| snapshot.time_ms),
-        "counts": look.map(counts),
+        "counts": view.map(counts),
         "problems": problems,
         "unclean_elections": unclean,
     })
 }
 
-fn counts(look: &ClusterView) -> Value {
+fn counts(view: &ClusterView) -> Value {
     json!({
-        "brokers": look.info.brokers.len(),
-        "unresponsive": look.silent.len(),
-        "topics": look.info.topics.len(),
-        "partitions": look.info.partitions.len(),
+        "brokers": view.info.brokers.len(),
+        "unresponsive": view.silent.len(),
+        "topics": view.info.topics.len(),
+        "partitions": view.info.partitions.len(),
     })
 }
 
@@ -137,9 +137,9 @@ fn of_lists(own: NodeId, request: &ApiRequest, snapshot: Option<&Snapshot>) -> V
     // What makes this broker unready has been named as the reason for that.
     let local = request.problems.iter().filter(|it| it.impact != Impact::Unready);
     let mut listed = Vec::from_iter(local.map(|it| (own, it.clone())));
-    if let Some(Snapshot { look, .. }) = snapshot {
-        listed.extend(look.listed_problems().filter(|(node, _)| *node != own));
-        listed.retain(|(node, it)| !look.is_shown_by_shard(*node, it));
+    if let Some(Snapshot { view, .. }) = snapshot {
+        listed.extend(view.listed_problems().filter(|(node, _)| *node != own));
+        listed.retain(|(node, it)| !view.is_shown_by_shard(*node, it));
     }
     // The brokers share etcd, so one speaks for all.
     let witness = listed
@@ -162,8 +162,8 @@ fn of_lists(own: NodeId, request: &ApiRequest, snapshot: Option<&Snapshot>) -> V
 }
 
 fn of_brokers(snapshot: &Snapshot, crashed: &[u32]) -> impl Iterator<Item = Problem> {
-    snapshot.look.nodes().into_iter().flat_map(move |node| {
-        let problems = snapshot.look.broker_problems(node).into_iter();
+    snapshot.view.nodes().into_iter().flat_map(move |node| {
+        let problems = snapshot.view.broker_problems(node).into_iter();
         problems.filter_map(move |found| match found {
             BrokerProblem::Down if crashed.contains(&node.0) => Some(problem(
                 Severity::of_broker(found),
@@ -184,7 +184,7 @@ fn of_broker(snapshot: &Snapshot, node: NodeId, found: BrokerProblem) -> Option<
             "It has replicas but is not in the cluster. Start it, or move its replicas with `ringfence reassign`.",
         ),
         BrokerProblem::Unresponsive => {
-            let is_controller = snapshot.look.info.controller == Some(node);
+            let is_controller = snapshot.view.info.controller == Some(node);
             let role = if is_controller { ", the controller," } else { "" };
             problem(
                 severity,
@@ -212,10 +212,10 @@ fn of_broker(snapshot: &Snapshot, node: NodeId, found: BrokerProblem) -> Option<
 
 /// One problem per kind of state.
 fn of_partitions(snapshot: &Snapshot, access: &Access) -> Vec<Problem> {
-    let states = snapshot.partitions().flat_map(|(topic, standing)| {
-        let worst = observed_state(standing, &snapshot.look.live, &snapshot.look.silent);
-        let all = conditions(worst, standing).into_iter();
-        all.map(move |state| (state, topic, standing.partition.index))
+    let states = snapshot.partitions().flat_map(|(topic, status)| {
+        let worst = observed_state(status, &snapshot.view.live, &snapshot.view.silent);
+        let all = conditions(worst, status).into_iter();
+        all.map(move |state| (state, topic, status.partition.index))
     });
     let mut unhealthy: Vec<_> = states
         .filter(|(state, ..)| Severity::of(state) != Severity::Ok)
@@ -244,9 +244,9 @@ fn of_partitions(snapshot: &Snapshot, access: &Access) -> Vec<Problem> {
 }
 
 fn of_moves(snapshot: &Snapshot, access: &Access) -> Option<Problem> {
-    let blocked: Vec<_> = snapshot.look.blocked_moves().collect();
+    let blocked: Vec<_> = snapshot.view.blocked_moves().collect();
     let example = |(partition, _): &(PartitionId, _)| {
-        let mut topics = snapshot.look.info.topics.iter();
+        let mut topics = snapshot.view.info.topics.iter();
         let topic = topics
             .find(|it| it.id == partition.topic)
             .filter(|it| access.sees(&it.name))?;
@@ -312,7 +312,7 @@ fn explain(state: &State) -> (&'static str, String) {
 
 fn of_shards(snapshot: &Snapshot) -> impl Iterator<Item = Problem> {
     let refusing = snapshot
-        .look
+        .view
         .info
         .shards
         .iter()

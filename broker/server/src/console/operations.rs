@@ -46,7 +46,7 @@ pub(super) async fn get(snapshot: &Snapshot, access: &Access) -> Value {
             .collect()
     };
     let mut errors: Vec<String> = snapshot
-        .look
+        .view
         .silent
         .iter()
         .map(|node| format!("broker {node} does not respond"))
@@ -73,21 +73,21 @@ pub(super) async fn get(snapshot: &Snapshot, access: &Access) -> Value {
     .await;
     let reports = with_crashes(snapshot).await.map_or(reports, |whole| vec![whole]);
     let scenarios = scenarios(reports, access);
-    let controller = snapshot.look.info.controller.into_iter().collect();
+    let controller = snapshot.view.info.controller.into_iter().collect();
     let deletions = gather("deletions", controller, &mut errors, async |_| {
         deletions(snapshot, access).await
     })
     .await;
     let moving = snapshot
         .partitions()
-        .filter(|(topic, standing)| is_moving(standing) && access.sees(topic));
-    let reassignments = moving.take(MAX_ITEMS).map(|(topic, standing)| {
+        .filter(|(topic, status)| is_moving(status) && access.sees(topic));
+    let reassignments = moving.take(MAX_ITEMS).map(|(topic, status)| {
         json!({
             "topic": topic,
-            "partition": standing.partition.index,
-            "replicas": ids(&standing.replicas),
-            "adding": ids(&standing.adding),
-            "removing": ids(&standing.removing),
+            "partition": status.partition.index,
+            "replicas": ids(&status.replicas),
+            "adding": ids(&status.adding),
+            "removing": ids(&status.removing),
         })
     });
     let reassignments: Vec<Value> = reassignments.collect();
@@ -119,13 +119,13 @@ async fn damage(snapshot: &Snapshot, access: &Access, node: NodeId) -> Result<Ve
     let connection = snapshot.client.shard_connection(node, ShardId(0)).await?;
     let hosted = snapshot
         .partitions()
-        .filter(|(topic, standing)| standing.replicas.contains(&node) && access.sees(topic));
+        .filter(|(topic, status)| status.replicas.contains(&node) && access.sees(topic));
     let mut ranges = Vec::new();
     for chunk in hosted.collect::<Vec<_>>().chunks(INSPECTED_AT_ONCE) {
         let request: Request<Bytes> = Request::Inspect(InspectRequest {
             inspection: Inspection::Tell,
             since_ms: -1,
-            partitions: chunk.iter().map(|(_, standing)| standing.partition).collect(),
+            partitions: chunk.iter().map(|(_, status)| status.partition).collect(),
         });
         let inspected = match connection.request(&request).await? {
             Response::Inspect(inspected) => inspected,
@@ -155,15 +155,15 @@ async fn faults(snapshot: &Snapshot, node: NodeId) -> Result<Vec<Value>, ClientE
         Response::FaultList(plan) => plan,
         other => return Err(connection.unexpected(&other)),
     };
-    let rules = plan.rules.iter().map(|standing| {
-        let fired: u64 = standing.counts.iter().map(|count| count.fired).sum();
-        json!({"broker": node.0, "id": standing.id, "rule": sentence(&standing.rule), "fired": fired})
+    let rules = plan.rules.iter().map(|status| {
+        let fired: u64 = status.counts.iter().map(|count| count.fired).sum();
+        json!({"broker": node.0, "id": status.id, "rule": sentence(&status.rule), "fired": fired})
     });
     Ok(rules.collect())
 }
 
 async fn scenario_report(snapshot: &Snapshot, node: NodeId) -> Result<Option<ScenarioReport>, ClientError> {
-    let Some(broker) = snapshot.look.info.brokers.iter().find(|it| it.node == node) else {
+    let Some(broker) = snapshot.view.info.brokers.iter().find(|it| it.node == node) else {
         return Ok(None);
     };
     let request = ScenarioRequest::Local(LocalRequest::List);
@@ -179,7 +179,7 @@ pub(super) async fn with_crashes(snapshot: &Snapshot) -> Option<ScenarioReport> 
         .iter()
         .find(|it| it.scenario.kind.is_crash() && !it.ended)?;
     let broker = snapshot
-        .look
+        .view
         .info
         .brokers
         .iter()

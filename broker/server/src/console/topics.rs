@@ -52,24 +52,24 @@ impl<'a> Summary<'a> {
         }
     }
 
-    fn add(&mut self, snapshot: &Snapshot, standing: &PartitionStatus, severity: Severity) {
-        let leader = leader_report(&snapshot.look, standing);
+    fn add(&mut self, snapshot: &Snapshot, status: &PartitionStatus, severity: Severity) {
+        let leader = leader_report(&snapshot.view, status);
         let records = leader.and_then(|it| Some(it.high_watermark?.0.saturating_sub(it.log_start?.0)));
         self.partitions += 1;
         self.replicas = self
             .replicas
-            .max(standing.replicas.len().saturating_sub(standing.adding.len()));
+            .max(status.replicas.len().saturating_sub(status.adding.len()));
         self.records = self.records.zip(records).map(|(sum, more)| sum + more);
         self.bytes = self.bytes.zip(leader).map(|(sum, it)| sum + it.bytes);
         self.unhealthy += u32::from(severity != Severity::Ok);
-        self.offline += u32::from(standing.leader.is_none());
+        self.offline += u32::from(status.leader.is_none());
         self.severity = self.severity.min(severity);
     }
 
     fn with_bucket(mut self, snapshot: &Snapshot) -> Self {
         self.bytes = self
             .bytes
-            .map(|local| with_bucket(&snapshot.look, self.id, local));
+            .map(|local| with_bucket(&snapshot.view, self.id, local));
         self
     }
 }
@@ -79,7 +79,7 @@ struct BucketErrors(BTreeSet<(NodeId, ShardId, TopicId)>);
 
 impl BucketErrors {
     fn of(snapshot: &Snapshot) -> BucketErrors {
-        let failing = snapshot.look.info.shards.iter().flat_map(|shard| {
+        let failing = snapshot.view.info.shards.iter().flat_map(|shard| {
             let raised = shard.figures.iter().filter(|it| it.value > 0);
             let topics =
                 raised.filter_map(|it| TopicId::parse(it.name.strip_prefix("tier_failing_partitions/")?));
@@ -88,9 +88,9 @@ impl BucketErrors {
         BucketErrors(failing.collect())
     }
 
-    fn affect(&self, snapshot: &Snapshot, standing: &PartitionStatus) -> bool {
-        standing.leader.is_some_and(|node| {
-            let leader = snapshot.look.replica(standing.partition, node);
+    fn affect(&self, snapshot: &Snapshot, status: &PartitionStatus) -> bool {
+        status.leader.is_some_and(|node| {
+            let leader = snapshot.view.replica(status.partition, node);
             leader.is_some_and(|it| self.0.contains(&(node, it.shard, it.partition.topic)))
         })
     }
@@ -116,12 +116,12 @@ impl Troubles {
     }
 
     /// An offline partition counts only as offline.
-    fn is_damaged(&self, topic: &str, standing: &PartitionStatus) -> bool {
+    fn is_damaged(&self, topic: &str, status: &PartitionStatus) -> bool {
         !self.damaged.is_empty()
-            && standing.leader.is_some()
+            && status.leader.is_some()
             && self
                 .damaged
-                .contains(&(topic.to_owned(), u64::from(standing.partition.index)))
+                .contains(&(topic.to_owned(), u64::from(status.partition.index)))
     }
 
     fn judge(
@@ -129,12 +129,12 @@ impl Troubles {
         snapshot: &Snapshot,
         topic: &str,
         state: &State,
-        standing: &PartitionStatus,
+        status: &PartitionStatus,
     ) -> (Severity, String) {
-        match (Severity::of(state), self.is_damaged(topic, standing)) {
+        match (Severity::of(state), self.is_damaged(topic, status)) {
             (Severity::Ok, true) => (Severity::Critical, "damaged".to_owned()),
             (_, true) => (Severity::Critical, format!("damaged; {state}")),
-            (Severity::Ok, false) if self.bucket.affect(snapshot, standing) => {
+            (Severity::Ok, false) if self.bucket.affect(snapshot, status) => {
                 (Severity::Warning, "bucket errors on its shard".to_owned())
             }
             (severity, false) => (severity, state.to_string()),
@@ -145,14 +145,14 @@ impl Troubles {
 pub(super) async fn list(snapshot: &Snapshot, access: &Access, query: &Query) -> Result<Value, ApiError> {
     let mut topics: BTreeMap<&str, Summary<'_>> = BTreeMap::new();
     let troubles = Troubles::of(snapshot, access).await;
-    for (name, standing) in snapshot.partitions() {
-        let state = observed_state(standing, &snapshot.look.live, &snapshot.look.silent);
-        let (severity, _) = troubles.judge(snapshot, name, &state, standing);
+    for (name, status) in snapshot.partitions() {
+        let state = observed_state(status, &snapshot.view.live, &snapshot.view.silent);
+        let (severity, _) = troubles.judge(snapshot, name, &state, status);
         let topic = topics
             .entry(name)
-            .or_insert_with(|| Summary::new(standing.partition.topic, name));
-        topic.add(snapshot, standing, severity);
-        topic.damaged += u32::from(troubles.is_damaged(name, standing));
+            .or_insert_with(|| Summary::new(status.partition.topic, name));
+        topic.add(snapshot, status, severity);
+        topic.damaged += u32::from(troubles.is_damaged(name, status));
     }
     let mut topics: Vec<_> = topics
         .into_values()
@@ -160,7 +160,7 @@ pub(super) async fn list(snapshot: &Snapshot, access: &Access, query: &Query) ->
         .collect();
     topics.sort_by_key(|topic| topic.severity);
     let page = query.page(&topics)?.map(|it| it.clone().with_bucket(snapshot));
-    let deleted = restorable(&Restorable::all(&snapshot.look.info), |name| {
+    let deleted = restorable(&Restorable::all(&snapshot.view.info), |name| {
         query.matches(name) && access.sees(name)
     });
     Ok(
@@ -184,39 +184,39 @@ pub(super) async fn get(
     name: &str,
     query: &Query,
 ) -> Result<Value, ApiError> {
-    let standings = snapshot.partitions().filter(|(topic, _)| *topic == name);
-    let mut partitions: Vec<_> = standings
-        .map(|(_, standing)| {
+    let statuses = snapshot.partitions().filter(|(topic, _)| *topic == name);
+    let mut partitions: Vec<_> = statuses
+        .map(|(_, status)| {
             (
-                observed_state(standing, &snapshot.look.live, &snapshot.look.silent),
-                standing,
+                observed_state(status, &snapshot.view.live, &snapshot.view.silent),
+                status,
             )
         })
         .collect();
     let troubles = Troubles::of(snapshot, access).await;
-    partitions.sort_by_key(|(state, standing)| {
+    partitions.sort_by_key(|(state, status)| {
         (
             state.rank(),
-            !troubles.is_damaged(name, standing),
-            standing.partition.index,
+            !troubles.is_damaged(name, status),
+            status.partition.index,
         )
     });
     let stable = snapshot.stable_offsets(name).await;
     let page: Vec<Value> = query
         .page(&partitions)?
-        .map(|(state, standing)| {
+        .map(|(state, status)| {
             partition(
                 snapshot,
-                troubles.judge(snapshot, name, state, standing),
-                standing,
-                stable_offset(stable.as_deref(), name, standing),
+                troubles.judge(snapshot, name, state, status),
+                status,
+                stable_offset(stable.as_deref(), name, status),
             )
         })
         .collect();
     let settings = snapshot.settings(name).await?;
     let tier = partitions
         .first()
-        .and_then(|(_, it)| TierSums::of(Some(&snapshot.look), it.partition.topic, &settings));
+        .and_then(|(_, it)| TierSums::of(Some(&snapshot.view), it.partition.topic, &settings));
     let may_see_settings = access.allows(AclOperation::DescribeConfigs, ResourceType::Topic, name);
     let settings = settings.iter().filter(|_| may_see_settings);
     let settings: Vec<Value> = settings
@@ -227,12 +227,12 @@ pub(super) async fn get(
     )
 }
 
-fn stable_offset(offsets: Option<&Positions>, topic: &str, standing: &PartitionStatus) -> Option<u64> {
-    let high_watermark = standing.high_watermark?.0;
+fn stable_offset(offsets: Option<&Positions>, topic: &str, status: &PartitionStatus) -> Option<u64> {
+    let high_watermark = status.high_watermark?.0;
     let Some(offsets) = offsets else {
         return Some(high_watermark);
     };
-    let stable = offsets.get(&(topic.to_owned(), standing.partition.index.cast_signed()))?;
+    let stable = offsets.get(&(topic.to_owned(), status.partition.index.cast_signed()))?;
     // It is newer than the snapshot.
     Some(stable.cast_unsigned().min(high_watermark))
 }
@@ -240,20 +240,20 @@ fn stable_offset(offsets: Option<&Positions>, topic: &str, standing: &PartitionS
 fn partition(
     snapshot: &Snapshot,
     (severity, state): (Severity, String),
-    standing: &PartitionStatus,
+    status: &PartitionStatus,
     stable: Option<u64>,
 ) -> Value {
     json!({
-        "partition": standing.partition.index,
-        "leader": standing.leader.map(|node| node.0),
-        "leader_epoch": standing.leader_epoch.0,
-        "replicas": ids(&standing.replicas),
-        "isr": ids(&standing.isr),
-        "log_start": standing.log_start.map(|offset| offset.0),
+        "partition": status.partition.index,
+        "leader": status.leader.map(|node| node.0),
+        "leader_epoch": status.leader_epoch.0,
+        "replicas": ids(&status.replicas),
+        "isr": ids(&status.isr),
+        "log_start": status.log_start.map(|offset| offset.0),
         "last_stable_offset": stable,
-        "high_watermark": standing.high_watermark.map(|offset| offset.0),
-        "log_end": standing.log_end.map(|offset| offset.0),
-        "bytes": leader_report(&snapshot.look, standing).map(|it| it.bytes),
+        "high_watermark": status.high_watermark.map(|offset| offset.0),
+        "log_end": status.log_end.map(|offset| offset.0),
+        "bytes": leader_report(&snapshot.view, status).map(|it| it.bytes),
         "severity": severity,
         "state": state,
     })

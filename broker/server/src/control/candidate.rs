@@ -529,7 +529,7 @@ impl Term {
 
     fn event(&mut self, port_event: PortEvent) -> std::io::Result<Event> {
         Ok(match port_event {
-            PortEvent::Disconnected { node, generation } => Event::Hung {
+            PortEvent::Disconnected { node, generation } => Event::Disconnected {
                 node: NodeId(node),
                 generation,
             },

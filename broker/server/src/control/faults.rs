@@ -264,7 +264,7 @@ impl ActivePlan {
     }
 
     fn info(&self, mut counts: BTreeMap<u32, Vec<FaultCount>>) -> FaultPlanInfo {
-        let standing = |(id, rule): (&u32, &FaultRule)| {
+        let status = |(id, rule): (&u32, &FaultRule)| {
             let mut counts = counts.remove(id).unwrap_or_default();
             counts.sort_unstable_by_key(|count| count.shard);
             FaultStatus {
@@ -275,7 +275,7 @@ impl ActivePlan {
         };
         FaultPlanInfo {
             seed: self.seed,
-            rules: self.rules.iter().map(standing).collect(),
+            rules: self.rules.iter().map(status).collect(),
         }
     }
 }

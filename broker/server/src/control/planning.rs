@@ -37,7 +37,7 @@ pub(super) fn start(
 
 async fn measure(layout: &mut Layout, broker: &OwnBroker) -> Result<(), ClientError> {
     let client = Client::connect_with(ClientConfig::new(&broker.address), (broker.credentials)()).await?;
-    let cluster = client.look(SIZES_TIMEOUT).await?;
+    let cluster = client.cluster_view(SIZES_TIMEOUT).await?;
     for partition in &mut layout.partitions {
         partition.bytes = cluster.bytes(
             partition.id,

@@ -20,7 +20,7 @@ use ringfence_core::security::SecurityState;
 use ringfence_core::security::admin::STORE_FAILED;
 use ringfence_core::security::broker_settings::SettingsChange;
 use ringfence_core::security::registry::wire::{Position, Proposal};
-use ringfence_core::security::registry::{Budget, Edit, Source};
+use ringfence_core::security::registry::{Edit, PageLimit, Source};
 use ringfence_core::security::state::write_user;
 use ringfence_core::settings::Config;
 use ringfence_core::settings::security::bootstrap_user;
@@ -360,7 +360,7 @@ impl SecurityService {
     async fn commit(&self, base: Position, mut edits: &[Edit]) -> Result<bool, Refusal> {
         let mut base = Some(base);
         while !edits.is_empty() {
-            let part = Budget::MESSAGE.first_of(edits);
+            let part = PageLimit::MESSAGE.first_of(edits);
             let proposal = Proposal {
                 base: base.take(),
                 edits: part.to_vec(),

@@ -455,7 +455,7 @@ impl Driver {
                 continue;
             }
             let tls = match &message {
-                Message::Handover(handover) => self.tls.detach(&handover.socket),
+                Message::ConnectionTransfer(handover) => self.tls.detach(&handover.socket),
                 _ => None,
             };
             self.outgoing

@@ -8,7 +8,7 @@ use ringfence_core::shard::Shard;
 use ringfence_engine::types::PartitionId;
 use ringfence_protocol::native::scenario::Kind;
 
-struct Handover {
+struct HandoverScenario {
     scenario: Arc<Armed>,
     /// The partitions that have yet to move, with the leader epoch at the scenario's start.
     left: Vec<(PartitionId, u32)>,
@@ -17,7 +17,7 @@ struct Handover {
 #[derive(Default)]
 pub(super) struct LeaderScenarios {
     /// By the scenario's id.
-    handovers: BTreeMap<u32, Handover>,
+    handovers: BTreeMap<u32, HandoverScenario>,
     /// Disk faults of one topic on this broker alone. They raise no shortage, which would move every partition.
     disk_faults: Vec<Arc<Armed>>,
     is_yielding: bool,
@@ -36,10 +36,12 @@ impl LeaderScenarios {
         self.handovers.retain(|_, it| armed.has(&it.scenario));
         let handovers = armed.all.iter().filter(|it| it.kind() == Kind::Handover);
         for scenario in handovers.filter(|it| !it.has_fired_earlier()) {
-            self.handovers.entry(scenario.id()).or_insert_with(|| Handover {
-                scenario: Arc::clone(scenario),
-                left: led(shard, scenario).collect(),
-            });
+            self.handovers
+                .entry(scenario.id())
+                .or_insert_with(|| HandoverScenario {
+                    scenario: Arc::clone(scenario),
+                    left: led(shard, scenario).collect(),
+                });
         }
         let is_local = |it: &&Arc<Armed>| it.fails_topic() && it.scenario().broker.is_some();
         self.disk_faults = armed.all.iter().filter(is_local).cloned().collect();
@@ -49,7 +51,7 @@ impl LeaderScenarios {
     pub(super) fn turn(&mut self, shard: &mut Shard, drive: u16, failing: BTreeSet<PartitionId>) {
         let mut yielding = failing;
         yielding.retain(|at| matches!(shard.leadership(*at), Some((_, true))));
-        for Handover { scenario, left } in self.handovers.values_mut() {
+        for HandoverScenario { scenario, left } in self.handovers.values_mut() {
             left.retain(|(at, epoch)| {
                 let leadership = shard.leadership(*at);
                 scenario.count_faults(leadership.is_none().into());

@@ -28,18 +28,18 @@ pub fn cleared(rules: u32, report: &ScenarioReport) -> Value {
     object
 }
 
-fn rule_object(standing: &FaultStatus) -> Value {
-    let rule = &standing.rule;
+fn rule_object(status: &FaultStatus) -> Value {
+    let rule = &status.rule;
     let word = |word: &str| match word {
         "" => Value::Null,
         word => json!(word),
     };
-    let counts = standing
+    let counts = status
         .counts
         .iter()
         .map(|count| json!({"shard": count.shard.0, "seen": count.seen, "fired": count.fired}));
     json!({
-        "id": standing.id,
+        "id": status.id,
         "effect": rule.effect,
         "class": word(&rule.class),
         "operation": word(&rule.operation),
@@ -49,7 +49,7 @@ fn rule_object(standing: &FaultStatus) -> Value {
         "probability": f64::from(rule.per_million) / f64::from(CERTAIN),
         "times": (rule.times > 0).then_some(rule.times),
         "stall_ms": (rule.stall_ms > 0).then_some(rule.stall_ms),
-        "why_not_fired": why_unmatched(standing),
+        "why_not_fired": why_unmatched(status),
         "counts": counts.collect::<Vec<_>>(),
     })
 }

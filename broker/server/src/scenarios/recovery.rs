@@ -30,7 +30,7 @@ async fn has_recovered(client: &Client, restores_leaders: bool) -> bool {
     let Some(status) = status.ok().filter(|it| it.brokers.iter().all(is_writable)) else {
         return false;
     };
-    let view = client.look(BROKER_TIMEOUT).await.ok();
+    let view = client.cluster_view(BROKER_TIMEOUT).await.ok();
     let Some(view) = view.filter(|it| it.silent.is_empty() && it.is_unanimous() && is_in_sync(&it.info))
     else {
         return false;

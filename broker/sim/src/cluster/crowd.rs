@@ -61,17 +61,21 @@ enum Kind {
 }
 
 #[derive(Clone, Copy)]
-struct Budget {
+struct MemoryLimit {
     name: &'static str,
     kind: Kind,
     settings: &'static [(&'static str, &'static str)],
 }
 
-const fn budget(name: &'static str, kind: Kind, settings: &'static [(&'static str, &'static str)]) -> Budget {
-    Budget { name, kind, settings }
+const fn budget(
+    name: &'static str,
+    kind: Kind,
+    settings: &'static [(&'static str, &'static str)],
+) -> MemoryLimit {
+    MemoryLimit { name, kind, settings }
 }
 
-const BUDGETS: [Budget; 7] = [
+const BUDGETS: [MemoryLimit; 7] = [
     budget(
         "forwarded bytes and small store",
         Kind::ForwardedBytes,
@@ -100,7 +104,7 @@ pub(super) const BUDGET_NAMES: [&str; BUDGETS.len()] = names!(BUDGETS);
 pub(super) const OWNERS: [&str; 2] = ["four owners", "one owner"];
 pub(super) const RULES: [&str; 2] = ["isr", "quorum"];
 
-fn budget_of(plan: &Plan) -> Option<Budget> {
+fn budget_of(plan: &Plan) -> Option<MemoryLimit> {
     (plan.scenario == Some(Scenario::Crowd)).then(|| plan.choose(BUDGETS.map(|it| (it.name, it))))
 }
 

@@ -15,7 +15,7 @@ use ringfence_protocol::native::NodeId;
 use super::{Cluster, Plan, process};
 
 /// The directories of a host, by drive.
-pub(super) struct Bays {
+pub(super) struct HostDrives {
     rng: Rng,
     set: DriveSet,
     dirs: Vec<Directory>,
@@ -23,15 +23,15 @@ pub(super) struct Bays {
     unmounted: Option<u16>,
 }
 
-impl Bays {
-    pub(super) fn new(plan: Plan, node: NodeId) -> Bays {
+impl HostDrives {
+    pub(super) fn new(plan: Plan, node: NodeId) -> HostDrives {
         let dir = |drive| Directory {
             path: format!("/drive-{drive}"),
             content: Content::Empty,
             replaces: false,
         };
         let dirs = Vec::from_iter((0..plan.drives()).map(dir));
-        Bays {
+        HostDrives {
             rng: Rng::new(plan.seed.rotate_left(17) ^ u64::from(node.0)),
             set: DriveSet::new(node, &dirs, node.0.into()).expect("they are empty"),
             dirs,
@@ -144,8 +144,12 @@ fn disk(cluster: &mut Cluster, node: NodeId, drive: u16) -> &mut SimDisk {
     found.expect("a drive of the node")
 }
 
-fn bays(cluster: &mut Cluster, node: NodeId) -> &mut Bays {
-    &mut cluster.hosts.get_mut(&node).expect("a node of the cluster").bays
+fn host_drives(cluster: &mut Cluster, node: NodeId) -> &mut HostDrives {
+    &mut cluster
+        .hosts
+        .get_mut(&node)
+        .expect("a node of the cluster")
+        .host_drives
 }
 
 /// Gives a node that is down an empty drive, which its next start is asked to use.
@@ -153,9 +157,9 @@ pub(super) fn replace(cluster: &mut Cluster, node: NodeId, drive: u16) {
     cluster.count("drive replaced");
     super::tiering::inherited::on_directory_replaced(cluster, node);
     *disk(cluster, node, drive) = SimDisk::new(cluster.rng.bits(), SimConfig::default());
-    let bays = bays(cluster, node);
+    let host_drives = host_drives(cluster, node);
     // A start without the request, in case the last one had it.
-    bays.label(false);
-    let dir = &mut bays.dirs[usize::from(drive)];
+    host_drives.label(false);
+    let dir = &mut host_drives.dirs[usize::from(drive)];
     (dir.content, dir.replaces) = (Content::Empty, true);
 }

@@ -146,7 +146,7 @@ struct Host {
     disk: Option<SimDisk>,
     /// The drives after the first. Like that one, they are here while the process is down.
     other_disks: Vec<SimDisk>,
-    bays: drives::Bays,
+    host_drives: drives::HostDrives,
     /// Changes when the disk is replaced.
     disk_id: u64,
     /// The offset of the wall clock.
@@ -186,7 +186,7 @@ enum SimEvent {
         generation: u64,
     },
     /// The session connection of a process closed.
-    Hung {
+    Disconnected {
         node: NodeId,
         generation: u64,
     },
@@ -336,7 +336,7 @@ impl Cluster {
                 other_disks: (1..plan.drives())
                     .map(|_| SimDisk::new(rng.bits(), plan.disk()))
                     .collect(),
-                bays: drives::Bays::new(plan, *node),
+                host_drives: drives::HostDrives::new(plan, *node),
                 disk_id: u64::from(node.0),
                 skew_ms: plan
                     .scenario
@@ -491,7 +491,10 @@ impl Cluster {
         } else {
             config
         };
-        let (mut stores, space) = match host.bays.open(&mut disks, &config, host.settings.shards, now) {
+        let (mut stores, space) = match host
+            .host_drives
+            .open(&mut disks, &config, host.settings.shards, now)
+        {
             // Too much durable data is lost, so the operator gives the node an empty directory.
             Err(RecoverError::Damaged { .. }) if self.data_lost.contains(&node) => {
                 self.wipe(node);
@@ -576,7 +579,7 @@ impl Cluster {
             // Sometimes the controller learns of the crash only from the session timeout. That is always so while a
             // wiped node is in the ISR, which must not shrink to that node alone.
             if closes && self.data_lost.is_empty() && !seed.is_multiple_of(3) {
-                self.schedule(10 * MS, SimEvent::Hung { node, generation });
+                self.schedule(10 * MS, SimEvent::Disconnected { node, generation });
             }
         }
     }
@@ -818,8 +821,8 @@ impl Cluster {
                 self.control.commit(now, term, write, transaction, loss_rng);
                 self.flush_controller();
             }
-            SimEvent::Hung { node, generation } => {
-                self.notify_controller(ControlEvent::Hung { node, generation });
+            SimEvent::Disconnected { node, generation } => {
+                self.notify_controller(ControlEvent::Disconnected { node, generation });
             }
             SimEvent::Refused { node, generation } => {
                 self.notify_controller(ControlEvent::Refused { node, generation });

@@ -164,7 +164,7 @@ impl Status {
     pub(super) async fn run(self) -> Result<(), CliError> {
         let client = self.remote.connect().await?;
         let mut status = client.balance(BalanceRequest::Status).await?;
-        let cluster = client.look(REQUEST_TIMEOUT).await.ok();
+        let cluster = client.cluster_view(REQUEST_TIMEOUT).await.ok();
         if let Some(cluster) = &cluster {
             status = cluster.measure(status);
         }
@@ -195,7 +195,7 @@ impl Status {
 
 /// The controller's own figures stay if no broker responds in time.
 async fn measured(client: &Client, status: BalanceStatus) -> BalanceStatus {
-    match client.look(REQUEST_TIMEOUT).await {
+    match client.cluster_view(REQUEST_TIMEOUT).await {
         Ok(cluster) => cluster.measure(status),
         Err(_) => status,
     }

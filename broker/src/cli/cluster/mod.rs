@@ -92,7 +92,7 @@ impl Cluster {
 
     async fn show(&self) -> Result<(), CliError> {
         let client = self.remote.connect().await?;
-        let mut shown = self.look(&client).await?;
+        let mut shown = self.render(&client).await?;
         if !self.watch {
             return output::print(&shown);
         }
@@ -102,7 +102,7 @@ impl Cluster {
                 false => output::print(&shown)?,
             }
             tokio::time::sleep(Duration::from_secs(self.interval)).await;
-            shown = match self.look(&client).await {
+            shown = match self.render(&client).await {
                 Ok(shown) => shown,
                 // Keep watching: the cluster may come back.
                 Err(CliError::Failed(why)) if !self.remote.json => format!("{why}\n"),
@@ -112,23 +112,23 @@ impl Cluster {
     }
 
     /// Queries the cluster and renders the output.
-    async fn look(&self, client: &Client) -> Result<String, CliError> {
-        let mut look = client.look(REQUEST_TIMEOUT).await?;
-        self.keep_topic(&mut look.info)?;
-        let found = find_damage(client, &look.info).await?;
-        let balancer = client.balance_status(&look).await;
+    async fn render(&self, client: &Client) -> Result<String, CliError> {
+        let mut view = client.cluster_view(REQUEST_TIMEOUT).await?;
+        self.keep_topic(&mut view.info)?;
+        let found = find_damage(client, &view.info).await?;
+        let balancer = client.balance_status(&view).await;
         if self.remote.json {
-            let mut value = value::cluster(&look, &found);
+            let mut value = value::cluster(&view, &found);
             value["balancer"] = serde_json::json!(balancer);
             return Ok(format!("{value}\n"));
         }
         let damage = damage::text(&found);
         let mut shown = if std::io::stdout().is_terminal() {
-            let mut shown = overview::cluster(&look, &damage, !self.all && self.topic.is_none());
-            shown.extend(self.figures.then(|| text::shards(&look.info.shards)));
+            let mut shown = overview::cluster(&view, &damage, !self.all && self.topic.is_none());
+            shown.extend(self.figures.then(|| text::shards(&view.info.shards)));
             shown
         } else {
-            text::cluster(&look, self.figures) + &damage
+            text::cluster(&view, self.figures) + &damage
         };
         shown.extend(balancer.iter().map(balance::notes));
         Ok(shown)
@@ -142,7 +142,8 @@ impl Cluster {
         let id = topic
             .map(|topic| topic.id)
             .ok_or_else(|| CliError::no_topic(name))?;
-        info.partitions.retain(|standing| standing.partition.topic == id);
+        info.partitions
+            .retain(|partition| partition.partition.topic == id);
         Ok(())
     }
 }
@@ -185,13 +186,13 @@ async fn find_damage(client: &Client, info: &ClusterInfo) -> Result<Vec<(Named, 
         return Ok(Vec::new());
     }
     let names = names(info);
-    let named = |standing: &PartitionStatus| Named {
+    let named = |partition: &PartitionStatus| Named {
         topic: names
-            .get(&standing.partition.topic)
+            .get(&partition.partition.topic)
             .copied()
             .unwrap_or_default()
             .to_owned(),
-        id: standing.partition,
+        id: partition.partition,
     };
     let partitions: Vec<Named> = info.partitions.iter().map(named).collect();
     damage::inspect(client, Inspection::Tell, 0, &partitions).await
@@ -215,20 +216,20 @@ fn metric_total(info: &ClusterInfo, name: &str) -> Option<u64> {
 pub(super) use ringfence_server::partition_state::{is_moving, state};
 
 /// A single snapshot of the cluster, for other commands.
-pub(super) async fn look(client: &Client) -> Result<ClusterView, CliError> {
-    Ok(client.look(REQUEST_TIMEOUT).await?)
+pub(super) async fn view(client: &Client) -> Result<ClusterView, CliError> {
+    Ok(client.cluster_view(REQUEST_TIMEOUT).await?)
 }
 
-/// As [`look`], but `None` without DESCRIBE on the cluster.
-pub(super) async fn look_if_allowed(client: &Client) -> Result<Option<ClusterView>, CliError> {
-    match client.look(REQUEST_TIMEOUT).await {
+/// As [`view`], but `None` without DESCRIBE on the cluster.
+pub(super) async fn view_if_allowed(client: &Client) -> Result<Option<ClusterView>, CliError> {
+    match client.cluster_view(REQUEST_TIMEOUT).await {
         Err(error)
             if error.wire() == Some(ringfence_protocol::error::WireError::TopicAuthorizationFailed) =>
         {
             eprintln!("Reassignments and damage are not shown: {error}");
             Ok(None)
         }
-        look => Ok(Some(look?)),
+        view => Ok(Some(view?)),
     }
 }
 

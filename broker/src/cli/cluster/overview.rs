@@ -15,19 +15,19 @@ use ringfence_server::partition_state::{State, conditions};
 const MAX_ROWS: usize = 12;
 
 /// `damage` is the rendered list of damaged ranges.
-pub(super) fn cluster(look: &ClusterView, damage: &str, folds: bool) -> String {
-    let rows = text::rows(look);
-    let mut shown = problems(look, &rows) + damage;
+pub(super) fn cluster(view: &ClusterView, damage: &str, folds: bool) -> String {
+    let rows = text::rows(view);
+    let mut shown = problems(view, &rows) + damage;
     if shown.is_empty() {
         shown += "no problems found\n";
     }
-    shown += &look.unclean_elections(|_| true).to_string();
+    shown += &view.unclean_elections(|_| true).to_string();
     shown += "\n";
-    shown += &text::headline(&look.info);
-    shown += &text::brokers(look);
-    shown += &text::notices(&look.info);
-    if !folds || !followers::behind(&look.info).is_empty() {
-        shown += &followers::text(&look.info);
+    shown += &text::headline(&view.info);
+    shown += &text::brokers(view);
+    shown += &text::notices(&view.info);
+    if !folds || !followers::behind(&view.info).is_empty() {
+        shown += &followers::text(&view.info);
     }
     shown
         + &if folds {
@@ -37,14 +37,14 @@ pub(super) fn cluster(look: &ClusterView, damage: &str, folds: bool) -> String {
         }
 }
 
-fn problems(look: &ClusterView, rows: &[Row<'_>]) -> String {
-    let (info, mut lines) = (&look.info, String::new());
+fn problems(view: &ClusterView, rows: &[Row<'_>]) -> String {
+    let (info, mut lines) = (&view.info, String::new());
     if info.controller.is_none() {
         lines += "there is no controller\n";
     }
     let behind = followers::behind(info);
-    for node in look.nodes() {
-        let problems = look.broker_problem_names(node);
+    for node in view.nodes() {
+        let problems = view.broker_problem_names(node);
         if !problems.is_empty() {
             lines += &format!("broker {node}: {}\n", problems.join(", "));
         } else if behind.contains(&node.0) {
@@ -65,9 +65,9 @@ fn problems(look: &ClusterView, rows: &[Row<'_>]) -> String {
         lines += &format!("{} partition(s) {what}\n", alike.len());
     }
     lines += &text::shortfall(info);
-    lines += &text::listed_problems(look);
+    lines += &text::listed_problems(view);
     lines += &text::metadata_problems(info);
-    lines.extend(look.slow_broker().map(|slow| slow.describe() + "\n"));
+    lines.extend(view.slow_broker().map(|slow| slow.describe() + "\n"));
     lines += &text::fenced_shards(info);
     lines.lines().flat_map(|line| ["PROBLEM: ", line, "\n"]).collect()
 }

@@ -19,7 +19,7 @@ use crate::cli::output::{self, CliError, Table, line};
 use crate::cli::reassign::target;
 
 /// Enough for brokers with very many partitions.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(10);
+const VIEW_TIMEOUT: Duration = Duration::from_secs(10);
 const MOVES_SHOWN: usize = 20;
 
 /// Even out replicas, leaders and bytes over the brokers
@@ -95,7 +95,7 @@ impl Rebalance {
                 down.node
             );
         }
-        let preview = Preview::new(client.look(LOOK_TIMEOUT).await?, &status);
+        let preview = Preview::new(client.cluster_view(VIEW_TIMEOUT).await?, &status);
         if self.remote.json {
             preview.print_json()
         } else {

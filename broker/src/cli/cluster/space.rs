@@ -48,7 +48,7 @@ fn places(cluster: &ClusterView, others: &[Broker], status: &PartitionStatus) ->
 
 /// Refuses if the space is known to be too small: in all, or on the drives that some partitions are bound to.
 pub(super) async fn check(client: &Client, status: &BalanceStatus, node: u32) -> Result<(), CliError> {
-    let cluster = client.look(REQUEST_TIMEOUT).await?;
+    let cluster = client.cluster_view(REQUEST_TIMEOUT).await?;
     let (traffic, _) = client
         .traffic(&cluster.info.brokers, &TrafficRequest::default(), REQUEST_TIMEOUT)
         .await?;

@@ -13,15 +13,15 @@ use super::super::output::{Table, or_dash};
 use super::{metric_total, names};
 use ringfence_server::partition_state::{State, is_moving, is_under_replicated, observed_state};
 
-pub(super) fn cluster(look: &ClusterView, figures: bool) -> String {
-    let info = &look.info;
+pub(super) fn cluster(view: &ClusterView, figures: bool) -> String {
+    let info = &view.info;
     let mut text = headline(info);
-    text += &listed_problems(look);
+    text += &listed_problems(view);
     text += &metadata_problems(info);
-    text += &brokers(look);
-    text.extend(look.slow_broker().map(|slow| slow.describe() + "\n"));
+    text += &brokers(view);
+    text.extend(view.slow_broker().map(|slow| slow.describe() + "\n"));
     text += &notices(info);
-    let unclean = look.unclean_elections(|_| true);
+    let unclean = view.unclean_elections(|_| true);
     text.extend((unclean.total > 0).then(|| unclean.to_string()));
     text += &shortfall(info);
     text += &followers::text(info);
@@ -29,18 +29,17 @@ pub(super) fn cluster(look: &ClusterView, figures: bool) -> String {
         text += &shards(&info.shards);
     }
     text += &fenced_shards(info);
-    text + &partitions(rows(look))
+    text + &partitions(rows(view))
 }
 
 pub(super) fn headline(info: &ClusterInfo) -> String {
-    let count =
-        |is: fn(&PartitionStatus) -> bool| info.partitions.iter().filter(|standing| is(standing)).count();
+    let count = |is: fn(&PartitionStatus) -> bool| info.partitions.iter().filter(|status| is(status)).count();
     format!(
         "cluster {}  controller {}  partitions {}  offline {}  under-replicated {}  moving {}\n",
         info.cluster,
         or_dash(info.controller),
         info.partitions.len(),
-        count(|standing| standing.leader.is_none()),
+        count(|status| status.leader.is_none()),
         count(is_under_replicated),
         count(is_moving),
     )
@@ -74,11 +73,11 @@ pub(super) fn shortfall(info: &ClusterInfo) -> String {
 }
 
 /// A line for each cause in the brokers' lists of problems.
-pub(super) fn listed_problems(look: &ClusterView) -> String {
+pub(super) fn listed_problems(view: &ClusterView) -> String {
     let mut brokers = BTreeMap::<_, Vec<NodeId>>::new();
-    for (node, problem) in look
+    for (node, problem) in view
         .listed_problems()
-        .filter(|(node, it)| !look.is_shown_by_shard(*node, it))
+        .filter(|(node, it)| !view.is_shown_by_shard(*node, it))
     {
         brokers.entry(problem).or_default().push(node);
     }
@@ -124,8 +123,8 @@ pub(super) fn metadata_problems(info: &ClusterInfo) -> String {
 }
 
 /// The table of live brokers, and of offline brokers that have replicas.
-pub(super) fn brokers(look: &ClusterView) -> String {
-    let info = &look.info;
+pub(super) fn brokers(view: &ClusterView) -> String {
+    let info = &view.info;
     let mut table = Table::new(&[
         "BROKER", "ADDRESS", "SHARDS", "LEADS", "REPLICAS", "STATE", "VERSION",
     ]);
@@ -133,11 +132,11 @@ pub(super) fn brokers(look: &ClusterView) -> String {
         let leads = info
             .partitions
             .iter()
-            .filter(|standing| standing.leader == Some(node));
+            .filter(|status| status.leader == Some(node));
         let has = info
             .partitions
             .iter()
-            .filter(|standing| standing.replicas.contains(&node));
+            .filter(|status| status.replicas.contains(&node));
         table.row(vec![
             node.to_string(),
             address,
@@ -145,10 +144,10 @@ pub(super) fn brokers(look: &ClusterView) -> String {
             leads.count().to_string(),
             has.count().to_string(),
             state.to_owned(),
-            or_dash(look.version(node)),
+            or_dash(view.version(node)),
         ]);
     };
-    for node in look.nodes() {
+    for node in view.nodes() {
         let Some(broker) = info.brokers.iter().find(|it| it.node == node) else {
             row(
                 node,
@@ -158,7 +157,7 @@ pub(super) fn brokers(look: &ClusterView) -> String {
             );
             continue;
         };
-        let problems = look.broker_problem_names(node).join(", ");
+        let problems = view.broker_problem_names(node).join(", ");
         let state = match problems.as_str() {
             "" if info.controller == Some(node) => "controller",
             "" => "ok",
@@ -204,11 +203,11 @@ pub(super) fn shards(shards: &[ShardStatus]) -> String {
 pub(super) type Row<'a> = (State, String, &'a PartitionStatus);
 
 /// Unhealthy partitions first, then by topic and index.
-pub(super) fn rows(look: &ClusterView) -> Vec<Row<'_>> {
-    let info = &look.info;
+pub(super) fn rows(view: &ClusterView) -> Vec<Row<'_>> {
+    let info = &view.info;
     let names = names(info);
-    let name = |standing: &PartitionStatus| {
-        let topic = standing.partition.topic;
+    let name = |status: &PartitionStatus| {
+        let topic = status.partition.topic;
         names
             .get(&topic)
             .map_or_else(|| topic.to_string(), |name| (*name).to_owned())
@@ -216,20 +215,20 @@ pub(super) fn rows(look: &ClusterView) -> Vec<Row<'_>> {
     let mut rows: Vec<Row<'_>> = info
         .partitions
         .iter()
-        .map(|standing| {
+        .map(|status| {
             (
-                observed_state(standing, &look.live, &look.silent),
-                name(standing),
-                standing,
+                observed_state(status, &view.live, &view.silent),
+                name(status),
+                status,
             )
         })
         .collect();
-    rows.sort_by(|(state, name, standing), (other, others_name, others)| {
+    rows.sort_by(|(state, name, status), (other, others_name, others)| {
         let by_state = state.rank().cmp(&other.rank());
         let by_name = || name.cmp(others_name);
         by_state
             .then_with(by_name)
-            .then(standing.partition.index.cmp(&others.partition.index))
+            .then(status.partition.index.cmp(&others.partition.index))
     });
     rows
 }
@@ -248,18 +247,18 @@ pub(super) fn partitions(rows: Vec<Row<'_>>) -> String {
         "END",
         "STATE",
     ]);
-    for (state, name, standing) in rows {
+    for (state, name, status) in rows {
         table.row(vec![
             name,
-            standing.partition.index.to_string(),
-            or_dash(standing.leader),
-            standing.leader_epoch.to_string(),
-            joined(&standing.replicas),
-            joined(&standing.isr),
-            or_dash(standing.log_start),
-            or_dash(standing.high_watermark),
-            or_dash(standing.durable_end),
-            or_dash(standing.log_end),
+            status.partition.index.to_string(),
+            or_dash(status.leader),
+            status.leader_epoch.to_string(),
+            joined(&status.replicas),
+            joined(&status.isr),
+            or_dash(status.log_start),
+            or_dash(status.high_watermark),
+            or_dash(status.durable_end),
+            or_dash(status.log_end),
             state.to_string(),
         ]);
     }

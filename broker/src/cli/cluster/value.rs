@@ -10,30 +10,30 @@ use super::super::followers;
 use super::{metric_total, names};
 use ringfence_server::partition_state::{ids, is_moving, is_under_replicated};
 
-pub(super) fn cluster(look: &ClusterView, found: &[(Named, Inspected)]) -> Value {
-    let info = &look.info;
+pub(super) fn cluster(view: &ClusterView, found: &[(Named, Inspected)]) -> Value {
+    let info = &view.info;
     let names = names(info);
     let partitions = &info.partitions;
     json!({
         "cluster": info.cluster.to_string(),
         "controller": info.controller.map(|node| node.0),
-        "offline": partitions.iter().filter(|standing| standing.leader.is_none()).count(),
-        "under_replicated": partitions.iter().filter(|standing| is_under_replicated(standing)).count(),
-        "moving": partitions.iter().filter(|standing| is_moving(standing)).count(),
+        "offline": partitions.iter().filter(|status| status.leader.is_none()).count(),
+        "under_replicated": partitions.iter().filter(|status| is_under_replicated(status)).count(),
+        "moving": partitions.iter().filter(|status| is_moving(status)).count(),
         "throttle": (info.throttle > 0).then_some(info.throttle),
         "followers": followers::objects(&info.shards),
-        "problems": look.listed_problems().map(|(node, it)| problem_object(node, &it)).collect::<Vec<_>>(),
-        "unclean_elections": look.unclean_elections(|_| true),
+        "problems": view.listed_problems().map(|(node, it)| problem_object(node, &it)).collect::<Vec<_>>(),
+        "unclean_elections": view.unclean_elections(|_| true),
         "damage": damage::objects(found),
         "fault_injection": {
             "enabled": metric_total(info, "fault_injection").is_some_and(|shards| shards > 0),
             "fired": metric_total(info, "faults_fired"),
         },
-        "brokers": info.brokers.iter().map(|broker| broker_object(broker, look)).collect::<Vec<_>>(),
+        "brokers": info.brokers.iter().map(|broker| broker_object(broker, view)).collect::<Vec<_>>(),
         "shards": info.shards.iter().map(shard_object).collect::<Vec<_>>(),
         "partitions": partitions
             .iter()
-            .map(|standing| partition_object(standing, names.get(&standing.partition.topic).copied(), look))
+            .map(|status| partition_object(status, names.get(&status.partition.topic).copied(), view))
             .collect::<Vec<_>>(),
     })
 }
@@ -47,17 +47,17 @@ fn problem_object(node: NodeId, problem: &Problem) -> Value {
     })
 }
 
-fn broker_object(broker: &BrokerInfo, look: &ClusterView) -> Value {
+fn broker_object(broker: &BrokerInfo, view: &ClusterView) -> Value {
     json!({
         "node": broker.node.0,
         "host": broker.host,
         "port": broker.port,
         "shards": broker.shards,
         "generation": broker.generation,
-        "answers": !look.silent.contains(&broker.node),
-        "problems": look.broker_problem_names(broker.node),
-        "version": look.version(broker.node),
-        "slow": look.slow_broker().filter(|slow| slow.node == broker.node).map(|slow| slow.part.name()),
+        "answers": !view.silent.contains(&broker.node),
+        "problems": view.broker_problem_names(broker.node),
+        "version": view.version(broker.node),
+        "slow": view.slow_broker().filter(|slow| slow.node == broker.node).map(|slow| slow.part.name()),
     })
 }
 
@@ -76,31 +76,31 @@ fn shard_object(shard: &ShardStatus) -> Value {
     })
 }
 
-fn partition_object(standing: &PartitionStatus, topic: Option<&str>, look: &ClusterView) -> Value {
-    let ends = standing.replicas.iter().map(|node| {
-        let replica = look.replica(standing.partition, *node);
+fn partition_object(status: &PartitionStatus, topic: Option<&str>, view: &ClusterView) -> Value {
+    let ends = status.replicas.iter().map(|node| {
+        let replica = view.replica(status.partition, *node);
         let end = replica.and_then(|replica| replica.durable_end);
         json!({"node": node.0, "durable_end": end.map(|offset| offset.0)})
     });
     json!({
         "topic": topic,
-        "topic_id": standing.partition.topic.to_string(),
-        "partition": standing.partition.index,
-        "leader": standing.leader.map(|node| node.0),
-        "leader_epoch": standing.leader_epoch.0,
-        "partition_epoch": standing.partition_epoch,
-        "shard": standing.shard.0,
-        "replicas": ids(&standing.replicas),
-        "isr": ids(&standing.isr),
-        "eligible": ids(&standing.eligible),
-        "unclean": standing.unclean,
-        "adding": ids(&standing.adding),
-        "removing": ids(&standing.removing),
-        "log_start": standing.log_start.map(|offset| offset.0),
-        "high_watermark": standing.high_watermark.map(|offset| offset.0),
-        "durable_end": standing.durable_end.map(|offset| offset.0),
-        "log_end": standing.log_end.map(|offset| offset.0),
+        "topic_id": status.partition.topic.to_string(),
+        "partition": status.partition.index,
+        "leader": status.leader.map(|node| node.0),
+        "leader_epoch": status.leader_epoch.0,
+        "partition_epoch": status.partition_epoch,
+        "shard": status.shard.0,
+        "replicas": ids(&status.replicas),
+        "isr": ids(&status.isr),
+        "eligible": ids(&status.eligible),
+        "unclean": status.unclean,
+        "adding": ids(&status.adding),
+        "removing": ids(&status.removing),
+        "log_start": status.log_start.map(|offset| offset.0),
+        "high_watermark": status.high_watermark.map(|offset| offset.0),
+        "durable_end": status.durable_end.map(|offset| offset.0),
+        "log_end": status.log_end.map(|offset| offset.0),
         "ends": ends.collect::<Vec<_>>(),
-        "fenced": if standing.fenced.is_empty() { Value::Null } else { json!(standing.fenced) },
+        "fenced": if status.fenced.is_empty() { Value::Null } else { json!(status.fenced) },
     })
 }

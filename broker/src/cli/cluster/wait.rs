@@ -68,7 +68,7 @@ impl Wait {
         let (mut client, mut pause) = (None, POLL);
         let (mut shown, mut show_at) = (String::new(), Instant::now());
         loop {
-            *reason = match self.look(&mut client).await {
+            *reason = match self.fetch(&mut client).await {
                 Ok(view) => {
                     pause = POLL.max(POLL_PER_PARTITION.mul_f64(view.info.partitions.len() as f64));
                     let Some(reason) = obstacle(&view, self.broker.map(NodeId)) else {
@@ -90,12 +90,12 @@ impl Wait {
     }
 
     /// The client is kept, because it knows other brokers in case the bootstrap broker stops.
-    async fn look(&self, client: &mut Option<Client>) -> Result<ClusterView, ClientError> {
+    async fn fetch(&self, client: &mut Option<Client>) -> Result<ClusterView, ClientError> {
         let client = match client {
             Some(client) => client,
             None => client.insert(self.remote.connect().await?),
         };
-        client.look(REQUEST_TIMEOUT).await
+        client.cluster_view(REQUEST_TIMEOUT).await
     }
 }
 

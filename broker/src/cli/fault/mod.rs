@@ -232,15 +232,15 @@ impl List {
     fn print_rules(info: &FaultPlanInfo) -> Result<(), CliError> {
         line(&format!("seed {}  rules {}", info.seed, info.rules.len()))?;
         let mut table = Table::new(&["RULE", "SEEN", "FIRED", "FAULT"]);
-        for standing in &info.rules {
+        for status in &info.rules {
             let sum = |get: fn(&ringfence_protocol::native::FaultCount) -> u64| -> u64 {
-                standing.counts.iter().map(get).sum()
+                status.counts.iter().map(get).sum()
             };
             table.row(vec![
-                standing.id.to_string(),
+                status.id.to_string(),
                 sum(|count| count.seen).to_string(),
                 sum(|count| count.fired).to_string(),
-                sentence(&standing.rule),
+                sentence(&status.rule),
             ]);
         }
         if table.is_empty() {

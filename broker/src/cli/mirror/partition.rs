@@ -102,7 +102,7 @@ impl Partition {
     }
 
     async fn run(self: Rc<Self>, shared: Rc<Shared>) {
-        let mut told = None;
+        let mut reported = None;
         loop {
             let step = self.copier.borrow_mut().next_step(wall_clock_ms());
             match step {
@@ -115,7 +115,8 @@ impl Partition {
                 None => _ = tokio::time::timeout(TICK, self.has_steps.notified()).await,
             }
             let copier = self.copier.borrow();
-            if std::mem::replace(&mut told, copier.stop().map(|it| it.0)) != copier.stop().map(|it| it.0) {
+            if std::mem::replace(&mut reported, copier.stop().map(|it| it.0)) != copier.stop().map(|it| it.0)
+            {
                 shared.outdated.notify_one();
                 shared.log.tell(&match copier.stop() {
                     Some((stop, "")) => format!(

@@ -201,13 +201,13 @@ impl Topics {
     }
 
     async fn follow(&self, layout: &Layout, copy: &TopicCopy, copies: i64) -> site::Result<()> {
-        let standing = copy
+        let compared = copy
             .check_source(layout, self.choices.source_moved)
             .map(|()| copy.original(layout));
-        let Ok(Ok(original)) = standing else {
+        let Ok(Ok(original)) = compared else {
             self.shared.partitions.borrow_mut().remove(&copy.name);
             return self
-                .stop_whole(copy, standing?.err().unwrap_or(Stop::Deleted))
+                .stop_whole(copy, compared?.err().unwrap_or(Stop::Deleted))
                 .await;
         };
         let settings = self.settings_of(&copy.name)?;

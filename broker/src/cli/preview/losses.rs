@@ -198,7 +198,7 @@ pub(super) async fn estimate(
     client
         .refresh_topology(0, &Vec::from_iter(changes.keys().cloned()))
         .await?;
-    let view = client.look(REQUEST_TIMEOUT).await?;
+    let view = client.cluster_view(REQUEST_TIMEOUT).await?;
     let names = BTreeMap::from_iter(view.info.topics.iter().map(|it| (it.id, &it.name)));
     let (mut topics, mut wanted) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
     for status in &view.info.partitions {

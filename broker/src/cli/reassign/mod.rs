@@ -115,9 +115,9 @@ impl Reassign {
     }
 
     async fn generate(&self, client: &Client) -> Result<(), CliError> {
-        let look = cluster::look(client).await?;
-        let mut brokers = self.chosen_brokers(&look)?;
-        let status = client.balance_status(&look).await.unwrap_or_default();
+        let view = cluster::view(client).await?;
+        let mut brokers = self.chosen_brokers(&view)?;
+        let status = client.balance_status(&view).await.unwrap_or_default();
         let mut limits = Vec::from_iter(status.brokers.iter().map(|it| Broker::of_status(it, 1)));
         match self.brokers.is_empty() {
             true => leave_out_unavailable(&mut brokers, &status),
@@ -125,17 +125,17 @@ impl Reassign {
             false => limits.retain(|it| matches!(it.availability, Availability::Impaired(_))),
         }
         let (mut names, mut partitions, mut current) = (Vec::new(), Vec::new(), Vec::new());
-        let all = look
+        let all = view
             .info
             .topics
             .iter()
             .map(|topic| &topic.name)
             .filter(|_| self.topics.is_empty());
         for topic in self.topics.iter().chain(all).collect::<BTreeSet<_>>() {
-            let standings = of_topic(&look, topic)?;
-            let usual = standings
+            let statuses = of_topic(&view, topic)?;
+            let usual = statuses
                 .iter()
-                .map(|standing| target(standing).len())
+                .map(|partition_status| target(partition_status).len())
                 .max()
                 .unwrap_or(1);
             let factor = self.replication_factor.map_or(usual, usize::from);
@@ -146,24 +146,24 @@ impl Reassign {
                     brokers.len()
                 )));
             }
-            for standing in standings {
-                check_drives((topic, standing), factor, &brokers, &limits)?;
-                let replicas = target(standing);
+            for partition_status in statuses {
+                check_drives((topic, partition_status), factor, &brokers, &limits)?;
+                let replicas = target(partition_status);
                 current.push(CurrentAssignment {
-                    topic: standing.partition.topic,
+                    topic: partition_status.partition.topic,
                     replicas,
                     factor,
                 });
-                partitions.push(unchanged(standing));
+                partitions.push(unchanged(partition_status));
                 names.push(topic);
             }
         }
-        let assignments = spread(&current, other_partitions(&look, &current), &brokers, &limits);
+        let assignments = spread(&current, other_partitions(&view, &current), &brokers, &limits);
         for (planned, replicas) in partitions.iter_mut().zip(assignments) {
             planned.replicas = replicas;
         }
         for topic in partitions.chunk_by_mut(|a, b| a.partition.topic == b.partition.topic) {
-            even_out_shards(topic, &shard_counts(&look), &limits);
+            even_out_shards(topic, &shard_counts(&view), &limits);
         }
         let copies: usize = partitions.iter().map(|it| it.copies(&it.replicas)).sum();
         let assignment = |(topic, planned): (&String, Planned)| Assignment {
@@ -179,19 +179,19 @@ impl Reassign {
         output::json(&Plan::new(assignments))
     }
 
-    fn chosen_brokers(&self, look: &ClusterView) -> Result<Racks, CliError> {
-        let live = look.info.brokers.iter();
+    fn chosen_brokers(&self, view: &ClusterView) -> Result<Racks, CliError> {
+        let live = view.info.brokers.iter();
         let mut racks: Racks = live.map(|broker| (broker.node, broker.rack.clone())).collect();
         if let Some(missing) = self.brokers.iter().find(|node| !racks.contains_key(node)) {
             return Err(CliError::failed(format!(
                 "broker {missing} is not in the cluster, or is offline; `ringfence cluster` lists the live ones"
             )));
         }
-        let holders = look
+        let holders = view
             .info
             .partitions
             .iter()
-            .flat_map(|standing| &standing.replicas);
+            .flat_map(|partition_status| &partition_status.replicas);
         let down: BTreeSet<NodeId> = holders
             .copied()
             .filter(|node| !racks.contains_key(node))
@@ -206,10 +206,10 @@ impl Reassign {
     }
 
     async fn execute(&self, client: &Client, plan: &Plan) -> Result<(), CliError> {
-        let look = cluster::look(client).await?;
-        let before = before(&look, plan)?;
-        warn_of_uneven_shards(&look, plan)?;
-        let there = |assignment: &&Assignment| progress(&look, assignment) == Progress::Complete;
+        let view = cluster::view(client).await?;
+        let before = before(&view, plan)?;
+        warn_of_uneven_shards(&view, plan)?;
+        let there = |assignment: &&Assignment| progress(&view, assignment) == Progress::Complete;
         let begun = plan.partitions.len() - plan.partitions.iter().filter(there).count();
         if let Some(throttle) = self.throttle.filter(|_| begun > 0) {
             // Set the throttle first, so that no copy starts without it.
@@ -217,16 +217,16 @@ impl Reassign {
         }
         if let Err((begun, error)) = begin(client, plan).await {
             if begun == 0 && self.throttle.is_some() {
-                client.throttle(look.info.throttle).await?;
+                client.throttle(view.info.throttle).await?;
             }
             return Err(error);
         }
         if !self.remote.json {
-            self.report_started(&look, begun, &before)?;
+            self.report_started(&view, begun, &before)?;
         }
         if self.wait {
             wait(client, plan).await?;
-            end_throttle(client, &cluster::look(client).await?).await?;
+            end_throttle(client, &cluster::view(client).await?).await?;
         }
         match (self.remote.json, self.wait) {
             (true, _) => {
@@ -242,24 +242,24 @@ impl Reassign {
     }
 
     /// Standard output gets only the rollback plan, so that it can be saved.
-    fn report_started(&self, look: &ClusterView, begun: usize, before: &Plan) -> Result<(), CliError> {
+    fn report_started(&self, view: &ClusterView, begun: usize, before: &Plan) -> Result<(), CliError> {
         match begun {
             0 => eprintln!("Nothing to move: every partition already matches the plan."),
             _ => eprintln!("{begun} move(s) started. Rollback plan:"),
         }
         output::json(before)?;
-        if let (1.., throttle @ 1..) = (begun, self.throttle.unwrap_or(look.info.throttle)) {
+        if let (1.., throttle @ 1..) = (begun, self.throttle.unwrap_or(view.info.throttle)) {
             eprintln!("{}", throttled(throttle));
         }
         Ok(())
     }
 
     async fn verify(&self, client: &Client, plan: &Plan) -> Result<(), CliError> {
-        let look = cluster::look(client).await?;
+        let view = cluster::view(client).await?;
         let found: Vec<(&Assignment, Progress)> = plan
             .partitions
             .iter()
-            .map(|assignment| (assignment, progress(&look, assignment)))
+            .map(|assignment| (assignment, progress(&view, assignment)))
             .collect();
         let open = found
             .iter()
@@ -281,13 +281,13 @@ impl Reassign {
                 ]);
             }
             table.print()?;
-            look.why_moves_wait().inspect(|why| eprintln!("{why}"));
+            view.why_moves_wait().inspect(|why| eprintln!("{why}"));
         }
         let moving = found
             .iter()
             .any(|(_, progress)| matches!(progress, Progress::Moving { .. }));
         if !moving {
-            end_throttle(client, &look).await?;
+            end_throttle(client, &view).await?;
         }
         match open {
             0 => Ok(()),
@@ -299,15 +299,15 @@ impl Reassign {
     }
 
     async fn cancel(&self, client: &Client, plan: &Plan) -> Result<(), CliError> {
-        let look = cluster::look(client).await?;
+        let view = cluster::view(client).await?;
         let mut cancelled = 0;
         for (topic, assignments) in plan.by_topic() {
-            let standings = of_topic(&look, topic)?;
+            let statuses = of_topic(&view, topic)?;
             let moves_now = |assignment: &&&Assignment| {
-                let standing = standings
+                let partition_status = statuses
                     .iter()
-                    .find(|standing| standing.partition.index == assignment.partition);
-                standing.is_some_and(|standing| cluster::is_moving(standing))
+                    .find(|partition_status| partition_status.partition.index == assignment.partition);
+                partition_status.is_some_and(|partition_status| cluster::is_moving(partition_status))
             };
             let moves: Vec<Move> = assignments
                 .iter()
@@ -375,14 +375,14 @@ async fn begin(client: &Client, plan: &Plan) -> Result<(), (usize, CliError)> {
 async fn settled(client: &Client, plan: &Plan) -> Result<ClusterView, CliError> {
     let begun = Instant::now();
     loop {
-        let look = cluster::look(client).await?;
-        let moves = |assignment: &Assignment| match progress(&look, assignment) {
+        let view = cluster::view(client).await?;
+        let moves = |assignment: &Assignment| match progress(&view, assignment) {
             Progress::Moving { .. } => true,
             Progress::Elsewhere { moving, .. } => moving,
             Progress::Complete | Progress::Unknown => false,
         };
         if !plan.partitions.iter().any(moves) || begun.elapsed() > KNOWN_AFTER {
-            return Ok(look);
+            return Ok(view);
         }
         tokio::time::sleep(PAUSE / 5).await;
     }
@@ -397,11 +397,11 @@ fn throttled(bytes_per_second: u64) -> String {
 }
 
 /// Removes the throttle, unless another reassignment is in progress.
-async fn end_throttle(client: &Client, look: &ClusterView) -> Result<(), CliError> {
-    if look.info.throttle == 0 {
+async fn end_throttle(client: &Client, view: &ClusterView) -> Result<(), CliError> {
+    if view.info.throttle == 0 {
         return Ok(());
     }
-    if look.info.partitions.iter().any(cluster::is_moving) {
+    if view.info.partitions.iter().any(cluster::is_moving) {
         eprintln!("The throttle stays: other partitions are still moving.");
         return Ok(());
     }
@@ -411,30 +411,32 @@ async fn end_throttle(client: &Client, look: &ClusterView) -> Result<(), CliErro
 }
 
 /// The partitions of a topic, by number.
-fn of_topic<'a>(look: &'a ClusterView, name: &str) -> Result<Vec<&'a PartitionStatus>, CliError> {
-    let topic = look.info.topics.iter().find(|topic| topic.name == name);
+fn of_topic<'a>(view: &'a ClusterView, name: &str) -> Result<Vec<&'a PartitionStatus>, CliError> {
+    let topic = view.info.topics.iter().find(|topic| topic.name == name);
     let id = topic
         .map(|topic| topic.id)
         .ok_or_else(|| CliError::no_topic(name))?;
-    let all = look.info.partitions.iter();
-    let mut standings: Vec<_> = all.filter(|standing| standing.partition.topic == id).collect();
-    standings.sort_by_key(|standing| standing.partition.index);
-    Ok(standings)
+    let all = view.info.partitions.iter();
+    let mut statuses: Vec<_> = all
+        .filter(|partition_status| partition_status.partition.topic == id)
+        .collect();
+    statuses.sort_by_key(|partition_status| partition_status.partition.index);
+    Ok(statuses)
 }
 
 /// A partition's replicas once any reassignment in progress completes.
-pub(super) fn target(standing: &PartitionStatus) -> Vec<NodeId> {
-    let stays = standing
+pub(super) fn target(partition_status: &PartitionStatus) -> Vec<NodeId> {
+    let stays = partition_status
         .replicas
         .iter()
-        .filter(|node| !standing.removing.contains(node));
+        .filter(|node| !partition_status.removing.contains(node));
     stays.copied().collect()
 }
 
 /// The partitions of the topics that are not being reassigned, by topic.
-fn other_partitions(look: &ClusterView, current: &[CurrentAssignment]) -> Vec<Partition> {
+fn other_partitions(view: &ClusterView, current: &[CurrentAssignment]) -> Vec<Partition> {
     let named = BTreeSet::from_iter(current.iter().map(|it| it.topic));
-    let all = look.info.partitions.iter();
+    let all = view.info.partitions.iter();
     let others = all.filter(|it| !named.contains(&it.partition.topic));
     let mut others = Vec::from_iter(others.map(|it| fixed(it.partition, target(it))));
     others.sort_unstable_by_key(|it| it.id.topic);
@@ -510,24 +512,24 @@ fn warn_of_uneven_shards(cluster: &ClusterView, plan: &Plan) -> Result<(), CliEr
 }
 
 /// The rollback plan for `plan`.
-fn before(look: &ClusterView, plan: &Plan) -> Result<Plan, CliError> {
+fn before(view: &ClusterView, plan: &Plan) -> Result<Plan, CliError> {
     let mut assignments = Vec::new();
     for (topic, wanted) in plan.by_topic() {
-        let standings = of_topic(look, topic)?;
+        let statuses = of_topic(view, topic)?;
         for assignment in wanted {
-            let standing = standings
+            let partition_status = statuses
                 .iter()
-                .find(|standing| standing.partition.index == assignment.partition);
-            let standing = standing.ok_or_else(|| {
+                .find(|partition_status| partition_status.partition.index == assignment.partition);
+            let partition_status = partition_status.ok_or_else(|| {
                 CliError::failed(format!(
                     "topic '{topic}' has {} partitions, no partition {}; nothing was moved",
-                    standings.len(),
+                    statuses.len(),
                     assignment.partition
                 ))
             })?;
             // During a reassignment, use the replicas from before it.
-            let there = standing.replicas.iter();
-            let there = there.filter(|node| !standing.adding.contains(node));
+            let there = partition_status.replicas.iter();
+            let there = there.filter(|node| !partition_status.adding.contains(node));
             assignments.push(Assignment {
                 replicas: there.copied().collect(),
                 ..assignment.clone()
@@ -545,15 +547,15 @@ async fn wait(client: &Client, plan: &Plan) -> Result<(), CliError> {
     );
     let (begun, mut obstacle) = (Instant::now(), None);
     loop {
-        let look = cluster::look(client).await?;
-        let earlier = std::mem::replace(&mut obstacle, look.why_moves_wait());
+        let view = cluster::view(client).await?;
+        let earlier = std::mem::replace(&mut obstacle, view.why_moves_wait());
         if let Some(why) = obstacle.as_ref().filter(|_| obstacle != earlier) {
             bar.suspend(|| eprintln!("{why}"));
         }
         let open = plan
             .partitions
             .iter()
-            .map(|assignment| (assignment, progress(&look, assignment)));
+            .map(|assignment| (assignment, progress(&view, assignment)));
         let open: Vec<_> = open
             .filter(|(_, progress)| *progress != Progress::Complete)
             .collect();

@@ -33,40 +33,40 @@ pub(super) struct Copying {
 }
 
 /// The progress towards a planned assignment.
-pub(super) fn progress(look: &ClusterView, assignment: &Assignment) -> Progress {
-    let info = &look.info;
+pub(super) fn progress(view: &ClusterView, assignment: &Assignment) -> Progress {
+    let info = &view.info;
     let topic = info.topics.iter().find(|topic| topic.name == assignment.topic);
-    let standing = topic.and_then(|topic| {
+    let status = topic.and_then(|topic| {
         let mut all = info.partitions.iter();
-        all.find(|standing| {
-            standing.partition.topic == topic.id && standing.partition.index == assignment.partition
+        all.find(|status| {
+            status.partition.topic == topic.id && status.partition.index == assignment.partition
         })
     });
-    let Some(standing) = standing else {
+    let Some(status) = status else {
         return Progress::Unknown;
     };
-    let moving = is_moving(standing);
-    let replicas = target(standing);
+    let moving = is_moving(status);
+    let replicas = target(status);
     match (replicas == assignment.replicas, moving) {
         (true, false) => Progress::Complete,
         (true, true) => Progress::Moving {
-            waits_for: waits_for(look, standing, &replicas),
+            waits_for: waits_for(view, status, &replicas),
         },
         (false, _) => Progress::Elsewhere { replicas, moving },
     }
 }
 
-fn waits_for(look: &ClusterView, standing: &PartitionStatus, replicas: &[NodeId]) -> Vec<Copying> {
-    let missing = replicas.iter().filter(|node| !standing.isr.contains(&**node));
+fn waits_for(view: &ClusterView, status: &PartitionStatus, replicas: &[NodeId]) -> Vec<Copying> {
+    let missing = replicas.iter().filter(|node| !status.isr.contains(&**node));
     let copying = missing.map(|node| {
-        let end = look
-            .replica(standing.partition, *node)
+        let end = view
+            .replica(status.partition, *node)
             .and_then(|replica| replica.durable_end);
         Copying {
             node: *node,
-            is_live: look.info.brokers.iter().any(|broker| broker.node == *node),
+            is_live: view.info.brokers.iter().any(|broker| broker.node == *node),
             ends: end
-                .zip(standing.durable_end)
+                .zip(status.durable_end)
                 .map(|(end, leaders)| (end.0, leaders.0)),
         }
     });

@@ -36,7 +36,7 @@ pub(super) struct Target {
 
 impl Target {
     pub(super) async fn of(client: Client) -> Result<Target, CliError> {
-        let view = crate::cli::cluster::look_if_allowed(&client)
+        let view = crate::cli::cluster::view_if_allowed(&client)
             .await?
             .ok_or_else(|| {
                 CliError::failed(

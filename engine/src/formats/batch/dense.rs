@@ -9,7 +9,7 @@ use super::builder::put_varint;
 use super::compression::seal;
 use super::filter::Walker;
 use super::records::{varint, varlong};
-use super::scheduler::Budget;
+use super::scheduler::WorkBytes;
 use super::{
     BatchError, BatchHeader, HEADER_BYTES, Record, RecordFault, TimestampType, attribute, check_crc, field,
     put,
@@ -58,7 +58,7 @@ impl Densifier {
 
     /// Returns the output as contiguous batches. Pending once `budget`, in bytes, is spent.
     pub fn advance(&mut self, budget: &mut usize) -> Poll<Result<Vec<u8>, BatchError>> {
-        let (output, mut left) = (&mut self.output, Budget(*budget));
+        let (output, mut left) = (&mut self.output, WorkBytes(*budget));
         let walked = self.walker.advance(&mut left, |record, bytes| {
             match output.push(record, bytes).is_ok() && output.bytes.len() < self.max_bytes {
                 true => ControlFlow::Continue(()),

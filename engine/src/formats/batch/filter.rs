@@ -8,7 +8,7 @@ use super::decoder::Decoder;
 use super::encoder::Encoder;
 use super::recompress::Target;
 use super::records::{Cursor, Records};
-use super::scheduler::Budget;
+use super::scheduler::WorkBytes;
 use super::stream::CALL_COST;
 use super::{BatchError, BatchHeader, HEADER_BYTES, Record, field, put};
 use crate::io::buf::BufSlice;
@@ -46,7 +46,7 @@ impl Walker {
     /// Calls `visit` with each record and its bytes, until it breaks or the records end.
     pub(crate) fn advance(
         &mut self,
-        budget: &mut Budget,
+        budget: &mut WorkBytes,
         mut visit: impl FnMut(&Record<'_>, &[u8]) -> ControlFlow<()>,
     ) -> Poll<Result<ControlFlow<()>, BatchError>> {
         ready!(self.expand(budget))?;
@@ -69,7 +69,7 @@ impl Walker {
         Poll::Pending
     }
 
-    fn expand(&mut self, budget: &mut Budget) -> Poll<Result<(), BatchError>> {
+    fn expand(&mut self, budget: &mut WorkBytes) -> Poll<Result<(), BatchError>> {
         while let Some(decoder) = &mut self.decoder {
             if budget.is_spent() {
                 return Poll::Pending;
@@ -134,7 +134,7 @@ impl Filter {
     /// Calls `keeps` once for each record, in order.
     pub(crate) fn advance(
         &mut self,
-        budget: &mut Budget,
+        budget: &mut WorkBytes,
         mut keeps: impl FnMut(&Record<'_>) -> bool,
     ) -> Poll<Result<Filtered, BatchError>> {
         if self.encoder.is_none() {
@@ -156,7 +156,7 @@ impl Filter {
         }
     }
 
-    fn encode(&mut self, budget: &mut Budget) -> Poll<Result<Vec<u8>, BatchError>> {
+    fn encode(&mut self, budget: &mut WorkBytes) -> Poll<Result<Vec<u8>, BatchError>> {
         let header = self.walker.header;
         let codec = header.codec();
         let failed = |_| BatchError::Packed(codec);

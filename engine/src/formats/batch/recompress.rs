@@ -6,7 +6,7 @@ use std::{fmt, io, mem};
 use super::compression::seal;
 use super::decoder::{Decoder, GZIP, ZSTD};
 use super::encoder::Encoder;
-use super::scheduler::Budget;
+use super::scheduler::WorkBytes;
 use super::stream::CALL_COST;
 use super::{BatchError, BatchHeader, HEADER_BYTES, attribute};
 use crate::io::buf::BufSlice;
@@ -40,7 +40,7 @@ enum Source {
 
 impl Source {
     /// Returns the bytes written, and whether they were the last.
-    fn read(&mut self, out: &mut [u8], budget: &mut Budget) -> io::Result<(usize, bool)> {
+    fn read(&mut self, out: &mut [u8], budget: &mut WorkBytes) -> io::Result<(usize, bool)> {
         match self {
             Source::Plain(batch, pos) => {
                 let written = io::Read::read(&mut &batch[*pos..], out)?;
@@ -89,7 +89,7 @@ impl Recompressor {
     }
 
     /// The new batch, or `None` as soon as it exceeds the target's size. Pending when `budget` is spent.
-    pub(crate) fn advance(&mut self, budget: &mut Budget) -> Poll<Result<Option<Vec<u8>>, BatchError>> {
+    pub(crate) fn advance(&mut self, budget: &mut WorkBytes) -> Poll<Result<Option<Vec<u8>>, BatchError>> {
         let Target { codec, max_bytes } = self.target;
         let mut is_last = false;
         while !is_last {
@@ -111,7 +111,7 @@ impl Recompressor {
     }
 
     /// Fills the buffer; true when the records have ended.
-    fn fill(&mut self, budget: &mut Budget) -> Poll<Result<bool, BatchError>> {
+    fn fill(&mut self, budget: &mut WorkBytes) -> Poll<Result<bool, BatchError>> {
         while self.filled < self.buffer.len() {
             if budget.is_spent() {
                 return Poll::Pending;

@@ -15,9 +15,9 @@ const FAST_BYTES: usize = 2 << 20;
 
 /// Work that may still be done, in bytes.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Budget(pub(crate) usize);
+pub(crate) struct WorkBytes(pub(crate) usize);
 
-impl Budget {
+impl WorkBytes {
     pub(crate) fn is_spent(self) -> bool {
         self.0 == 0
     }
@@ -34,7 +34,7 @@ pub(crate) trait Scan {
     fn compressed_bytes(&self) -> usize;
 
     /// Pending only when `budget` is spent.
-    fn advance(&mut self, budget: &mut Budget) -> Poll<Self::Output>;
+    fn advance(&mut self, budget: &mut WorkBytes) -> Poll<Self::Output>;
 
     /// Frees the decoder; the current batch is read again from its start.
     fn rewind(&mut self);
@@ -43,15 +43,15 @@ pub(crate) trait Scan {
 /// The budgets of one turn.
 #[derive(Debug)]
 pub(crate) struct Turn {
-    fast: Budget,
-    slow: Budget,
+    fast: WorkBytes,
+    slow: WorkBytes,
 }
 
 impl Turn {
     pub(crate) fn new() -> Turn {
         Turn {
-            fast: Budget(TURN_BYTES),
-            slow: Budget(TURN_BYTES),
+            fast: WorkBytes(TURN_BYTES),
+            slow: WorkBytes(TURN_BYTES),
         }
     }
 }
@@ -100,7 +100,7 @@ impl<S: Scan> Scheduler<S> {
         Some((scan, output))
     }
 
-    fn run_fast(&mut self, budget: &mut Budget) -> Option<(S, S::Output)> {
+    fn run_fast(&mut self, budget: &mut WorkBytes) -> Option<(S, S::Output)> {
         let allowance = FAST_BYTES.max(self.fast.front()?.compressed_bytes() * FAST_RATIO);
         self.spent += budget.0;
         let finished = run_head(&mut self.fast, budget);
@@ -118,7 +118,7 @@ impl<S: Scan> Scheduler<S> {
     }
 }
 
-fn run_head<S: Scan>(queue: &mut VecDeque<S>, budget: &mut Budget) -> Option<(S, S::Output)> {
+fn run_head<S: Scan>(queue: &mut VecDeque<S>, budget: &mut WorkBytes) -> Option<(S, S::Output)> {
     match queue.front_mut().filter(|_| !budget.is_spent())?.advance(budget) {
         Poll::Ready(output) => Some((queue.pop_front()?, output)),
         Poll::Pending => None,

@@ -7,7 +7,7 @@ use std::task::{Poll, ready};
 
 use super::decoder::Decoder;
 use super::records::{Deltas, varint, varlong};
-use super::scheduler::Budget;
+use super::scheduler::WorkBytes;
 use super::{BatchError, BatchHeader, RecordFault};
 use crate::io::buf::BufSlice;
 use crate::types::Offset;
@@ -144,7 +144,7 @@ impl RecordStream {
 
     /// The next record; `None` when the records and the compressed stream ended together. Pending when `budget` is spent.
     #[inline]
-    pub(crate) fn next(&mut self, budget: &mut Budget) -> Poll<Result<Option<(Offset, i64)>, BatchError>> {
+    pub(crate) fn next(&mut self, budget: &mut WorkBytes) -> Poll<Result<Option<(Offset, i64)>, BatchError>> {
         let index = self.parser.index;
         loop {
             ready!(self.seek(budget))?;
@@ -199,7 +199,7 @@ impl RecordStream {
 
     /// Skips the current field, and buffers [`LOOKAHEAD`] bytes or all that are left.
     #[inline(always)]
-    fn seek(&mut self, budget: &mut Budget) -> Poll<Result<(), BatchError>> {
+    fn seek(&mut self, budget: &mut WorkBytes) -> Poll<Result<(), BatchError>> {
         loop {
             let skipped = self.parser.skip.min(self.end - self.start);
             self.start += skipped;
@@ -214,7 +214,7 @@ impl RecordStream {
         }
     }
 
-    fn refill(&mut self, budget: &mut Budget) -> Result<(), BatchError> {
+    fn refill(&mut self, budget: &mut WorkBytes) -> Result<(), BatchError> {
         let decoder = self.decoder.as_mut().ok_or(BatchError::Record {
             index: self.parser.index,
             fault: RecordFault::Length,

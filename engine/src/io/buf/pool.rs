@@ -61,14 +61,14 @@ pub fn limit_memory(bytes: usize) {
 }
 
 /// What [`LIMIT`] follows from.
-struct Budget {
+struct PoolSizing {
     explicit: Option<usize>,
     /// The sum of all [`MemoryShare`]s.
     shares: usize,
 }
 
-fn budget(change: impl FnOnce(&mut Budget)) {
-    static BUDGET: Mutex<Budget> = Mutex::new(Budget {
+fn budget(change: impl FnOnce(&mut PoolSizing)) {
+    static BUDGET: Mutex<PoolSizing> = Mutex::new(PoolSizing {
         explicit: None,
         shares: 0,
     });

@@ -16,7 +16,7 @@ use super::Context;
 use super::prerequisites::Missing;
 use crate::canary::Canary;
 use crate::error::{CommandError, ReadError};
-use crate::formats::batch::scheduler::Budget;
+use crate::formats::batch::scheduler::WorkBytes;
 use crate::formats::batch::{self, BatchError};
 use crate::io::buf::BufSlice;
 use crate::io::{DiskError, Done};
@@ -248,7 +248,7 @@ impl Cleaner {
 
     /// Does one slice of work.
     pub(crate) fn poll(&mut self, now: Now, cx: &mut Context<'_>) {
-        let mut budgets = [Budget(Pace::of(cx).slice_bytes); 2];
+        let mut budgets = [WorkBytes(Pace::of(cx).slice_bytes); 2];
         let splice_ended = self.poll_splice(now, &mut budgets[0], cx).is_ready();
         let pass_ended = self.poll_pass(now, &mut budgets[1], cx).is_ready();
         self.is_ready = splice_ended || pass_ended || budgets.iter().any(|budget| budget.is_spent());
@@ -321,7 +321,7 @@ impl Cleaner {
         }
     }
 
-    fn poll_splice(&mut self, now: Now, budget: &mut Budget, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_splice(&mut self, now: Now, budget: &mut WorkBytes, cx: &mut Context<'_>) -> Poll<()> {
         let Some((splice, is_discarded)) = &mut self.splice else {
             return Poll::Pending;
         };
@@ -348,7 +348,7 @@ impl Cleaner {
         Poll::Ready(())
     }
 
-    fn poll_pass(&mut self, now: Now, budget: &mut Budget, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_pass(&mut self, now: Now, budget: &mut WorkBytes, cx: &mut Context<'_>) -> Poll<()> {
         if self.running.is_none() {
             self.begin_pass(now, cx);
         }

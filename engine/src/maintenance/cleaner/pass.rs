@@ -16,7 +16,7 @@ use super::{CleanerStats, Failure};
 use crate::canary::Canary;
 use crate::error::ReadError;
 use crate::formats::batch::filter::{Filter, Filtered, Walker};
-use crate::formats::batch::scheduler::Budget;
+use crate::formats::batch::scheduler::WorkBytes;
 use crate::formats::batch::{BatchHeader, Record, empty, marker};
 use crate::io::buf::BufSlice;
 use crate::io::{DiskError, Done};
@@ -222,7 +222,7 @@ impl Pass {
     /// Works until `budget` is spent or it has to wait. After an error it must be [discarded](Pass::discard).
     pub(super) fn poll(
         &mut self,
-        budget: &mut Budget,
+        budget: &mut WorkBytes,
         stats: &mut CleanerStats,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Outcome, Failure>> {
@@ -262,7 +262,7 @@ impl Pass {
             Phase::Rewriting(..) => ready!(self.rewrite_group(budget, stats, cx))?,
         }
         // The store has to carry this step's tasks out before the next one.
-        *budget = Budget(0);
+        *budget = WorkBytes(0);
         Poll::Pending
     }
 
@@ -304,7 +304,7 @@ impl Pass {
         }
     }
 
-    fn map(&mut self, budget: &mut Budget, cx: &Context<'_>) -> Poll<Result<(), Failure>> {
+    fn map(&mut self, budget: &mut WorkBytes, cx: &Context<'_>) -> Poll<Result<(), Failure>> {
         let Phase::Mapping(current) = &mut self.phase else {
             return Poll::Ready(Ok(()));
         };
@@ -347,7 +347,7 @@ impl Pass {
 
     fn rewrite_group(
         &mut self,
-        budget: &mut Budget,
+        budget: &mut WorkBytes,
         stats: &mut CleanerStats,
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), Failure>> {
@@ -390,7 +390,7 @@ impl Rewriter<'_> {
         &mut self,
         input: &mut Input,
         current: &mut Option<(BatchHeader, Box<Filter>)>,
-        budget: &mut Budget,
+        budget: &mut WorkBytes,
     ) -> Poll<Result<(), Failure>> {
         while !budget.is_spent() && !self.swap.is_congested(self.cx) {
             let Some((header, filter)) = current else {

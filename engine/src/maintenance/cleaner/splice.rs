@@ -19,7 +19,7 @@ use super::plan::is_writable;
 use super::swap::Swap;
 use crate::canary::Canary;
 use crate::error::{CommandError, ReadError};
-use crate::formats::batch::scheduler::Budget;
+use crate::formats::batch::scheduler::WorkBytes;
 use crate::formats::batch::{self, BatchHeader};
 use crate::io::buf::BufSlice;
 use crate::io::{DiskError, Done};
@@ -240,7 +240,7 @@ impl Splice {
     pub(super) fn poll(
         &mut self,
         now: Now,
-        budget: &mut Budget,
+        budget: &mut WorkBytes,
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), Failure>> {
         let is_valid = !cx.store.is_halted && cx.log(self.log).is_some_and(|log| self.holds_for(log));
@@ -293,7 +293,7 @@ impl Splice {
         is_writable(log) && log.compaction.revision == self.revision
     }
 
-    fn copy_own(&mut self, budget: &mut Budget, cx: &Context<'_>) -> Poll<Result<(), Failure>> {
+    fn copy_own(&mut self, budget: &mut WorkBytes, cx: &Context<'_>) -> Poll<Result<(), Failure>> {
         while !budget.is_spent() && !self.swap.is_congested(cx) {
             let Some((header, bytes)) = ready!(self.input.next(cx))? else {
                 return Poll::Ready(Ok(()));

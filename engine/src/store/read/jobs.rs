@@ -20,7 +20,7 @@ use super::shared::SharedReads;
 use super::times::{Target, next_for_time};
 use super::{B, Blocked, JobKind, JobResult, Next, ReadSize};
 use crate::error::ReadError;
-use crate::formats::batch::scheduler::{Budget, Scan, Scheduler, Turn};
+use crate::formats::batch::scheduler::{Scan, Scheduler, Turn, WorkBytes};
 use crate::formats::index::INTERVAL_BYTES;
 use crate::io::buf::BufSlice;
 use crate::io::scheduler::IoClass;
@@ -649,7 +649,7 @@ impl Reads {
         let Some(job) = self.jobs.get_mut(&search.job()) else {
             return Step::Idle;
         };
-        if let Poll::Ready(hit) = search.advance(&mut Budget(0)) {
+        if let Poll::Ready(hit) = search.advance(&mut WorkBytes(0)) {
             return search_done(job, Some(log), &search, hit);
         }
         if self.searches.bytes() >= MAX_SEARCH_BYTES {

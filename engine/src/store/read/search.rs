@@ -2,7 +2,7 @@
 
 use std::task::{Poll, ready};
 
-use crate::formats::batch::scheduler::{Budget, Scan};
+use crate::formats::batch::scheduler::{Scan, WorkBytes};
 use crate::formats::batch::stream::RecordStream;
 use crate::formats::batch::{self, BatchError, BatchHeader, TimestampType};
 use crate::io::buf::BufSlice;
@@ -46,7 +46,7 @@ impl Search {
         self.from
     }
 
-    fn in_batch(&mut self, header: BatchHeader, budget: &mut Budget) -> Poll<Hit> {
+    fn in_batch(&mut self, header: BatchHeader, budget: &mut WorkBytes) -> Poll<Hit> {
         if header.count == 0 || header.max_timestamp < self.timestamp || header.next_offset() <= self.from {
             return Poll::Ready(None);
         }
@@ -58,7 +58,7 @@ impl Search {
         }
     }
 
-    fn in_records(&mut self, header: BatchHeader, budget: &mut Budget) -> Poll<Result<Hit, BatchError>> {
+    fn in_records(&mut self, header: BatchHeader, budget: &mut WorkBytes) -> Poll<Result<Hit, BatchError>> {
         let is_hit =
             |&(offset, timestamp): &(Offset, i64)| offset >= self.from && timestamp >= self.timestamp;
         let bytes = self.batches.slice(self.pos..self.pos + header.size);
@@ -92,7 +92,7 @@ impl Scan for Search {
         self.batches.len()
     }
 
-    fn advance(&mut self, budget: &mut Budget) -> Poll<Hit> {
+    fn advance(&mut self, budget: &mut WorkBytes) -> Poll<Hit> {
         while let Ok(header) = BatchHeader::parse(&self.batches[self.pos..]) {
             if let Some(hit) = ready!(self.in_batch(header, budget)) {
                 return Poll::Ready(Some(hit));
@@ -115,7 +115,7 @@ mod tests {
     use crate::types::LeaderEpoch;
 
     fn find_time(bytes: &[u8], from: Offset, timestamp: i64) -> Hit {
-        match Search::new(0, BufSlice::copy_of(bytes), from, timestamp).advance(&mut Budget(usize::MAX)) {
+        match Search::new(0, BufSlice::copy_of(bytes), from, timestamp).advance(&mut WorkBytes(usize::MAX)) {
             Poll::Ready(hit) => hit,
             Poll::Pending => panic!("the budget is not spent"),
         }

@@ -3,7 +3,7 @@
 use std::task::Poll;
 
 use super::{Findings, InvalidRecords, Rules};
-use crate::formats::batch::scheduler::Budget;
+use crate::formats::batch::scheduler::WorkBytes;
 use crate::formats::batch::stream::RecordStream;
 use crate::formats::batch::{self, BatchHeader, TimeRange, TimestampType};
 use crate::io::buf::BufSlice;
@@ -49,7 +49,7 @@ impl Inspection {
     fn scan(mut self, bytes: &BufSlice) -> Option<Inspection> {
         batch::check_framing(&self.header, bytes).ok()?;
         let mut stream = RecordStream::new(self.header, bytes.clone()).ok()?;
-        let mut budget = Budget(MAX_RATIO * bytes.len() + SLACK_BYTES);
+        let mut budget = WorkBytes(MAX_RATIO * bytes.len() + SLACK_BYTES);
         (self.times, self.has_all_keys) = (TimeRange::EMPTY, true);
         while let Poll::Ready(record) = stream.next(&mut budget) {
             let Some((_, timestamp)) = record.ok()? else {

@@ -32,8 +32,8 @@ impl<S: MetadataStore> AdminService<S> {
     pub(super) fn on_report(
         &mut self,
         token: u64,
-        standing: ShardStatus,
-        standings: Vec<PartitionStatus>,
+        status: ShardStatus,
+        statuses: Vec<PartitionStatus>,
         commands: &mut Commands,
     ) {
         let Some(open) = self.open.get_mut(&token) else {
@@ -43,22 +43,22 @@ impl<S: MetadataStore> AdminService<S> {
             shards, partitions, ..
         } = &mut open.job
         {
-            shards.push(standing);
-            partitions.extend(standings);
+            shards.push(status);
+            partitions.extend(statuses);
         }
         self.on_shard_done(token, commands);
     }
 
     /// Partitions that no shard here has reported, as the metadata describes them.
     fn elsewhere(&self, topics: &[Arc<Topic>], here: &[PartitionStatus]) -> Vec<PartitionStatus> {
-        let here: BTreeSet<PartitionId> = here.iter().map(|standing| standing.partition).collect();
+        let here: BTreeSet<PartitionId> = here.iter().map(|status| status.partition).collect();
         let all = topics.iter().flat_map(|topic| {
             self.partition_infos(topic)
                 .into_iter()
                 .zip(&topic.partitions)
                 .map(|(info, record)| (topic.id, info, record))
         });
-        let standing = |(topic, info, record): (TopicId, PartitionInfo, &PartitionRecord)| PartitionStatus {
+        let status = |(topic, info, record): (TopicId, PartitionInfo, &PartitionRecord)| PartitionStatus {
             partition: PartitionId {
                 topic,
                 index: info.index,
@@ -80,9 +80,9 @@ impl<S: MetadataStore> AdminService<S> {
             bytes: 0,
             fenced: String::new(),
         };
-        all.map(standing)
-            .filter(|standing| !here.contains(&standing.partition))
-            .filter(|standing| self.records.is_some() || self.node.lacks_drive_of(standing.partition))
+        all.map(status)
+            .filter(|status| !here.contains(&status.partition))
+            .filter(|status| self.records.is_some() || self.node.lacks_drive_of(status.partition))
             .collect()
     }
 
@@ -96,11 +96,11 @@ impl<S: MetadataStore> AdminService<S> {
             Err(error) => return refused(&error),
         };
         partitions.extend(self.elsewhere(&topics, &partitions));
-        shards.sort_unstable_by_key(|standing| standing.shard);
-        partitions.sort_unstable_by_key(|standing| standing.partition);
+        shards.sort_unstable_by_key(|status| status.shard);
+        partitions.sort_unstable_by_key(|status| status.partition);
         let mut problems = self.problems.clone();
         if let Some(records) = &self.records {
-            partitions.retain(|standing| records.topic(standing.partition.topic).is_some());
+            partitions.retain(|status| records.topic(status.partition.topic).is_some());
             problems.extend((records.unreconciled() > 0).then(|| MetricValue {
                 name: UNRECONCILED.to_owned(),
                 value: records.unreconciled().into(),

@@ -504,7 +504,7 @@ fn a_report_waits_for_every_shard() {
     assert!(bench.event(1, report(1)).is_empty());
     match response_of(bench.event(0, report(0))) {
         Response::ClusterInfo(info) => {
-            let shards: Vec<u16> = info.shards.iter().map(|standing| standing.shard.0).collect();
+            let shards: Vec<u16> = info.shards.iter().map(|status| status.shard.0).collect();
             assert_eq!(shards, [0, 1]);
         }
         other => panic!("{other:?}"),

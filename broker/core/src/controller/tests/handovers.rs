@@ -34,7 +34,7 @@ fn cluster() -> (Rig, TopicId) {
     (rig, topic)
 }
 
-fn told(rig: &Rig) -> [usize; 4] {
+fn announced(rig: &Rig) -> [usize; 4] {
     [1, 2, 3, 4].map(|node| rig.brokers[&node].handovers.len())
 }
 
@@ -44,7 +44,7 @@ fn an_election_waits_until_the_leader_is_ready() {
     let call = rig.call(elect());
     rig.run(3);
     assert_eq!(
-        (rig.record(topic, 0).leader, told(&rig)),
+        (rig.record(topic, 0).leader, announced(&rig)),
         (Some(NodeId(1)), [1, 1, 1, 0])
     );
     let leader = rig.brokers.get_mut(&1).unwrap();
@@ -71,7 +71,7 @@ fn a_leader_that_is_never_ready_stays_and_the_election_is_refused() {
     assert!(renewed.id > first, "the leader would end its hold");
     rig.run(12);
     assert_eq!(
-        (rig.record(topic, 0).leader, told(&rig)),
+        (rig.record(topic, 0).leader, announced(&rig)),
         (Some(NodeId(1)), [0; 4])
     );
     assert!(matches!(rig.await_response(call), Response::Elect(results) if results[0].error.is_some()));
@@ -91,7 +91,7 @@ fn a_move_releases_the_writes_of_a_leader_that_is_not_ready_and_tries_again() {
     }));
     rig.run(patience + 10);
     assert_eq!(
-        (rig.record(topic, 0).leader, told(&rig)),
+        (rig.record(topic, 0).leader, announced(&rig)),
         (Some(NodeId(1)), [0; 4])
     );
     rig.brokers.get_mut(&1).unwrap().holds_handovers = false;
@@ -108,7 +108,7 @@ fn a_failure_does_not_wait_for_a_handover() {
         rig.kill(lost);
         rig.run(2);
         assert_eq!(
-            (rig.record(topic, 0).leader, told(&rig)[2]),
+            (rig.record(topic, 0).leader, announced(&rig)[2]),
             (Some(NodeId(leader)), 0)
         );
     }
@@ -156,7 +156,10 @@ fn coordinator_in_handover() -> (Rig, TopicId) {
     }];
     rig.call(Request::Reassign(ReassignRequest { topic, moves }));
     rig.run(40);
-    assert_eq!((rig.record(id, 0).leader, told(&rig)), (Some(NodeId(1)), [1; 4]));
+    assert_eq!(
+        (rig.record(id, 0).leader, announced(&rig)),
+        (Some(NodeId(1)), [1; 4])
+    );
     assert_eq!(rig.brokers[&1].handovers[0].phase, Phase::Announced);
     (rig, id)
 }

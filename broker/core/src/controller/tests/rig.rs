@@ -132,7 +132,7 @@ impl Rig {
         if let Some(fake) = self.brokers.get(&node).filter(|fake| !fake.mute) {
             // The previous process closes its connection; the probe finds the new one listening.
             let generation = fake.generation;
-            self.step(Event::Hung {
+            self.step(Event::Disconnected {
                 node: NodeId(node),
                 generation,
             });
@@ -169,7 +169,7 @@ impl Rig {
         let fake = self.brokers.get_mut(&node).unwrap();
         fake.up = false;
         let generation = fake.generation;
-        self.step(Event::Hung {
+        self.step(Event::Disconnected {
             node: NodeId(node),
             generation,
         });
@@ -533,7 +533,7 @@ impl Rig {
     /// Checks that every live broker has the store's metadata.
     pub(super) fn check_metadata_propagated(&self) {
         for (node, fake) in self.brokers.iter().filter(|(_, fake)| fake.up) {
-            let told: Vec<Topic> = fake.topics.values().cloned().collect();
+            let received: Vec<Topic> = fake.topics.values().cloned().collect();
             let mut true_ones: Vec<Topic> = self.controller.topics().cloned().collect();
             // These brokers report no profile, so they get no goal, and inherited values as overrides.
             for topic in &mut true_ones {
@@ -541,7 +541,7 @@ impl Rig {
                 topic.state.goal = None;
                 topic.resolve(&TopicSettings::default());
             }
-            assert_eq!(told, true_ones, "broker {node}");
+            assert_eq!(received, true_ones, "broker {node}");
         }
         let mut out = Vec::new();
         let again = Controller::new(

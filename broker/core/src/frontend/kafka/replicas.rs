@@ -465,10 +465,10 @@ fn sizes(info: &ClusterInfo, drive: Drives, wanted: Option<&[TopicIndexes]>) -> 
     let names: BTreeMap<TopicId, &str> = info.topics.iter().map(|topic| (topic.id, &*topic.name)).collect();
     let wanted = wanted.map(pairs);
     let mut topics: BTreeMap<&str, Vec<PartitionSize>> = BTreeMap::new();
-    for standing in info.partitions.iter().filter(|it| drive.holds(it.partition)) {
-        let index = or_minus_1(Some(standing.partition.index));
-        let name = names.get(&standing.partition.topic);
-        let Some(name) = name.filter(|_| standing.log_start.is_some()) else {
+    for status in info.partitions.iter().filter(|it| drive.holds(it.partition)) {
+        let index = or_minus_1(Some(status.partition.index));
+        let name = names.get(&status.partition.topic);
+        let Some(name) = name.filter(|_| status.log_start.is_some()) else {
             continue;
         };
         if wanted
@@ -477,7 +477,7 @@ fn sizes(info: &ClusterInfo, drive: Drives, wanted: Option<&[TopicIndexes]>) -> 
         {
             topics.entry(name).or_default().push(PartitionSize {
                 index,
-                bytes: standing.bytes.cast_signed(),
+                bytes: status.bytes.cast_signed(),
                 lag: 0,
                 future: false,
             });

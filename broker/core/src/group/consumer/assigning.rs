@@ -5,7 +5,7 @@ use std::task::{Poll, ready};
 use super::member::Partitions;
 use crate::PartitionId;
 use crate::group::assignor::{Assignor, Subscriptions};
-use crate::group::sliced::{Budget, Sliced};
+use crate::group::sliced::{Sliced, StepBudget};
 
 /// Storing a member's target takes about as long as this many steps, and one more for each partition.
 const STORE_STEPS: usize = 20;
@@ -30,13 +30,13 @@ enum Stage {
 #[derive(Debug)]
 pub(super) struct Assigning {
     epoch: i32,
-    budget: Budget,
+    budget: StepBudget,
     stage: Stage,
 }
 
 impl Assigning {
     pub(super) fn new(epoch: i32, inputs: Inputs) -> Assigning {
-        let budget = Budget::default();
+        let budget = StepBudget::default();
         let stage = Stage::Computing(Sliced::new(compute(inputs, budget.clone())));
         Assigning { epoch, budget, stage }
     }
@@ -63,7 +63,7 @@ impl Assigning {
     }
 }
 
-async fn compute(inputs: Inputs, budget: Budget) -> Targets {
+async fn compute(inputs: Inputs, budget: StepBudget) -> Targets {
     let Inputs {
         assignor,
         members,

@@ -10,7 +10,7 @@ use ringfence_protocol::native::ControllerEpoch;
 
 use super::revocation::{REVOCATIONS, Revocations};
 use super::wire::{Page, Position, Report, Start};
-use super::{Batch, Budget, Edit, Entry, Head, Listing, Registry, Serial, below};
+use super::{Batch, Edit, Entry, Head, Listing, PageLimit, Registry, Serial, below};
 use crate::Canary;
 use crate::metadata::page::MetadataPage;
 use crate::metadata::{MetadataError, MetadataStore, Transaction};
@@ -287,7 +287,7 @@ impl Mirror {
 
     /// The next transaction that the source needs to catch up with this mirror. The baseline comes last.
     pub fn offer(&self) -> Option<Batch> {
-        let (mut batch, mut budget) = (Batch::after(self.source_head), Budget::TRANSACTION);
+        let (mut batch, mut budget) = (Batch::after(self.source_head), PageLimit::TRANSACTION);
         let newer = self.outdated.keys().map(|key| (key, self.own.get(key)));
         for (key, entry) in newer.take_while(|(key, entry)| budget.take(key.len() + entry.bytes())) {
             batch.put(key.clone(), entry.clone());

@@ -38,22 +38,22 @@ const MAX_DELETIONS: usize = 10_000;
 
 /// Bounds a list of entries.
 #[derive(Debug, Clone, Copy)]
-pub struct Budget {
+pub struct PageLimit {
     entries: usize,
     bytes: usize,
 }
 
-impl Budget {
+impl PageLimit {
     /// An entry takes two operations of an etcd transaction.
-    pub const TRANSACTION: Budget = Budget {
+    pub const TRANSACTION: PageLimit = PageLimit {
         entries: 60,
         bytes: 256 << 10,
     };
-    pub const MESSAGE: Budget = Budget {
+    pub const MESSAGE: PageLimit = PageLimit {
         entries: 2_000,
         bytes: 1 << 20,
     };
-    pub const UNLIMITED: Budget = Budget {
+    pub const UNLIMITED: PageLimit = PageLimit {
         entries: usize::MAX,
         bytes: usize::MAX,
     };
@@ -349,7 +349,7 @@ impl Registry {
             .chain(stored())
             .map(|(key, _)| Edit::from((key.clone(), None)));
         Some(self.edit(
-            &Vec::from_iter(removals.take(Budget::TRANSACTION.entries)),
+            &Vec::from_iter(removals.take(PageLimit::TRANSACTION.entries)),
             self.head.serial,
         ))
     }
@@ -359,7 +359,7 @@ impl Registry {
     pub fn prune(&self) -> Option<Batch> {
         (self.deletions.len() > MAX_DELETIONS).then(|| {
             let mut batch = self.batch();
-            for (serial, key) in self.deletions.iter().take(Budget::TRANSACTION.entries) {
+            for (serial, key) in self.deletions.iter().take(PageLimit::TRANSACTION.entries) {
                 batch.raise_baseline(*serial);
                 batch.put(key.clone(), Entry::default());
             }

@@ -48,13 +48,13 @@ pub(in crate::shard) struct FetchTask {
     pub(super) call: CallRef,
     pub(super) deadline: MonoTime,
     reader: Reader,
-    budget: Budget,
+    budget: FetchAllowance,
     parts: Vec<Part>,
 }
 
 /// A fetch's limits, and what it has used of them.
 #[derive(Debug, Default)]
-struct Budget {
+struct FetchAllowance {
     min_bytes: usize,
     max_bytes: usize,
     /// Bytes read so far, and bytes reserved for reads in flight. Each read reserves at least one.
@@ -90,10 +90,10 @@ impl FetchTask {
             call,
             deadline,
             reader: Reader::default(),
-            budget: Budget {
+            budget: FetchAllowance {
                 min_bytes: min_bytes.min(max_bytes),
                 max_bytes,
-                ..Budget::default()
+                ..FetchAllowance::default()
             },
             parts: Vec::new(),
         }
@@ -289,7 +289,7 @@ impl FetchTask {
     }
 }
 
-impl Budget {
+impl FetchAllowance {
     fn used(&self) -> usize {
         self.got + self.reserved
     }
@@ -334,7 +334,7 @@ impl Part {
         self.fetch.max_bytes.saturating_sub(self.got)
     }
 
-    fn fail(&mut self, budget: &mut Budget, error: WireError) {
+    fn fail(&mut self, budget: &mut FetchAllowance, error: WireError) {
         self.fetch.error = Some(error);
         budget.completes_now = true;
     }
@@ -344,7 +344,7 @@ impl Part {
         &mut self,
         source: &mut Source<'_>,
         shared: &mut Shared,
-        budget: &mut Budget,
+        budget: &mut FetchAllowance,
         (task, part): (u64, u32),
     ) -> Result<(), WireError> {
         if self.fetch.slot.is_none() || !budget.admit(self, source.max_bytes.saturating_sub(shared.bytes)) {
@@ -413,7 +413,7 @@ impl Part {
     fn read_remote(
         &mut self,
         source: &mut Source<'_>,
-        budget: &mut Budget,
+        budget: &mut FetchAllowance,
         local_start: Offset,
     ) -> Result<usize, WireError> {
         let FetchPart { partition, next, .. } = self.fetch;
@@ -478,7 +478,7 @@ impl Part {
     fn accept(
         &mut self,
         source: &Source<'_>,
-        budget: &mut Budget,
+        budget: &mut FetchAllowance,
         read: ReadBytes,
         end: Option<Offset>,
     ) -> usize {

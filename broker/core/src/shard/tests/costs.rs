@@ -261,7 +261,7 @@ fn replicated_append() {
             records: records.clone(),
         };
         let (acks, batches) = (Acks::All, vec![(0, batch)]);
-        let result = nodes.work(1, WorkKind::Produce { acks, batches });
+        let result = nodes.work(1, WorkKind::produce(acks, batches));
         assert!(matches!(result, WorkResult::Produce(parts) if parts[0].1.error.is_none()));
     });
 }
@@ -278,7 +278,7 @@ fn replicated_append_to_100_partitions() {
             records: records.clone(),
         };
         let (acks, batches) = (Acks::All, (0..100).map(|index| (index, batch(index))).collect());
-        nodes.begin(1, WorkKind::Produce { acks, batches });
+        nodes.begin(1, WorkKind::produce(acks, batches));
         // The first round creates the files, which can take longer than `Nodes::work` waits.
         let result = (0..10_000).find_map(|_| {
             nodes.run(MS / 10);

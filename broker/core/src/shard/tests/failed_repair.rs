@@ -35,7 +35,7 @@ fn put(nodes: &mut Nodes, key: u64, value: Option<&[u8]>) {
         records: BufSlice::copy_of(&builder.finish().unwrap()),
     };
     let (acks, batches) = (Acks::All, vec![(0, batch)]);
-    nodes.work(1, WorkKind::Produce { acks, batches });
+    nodes.work(1, WorkKind::produce(acks, batches));
 }
 
 fn purge(nodes: &mut Nodes, node: u32) {

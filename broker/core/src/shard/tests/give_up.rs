@@ -331,10 +331,7 @@ fn produce(acks: Acks) -> WorkKind {
         epoch: None,
         records: batch_of(9_000, Some((7, 0))),
     };
-    WorkKind::Produce {
-        acks,
-        batches: vec![(0, batch)],
-    }
+    WorkKind::produce(acks, vec![(0, batch)])
 }
 
 fn has_failed(result: &WorkResult) -> bool {

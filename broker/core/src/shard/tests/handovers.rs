@@ -52,7 +52,7 @@ fn begin_write(nodes: &mut Nodes, node: u32) {
         records: batch_of(100, None),
     };
     let (acks, batches) = (Acks::All, vec![(0, batch)]);
-    nodes.begin(node, WorkKind::Produce { acks, batches });
+    nodes.begin(node, WorkKind::produce(acks, batches));
     nodes.run(10 * MS);
 }
 
@@ -123,7 +123,13 @@ fn the_successor_parks_writes_and_lookups_until_it_can_answer() {
         current: Some(LeaderEpoch(2)),
         timestamp: -1,
     };
-    nodes.begin(2, WorkKind::ListOffsets(vec![(0, lookup)]));
+    nodes.begin(
+        2,
+        WorkKind::ListOffsets(
+            ringfence_protocol::native::Isolation::Uncommitted,
+            vec![(0, lookup)],
+        ),
+    );
     assert!(nodes.response().is_none());
     elect(&mut nodes);
     nodes.run(200 * MS);

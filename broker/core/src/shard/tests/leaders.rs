@@ -15,10 +15,7 @@ fn produce(acks: Acks) -> WorkKind {
         epoch: None,
         records: batch_of(10, None),
     };
-    WorkKind::Produce {
-        acks,
-        batches: vec![(0, batch)],
-    }
+    WorkKind::produce(acks, vec![(0, batch)])
 }
 
 fn error(result: &WorkResult) -> Option<WireError> {
@@ -126,6 +123,7 @@ fn parked_requests_learn_of_a_new_leader() {
     nodes.begin(
         1,
         WorkKind::Fetch {
+            reader: Default::default(),
             min_bytes: 1,
             max_bytes: 1 << 20,
             parts: vec![(0, wanted)],

@@ -374,6 +374,7 @@ fn a_lost_tail_that_no_replica_has_blocks_followers_until_it_is_given_up() {
         durable_end: None,
     };
     let fetch = WorkKind::Fetch {
+        reader: Default::default(),
         min_bytes: 1,
         max_bytes: 1 << 20,
         parts: vec![(0, first)],

@@ -205,10 +205,7 @@ impl Nodes {
                 epoch: None,
                 records: batch_of(len, None),
             };
-            let kind = WorkKind::Produce {
-                acks: Acks::Leader,
-                batches: vec![(0, batch)],
-            };
+            let kind = WorkKind::produce(Acks::Leader, vec![(0, batch)]);
             match self.work(leader, kind) {
                 WorkResult::Produce(parts) => assert_eq!(parts[0].1.error, None),
                 other => panic!("{other:?}"),
@@ -690,10 +687,7 @@ fn out_of_touch_with_the_controller_followers_prove_less_where_anybody_may_lead(
             epoch: None,
             records: batch_of(10, None),
         };
-        let kind = WorkKind::Produce {
-            acks: Acks::All,
-            batches: vec![(0, batch)],
-        };
+        let kind = WorkKind::produce(Acks::All, vec![(0, batch)]);
         let WorkResult::Produce(parts) = nodes.work(1, kind) else {
             panic!()
         };
@@ -732,10 +726,7 @@ fn what_is_on_disk_after_the_session_is_promised_if_others_have_it() {
             epoch: None,
             records: batch_of(10, None),
         };
-        let kind = WorkKind::Produce {
-            acks,
-            batches: vec![(0, batch)],
-        };
+        let kind = WorkKind::produce(acks, vec![(0, batch)]);
         let WorkResult::Produce(parts) = nodes.work(1, kind) else {
             panic!()
         };
@@ -778,6 +769,7 @@ fn a_follower_that_parted_in_an_old_epoch_comes_back() {
         durable_end: None,
     };
     let fetch = WorkKind::Fetch {
+        reader: Default::default(),
         min_bytes: 1,
         max_bytes: 1 << 20,
         parts: vec![(0, requested)],
@@ -948,13 +940,7 @@ fn idempotent_writes_wait_while_a_replica_that_is_down_may_have_lost_batches() {
                     records,
                 },
             )];
-            match nodes.work(
-                1,
-                WorkKind::Produce {
-                    acks: Acks::Leader,
-                    batches,
-                },
-            ) {
+            match nodes.work(1, WorkKind::produce(Acks::Leader, batches)) {
                 WorkResult::Produce(parts) => parts[0].1.error,
                 other => panic!("{other:?}"),
             }

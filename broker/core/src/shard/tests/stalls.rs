@@ -21,7 +21,7 @@ fn two_shards(rig: &mut Rig) -> [PartitionId; 2] {
 }
 
 /// The status report of shard 0.
-fn standing(rig: &mut Rig) -> ShardStatus {
+fn status(rig: &mut Rig) -> ShardStatus {
     rig.events.clear();
     rig.post(ControlCommand::Report { token: 77 });
     rig.run(MS);
@@ -67,7 +67,7 @@ fn a_shard_whose_journal_hangs_refuses_at_once_and_reports_it_until_it_recovers(
     let read = fetched(rig.call(other, &fetch(0, 0, &[(hanging, 0)])));
     assert_eq!((read[0].0, read[0].2), (None, Some(1)));
     assert!(matches!(rig.call(other, &metadata()), Response::Metadata(_)));
-    let reported = standing(&mut rig);
+    let reported = status(&mut rig);
     assert!(
         reported.fenced.contains("a journal write is stalled"),
         "{}",
@@ -87,7 +87,7 @@ fn a_shard_whose_journal_hangs_refuses_at_once_and_reports_it_until_it_recovers(
     assert_eq!(rig.stats(0).disk_stalled.get(), 0);
     assert_eq!(rig.stats(0).disk_stalls.get(), 1);
     assert!((3_000..3_100).contains(&rig.stats(0).disk_stalled_ms.get()));
-    assert_eq!(standing(&mut rig).fenced, "");
+    assert_eq!(status(&mut rig).fenced, "");
     // The retry is recognised as a duplicate, and gets the original offset.
     assert_eq!(produced(rig.call(client, &both(1))), [(None, Some(1)); 2]);
     assert_eq!(produced(rig.call(client, &both(2))), [(None, Some(2)); 2]);
@@ -150,7 +150,7 @@ fn write_back_that_hangs_does_not_keep_clients_waiting() {
         Some(WireError::DiskStalled),
         "at once"
     );
-    assert!(standing(&mut rig).fenced.contains("write-back"));
+    assert!(status(&mut rig).fenced.contains("write-back"));
 }
 
 #[test]

@@ -43,13 +43,7 @@ fn a_leader_that_is_deposed_during_validation_appends_nothing() {
         epoch: None,
         records: zstd(60 << 20),
     };
-    nodes.begin(
-        1,
-        WorkKind::Produce {
-            acks: Acks::Leader,
-            batches: vec![(0, batch)],
-        },
-    );
+    nodes.begin(1, WorkKind::produce(Acks::Leader, vec![(0, batch)]));
     nodes.lead(2, 2, &[1, 2], &[1, 2]);
     nodes.run(300 * MS);
     let Some(WorkResult::Produce(parts)) = nodes.response() else {

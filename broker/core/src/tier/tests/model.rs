@@ -161,7 +161,7 @@ fn without_the_listing_one_does() {
 mod claims {
     use super::HashSet;
     use crate::metadata::directory::Directory;
-    use crate::tier::claim::{Claim, Claimant, Site, Standing, Version};
+    use crate::tier::claim::{Claim, Claimant, Permission, Site, Version};
 
     const STARTS: usize = 3;
 
@@ -185,7 +185,7 @@ mod claims {
     }
 
     impl World {
-        fn standing(&self, at: usize) -> Option<Standing> {
+        fn permission(&self, at: usize) -> Option<Permission> {
             let broker = self.brokers.get(at).filter(|it| it.starts > 0)?;
             let directory = Directory {
                 fingerprint: broker.fingerprint,
@@ -197,7 +197,7 @@ mod claims {
                 directory,
                 broker.site.clone(),
             );
-            Some(claimant.standing(self.claim.as_ref(), broker.held, &|| true))
+            Some(claimant.permission(self.claim.as_ref(), broker.held, &|| true))
         }
 
         fn start(mut self, at: usize) -> Option<World> {
@@ -218,12 +218,12 @@ mod claims {
             Some(self)
         }
 
-        fn look(mut self, at: usize) -> Option<World> {
+        fn load(mut self, at: usize) -> Option<World> {
             let number = self.claim.as_ref().map_or(0, |it| it.0) + 1;
-            self.brokers[at].write = match self.standing(at)? {
-                Standing::Renews { next, .. } => Some((number, next, true)),
-                Standing::Displaced(note) => Some((number, note?, false)),
-                Standing::Holds => return None,
+            self.brokers[at].write = match self.permission(at)? {
+                Permission::Renews { next, .. } => Some((number, next, true)),
+                Permission::Displaced(note) => Some((number, note?, false)),
+                Permission::Holds => return None,
             };
             Some(self)
         }
@@ -242,7 +242,10 @@ mod claims {
         }
 
         fn may_change(&self, at: usize) -> bool {
-            matches!(self.standing(at), Some(Standing::Holds | Standing::Renews { .. }))
+            matches!(
+                self.permission(at),
+                Some(Permission::Holds | Permission::Renews { .. })
+            )
         }
     }
 
@@ -255,7 +258,7 @@ mod claims {
         let (mut seen, mut open) = (HashSet::new(), vec![first]);
         while let Some(world) = open.pop() {
             check(&world);
-            let steps = [World::start, World::look, World::write];
+            let steps = [World::start, World::load, World::write];
             let next = (0..world.brokers.len())
                 .flat_map(|at| steps.map(|step| step(world.clone(), at)))
                 .chain([world.clone().copy(site, fingerprint)]);

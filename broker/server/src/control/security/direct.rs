@@ -1,7 +1,7 @@
 //! Reads and writes the registry in the metadata store itself: on a single node, and while a broker starts.
 
 use ringfence_core::metadata::{Commit, MetadataError, MetadataStore, Versioned};
-use ringfence_core::security::registry::{Batch, Budget, Edit, Listing, Source, VERSION, Writer};
+use ringfence_core::security::registry::{Batch, Edit, Listing, PageLimit, Source, VERSION, Writer};
 use ringfence_core::security::state::PREFIX;
 use ringfence_engine::io::uring::now;
 use ringfence_protocol::native::BrokerInfo;
@@ -146,14 +146,14 @@ impl DirectAccess {
     /// False if someone else has written since the last refresh. Once the first part is written, the rest follows regardless.
     pub(super) async fn write(&mut self, edits: &[Edit]) -> Result<bool, MetadataError> {
         let budget = if self.cluster.is_some() {
-            Budget::TRANSACTION
+            PageLimit::TRANSACTION
         } else {
-            Budget::UNLIMITED
+            PageLimit::UNLIMITED
         };
         self.write_in_parts(edits, budget).await
     }
 
-    async fn write_in_parts(&mut self, edits: &[Edit], budget: Budget) -> Result<bool, MetadataError> {
+    async fn write_in_parts(&mut self, edits: &[Edit], budget: PageLimit) -> Result<bool, MetadataError> {
         let mut rest = edits;
         while !rest.is_empty() {
             let (part, serial) = (
@@ -254,7 +254,7 @@ mod tests {
             hear_from_controller(&mut mirror.borrow_mut());
             pending.close();
         };
-        let ((), result) = tokio::join!(serve, direct.write_in_parts(&edits, Budget::TRANSACTION));
+        let ((), result) = tokio::join!(serve, direct.write_in_parts(&edits, PageLimit::TRANSACTION));
         (result, store.list(&format!("{PREFIX}test/")).unwrap().len())
     }
 

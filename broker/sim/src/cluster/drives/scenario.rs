@@ -9,7 +9,7 @@ use ringfence_engine::io::{DiskError, FileClass};
 use ringfence_engine::types::{Offset, PartitionId};
 use ringfence_protocol::native::NodeId;
 
-use super::{bays, disk, replace};
+use super::{disk, host_drives, replace};
 use crate::Violation;
 use crate::cluster::moved_back::reassign;
 use crate::cluster::sickness::scenarios::ensure;
@@ -218,7 +218,7 @@ fn return_rolled_back(cluster: &mut Cluster, target: Target) -> Result<(), Viola
     stop_cleanly(cluster, target.node);
     cluster.isolated.clear();
     cluster.data_lost.insert(target.node);
-    bays(cluster, target.node).unmounted = Some(target.drive);
+    host_drives(cluster, target.node).unmounted = Some(target.drive);
     target.start(cluster)?;
     target.expect_offline(cluster, "an unmounted")?;
     stop_cleanly(cluster, target.node);
@@ -238,17 +238,17 @@ fn offer_stale_copy(cluster: &mut Cluster, target: Target) -> Result<(), Violati
     cluster.crash(node, Crash::Kill);
     let (copy, dir) = (
         disk(cluster, node, drive).clone(),
-        bays(cluster, node).dirs[at].clone(),
+        host_drives(cluster, node).dirs[at].clone(),
     );
     settle(cluster)?;
     cluster.crash(node, Crash::Kill);
     *disk(cluster, node, drive) = copy;
-    bays(cluster, node).dirs[at] = dir;
+    host_drives(cluster, node).dirs[at] = dir;
     target.start(cluster)?;
     target.expect_offline(cluster, "a stale")?;
     cluster.crash(node, Crash::Kill);
     cluster.data_lost.insert(node);
-    bays(cluster, node).dirs[at].replaces = true;
+    host_drives(cluster, node).dirs[at].replaces = true;
     Ok(())
 }
 
@@ -310,7 +310,7 @@ fn replace_replicas(cluster: &mut Cluster) -> Result<(), Violation> {
         break_drive(cluster, target, 0, u64::MAX);
     } else {
         cluster.crash(target.node, Crash::Power);
-        bays(cluster, target.node).unmounted = Some(target.drive);
+        host_drives(cluster, target.node).unmounted = Some(target.drive);
         cluster.start(target.node);
     }
     let is_hasty = cluster.wait(config.dead_ms * MS, |cluster| has_moved(cluster, at))?;
@@ -340,7 +340,7 @@ fn random_fault(cluster: &mut Cluster) -> Result<(), Violation> {
         4 | 5 if is_safe => {
             cluster.count("drive unmounted");
             cluster.crash(target.node, Crash::Power);
-            bays(cluster, target.node).unmounted = Some(target.drive);
+            host_drives(cluster, target.node).unmounted = Some(target.drive);
             cluster.start(target.node);
         }
         6..10 => sickness::act(cluster),
