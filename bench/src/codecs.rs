@@ -53,11 +53,7 @@ pub(crate) fn run(args: &CodecsArgs) -> Result<(), Box<dyn Error>> {
     };
     print!(
         "{}",
-        if args.markdown {
-            report.markdown("Batch validation")
-        } else {
-            report.text()
-        }
+        if args.markdown { report.markdown("Batch validation") } else { report.text() }
     );
     Ok(())
 }

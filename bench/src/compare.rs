@@ -143,9 +143,10 @@ impl CompareArgs {
 
     fn program(&self) -> Outcome<PathBuf> {
         let path = self.ringfence.clone().map_or_else(program, Ok)?;
-        match path.is_file() {
-            true => Ok(path),
-            false => Err(format!("{} is not a file; check --ringfence or --before", path.display()).into()),
+        if path.is_file() {
+            Ok(path)
+        } else {
+            Err(format!("{} is not a file; check --ringfence or --before", path.display()).into())
         }
     }
 
@@ -177,10 +178,7 @@ pub(crate) fn run(args: &CompareArgs) -> Outcome<()> {
     if let Some(rows) = &args.capped_drive {
         return capped::run(args, rows);
     }
-    let results = match args.render.is_empty() {
-        true => measure(args)?,
-        false => Results::read(&args.render)?,
-    };
+    let results = if args.render.is_empty() { measure(args)? } else { Results::read(&args.render)? };
     render::write(&results, &args.out)?;
     println!("{}", render::markdown(&results));
     eprintln!(
@@ -219,12 +217,13 @@ fn measure(args: &CompareArgs) -> Outcome<Results> {
             runner.alternate(workload, &mut results)?;
         }
     }
-    match results.rows.is_empty() && results.failures.is_empty() {
-        true => Err(
+    if results.rows.is_empty() && results.failures.is_empty() {
+        Err(
             "no workload in --only runs with these --replicas; see docs/reference/benchmark-methods.md"
                 .into(),
-        ),
-        false => Ok(results),
+        )
+    } else {
+        Ok(results)
     }
 }
 

@@ -6,9 +6,10 @@ pub(crate) use ringfence_core::settings::units::{duration, seconds, size};
 pub(crate) fn size_within<T: TryFrom<u128>, const UNIT: u128, const LEAST: u128, const MOST: u128>(
     text: &str,
 ) -> Result<T, String> {
-    match (LEAST..=MOST).contains(&size::<u128, UNIT>(text)?) {
-        true => size::<T, UNIT>(text),
-        false => Err(format!("expected {LEAST} to {MOST}")),
+    if (LEAST..=MOST).contains(&size::<u128, UNIT>(text)?) {
+        size::<T, UNIT>(text)
+    } else {
+        Err(format!("expected {LEAST} to {MOST}"))
     }
 }
 

@@ -43,8 +43,9 @@ pub(crate) fn watch() -> io::Result<()> {
 }
 
 pub(crate) fn check() -> io::Result<()> {
-    match REQUESTED.load(Ordering::Relaxed) {
-        true => Err(io::Error::other("interrupted")),
-        false => Ok(()),
+    if REQUESTED.load(Ordering::Relaxed) {
+        Err(io::Error::other("interrupted"))
+    } else {
+        Ok(())
     }
 }

@@ -191,9 +191,10 @@ fn measure(
 }
 
 pub(crate) fn print(result: &(impl serde::Serialize + std::fmt::Display), json: bool) -> Outcome<()> {
-    match json {
-        true => println!("{}", serde_json::to_string_pretty(result)?),
-        false => println!("{result}"),
+    if json {
+        println!("{}", serde_json::to_string_pretty(result)?);
+    } else {
+        println!("{result}");
     }
     Ok(())
 }

@@ -134,9 +134,10 @@ pub(crate) fn run_scaled(args: &LoadArgs, scale: &ScaleArgs) -> Outcome<()> {
         figures: vec![figure],
     };
     let result = LoadResult::new(measurement, args, "native protocol");
-    match args.json {
-        true => println!("{}", serde_json::to_string_pretty(&Output { report, result })?),
-        false => report.print(false),
+    if args.json {
+        println!("{}", serde_json::to_string_pretty(&Output { report, result })?);
+    } else {
+        report.print(false);
     }
     Ok(())
 }
@@ -161,9 +162,10 @@ fn started(
     if is_pretended && (cores.start > 0 || cores.end > MAX_PRETENDED_CORES.into()) {
         return Err(format!("this host has {} cores; lower --shards or --broker-core", cpus()).into());
     }
-    let cores = match is_pretended {
-        true => cores.end.to_string(),
-        false => format!("{}-{}", cores.start, cores.end - 1),
+    let cores = if is_pretended {
+        cores.end.to_string()
+    } else {
+        format!("{}-{}", cores.start, cores.end - 1)
     };
     let device = Device::open(&args.data_dir, 512 << 20)?.stream(512 << 10, 8, 2 << 30)?;
     let subject = Subject::start_on(&args.data_dir, &pairs(&args.config)?, &cores)?;
@@ -171,9 +173,10 @@ fn started(
     let load = load(args, subject.broker.setup.native, targets);
     let (mut figure, measurement) = measure(args, scale, &load, Some(subject.broker.pid()))?;
     figure.value /= device.mb_per_s;
-    figure.notes.push(match is_pretended {
-        true => format!("broker on {cores} pretended cores, so times and rates are not those of such a host"),
-        false => format!("broker on cores {cores}"),
+    figure.notes.push(if is_pretended {
+        format!("broker on {cores} pretended cores, so times and rates are not those of such a host")
+    } else {
+        format!("broker on cores {cores}")
     });
     figure.reference = format!("device stream {:.0} MB/s (512 KiB, 8 in flight)", device.mb_per_s);
     figure.notes.push(format!(

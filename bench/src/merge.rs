@@ -48,7 +48,7 @@ pub(crate) fn run(args: &MergeArgs) -> Outcome<()> {
         .iter()
         .map(|path| read(path))
         .collect::<Result<Vec<_>, _>>()?;
-    let sources = Vec::from_iter(results.iter().flat_map(|result| result.sources.clone()));
+    let sources: Vec<_> = results.iter().flat_map(|result| result.sources.clone()).collect();
     let mut ids = HashSet::new();
     if let Some(source) = sources.iter().find(|source| !ids.insert(&source.id)) {
         return Err(MergeError::Repeated(source.host.clone()).into());

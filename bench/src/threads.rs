@@ -116,16 +116,18 @@ impl fmt::Display for GeneratorUsage {
             self.running * 100.0,
             self.waiting_for_core * 100.0
         )?;
-        let remedy = match self.waiting_for_core > 1.0 - SATURATED {
-            true => "give it cores of its own",
-            false => "raise --threads and the number of clients",
+        let remedy = if self.waiting_for_core > 1.0 - SATURATED {
+            "give it cores of its own"
+        } else {
+            "raise --threads and the number of clients"
         };
-        match self.was_limit {
-            true => write!(
+        if self.was_limit {
+            write!(
                 f,
                 ". The generator was the limit: {remedy}, or load from more hosts"
-            ),
-            false => Ok(()),
+            )
+        } else {
+            Ok(())
         }
     }
 }

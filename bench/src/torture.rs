@@ -242,11 +242,12 @@ impl RunArgs {
             return Ok(());
         };
         let least = (RECORDS_PER_LIMIT * f64::from(self.producers) / limit.as_secs_f64()).ceil();
-        match self.rate >= least {
-            true => Ok(()),
-            false => Err(format!(
+        if self.rate >= least {
+            Ok(())
+        } else {
+            Err(format!(
                 "at this rate the producers' own pauses would count as stalls; use --rate {least} or more, or raise --recovery-limit"
-            )),
+            ))
         }
     }
 }
@@ -299,9 +300,10 @@ pub(crate) fn run(args: &TortureArgs) -> Outcome<ExitCode> {
 
 fn print(path: &Path, json: bool) -> Outcome<ExitCode> {
     let report = report::check(path)?;
-    match json {
-        true => println!("{}", report.json()),
-        false => print!("{}", report.text()),
+    if json {
+        println!("{}", report.json());
+    } else {
+        print!("{}", report.text());
     }
     Ok(report.common.outcome.into())
 }
@@ -318,10 +320,7 @@ fn record(args: &RunArgs) -> Outcome<PathBuf> {
     let done = executor::run(async {
         let client = Client::connect(client_config(args)).await?;
         let brokers = client.cluster_info().await?.brokers;
-        let router = match args.transactions {
-            true => Some(transactions::router(&brokers)?),
-            false => None,
-        };
+        let router = if args.transactions { Some(transactions::router(&brokers)?) } else { None };
         if args.rack_aware && brokers.iter().all(|broker| broker.rack.is_empty()) {
             return Err("--rack-aware needs racks; start the brokers with --set broker.rack=NAME".into());
         }

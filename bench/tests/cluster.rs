@@ -140,10 +140,7 @@ fn break_often(
             .leader(partition(round % PARTITIONS))
             .expect("somebody leads");
         // Each way to break something meets a leader of that partition, and one of its followers.
-        let node = match round < ROUNDS / 2 {
-            true => leader,
-            false => 1 + leader % 3,
-        };
+        let node = if round < ROUNDS / 2 { leader } else { 1 + leader % 3 };
         break_and_mend(cluster, topic, round, node);
         cluster.wait_in_sync(topic, PARTITIONS);
     }
@@ -269,12 +266,11 @@ fn slow_links_cost_no_record() {
         let is_killed = round % 2 == 1;
         let leads = (0..PARTITIONS).any(|index| cluster.leader(PartitionId { topic, index }) == Some(node));
         // Nobody dials who leads nothing, as one that comes back: it fetches over the links to the others.
-        let slow: Vec<&Relay> = match leads && !is_killed {
-            true => relays[node as usize - 1].iter().collect(),
-            false => {
-                let others = (1..).zip(&relays).filter(|(other, _)| *other != node);
-                others.map(|(_, [native, _])| native).collect()
-            }
+        let slow: Vec<&Relay> = if leads && !is_killed {
+            relays[node as usize - 1].iter().collect()
+        } else {
+            let others = (1..).zip(&relays).filter(|(other, _)| *other != node);
+            others.map(|(_, [native, _])| native).collect()
         };
         slow.iter().for_each(|way| way.delay(delay));
         if is_killed {

@@ -147,11 +147,7 @@ impl Clock {
         let steady = at(mono_ms(now));
         let is_noted = is_near(now.wall_ms, mono_ms(now).saturating_add(self.host_offset));
         WallTime {
-            steady: if is_near(steady, now.wall_ms) {
-                now.wall_ms
-            } else {
-                steady
-            },
+            steady: if is_near(steady, now.wall_ms) { now.wall_ms } else { steady },
             host: now.wall_ms,
             started: at(self.started),
             stepped: if is_noted { at(self.stepped) } else { steady },
@@ -179,11 +175,7 @@ impl Clock {
         let after = self.peek(now);
         let by = after.steady.saturating_sub(before.steady);
         // Any other jump ahead may be an error, and must not age what earlier runs have stored either.
-        let from = if by > 0 && !was_downtime {
-            0
-        } else {
-            before.started
-        };
+        let from = if by > 0 && !was_downtime { 0 } else { before.started };
         Some(Correction {
             stored: from..=before.steady,
             by,
@@ -261,10 +253,7 @@ impl WallTime {
     /// producer's clock decides between the steady and the host time.
     pub(crate) fn append_time(self, created: i64) -> i64 {
         let [early, late] = [self.earliest(), self.stamp()].map(|time| time.abs_diff(created));
-        match early < late.min(CONFIRMS_MS) {
-            true => self.earliest(),
-            false => self.stamp(),
-        }
+        if early < late.min(CONFIRMS_MS) { self.earliest() } else { self.stamp() }
     }
 }
 

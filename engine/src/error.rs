@@ -98,10 +98,12 @@ pub enum AppendError {
 }
 
 fn why_unknown(sequence: i32, full: bool) -> String {
-    match full {
-        true => "the partition has reached max.producers.per.partition; reuse producers, raise the limit or lower \
-                 producer.id.expiration.ms".to_owned(),
-        false => format!("begins at sequence {sequence}, not at 0"),
+    if full {
+        "the partition has reached max.producers.per.partition; reuse producers, raise the limit or lower \
+                 producer.id.expiration.ms"
+            .to_owned()
+    } else {
+        format!("begins at sequence {sequence}, not at 0")
     }
 }
 

@@ -1,5 +1,6 @@
 //! A process without free descriptors: alone in its test binary, since it takes them all.
 
+use std::assert_matches;
 use std::fs::File;
 use std::net::TcpStream;
 use std::sync::Mutex;
@@ -24,7 +25,7 @@ fn everything_is_synced_without_descriptors() {
     let directory = DiskOp::SyncDir { path: ".".to_owned() };
     let results = reactor.run(vec![DiskOp::SyncAll, directory]).unwrap();
     drop(taken);
-    assert!(matches!(results[..], [Ok(_), Ok(_)]), "{results:?}");
+    assert_matches!(results[..], [Ok(_), Ok(_)], "{results:?}");
 }
 
 #[test]

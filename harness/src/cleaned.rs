@@ -2,6 +2,7 @@
 //!
 //! Partition N is written with codec N. All partitions have the same records, and few of them survive.
 
+use std::assert_matches;
 use std::ops::Range;
 
 use ringfence_engine::formats::batch::BatchHeader;
@@ -176,11 +177,7 @@ impl Plan {
     fn write(&self, native: &mut Native, at: PartitionId) {
         let mut requests = Vec::new();
         for (range, is_idempotent) in &self.batches {
-            let producer = if *is_idempotent {
-                new_producer(native)
-            } else {
-                Producer::NONE
-            };
+            let producer = if *is_idempotent { new_producer(native) } else { Producer::NONE };
             let batch = keyed::build(&self.records[range.clone()], at.index as u16, producer);
             requests.push(native::produce(at, &batch, Acks::All));
         }
@@ -189,10 +186,7 @@ impl Plan {
         }
         for _ in &requests {
             let response = native.receive(Api::Produce).expect("a response").1;
-            assert!(
-                matches!(&response, Response::Produce(it) if it.partitions[0].error.is_none()),
-                "{response:?}"
-            );
+            assert_matches!(&response, Response::Produce(it) if it.partitions[0].error.is_none());
         }
     }
 }

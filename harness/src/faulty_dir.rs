@@ -294,11 +294,7 @@ fn attributes(number: INodeNo, metadata: &Metadata) -> FileAttr {
         mtime: time(metadata.mtime()),
         ctime: time(metadata.ctime()),
         crtime: UNIX_EPOCH,
-        kind: if metadata.is_dir() {
-            FileType::Directory
-        } else {
-            FileType::RegularFile
-        },
+        kind: if metadata.is_dir() { FileType::Directory } else { FileType::RegularFile },
         perm: (metadata.permissions().mode() & 0o7777) as u16,
         nlink: metadata.nlink() as u32,
         uid: metadata.uid(),

@@ -487,7 +487,7 @@ impl Broker {
     /// When it fails.
     #[track_caller]
     pub fn run(&self, command: &str, input: &str) -> String {
-        let output = self.cli(&Vec::from_iter(command.split(' ')), input.as_bytes());
+        let output = self.cli(&command.split(' ').collect::<Vec<_>>(), input.as_bytes());
         assert_eq!(output.code, 0, "{command}: {}", output.stderr);
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
@@ -700,10 +700,11 @@ pub fn program() -> &'static Path {
         }
         let mut build = cargo_build();
         build.args(["--workspace", "--bin", "ringfence"]);
-        match dir.ends_with("release") {
-            true => build.arg("--release"),
+        if dir.ends_with("release") {
+            build.arg("--release")
+        } else {
             // One small test selects the dependency features of the test build, so nothing is compiled twice.
-            false => build.args(["--test", "descriptors"]),
+            build.args(["--test", "descriptors"])
         };
         if ringfence_engine::canary::BUILT_IN {
             build.args(["--features", "ringfence-tests/canary"]);

@@ -292,11 +292,7 @@ impl Campaign {
         let mut streams: Vec<Vec<Writer>> = (0..STREAMS).map(|_| Vec::new()).collect();
         for index in 0..PARTITIONS {
             let writer = Writer::new(PartitionId { topic, index }, new_producer(&mut native));
-            let writer = if index < LARGE_PARTITIONS {
-                writer.with_large_batches()
-            } else {
-                writer
-            };
+            let writer = if index < LARGE_PARTITIONS { writer.with_large_batches() } else { writer };
             streams[index as usize % STREAMS as usize].push(writer);
         }
         let streams = streams

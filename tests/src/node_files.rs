@@ -2,6 +2,7 @@
 //!
 //! Unlike the stores' files they are read through the real file system, so each flip needs a directory of its own.
 
+use std::assert_matches;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -79,7 +80,7 @@ impl NodeFiles {
                 transaction.put(format!("topics/{topic}"), vec![topic; 300]);
                 transaction.put(format!("partitions/{topic}/0"), vec![topic; 900]);
                 let applied = store.commit(transaction).expect("a commit");
-                assert!(matches!(applied, Commit::Applied(_)));
+                assert_matches!(applied, Commit::Applied(_));
             }
         }
         let read = |(name, kind): (&str, &'static str)| {

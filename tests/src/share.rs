@@ -49,7 +49,7 @@ pub fn heartbeat<'a>(
         .with_member_epoch(epoch)
         .with_subscribed_topic_names(Some(vec![topic_name(topic)]));
     let (mut clients, mut response) = (
-        Vec::from_iter(brokers.into_iter().map(connect)),
+        brokers.into_iter().map(connect).collect::<Vec<_>>(),
         Default::default(),
     );
     wait_until("the coordinator", || {

@@ -1,5 +1,6 @@
 //! Metadata stores: the file of a single node and a real etcd.
 
+use std::assert_matches;
 use std::future::Future;
 use std::path::Path;
 use std::time::Duration;
@@ -151,7 +152,7 @@ fn a_deposed_controller_changes_nothing() {
         assert_eq!(store.commit(change.clone(), Some(&new)).await, Ok(conflict));
         change.guards[0].1 = version;
         let applied = store.commit(change, Some(&new)).await;
-        assert!(matches!(applied, Ok(Commit::Applied(_))), "{applied:?}");
+        assert_matches!(applied, Ok(Commit::Applied(_)));
     });
 }
 
@@ -259,21 +260,15 @@ fn silence_is_an_error_in_time() {
         etcd.pause();
         // Each of these ends; how fast is up to the machine, so only the test's own limit is checked.
         let unknown = hasty.commit(put("k", b"1"), None).await;
-        assert!(matches!(unknown, Err(MetadataError::Storage(_))), "{unknown:?}");
-        assert!(matches!(hasty.read("k").await, Err(MetadataError::Storage(_))));
-        assert!(matches!(hasty.snapshot().await, Err(MetadataError::Storage(_))));
-        assert!(matches!(
-            hasty.campaign(LONG, b"x").await,
-            Err(MetadataError::Storage(_))
-        ));
-        assert!(matches!(
-            Etcd::connect(&config).await,
-            Err(MetadataError::Storage(_))
-        ));
+        assert_matches!(unknown, Err(MetadataError::Storage(_)));
+        assert_matches!(hasty.read("k").await, Err(MetadataError::Storage(_)));
+        assert_matches!(hasty.snapshot().await, Err(MetadataError::Storage(_)));
+        assert_matches!(hasty.campaign(LONG, b"x").await, Err(MetadataError::Storage(_)));
+        assert_matches!(Etcd::connect(&config).await, Err(MetadataError::Storage(_)));
         etcd.resume();
         assert!(store.read("k").await.is_ok(), "a pause is no end");
         let applied = store.commit(put("k", b"2"), None).await;
-        assert!(matches!(applied, Ok(Commit::Applied(_))), "{applied:?}");
+        assert_matches!(applied, Ok(Commit::Applied(_)));
     });
 }
 
@@ -291,7 +286,7 @@ fn a_member_that_is_down_is_passed_over() {
         let store = Etcd::connect(&config).await.unwrap();
         for round in 0..20u8 {
             let applied = store.commit(put("k", &[round]), None).await;
-            assert!(matches!(applied, Ok(Commit::Applied(_))), "{applied:?}");
+            assert_matches!(applied, Ok(Commit::Applied(_)));
             assert_eq!(store.read("k").await.unwrap().unwrap().value, [round]);
         }
         let nobody = Etcd::connect(&EtcdConfig::new(vec![gone.address.to_string()])).await;
@@ -320,7 +315,7 @@ fn a_listing_is_of_one_moment() {
                     transaction.put(format!("r/{key:04}"), round.to_le_bytes().repeat(256));
                 }
                 let applied = store.commit(transaction, None).await;
-                assert!(matches!(applied, Ok(Commit::Applied(_))), "{applied:?}");
+                assert_matches!(applied, Ok(Commit::Applied(_)));
             }
         };
         write(0).await;
@@ -361,18 +356,12 @@ fn too_much_at_once_is_said_before_it_is_sent() {
             most.guard(format!("{i:03}"), Version(0));
         }
         let error = store.commit(most.clone(), Some(&reign)).await;
-        assert!(
-            matches!(error, Err(MetadataError::TooLarge { operations: 129, .. })),
-            "{error:?}"
-        );
+        assert_matches!(error, Err(MetadataError::TooLarge { operations: 129, .. }));
         most.guards.pop();
         let applied = store.commit(most, Some(&reign)).await;
-        assert!(matches!(applied, Ok(Commit::Applied(_))), "{applied:?}");
+        assert_matches!(applied, Ok(Commit::Applied(_)));
         let error = store.commit(put("k", &vec![0; MAX_BYTES]), None).await;
-        assert!(
-            matches!(error, Err(MetadataError::TooLarge { operations: 1, .. })),
-            "{error:?}"
-        );
+        assert_matches!(error, Err(MetadataError::TooLarge { operations: 1, .. }));
         let found = store.snapshot().await.unwrap().records;
         assert_eq!(found.len(), MAX_OPERATIONS + 2);
         assert_eq!(found[MAX_OPERATIONS].0, CONTROLLER);
@@ -455,14 +444,11 @@ fn both_sides_show_their_certificates() {
             store.commit(put("k", b"v"), None).await
         };
         let applied = check(Some(tls.clone())).await;
-        assert!(matches!(applied, Ok(Commit::Applied(_))), "{applied:?}");
+        assert_matches!(applied, Ok(Commit::Applied(_)));
         let ca = tls.ca.clone();
         let anonymous = check(Some(EtcdTls { ca, identity: None })).await;
-        assert!(
-            matches!(anonymous, Err(MetadataError::Storage(_))),
-            "{anonymous:?}"
-        );
-        assert!(matches!(check(None).await, Err(MetadataError::Storage(_))));
+        assert_matches!(anonymous, Err(MetadataError::Storage(_)));
+        assert_matches!(check(None).await, Err(MetadataError::Storage(_)));
         let other = scratch();
         let stranger = check(Some(certificates(other.path())))
             .await
@@ -503,6 +489,6 @@ fn a_user_stays_known() {
         etcd.restart();
         assert_eq!(store.read("k").await, Ok(None));
         let applied = store.commit(put("k", b"v"), None).await;
-        assert!(matches!(applied, Ok(Commit::Applied(_))), "{applied:?}");
+        assert_matches!(applied, Ok(Commit::Applied(_)));
     });
 }

@@ -71,11 +71,7 @@ pub(super) fn run(args: &CompareArgs, rows: &[Row]) -> Outcome<()> {
         figures: Vec::new(),
     };
     let systems = args.contenders()?;
-    for &row in if rows.is_empty() {
-        Row::value_variants()
-    } else {
-        rows
-    } {
+    for &row in if rows.is_empty() { Row::value_variants() } else { rows } {
         let name = format!("Records' share of {} MB/s: {}", args.drive_mb, super::help(&row));
         eprintln!("{name}");
         let mut runs = vec![Vec::new(); systems.len()];
@@ -103,7 +99,7 @@ pub(super) fn run(args: &CompareArgs, rows: &[Row]) -> Outcome<()> {
 }
 
 fn median_of(runs: &[Run], value: fn(&Run) -> f64) -> f64 {
-    median(&Vec::from_iter(runs.iter().map(value)))
+    median(&runs.iter().map(value).collect::<Vec<_>>())
 }
 
 fn describe(system: System, runs: &[Run]) -> String {

@@ -67,10 +67,6 @@ fn drive_of(dir: &Path) -> io::Result<String> {
         libc::major(number),
         libc::minor(number)
     ));
-    let file = if device.join("partition").exists() {
-        "../dev"
-    } else {
-        "dev"
-    };
+    let file = if device.join("partition").exists() { "../dev" } else { "dev" };
     Ok(fs::read_to_string(device.join(file))?.trim().to_owned())
 }

@@ -40,7 +40,11 @@ impl Svg {
     }
 
     fn line(&mut self, points: impl IntoIterator<Item = Point>, color: &str) {
-        let points = Vec::from_iter(points.into_iter().map(|(x, y)| format!("{x:.1},{y:.1}"))).join(" ");
+        let points = points
+            .into_iter()
+            .map(|(x, y)| format!("{x:.1},{y:.1}"))
+            .collect::<Vec<_>>()
+            .join(" ");
         self.0 += &format!("<polyline points='{points}' fill='none' stroke='{color}' stroke-width='1.4'/>\n");
     }
 
@@ -99,11 +103,10 @@ fn cell(svg: &mut Svg, (x, y): Point, row: &Row) {
         "start",
         &format!("{}, {better} is better", metric.title()),
     );
-    let spreads = Vec::from_iter(
-        System::shown(slice::from_ref(row))
-            .into_iter()
-            .filter_map(|system| Some((system, row.spread(system, metric)?))),
-    );
+    let spreads: Vec<_> = System::shown(slice::from_ref(row))
+        .into_iter()
+        .filter_map(|system| Some((system, row.spread(system, metric)?)))
+        .collect();
     let scale = BAR
         / spreads
             .iter()
@@ -183,11 +186,10 @@ pub(super) fn latency_by_rate(row: &Row) -> Option<String> {
         .map(|step| step.mb_per_s)
         .fold(1.0, f64::max);
     let step = (fastest / 50.0).ceil() * 10.0;
-    let ticks = Vec::from_iter(
-        (0..=5)
-            .map(|index| f64::from(index) * step)
-            .map(|rate| (rate, rate.to_string())),
-    );
+    let ticks: Vec<_> = (0..=5)
+        .map(|index| f64::from(index) * step)
+        .map(|rate| (rate, rate.to_string()))
+        .collect();
     lines(row, "p99 in ms by achieved MB/s", &ticks, |run| {
         run.sweep
             .iter()

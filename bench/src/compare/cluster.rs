@@ -37,9 +37,9 @@ impl Cluster {
             .prefix("ringfence-bench-")
             .tempdir_in(&args.data_dir)?;
         let program = args.program()?;
-        let setups = Vec::from_iter(
-            (1..=size).map(|node| Setup::of(program.clone(), &dir.path().join(node.to_string()))),
-        );
+        let setups: Vec<_> = (1..=size)
+            .map(|node| Setup::of(program.clone(), &dir.path().join(node.to_string())))
+            .collect();
         let mut cluster = Cluster {
             admin: Admin::plaintext(setups[0].kafka),
             size,
@@ -51,9 +51,10 @@ impl Cluster {
             etcd: None,
             dir,
         };
-        match is_kafka {
-            true => cluster.start_kafka(args, &setups)?,
-            false => cluster.start_ringfence(args, &setups)?,
+        if is_kafka {
+            cluster.start_kafka(args, &setups)?;
+        } else {
+            cluster.start_ringfence(args, &setups)?;
         }
         wait_for("all brokers to register", || {
             Ok(cluster.admin.metadata(&[])?.brokers.len() == setups.len())

@@ -138,7 +138,7 @@ fn on_first_broker() -> CreatableTopic {
 
 /// Moves the topic to the first `replicas` brokers, and waits until they are its ISR.
 fn reassign(admin: &Admin, topic: &Topic, replicas: i16) -> io::Result<()> {
-    let brokers = Vec::from_iter((1..=i32::from(replicas)).map(BrokerId));
+    let brokers: Vec<_> = (1..=i32::from(replicas)).map(BrokerId).collect();
     let partition = |index| {
         ReassignablePartition::default()
             .with_partition_index(index)

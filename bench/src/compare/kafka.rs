@@ -37,11 +37,10 @@ impl Kafka {
         fs::write(&logging, LOGGING)?;
         let (address, data) = (setup.kafka, setup.data.display());
         let listeners = format!("PLAINTEXT://{address}");
-        let roles = match setup.control == controller {
-            true => {
-                format!("process.roles=broker,controller\nlisteners={listeners},CONTROLLER://{controller}")
-            }
-            false => format!("process.roles=broker\nlisteners={listeners}"),
+        let roles = if setup.control == controller {
+            format!("process.roles=broker,controller\nlisteners={listeners},CONTROLLER://{controller}")
+        } else {
+            format!("process.roles=broker\nlisteners={listeners}")
         };
         fs::write(
             &config,
@@ -163,8 +162,9 @@ pub(super) fn java(lib: &Path, options: &str) -> Command {
 pub(super) fn output(command: &mut Command) -> Outcome<String> {
     let output = command.output()?;
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    match output.status.success() {
-        true => Ok(printed),
-        false => Err(format!("{command:?} failed; the comparison needs Java 25 or newer:\n{printed}").into()),
+    if output.status.success() {
+        Ok(printed)
+    } else {
+        Err(format!("{command:?} failed; the comparison needs Java 25 or newer:\n{printed}").into())
     }
 }

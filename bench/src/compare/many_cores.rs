@@ -93,11 +93,7 @@ impl Report {
         ];
         let mut table = vec![titles.map(String::from).to_vec()];
         for row in &self.rows {
-            let mark = if row.requests_per_s < KEEPS_UP * row.offered_per_s {
-                " †"
-            } else {
-                ""
-            };
+            let mark = if row.requests_per_s < KEEPS_UP * row.offered_per_s { " †" } else { "" };
             let rate = format!("{:.0} of {}{mark}", row.requests_per_s, row.offered_per_s);
             let mut cells = vec![row.pretended_cores.to_string(), row.owners.to_string(), rate];
             let counts = [

@@ -102,7 +102,7 @@ impl Spread {
         metric: Metric,
         replicas: i16,
     ) -> Option<Spread> {
-        let mut values = Vec::from_iter(runs.filter_map(|run| metric.of(run, replicas)));
+        let mut values: Vec<_> = runs.filter_map(|run| metric.of(run, replicas)).collect();
         values.sort_by(f64::total_cmp);
         Some(Spread {
             min: *values.first()?,
@@ -186,13 +186,11 @@ impl Row {
         let mut pairs = System::DEFAULT
             .into_iter()
             .filter_map(|system| ours(metric).zip(self.median(system, metric)));
-        pairs.any(|(ours, theirs)| {
-            if metric.is_cost() {
-                ours > theirs
-            } else {
-                ours < theirs
-            }
-        })
+        pairs.any(
+            |(ours, theirs)| {
+                if metric.is_cost() { ours > theirs } else { ours < theirs }
+            },
+        )
     }
 }
 

@@ -125,11 +125,12 @@ impl<'a> Runner<'a> {
                 .get_mut(&system.brokers())
                 .expect("every system is started");
             let run = trial.run(cluster);
-            match files::free_bytes(&args.data_dir)?
+            if files::free_bytes(&args.data_dir)?
                 < RESERVE_BYTES * args.seconds.ceil() as u64 + 2 * self.lead_in_bytes
             {
-                true => self.delete_topics(workload)?,
-                false => cluster.settle()?,
+                self.delete_topics(workload)?;
+            } else {
+                cluster.settle()?;
             }
             let run = run?;
             let usage = &run.usage;
@@ -163,11 +164,8 @@ impl<'a> Runner<'a> {
 /// Exercises the produce, fetch and flush paths. Small requests reach the JIT's thresholds soonest, and few
 /// connections leave the compiler a core.
 pub(super) fn warm_up(cluster: &mut Cluster, is_kafka: bool, length: Duration) -> io::Result<()> {
-    let [plain, synced] = if is_kafka {
-        [System::Kafka, System::KafkaSynced]
-    } else {
-        [System::Ringfence; 2]
-    };
+    let [plain, synced] =
+        if is_kafka { [System::Kafka, System::KafkaSynced] } else { [System::Ringfence; 2] };
     for (system, workload, connections, consumers, tenths) in [
         (synced, Workload::Small, 200, 1, 1),
         (plain, Workload::Batches, 2, 1, 2),
@@ -296,9 +294,10 @@ impl Trial<'_> {
             consumers: self.workload.consumers(),
             backlog,
             // At saturation the lead-in has done that.
-            warm_up: match self.lead_in_bytes.is_some() && producers.rate.is_none() {
-                true => Duration::ZERO,
-                false => length / 10,
+            warm_up: if self.lead_in_bytes.is_some() && producers.rate.is_none() {
+                Duration::ZERO
+            } else {
+                length / 10
             },
             length: match (self.workload, self.system) {
                 (Workload::KeyedSteady, System::Ringfence) => {

@@ -120,7 +120,7 @@ pub(super) fn run(args: &CompareArgs, rows: &[Row]) -> Outcome<()> {
 }
 
 fn command(broker: &Broker, line: &str) -> Outcome<()> {
-    let output = broker.cli(&Vec::from_iter(line.split(' ')), b"");
+    let output = broker.cli(&line.split(' ').collect::<Vec<_>>(), b"");
     match output.code {
         0 => Ok(()),
         _ => Err(format!("`ringfence {line}` failed: {}", output.stderr).into()),

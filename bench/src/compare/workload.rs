@@ -67,12 +67,7 @@ pub(super) enum Workload {
 
 impl Workload {
     pub(super) fn select(only: &[Workload], replicas: i16) -> Vec<Workload> {
-        let mut selected = if only.is_empty() {
-            Self::value_variants()
-        } else {
-            only
-        }
-        .to_vec();
+        let mut selected = if only.is_empty() { Self::value_variants() } else { only }.to_vec();
         selected.retain(|workload| match workload {
             Self::BesideCatchUp => replicas > 1,
             Self::Sweep | Self::BesideDeletion => replicas == 1 || !only.is_empty(),

@@ -116,11 +116,7 @@ impl<'a> Consumers<'a> {
     ) -> io::Result<Reads> {
         // A single pass could end within the warm-up, so all of it counts.
         let is_single_pass = groups.iter().any(|group| group.mode == Mode::Once);
-        let start = if is_single_pass {
-            Instant::now()
-        } else {
-            window.start
-        };
+        let start = if is_single_pass { Instant::now() } else { window.start };
         let (groups, usage) = run_each(groups, |group| group.run(start..window.end, done))?;
         let period = Period::of(start..Instant::now().min(window.end));
         let bytes = groups.iter().map(|group| group.counts.bytes).sum();

@@ -44,11 +44,7 @@ impl Period {
     }
 
     pub(super) fn rate(self, count: u64) -> f64 {
-        if self.seconds > 0.0 {
-            count as f64 / self.seconds
-        } else {
-            0.0
-        }
+        if self.seconds > 0.0 { count as f64 / self.seconds } else { 0.0 }
     }
 }
 
@@ -157,6 +153,6 @@ impl fmt::Display for Measurement {
                 .as_ref()
                 .map(|read| format!("backlog {:.0} MB/s, {} wraps", read.mb_per_s, read.wraps)),
         ];
-        f.write_str(&Vec::from_iter(parts.into_iter().flatten()).join("; "))
+        f.write_str(&parts.into_iter().flatten().collect::<Vec<_>>().join("; "))
     }
 }

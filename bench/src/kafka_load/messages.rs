@@ -74,11 +74,7 @@ impl Template {
             }
             head.extend(partition.to_be_bytes());
             head.extend((self.batch.len() as u32).to_be_bytes());
-            let end = if number == self.width {
-                at::RECORDS
-            } else {
-                self.batch.len()
-            };
+            let end = if number == self.width { at::RECORDS } else { self.batch.len() };
             head.extend_from_slice(&self.batch[..end]);
         }
         head

@@ -135,9 +135,10 @@ impl Plan<'_> {
     }
 
     pub(super) fn distribution(&self, latencies: &Latencies) -> Distribution {
-        match self.is_mergeable {
-            true => Distribution::mergeable(latencies),
-            false => Distribution::of(latencies),
+        if self.is_mergeable {
+            Distribution::mergeable(latencies)
+        } else {
+            Distribution::of(latencies)
         }
     }
 

@@ -221,11 +221,7 @@ impl Sender {
         while self.bytes_left > 0 && Instant::now() < phase.end && !stop.load(Ordering::Relaxed) {
             interrupt::check()?;
             self.send_due()?;
-            let wake = if self.slots.is_empty() {
-                phase.end
-            } else {
-                self.next_due.min(phase.end)
-            };
+            let wake = if self.slots.is_empty() { phase.end } else { self.next_due.min(phase.end) };
             self.receive(wake.min(Instant::now() + TICK), window)?;
         }
         Ok(())
@@ -285,9 +281,10 @@ impl Sender {
             }
             results.clear();
         }
-        match self.is_waiting() && self.last_activity.elapsed() > TIMEOUT {
-            true => Err(timed_out()),
-            false => Ok(()),
+        if self.is_waiting() && self.last_activity.elapsed() > TIMEOUT {
+            Err(timed_out())
+        } else {
+            Ok(())
         }
     }
 
@@ -297,9 +294,10 @@ impl Sender {
         };
         self.last_error = code;
         // Nothing is retried, so an idempotent producer would go on with a gap in its sequence.
-        match error.is_retriable() && !self.options.idempotent {
-            true => Ok(()),
-            false => check("Produce", code),
+        if error.is_retriable() && !self.options.idempotent {
+            Ok(())
+        } else {
+            check("Produce", code)
         }
     }
 

@@ -174,10 +174,12 @@ impl Server {
         let first = framing.completed;
         framing.advance(data);
         // The generator sends ApiVersions, and then only Produce.
-        let bufs = Vec::from_iter((first..framing.completed).map(|number| match number {
-            0 => self.responses.versions.clone(),
-            _ => self.responses.produced.clone(),
-        }));
+        let bufs: Vec<_> = (first..framing.completed)
+            .map(|number| match number {
+                0 => self.responses.versions.clone(),
+                _ => self.responses.produced.clone(),
+            })
+            .collect();
         if !bufs.is_empty() {
             self.received.push(NetOp::Send { conn, bufs });
         }

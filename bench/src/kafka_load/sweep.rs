@@ -64,15 +64,18 @@ mod tests {
 
     /// Steps are offered rate, achieved rate and p99.
     fn knee_of(steps: &[(f64, f64, f64)]) -> Option<f64> {
-        let steps = Vec::from_iter(steps.iter().map(|&(offered, batches_per_s, p99_ms)| {
-            let mut step = Produced {
-                offered_per_s: Some(offered),
-                batches_per_s,
-                ..Produced::default()
-            };
-            step.latency.p99_ms = p99_ms;
-            step
-        }));
+        let steps: Vec<_> = steps
+            .iter()
+            .map(|&(offered, batches_per_s, p99_ms)| {
+                let mut step = Produced {
+                    offered_per_s: Some(offered),
+                    batches_per_s,
+                    ..Produced::default()
+                };
+                step.latency.p99_ms = p99_ms;
+                step
+            })
+            .collect();
         knee(steps.iter())?.offered_per_s
     }
 

@@ -120,9 +120,10 @@ impl Generator<'_> {
                 let slot = &mut row[usize::from(shard.0)];
                 if slot.is_none() {
                     *slot = Some(wires.len());
-                    wires.push(match load.kafka {
-                        true => Wire::kafka(load.address, load.acks)?,
-                        false => Wire::connect(load.address, *shard, load.acks)?,
+                    wires.push(if load.kafka {
+                        Wire::kafka(load.address, load.acks)?
+                    } else {
+                        Wire::connect(load.address, *shard, load.acks)?
                     });
                 }
             }

@@ -123,10 +123,7 @@ impl Wire {
 
     /// The socket, and what is waited for on it.
     pub(crate) fn interest(&self) -> PollFd<'_> {
-        let flags = match self.out.is_empty() {
-            true => PollFlags::IN,
-            false => PollFlags::IN | PollFlags::OUT,
-        };
+        let flags = if self.out.is_empty() { PollFlags::IN } else { PollFlags::IN | PollFlags::OUT };
         PollFd::new(&self.stream, flags)
     }
 
@@ -146,9 +143,10 @@ impl Wire {
 
     /// Queues a batch for `partition`, which is number `target` of the load's targets.
     pub(crate) fn push(&mut self, target: usize, partition: PartitionId, records: &BufSlice, since: Instant) {
-        self.out.push_back(match self.kafka {
-            true => self.kafka_frame(partition, records),
-            false => self.native_frame(partition, records),
+        self.out.push_back(if self.kafka {
+            self.kafka_frame(partition, records)
+        } else {
+            self.native_frame(partition, records)
         });
         if self.acks != Acks::None {
             self.pending.push_back(Pending {
@@ -246,9 +244,10 @@ impl Wire {
         }
         let mut start = 0;
         while let Some(length) = next_frame(&self.input[start..], self.kafka)? {
-            answers.push(match self.kafka {
-                true => self.kafka_answer(start, length)?,
-                false => self.answer(start, length)?,
+            answers.push(if self.kafka {
+                self.kafka_answer(start, length)?
+            } else {
+                self.answer(start, length)?
             });
             start += length;
         }
@@ -306,12 +305,11 @@ fn kafka_header(correlation: i32) -> kafka::RequestHeader {
 
 /// Length of the whole frame at the beginning of `bytes`, when all of it is there.
 fn next_frame(bytes: &[u8], kafka: bool) -> io::Result<Option<usize>> {
-    let length = match kafka {
-        true => kafka::frame_len(bytes, DEFAULT_MAX_FRAME).map_err(io::Error::other)?,
-        false => {
-            let header = Header::peek(bytes, DEFAULT_MAX_FRAME).map_err(io::Error::other)?;
-            header.map(|header| header.frame_len())
-        }
+    let length = if kafka {
+        kafka::frame_len(bytes, DEFAULT_MAX_FRAME).map_err(io::Error::other)?
+    } else {
+        let header = Header::peek(bytes, DEFAULT_MAX_FRAME).map_err(io::Error::other)?;
+        header.map(|header| header.frame_len())
     };
     Ok(length.filter(|length| *length <= bytes.len()))
 }

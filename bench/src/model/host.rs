@@ -59,7 +59,7 @@ pub(super) struct Host {
 
 impl Host {
     pub(super) fn start(spec: Spec, drives: u16, shards: u16) -> Outcome<Host> {
-        let drives = Vec::from_iter((0..drives).map(|_| Drive::new(spec)));
+        let drives: Vec<_> = (0..drives).map(|_| Drive::new(spec)).collect();
         let shards = (0..shards).map(|id| Shard::start(id, &drives));
         Ok(Host {
             shards: shards.collect::<Outcome<_>>()?,

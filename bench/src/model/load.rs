@@ -193,7 +193,7 @@ impl Readers {
         Readers {
             token: host.now(),
             end,
-            ready: Vec::from_iter((0..count).map(|index| (index, Offset(0)))),
+            ready: (0..count).map(|index| (index, Offset(0))).collect(),
             bytes: 0,
         }
     }

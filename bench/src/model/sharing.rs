@@ -58,7 +58,10 @@ impl Background {
             Background::CatchUp(writer) => Some(writer),
             Background::Deletion => None,
         };
-        let mut loads = Vec::from_iter(own.into_iter().chain(producer.map(|it| it as &mut dyn Load)));
+        let mut loads: Vec<_> = own
+            .into_iter()
+            .chain(producer.map(|it| it as &mut dyn Load))
+            .collect();
         run_for(host, &mut loads, nanos)?;
         Ok((self.bytes(host) - before) as f64 * 1000.0 / nanos as f64)
     }

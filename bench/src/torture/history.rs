@@ -224,6 +224,8 @@ fn next_line<'a>(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn header() -> Header {
@@ -276,7 +278,7 @@ mod tests {
             assert_eq!((events, whole), (lines as u64, false), "{len} bytes");
         }
         for len in 0..head {
-            assert!(matches!(check(&bytes[..len]), Err(HistoryError::NotOne(_))));
+            assert_matches!(check(&bytes[..len]), Err(HistoryError::NotOne(_)));
         }
     }
 
@@ -284,16 +286,10 @@ mod tests {
     fn a_changed_history_is_no_evidence() {
         let text = String::from_utf8(written()).unwrap();
         let changed = text.replace("N 2 tt", "N 2 tz");
-        assert!(matches!(check(changed.as_bytes()), Err(HistoryError::Changed)));
+        assert_matches!(check(changed.as_bytes()), Err(HistoryError::Changed));
         let longer = text.clone() + "N 9 x\n";
-        assert!(matches!(
-            check(longer.as_bytes()),
-            Err(HistoryError::Malformed { .. })
-        ));
+        assert_matches!(check(longer.as_bytes()), Err(HistoryError::Malformed { .. }));
         let noise = text.replace("N 2 tt", "Q 2 tt");
-        assert!(matches!(
-            check(noise.as_bytes()),
-            Err(HistoryError::Malformed { .. })
-        ));
+        assert_matches!(check(noise.as_bytes()), Err(HistoryError::Malformed { .. }));
     }
 }

@@ -183,9 +183,10 @@ impl Operator {
             .await
             .map_err(|panic| panic.to_string())?
             .map_err(|error| format!("cannot run ringfence: {error}"))?;
-        match output.status.success() {
-            true => Ok(()),
-            false => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
+        if output.status.success() {
+            Ok(())
+        } else {
+            Err(String::from_utf8_lossy(&output.stderr).trim().to_owned())
         }
     }
 }

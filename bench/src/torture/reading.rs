@@ -270,9 +270,10 @@ impl FinalRead<'_> {
         };
         while served.0 - refused.0 > 1 {
             let middle = Offset(refused.0 + (served.0 - refused.0) / 2);
-            match self.serves(client, partition, middle).await? {
-                true => served = middle,
-                false => refused = middle,
+            if self.serves(client, partition, middle).await? {
+                served = middle;
+            } else {
+                refused = middle;
             }
         }
         Ok(served)

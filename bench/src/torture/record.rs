@@ -143,10 +143,7 @@ pub(crate) fn label(
         partition: four(16),
         number: eight(20),
     };
-    match found.partition == partition {
-        true => Ok(found),
-        false => Err(Foreign::Partition),
-    }
+    if found.partition == partition { Ok(found) } else { Err(Foreign::Partition) }
 }
 
 #[cfg(test)]

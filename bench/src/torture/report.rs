@@ -165,9 +165,10 @@ pub(super) fn check(path: &Path) -> Result<FullReport, HistoryError> {
         let cut = "the history has no end: torture was killed, or the file was truncated";
         survey.problems.push(cut.into());
     }
-    let (mut common, transactions) = match is_transactional {
-        true => transactional::check(path, header, survey).map(|(common, totals)| (common, Some(totals)))?,
-        false => (check_records(path, header, survey)?, None),
+    let (mut common, transactions) = if is_transactional {
+        transactional::check(path, header, survey).map(|(common, totals)| (common, Some(totals)))?
+    } else {
+        (check_records(path, header, survey)?, None)
     };
     if let Some(case) = stall_case(path, &stalls)? {
         common.violations.push(case);

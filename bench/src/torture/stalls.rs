@@ -205,7 +205,11 @@ impl Stalls {
     }
 
     fn end_calm(&mut self, now: Moment) {
-        let waiting = Vec::from_iter(self.backlogs.iter().map(|(client, it)| (*client, it.since)));
+        let waiting: Vec<_> = self
+            .backlogs
+            .iter()
+            .map(|(client, it)| (*client, it.since))
+            .collect();
         for (client, since) in waiting {
             self.measure(client, since, now);
         }
@@ -260,7 +264,7 @@ mod tests {
         .unwrap();
         let mut stalls = Stalls::default();
         for (number, line) in (2..).zip(["N 0 recovery limit: 10000000"].iter().chain(lines)) {
-            let mut words = Vec::from_iter(line.split(' ').map(str::to_owned));
+            let mut words: Vec<_> = line.split(' ').map(str::to_owned).collect();
             words[1] += "000000";
             stalls.take(&header, number, &Event::parse(&words.join(" ")).unwrap());
         }

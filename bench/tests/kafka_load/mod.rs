@@ -11,7 +11,7 @@ use serde_json::Value;
 pub(crate) fn bench(arguments: &str) -> CliOutput {
     cli(
         Path::new(env!("CARGO_BIN_EXE_ringfence-bench")),
-        &Vec::from_iter(arguments.split(' ')),
+        &arguments.split(' ').collect::<Vec<_>>(),
         &[],
     )
 }

@@ -211,7 +211,7 @@ fn violations_after(interfere: impl Fn(&Broker)) -> Vec<String> {
     let meeting = case.meeting("final");
     let command = meeting.command();
     let args = "--transactions --records 200 --transaction-timeout 2 --ready-timeout 2 --final-command";
-    case.torture(&Vec::from_iter(args.split(' ').chain([&*command])));
+    case.torture(&args.split(' ').chain([&*command]).collect::<Vec<_>>());
     meeting.wait();
     wait_until("the end of all transactions", || {
         case.broker.run("transactions list --open --json", "").trim() == "[]"

@@ -115,7 +115,7 @@ impl ClusterView {
         // etcd is a problem of the whole cluster.
         let is_own = |it: &Problem| it.subject != Subject::Etcd && !self.is_shown_by_shard(node, it);
         let (mut own, mut seen) = (
-            Vec::from_iter(shards().flat_map(listed).filter(is_own)),
+            shards().flat_map(listed).filter(is_own).collect::<Vec<_>>(),
             BTreeSet::new(),
         );
         own.sort_by_key(|it| Reverse(it.impact));

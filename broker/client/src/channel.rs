@@ -195,9 +195,10 @@ impl Channel {
                 .map_err(|error| failed(&address, &error));
         }
         let frame = self.exchange(&concat(&envelope::wrap(0, 0, request))).await?;
-        match frame.header.is(Api::Envelope) && frame.tail().len() >= kafka::LENGTH {
-            true => Ok(BufSlice::copy_of(&frame.tail())),
-            false => Err(self.unexpected("the response is not a Kafka response")),
+        if frame.header.is(Api::Envelope) && frame.tail().len() >= kafka::LENGTH {
+            Ok(BufSlice::copy_of(&frame.tail()))
+        } else {
+            Err(self.unexpected("the response is not a Kafka response"))
         }
     }
 

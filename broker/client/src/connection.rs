@@ -348,7 +348,7 @@ async fn write_loop(link: Rc<Link>, mut socket: WriteHalf<Box<dyn Stream>>, mut 
             link.end(error.to_string());
             return;
         }
-        let written = Vec::from_iter(link.unwritten.borrow_mut().drain(..without_response));
+        let written: Vec<_> = link.unwritten.borrow_mut().drain(..without_response).collect();
         written.into_iter().for_each(|done| done(Ok(())));
         ready.clear();
         // One large burst must not pin its memory for the life of the connection.

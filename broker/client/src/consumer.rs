@@ -548,26 +548,26 @@ fn check(header: &BatchHeader, whole: &[u8], first: Option<Offset>, next: Offset
             header.base_offset
         ));
     }
-    match batch::verify_crc(whole) {
-        true => Ok(()),
-        false => Err("CRC-32C mismatch".to_owned()),
-    }
+    if batch::verify_crc(whole) { Ok(()) } else { Err("CRC-32C mismatch".to_owned()) }
 }
 
 /// Decompresses a batch.
 fn open(whole: &[u8]) -> Result<Cow<'_, [u8]>, String> {
     let plain = batch::plain(whole, MAX_DECOMPRESSED_BYTES).map_err(|error| error.to_string())?;
-    match plain.len() > MAX_BATCH_BYTES {
-        true => Err(format!(
+    if plain.len() > MAX_BATCH_BYTES {
+        Err(format!(
             "its records take {} bytes without compression, and this client reads up to {MAX_BATCH_BYTES} of a batch",
             plain.len()
-        )),
-        false => Ok(plain),
+        ))
+    } else {
+        Ok(plain)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use ringfence_engine::formats::batch::{BatchBuilder, NewRecord};
 
     use super::*;
@@ -593,14 +593,12 @@ mod tests {
         let found = usable(partition, Offset(0), &all).expect("two batches");
         assert_eq!(found, (Offset(2), Bytes::from(good)));
         let error = usable(partition, Offset(2), &Bytes::from(third)).expect_err("it is damaged");
-        assert!(
-            matches!(
-                error,
-                ClientError::Damaged {
-                    offset: Offset(2),
-                    ..
-                }
-            ),
+        assert_matches!(
+            error,
+            ClientError::Damaged {
+                offset: Offset(2),
+                ..
+            },
             "{error}"
         );
     }

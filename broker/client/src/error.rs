@@ -136,11 +136,7 @@ impl ClientError {
     #[must_use]
     #[doc(hidden)]
     pub fn refused(error: WireError, message: &str) -> ClientError {
-        let message = if message.is_empty() {
-            error.message()
-        } else {
-            message
-        };
+        let message = if message.is_empty() { error.message() } else { message };
         ClientError::Refused {
             error,
             message: message.to_owned(),

@@ -244,12 +244,11 @@ impl GroupClient {
             .offsets_at(partitions.iter().copied(), TIMESTAMP_LATEST)
             .await?;
         partitions.retain(|at| ends.contains_key(*at));
-        let starts = match partitions.is_empty() {
-            true => Positions::new(),
-            false => {
-                self.offsets_at(partitions.iter().copied(), TIMESTAMP_EARLIEST)
-                    .await?
-            }
+        let starts = if partitions.is_empty() {
+            Positions::new()
+        } else {
+            self.offsets_at(partitions.iter().copied(), TIMESTAMP_EARLIEST)
+                .await?
         };
         Ok(LogBounds { starts, ends })
     }

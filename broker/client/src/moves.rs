@@ -64,7 +64,7 @@ impl ClusterView {
     /// What the new replicas of the running moves still lack.
     fn bytes_to_copy(&self) -> u64 {
         let of_move = |status: &PartitionStatus| -> u64 {
-            let sources = Vec::from_iter(status.isr.iter().map(|node| node.0));
+            let sources: Vec<_> = status.isr.iter().map(|node| node.0).collect();
             let whole = self.bytes(status.partition, &sources);
             let new = awaited(status).filter(|node| status.adding.contains(node));
             new.map(|node| whole.saturating_sub(self.bytes(status.partition, &[node.0])))
@@ -96,9 +96,12 @@ impl ClusterView {
         awaited(status).next()?;
         let stalled = || {
             let shard = self.shard_on(leader, status.partition)?;
-            is_nonzero(shard, "moves_stalled").then(|| match is_nonzero(shard, "damaged_ranges") {
-                true => Obstacle::Damaged(leader),
-                false => Obstacle::NoProgress(self.info.throttle),
+            is_nonzero(shard, "moves_stalled").then(|| {
+                if is_nonzero(shard, "damaged_ranges") {
+                    Obstacle::Damaged(leader)
+                } else {
+                    Obstacle::NoProgress(self.info.throttle)
+                }
             })
         };
         awaited(status)

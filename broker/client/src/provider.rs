@@ -49,11 +49,7 @@ fn client(uri: &Uri, truststore: &Settings) -> io::Result<Client> {
         // A redirect could send the credentials elsewhere, or lead from HTTPS to HTTP.
         .redirect(redirect::Policy::none())
         .user_agent("ringfence");
-    let builder = if is_loopback(uri) {
-        builder.no_proxy()
-    } else {
-        builder
-    };
+    let builder = if is_loopback(uri) { builder.no_proxy() } else { builder };
     builder.build().map_err(explain)
 }
 
@@ -111,11 +107,12 @@ async fn exchange(uri: &Uri, form: Option<&Form>) -> io::Result<Vec<u8>> {
             )));
         }
     }
-    match status.is_success() {
-        true => Ok(body),
-        false => Err(io::Error::other(format!(
+    if status.is_success() {
+        Ok(body)
+    } else {
+        Err(io::Error::other(format!(
             "the response is {status}: {:?}",
             String::from_utf8_lossy(&body[..body.len().min(200)])
-        ))),
+        )))
     }
 }

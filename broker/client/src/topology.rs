@@ -35,13 +35,14 @@ impl Topic {
 
     /// Like [`Topic::partition`], but fails if the topic has no such partition.
     pub fn checked_partition(&self, index: u32) -> Result<PartitionId, ClientError> {
-        match index < self.partitions {
-            true => Ok(self.partition(index)),
-            false => Err(ClientError::UnknownPartition {
+        if index < self.partitions {
+            Ok(self.partition(index))
+        } else {
+            Err(ClientError::UnknownPartition {
                 topic: self.name.clone(),
                 partition: index,
                 count: self.partitions,
-            }),
+            })
         }
     }
 }

@@ -355,9 +355,10 @@ impl MetadataCache {
         }
         self.topics_version += u64::from(known.len() != topic.partitions.len());
         self.topic_weight = None;
-        match topic.config.has_disputed_policy() {
-            true => self.disputed.insert(topic.id),
-            false => self.disputed.remove(&topic.id),
+        if topic.config.has_disputed_policy() {
+            self.disputed.insert(topic.id)
+        } else {
+            self.disputed.remove(&topic.id)
         };
         self.by_name.insert(topic.name.clone(), topic.id);
         self.by_id.insert(topic.id, topic);

@@ -49,9 +49,10 @@ impl Drives {
 
     /// Drives of different layouts add up to all.
     pub fn union(self, other: Drives) -> Drives {
-        match self.count == other.count {
-            true => Drives::from_bits(self.count, self.mask | other.mask),
-            false => Drives::ALL,
+        if self.count == other.count {
+            Drives::from_bits(self.count, self.mask | other.mask)
+        } else {
+            Drives::ALL
         }
     }
 

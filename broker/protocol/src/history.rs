@@ -291,8 +291,8 @@ fn change_event(change: &Change) -> Event {
     let isr = (before.isr != after.isr).then(|| {
         format!(
             "ISR {} -> {}",
-            list(&Vec::from_iter(before.isr.iter().copied().map(|it| it.0))),
-            list(&Vec::from_iter(after.isr.iter().copied().map(|it| it.0)))
+            list(&before.isr.iter().copied().map(|it| it.0).collect::<Vec<_>>()),
+            list(&after.isr.iter().copied().map(|it| it.0).collect::<Vec<_>>())
         )
     });
     let outcome = Outcome {
@@ -305,11 +305,7 @@ fn change_event(change: &Change) -> Event {
         time_ms: change.time_ms,
         text: election.into_iter().chain(isr).collect::<Vec<_>>().join("; "),
         cause: change.cause.clone(),
-        detail: if change.is_election() {
-            Detail::Election(outcome)
-        } else {
-            Detail::Isr(outcome)
-        },
+        detail: if change.is_election() { Detail::Election(outcome) } else { Detail::Isr(outcome) },
     }
 }
 

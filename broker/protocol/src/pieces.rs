@@ -25,7 +25,7 @@ mod tests {
     #[test]
     fn pieces_keep_every_byte_in_order() {
         for len in [4, PIECE_BYTES, PIECE_BYTES + 1, 100_000] {
-            let bytes = Vec::from_iter((0..len).map(|at| (at % 251) as u8));
+            let bytes: Vec<_> = (0..len).map(|at| (at % 251) as u8).collect();
             let pieces = copy(&bytes[..4], &bytes[4..]);
             assert_eq!(pieces.len(), len.div_ceil(PIECE_BYTES));
             assert!(pieces.iter().flat_map(|piece| piece.iter()).eq(&bytes));

@@ -59,6 +59,8 @@ pub fn check_topic_name(name: &str) -> Result<(), TopicNameError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -68,10 +70,7 @@ mod tests {
         }
         assert_eq!(check_topic_name(""), Err(TopicNameError::Length(0)));
         let reserved = check_topic_name("__consumer_offsets");
-        assert!(
-            matches!(reserved, Err(TopicNameError::Reserved(_))),
-            "{reserved:?}"
-        );
+        assert_matches!(reserved, Err(TopicNameError::Reserved(_)));
         assert_eq!(
             check_topic_name(&"x".repeat(250)),
             Err(TopicNameError::Length(250))

@@ -146,9 +146,10 @@ fn import_logs(logs: &Path, node: u32, stamp: Stamp) -> Result<Transaction, Serv
 fn found_topic(id: TopicId, meta: Option<Vec<u8>>) -> Topic {
     let meta = meta.and_then(|file| PartitionMeta::decode(&file).ok());
     let name = meta.map_or_else(|| format!("recovered-{id}"), |meta| meta.topic_name);
-    let (settings, partitions) = match ringfence_protocol::topic_name::is_internal_topic(&name) {
-        true => (&coordinator::topic::SETTINGS[..], coordinator::topic::PARTITIONS),
-        false => (&[("retention.ms", "-1"), ("retention.bytes", "-1")][..], 0),
+    let (settings, partitions) = if ringfence_protocol::topic_name::is_internal_topic(&name) {
+        (&coordinator::topic::SETTINGS[..], coordinator::topic::PARTITIONS)
+    } else {
+        (&[("retention.ms", "-1"), ("retention.bytes", "-1")][..], 0)
     };
     let config = TopicConfig::new(settings.iter().copied()).expect("these settings are valid");
     let unled = PartitionRecord::without_leader(Vec::new());

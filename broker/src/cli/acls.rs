@@ -256,11 +256,7 @@ fn cells(acl: &AclBinding) -> [String; COLUMNS.len()] {
         operation.as_ref().map_or("other", |value| value.get_name()),
         resource.map_or("other", |(_, name)| name),
         &acl.name,
-        if acl.pattern_type == PREFIXED {
-            "prefixed"
-        } else {
-            "literal"
-        },
+        if acl.pattern_type == PREFIXED { "prefixed" } else { "literal" },
         &acl.host,
     ]
     .map(str::to_owned)

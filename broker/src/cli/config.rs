@@ -198,7 +198,7 @@ impl Target {
         let ((_, endpoint), resource) = (self.resolve().await?, Resource::Brokers(self.broker));
         let apply = async {
             endpoint.alter(resource, edit).await?;
-            Ok(self.report(&Vec::from_iter(edit.keys())))
+            Ok(self.report(&edit.keys().collect::<Vec<_>>()))
         };
         preview
             .guard(&endpoint, resource, edit, self.remote.json, apply)

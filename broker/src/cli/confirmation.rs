@@ -27,8 +27,9 @@ impl Confirmation {
 pub(super) fn ask(question: &str) -> Result<(), CliError> {
     eprint!("{question} [y/N] ");
     let mut answer = String::new();
-    match stdin().read_line(&mut answer).is_ok() && matches!(&*answer.trim().to_lowercase(), "y" | "yes") {
-        true => Ok(()),
-        false => Err(CliError::failed("nothing was changed; answer y, or pass --yes")),
+    if stdin().read_line(&mut answer).is_ok() && matches!(&*answer.trim().to_lowercase(), "y" | "yes") {
+        Ok(())
+    } else {
+        Err(CliError::failed("nothing was changed; answer y, or pass --yes"))
     }
 }

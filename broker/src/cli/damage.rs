@@ -85,10 +85,7 @@ pub(super) fn text(found: &[(Named, Inspected)]) -> String {
             ]);
         }
     }
-    let mut text = match table.is_empty() {
-        true => String::new(),
-        false => table.text(),
-    };
+    let mut text = if table.is_empty() { String::new() } else { table.text() };
     for (named, response) in found {
         let listed = response.losses.len() as u32;
         if response.ranges > listed {

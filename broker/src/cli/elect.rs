@@ -261,10 +261,7 @@ impl Elect {
                  longest log.",
             )?;
         }
-        match self.confirm {
-            true => Ok(()),
-            false => line("Nothing was changed; --confirm does it."),
-        }
+        if self.confirm { Ok(()) } else { line("Nothing was changed; --confirm does it.") }
     }
 }
 

@@ -190,9 +190,5 @@ fn events(timeline: &Timeline) -> String {
             .unwrap_or("not known to any running broker");
         table.row(vec![time(event.time_ms), event.text.clone(), cause.to_owned()]);
     }
-    if table.is_empty() {
-        String::new()
-    } else {
-        table.text()
-    }
+    if table.is_empty() { String::new() } else { table.text() }
 }

@@ -34,9 +34,10 @@ fn lags(shards: &[ShardStatus]) -> Lags<'_> {
             continue;
         };
         let value = lags.entry(node).or_default().entry(name).or_default();
-        *value = match name.contains("_max_") {
-            true => figure.value.max(*value),
-            false => figure.value.saturating_add(*value),
+        *value = if name.contains("_max_") {
+            figure.value.max(*value)
+        } else {
+            figure.value.saturating_add(*value)
         };
     }
     lags
@@ -73,12 +74,7 @@ pub(super) fn text(info: &ClusterInfo) -> String {
         let partitions = of("follower_lagging_partitions");
         table.row(vec![
             node.to_string(),
-            if behind.contains(&node) {
-                "BEHIND"
-            } else {
-                "caught up"
-            }
-            .to_owned(),
+            if behind.contains(&node) { "BEHIND" } else { "caught up" }.to_owned(),
             partitions.to_string(),
             of("follower_lag_bytes").to_string(),
             of("follower_max_lag_records").to_string(),

@@ -257,11 +257,7 @@ fn timestamp(text: &str) -> Option<i64> {
             let minutes = below(hours, 24)? * 60 + below(minutes, 60)?;
             (
                 &text[..at],
-                if text[at..].starts_with('+') {
-                    minutes
-                } else {
-                    -minutes
-                },
+                if text[at..].starts_with('+') { minutes } else { -minutes },
             )
         }
         None => (text, 0),

@@ -72,10 +72,7 @@ impl From<io::Error> for CliError {
 /// Standard output. A terminal gets no control but tab and newline, because clients choose names and records.
 pub(super) fn stdout() -> Box<dyn Write> {
     let out = io::stdout().lock();
-    match out.is_terminal() {
-        true => Box::new(Escaping(out)),
-        false => Box::new(out),
-    }
+    if out.is_terminal() { Box::new(Escaping(out)) } else { Box::new(out) }
 }
 
 /// Each write must consist of whole characters.
@@ -97,9 +94,10 @@ pub(super) fn escaped(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
-            match controls_terminal(c) && !matches!(c, '\n' | '\t') {
-                true => text += &format!("\\u{:04x}", u32::from(c)),
-                false => text.push(c),
+            if controls_terminal(c) && !matches!(c, '\n' | '\t') {
+                text += &format!("\\u{:04x}", u32::from(c));
+            } else {
+                text.push(c);
             }
         }
         text.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
@@ -141,10 +139,7 @@ pub(super) struct Done {
 
 impl Done {
     pub(super) fn print(&self, as_json: bool) -> Result<(), CliError> {
-        match as_json {
-            true => json(&self.object),
-            false => line(&self.text),
-        }
+        if as_json { json(&self.object) } else { line(&self.text) }
     }
 }
 
@@ -192,11 +187,8 @@ impl Table {
             let mut line = String::new();
             for ((cell, width), right) in row.iter().zip(&widths).zip(&right) {
                 // Writing to a string cannot fail.
-                let _ = if *right {
-                    write!(line, "{cell:>width$}  ")
-                } else {
-                    write!(line, "{cell:<width$}  ")
-                };
+                let _ =
+                    if *right { write!(line, "{cell:>width$}  ") } else { write!(line, "{cell:<width$}  ") };
             }
             text.push_str(line.trim_end());
             text.push('\n');
@@ -216,6 +208,8 @@ pub(super) fn or_dash<T: ToString>(value: Option<T>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -223,7 +217,7 @@ mod tests {
         let topic = TopicId([7; 16]);
         let partition = ringfence_engine::types::PartitionId { topic, index: 3 };
         let error = CliError::from(ClientError::NoLeader(partition)).naming(topic, "orders");
-        assert!(matches!(error, CliError::Failed(it) if it.starts_with("partition orders-3 has no leader")));
+        assert_matches!(error, CliError::Failed(it) if it.starts_with("partition orders-3 has no leader"));
     }
 
     #[test]

@@ -216,7 +216,7 @@ async fn list(remote: &Remote) -> Result<(), CliError> {
                 .map(|it| (it.entity_type.replace('-', "_"), json!(it.name)));
             Map::from_iter(names.chain(entry.values.iter().map(|it| (it.key.clone(), json!(it.value)))))
         };
-        return output::json(&Vec::from_iter(entries.iter().map(object)));
+        return output::json(&entries.iter().map(object).collect::<Vec<_>>());
     }
     let mut table = Table::new(&["USER", "CLIENT ID", "PRODUCE B/S", "FETCH B/S", "REQUEST %"]);
     for QuotaEntry { entity, values } in &entries {

@@ -97,13 +97,12 @@ impl Recovery {
             .find(|name| !found.values().any(|it| has_name(it, name)))
         {
             let has_defaults = found.keys().any(|it| matches!(it, Target::Broker(_)));
-            return Err(CliError::failed(match has_defaults {
-                true => format!(
+            return Err(CliError::failed(if has_defaults {
+                format!(
                     "topic '{name}' has no held change of its own, but a change of the brokers' defaults is held back; run this without names to decide for all topics that follow them, or give this one its own value with `ringfence topics alter`"
-                ),
-                false => format!(
-                    "no change of topic '{name}' is held back; `ringfence recovery` lists those that are"
-                ),
+                )
+            } else {
+                format!("no change of topic '{name}' is held back; `ringfence recovery` lists those that are")
             }));
         }
         let is_chosen =
@@ -196,7 +195,12 @@ async fn table(endpoint: &Endpoint, all: &[Held]) -> String {
             change.deletes_topic.then_some("the topic's deletion"),
             change.tier.is_some().then_some("emptying the bucket"),
         ];
-        let changes = Vec::from_iter(deletions.into_iter().flatten().map(str::to_owned).chain(settings));
+        let changes: Vec<_> = deletions
+            .into_iter()
+            .flatten()
+            .map(str::to_owned)
+            .chain(settings)
+            .collect();
         let target = match target {
             Target::Topic { name, .. } => format!("topic {name}"),
             Target::Broker(node) => format!("broker {node}"),

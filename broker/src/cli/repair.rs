@@ -88,7 +88,9 @@ impl Repair {
         };
         let mut response = send(&client, command(false)).await?;
         let end = response.log_end.0;
-        let lost = Vec::from_iter(ranges(&response).chain(self.accept_loss.then_some(end..end)));
+        let lost: Vec<_> = ranges(&response)
+            .chain(self.accept_loss.then_some(end..end))
+            .collect();
         // A repair may change what the leader knows of its transactions.
         let mut survey = Survey::take(&client, &topic, self.partition, &lost, end).await;
         if !self.accept_loss {
@@ -106,9 +108,10 @@ impl Repair {
             response = send(&client, command(true)).await?;
             survey.note_unexamined(ranges(&response).filter(|range| !lost.contains(range)));
         }
-        match self.remote.json {
-            true => output::json(&self.object(&response, &survey)),
-            false => self.print(&response, &survey),
+        if self.remote.json {
+            output::json(&self.object(&response, &survey))
+        } else {
+            self.print(&response, &survey)
         }
     }
 
@@ -139,9 +142,10 @@ impl Repair {
 
     fn print(&self, response: &Repaired, survey: &Survey) -> Result<(), CliError> {
         self.print_losses(response, survey)?;
-        line(match response.done {
-            true => "Done: this is given up permanently.",
-            false => "Nothing was changed; --confirm gives it up permanently.",
+        line(if response.done {
+            "Done: this is given up permanently."
+        } else {
+            "Nothing was changed; --confirm gives it up permanently."
         })
     }
 

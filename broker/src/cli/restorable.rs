@@ -34,7 +34,12 @@ pub(super) async fn note_namesakes(client: &Client, created: &BTreeSet<String>) 
 
 fn summary(all: &[Restorable]) -> Option<String> {
     let names = BTreeSet::from_iter(all.iter().map(|it| printable(&it.name)));
-    let shown = Vec::from_iter(names.iter().take(SHOWN_NAMES).map(String::as_str)).join(", ");
+    let shown = names
+        .iter()
+        .take(SHOWN_NAMES)
+        .map(String::as_str)
+        .collect::<Vec<_>>()
+        .join(", ");
     let more = match names.len() {
         0 => return None,
         1..=SHOWN_NAMES => String::new(),
@@ -73,7 +78,7 @@ mod tests {
             },
             bytes: 1,
         };
-        let all = Vec::from_iter((0..24).map(deleted));
+        let all: Vec<_> = (0..24).map(deleted).collect();
         assert_eq!(summary(&[]), None);
         assert!(summary(&all[..4]).unwrap().contains(": t00, t01; "));
         assert!(summary(&all).unwrap().contains("t09 and 2 more; "));

@@ -49,9 +49,10 @@ impl Scrub {
         let partitions = self.partitions(&client).await?;
         let mut found = damage::inspect(&client, Inspection::Scrub, -1, &partitions).await?;
         if self.no_wait {
-            return match self.remote.json {
-                true => output::json(&json!({"partitions": found.len()})),
-                false => line(&format!("asked for a scrub of {} partition(s)", found.len())),
+            return if self.remote.json {
+                output::json(&json!({"partitions": found.len()}))
+            } else {
+                line(&format!("asked for a scrub of {} partition(s)", found.len()))
             };
         }
         // Each shard returns its own start time. Use the earliest, or some shards would scrub twice.
@@ -82,10 +83,13 @@ impl Scrub {
                 .collect());
         };
         let chosen = choose_partitions(&client.topic(name).await?, &self.only.partition)?;
-        Ok(Vec::from_iter(chosen.into_iter().map(|id| Named {
-            topic: name.clone(),
-            id,
-        })))
+        Ok(chosen
+            .into_iter()
+            .map(|id| Named {
+                topic: name.clone(),
+                id,
+            })
+            .collect::<Vec<_>>())
     }
 
     fn report(&self, found: &[(Named, Inspected)]) -> Result<(), CliError> {

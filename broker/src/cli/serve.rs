@@ -174,11 +174,7 @@ impl Serve {
         );
         writer.drain();
         result.map_err(|error| CliError::Broke {
-            status: if is_misconfigured(&error) {
-                config_error_status
-            } else {
-                error.exit_status()
-            },
+            status: if is_misconfigured(&error) { config_error_status } else { error.exit_status() },
             message: with_refused_calls(error.to_string()),
         })
     }

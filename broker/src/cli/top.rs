@@ -102,11 +102,7 @@ impl Top {
     fn text(&self, traffic: &Traffic, missing: &[String]) -> String {
         let mut text = format!("{} client connection(s)\n", traffic.open_connections);
         text.extend(missing.iter().map(|why| format!("incomplete: {why}\n")));
-        for kind in if self.by.is_empty() {
-            Kind::value_variants()
-        } else {
-            &self.by
-        } {
+        for kind in if self.by.is_empty() { Kind::value_variants() } else { &self.by } {
             text.push('\n');
             text += &match kind {
                 Kind::Topic => table(["TOPIC"], &traffic.topics, |it| [name(&it.topic)]),
@@ -137,9 +133,10 @@ fn shards(shards: &[ShardActivity]) -> String {
                 HumanBytes(it.bytes_per_second)
             )
         });
-        let partitions = match it.owns_partitions {
-            true => or_dash(partitions.reduce(|all, next| format!("{all}, {next}"))),
-            false => "serves connections only".to_owned(),
+        let partitions = if it.owns_partitions {
+            or_dash(partitions.reduce(|all, next| format!("{all}, {next}")))
+        } else {
+            "serves connections only".to_owned()
         };
         table.row(vec![
             it.shard.to_string(),

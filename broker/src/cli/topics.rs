@@ -203,7 +203,11 @@ impl Create {
             name: name.to_owned(),
             partitions: self.partitions.unwrap_or(0),
             replication_factor: self.replication_factor.unwrap_or(0),
-            assignment: Vec::from_iter(self.replica_assignment.iter().map(|chosen| chosen.0.clone())),
+            assignment: self
+                .replica_assignment
+                .iter()
+                .map(|chosen| chosen.0.clone())
+                .collect(),
             settings: self.config.clone(),
         };
         match client.create_topic(topic).await {
@@ -261,9 +265,10 @@ impl List {
                 size_text(sizes.get(&topic.id).copied()),
             ]);
         }
-        match table.is_empty() {
-            true => line("no topics; `ringfence topics create NAME` creates one")?,
-            false => table.print()?,
+        if table.is_empty() {
+            line("no topics; `ringfence topics create NAME` creates one")?;
+        } else {
+            table.print()?;
         }
         output::print(&deletions::table(&deletions))
     }
@@ -295,11 +300,12 @@ impl Describe {
         let names = self.names.checked()?;
         let client = self.remote.connect().await?;
         let mut deletions = deletions::all(&client).await;
-        let topics = match names.is_empty() {
-            true => describe_all(&client).await?,
-            false => describe_named(&client, &names, &mut deletions).await?,
+        let topics = if names.is_empty() {
+            describe_all(&client).await?
+        } else {
+            describe_named(&client, &names, &mut deletions).await?
         };
-        let resources = Vec::from_iter(topics.iter().map(|topic| Resource::Topic(&topic.name)));
+        let resources: Vec<_> = topics.iter().map(|topic| Resource::Topic(&topic.name)).collect();
         // A topic may be deleted meanwhile.
         let sources = Endpoint::any(&client).await?.describe(&resources, None).await;
         let mut sources = sources.unwrap_or_default().into_iter();
@@ -612,11 +618,12 @@ impl Delete {
     async fn run(self) -> Result<(), CliError> {
         let names = self.names.checked()?;
         let client = self.remote.connect().await?;
-        let listed = match names.len() > MAX_UNCHECKED_NAMES {
-            true => Some(BTreeSet::from_iter(
+        let listed = if names.len() > MAX_UNCHECKED_NAMES {
+            Some(BTreeSet::from_iter(
                 client.list_topics().await?.into_iter().map(|it| it.name),
-            )),
-            false => None,
+            ))
+        } else {
+            None
         };
         for_each(&names, self.remote.json, async |name| match &listed {
             Some(listed) if !listed.contains(name) => self.unknown(name),
@@ -646,12 +653,13 @@ impl Delete {
     }
 
     fn unknown(&self, name: &str) -> Result<Done, CliError> {
-        match self.if_exists {
-            true => Ok(Done {
+        if self.if_exists {
+            Ok(Done {
                 text: format!("there is no topic {name}"),
                 object: json!({"name": name, "deleted": false}),
-            }),
-            false => Err(CliError::no_topic(name)),
+            })
+        } else {
+            Err(CliError::no_topic(name))
         }
     }
 }

@@ -75,9 +75,10 @@ impl Transactions {
 }
 
 async fn list(coordinators: &mut GroupClient, open: bool, json: bool) -> Result<(), CliError> {
-    let (filter, none) = match open {
-        true => (only_open(), "no open transactions"),
-        false => (ListTransactionsRequest::default(), "no transactional ids"),
+    let (filter, none) = if open {
+        (only_open(), "no open transactions")
+    } else {
+        (ListTransactionsRequest::default(), "no transactional ids")
     };
     let listing = coordinators.transactions(&filter).await?;
     if listing.transactions.is_empty() && listing.errors.is_empty() && !json {
@@ -85,12 +86,13 @@ async fn list(coordinators: &mut GroupClient, open: bool, json: bool) -> Result<
         return Ok(());
     }
     print_list(listing.transactions, json)?;
-    match listing.errors.is_empty() {
-        true => Ok(()),
-        false => Err(CliError::failed(format!(
+    if listing.errors.is_empty() {
+        Ok(())
+    } else {
+        Err(CliError::failed(format!(
             "the list may be incomplete: {}",
             listing.errors.join("; ")
-        ))),
+        )))
     }
 }
 
@@ -140,10 +142,7 @@ fn show(described: &DescribedTransaction, json: bool) -> Result<(), CliError> {
     for topic in &described.topics {
         topics.row(vec![topic.name.clone(), joined(&topic.partitions)]);
     }
-    match topics.is_empty() {
-        true => Ok(()),
-        false => output::print(&format!("\n{}", topics.text())),
-    }
+    if topics.is_empty() { Ok(()) } else { output::print(&format!("\n{}", topics.text())) }
 }
 
 async fn abort(coordinators: &mut GroupClient, id: &str, json: bool) -> Result<(), CliError> {
@@ -164,11 +163,12 @@ async fn abort(coordinators: &mut GroupClient, id: &str, json: bool) -> Result<(
         }
         result => result?,
     }
-    match json {
-        true => output::json(&json!({"transactional_id": id, "fenced": true})),
-        false => output::line(&format!(
+    if json {
+        output::json(&json!({"transactional_id": id, "fenced": true}))
+    } else {
+        output::line(&format!(
             "fenced the producer of '{}'; what it had not committed is aborted",
             printable(id)
-        )),
+        ))
     }
 }

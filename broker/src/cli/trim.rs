@@ -69,7 +69,7 @@ impl Trim {
             .iter()
             .filter(|_| !self.execute)
             .for_each(|it| eprintln!("{it}"));
-        let errors = Vec::from_iter(changes.values().filter_map(|it| it.error.as_ref()));
+        let errors: Vec<_> = changes.values().filter_map(|it| it.error.as_ref()).collect();
         match errors.first() {
             Some(error) => Err(CliError::failed(format!(
                 "{} of {} partition(s) did not confirm the deletion: {error}",

@@ -108,17 +108,19 @@ impl Named {
 }
 
 fn read_password() -> Result<Zeroizing<String>, CliError> {
-    let read = match std::io::stdin().is_terminal() {
-        true => rpassword::prompt_password("Password: "),
-        false => first_line(&mut std::io::stdin().lock()),
+    let read = if std::io::stdin().is_terminal() {
+        rpassword::prompt_password("Password: ")
+    } else {
+        first_line(&mut std::io::stdin().lock())
     };
     let password =
         Zeroizing::new(read.map_err(|error| CliError::failed(format!("cannot read the password: {error}")))?);
-    match password.is_empty() {
-        true => Err(CliError::failed(
+    if password.is_empty() {
+        Err(CliError::failed(
             "the password is empty; type it, or pass it as the first line of stdin",
-        )),
-        false => Ok(password),
+        ))
+    } else {
+        Ok(password)
     }
 }
 

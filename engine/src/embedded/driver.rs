@@ -344,11 +344,7 @@ impl Driver {
 
     /// Callers that are still to be woken are woken as soon as the turn's operations are under way.
     fn wait_and_wake(&mut self) -> Result<(), EngineError> {
-        let until = if self.callers.is_empty() {
-            self.sequencer.next_wake()
-        } else {
-            Some(0)
-        };
+        let until = if self.callers.is_empty() { self.sequencer.next_wake() } else { Some(0) };
         // After a failed write the journal stays saturated, and no completion would wake this thread.
         let is_syncing = self.sequencer.store().commit.is_saturated() && self.reactor.disk_pending() > 0;
         self.is_syncing.swap(is_syncing, AcqRel);

@@ -125,9 +125,10 @@ impl LogHandle {
     /// [`Options::memory_bytes`](super::Options::memory_bytes) queued at most, plus a batch each. Its only error is
     /// [`EngineError::Closed`].
     pub fn ready(&self) -> Pending<()> {
-        match self.commands.backlog.is_full() {
-            true => self.commands.call(Command::AwaitRoom),
-            false => self.commands.at_once(()),
+        if self.commands.backlog.is_full() {
+            self.commands.call(Command::AwaitRoom)
+        } else {
+            self.commands.at_once(())
         }
     }
 

@@ -131,11 +131,7 @@ impl Options {
             journal_files: files as usize,
             journal_file_bytes: self.journal_bytes / files / MIB * MIB,
             resize_journal: true,
-            unnamed_loss: if self.accepts_loss {
-                UnnamedLoss::Accept
-            } else {
-                UnnamedLoss::Refuse
-            },
+            unnamed_loss: if self.accepts_loss { UnnamedLoss::Accept } else { UnnamedLoss::Refuse },
             checkpoint_bytes: defaults.checkpoint_bytes.min(self.journal_bytes / 4),
             memory_bytes: self.memory_bytes,
             dirty_bytes,

@@ -120,9 +120,10 @@ impl Sequencer {
 
     /// The journal write of a change waits for the end of the turn.
     pub(super) fn submit(&mut self, now: Now, call: Call) {
-        match self.has_room() && self.queues.is_free_for(&call) {
-            true => self.start(now, call),
-            false => self.queues.push(call),
+        if self.has_room() && self.queues.is_free_for(&call) {
+            self.start(now, call);
+        } else {
+            self.queues.push(call);
         }
     }
 
@@ -182,9 +183,10 @@ impl Sequencer {
     }
 
     pub(super) fn next_wake(&self) -> Option<u64> {
-        match !self.out.events.is_empty() || (self.has_room() && self.queues.has_runnable()) {
-            true => Some(0),
-            false => self.store.next_wake(),
+        if !self.out.events.is_empty() || (self.has_room() && self.queues.has_runnable()) {
+            Some(0)
+        } else {
+            self.store.next_wake()
         }
     }
 
@@ -479,9 +481,10 @@ impl Sequencer {
     fn read(&mut self, now: Now, id: PartitionId, span: &Span, limit: Offset) {
         // The store serves no batch that crosses its limit, so only the size keeps a read near its range.
         let (from, to) = (span.offsets.start, span.offsets.end.max(span.offsets.start));
-        let max_bytes = match to < limit {
-            true => (span.max_bytes).min(2 * self.store.bytes_between(id, from, to) as usize + BLOCK),
-            false => span.max_bytes,
+        let max_bytes = if to < limit {
+            (span.max_bytes).min(2 * self.store.bytes_between(id, from, to) as usize + BLOCK)
+        } else {
+            span.max_bytes
         };
         let request = ReadRequest {
             token: self.last_token,
@@ -490,9 +493,10 @@ impl Sequencer {
             limit,
             max_bytes,
         };
-        match span.is_one_record() {
-            true => self.store.read_record(now, request, &mut self.out),
-            false => self.store.read(now, request, &mut self.out),
+        if span.is_one_record() {
+            self.store.read_record(now, request, &mut self.out);
+        } else {
+            self.store.read(now, request, &mut self.out);
         }
     }
 
@@ -581,7 +585,7 @@ impl Sequencer {
         let durable = self.queues.update_existing(id, |queue| {
             queue.pass_waiters(end);
             let count = queue.held.partition_point(|(held, _)| *held <= end);
-            Vec::from_iter(queue.held.drain(..count))
+            queue.held.drain(..count).collect::<Vec<_>>()
         });
         for (_, ack) in durable.into_iter().flatten() {
             self.succeed(ack);

@@ -67,7 +67,7 @@ fn more_than_the_store_can_queue_keeps_its_order_and_completes_at_the_close() {
             .map(|append| append.wait().unwrap().0)
             .eq(0..1000)
     );
-    assert!(matches!(log.append("late").wait(), Err(EngineError::Closed)));
+    assert_matches!(log.append("late").wait(), Err(EngineError::Closed));
     let (engine, log) = open(&dir);
     assert_eq!(engine.logs().wait().unwrap(), [7]);
     let reads: Vec<_> = (0..1000).map(|n| log.read(Offset(n), 1)).collect();
@@ -129,10 +129,10 @@ fn bad_calls_are_refused_and_change_nothing() {
     log.append_batch(Batch::of_values([&b"a"[..], b"b"]).unwrap())
         .wait()
         .unwrap();
-    assert!(matches!(
+    assert_matches!(
         log.append_at(Offset(1), batch(&["c"])).wait(),
         Err(EngineError::Append(AppendError::NotNext { .. }))
-    ));
+    );
     assert!(log.truncate(Offset(3)).wait().is_err());
     assert!(log.trim(Offset(u64::MAX)).wait().is_err());
     assert!(log.set_value(vec![0; 1 << 20]).wait().is_err());
@@ -140,11 +140,11 @@ fn bad_calls_are_refused_and_change_nothing() {
     assert!(log.start_epoch(LeaderEpoch(u32::MAX)).wait().is_err());
     assert!(log.append(vec![0; 1 << 20]).wait().is_err());
     assert!(engine.set_faults(Vec::new()).wait().is_err());
-    assert!(matches!(Engine::open(&dir), Err(EngineError::InUse(_))));
-    assert!(matches!(
+    assert_matches!(Engine::open(&dir), Err(EngineError::InUse(_)));
+    assert_matches!(
         Engine::open_with(&dir, small().journal_bytes(1)),
         Err(EngineError::Options(_))
-    ));
+    );
     assert_eq!(values(&log), [b"a", b"b"]);
 }
 
@@ -161,10 +161,10 @@ fn a_wait_ends_with_its_record_a_deletion_or_the_close() {
             .is_pending()
     );
     log.delete().wait().unwrap();
-    assert!(matches!(second.wait(), Err(EngineError::Deleted(7))));
+    assert_matches!(second.wait(), Err(EngineError::Deleted(7)));
     let third = engine.log(7).wait().unwrap().wait_for(Offset(0));
     engine.close().unwrap();
-    assert!(matches!(third.wait(), Err(EngineError::Closed)));
+    assert_matches!(third.wait(), Err(EngineError::Closed));
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn a_deleted_log_refuses_calls_and_its_number_starts_afresh() {
     let (engine, log) = open(&dir);
     let (before, deletion, after) = (log.append("old"), log.delete(), log.append("refused"));
     before.wait().and(deletion.wait()).unwrap();
-    assert!(matches!(after.wait(), Err(EngineError::Deleted(7))));
+    assert_matches!(after.wait(), Err(EngineError::Deleted(7)));
     assert!(engine.logs().wait().unwrap().is_empty());
     assert_eq!(
         engine.log(7).wait().unwrap().append("new").wait().unwrap(),
@@ -265,7 +265,7 @@ fn the_value_outlives_everything_but_its_log() {
     let (engine, log) = open(&dir);
     assert_eq!(log.value().wait().unwrap(), Some(vec![39]));
     log.delete().wait().unwrap();
-    assert!(matches!(log.set_value("x").wait(), Err(EngineError::Deleted(7))));
+    assert_matches!(log.set_value("x").wait(), Err(EngineError::Deleted(7)));
     assert_eq!(engine.log(7).wait().unwrap().value().wait().unwrap(), None);
 }
 
@@ -394,15 +394,15 @@ fn a_failure_cancels_the_later_changes_of_its_logs_until_the_program_knows_of_it
     let (write, later) = (engine.write(write), other.set_value("gap"));
     third.append("unaffected").wait().and(first.wait()).unwrap();
     let error = later.wait().unwrap_err();
-    assert!(matches!(&error, EngineError::Cancelled(cause) if cause.contains("journal_bytes")));
+    assert_matches!(&error, EngineError::Cancelled(cause) if cause.contains("journal_bytes"));
     assert_eq!(other.append("b").wait().unwrap(), Offset(0));
     assert_matches!(log.append("gap").wait(), Err(EngineError::Cancelled(_)));
     assert_eq!(log.append("b").wait().unwrap(), Offset(1));
-    assert!(matches!(write.wait(), Err(EngineError::Cancelled(_))));
-    assert!(matches!(
+    assert_matches!(write.wait(), Err(EngineError::Cancelled(_)));
+    assert_matches!(
         refused.wait(),
         Err(EngineError::Append(AppendError::TooLarge { .. }))
-    ));
+    );
     assert_eq!(values(&log), [b"a", b"b"]);
 }
 
@@ -517,8 +517,8 @@ fn a_write_with_a_log_of_another_engine_leaves_no_gap() {
     let mut write = WriteBatch::new();
     write.append(&log, batch(&["first"])).set_value(&foreign, "");
     let (first, second) = (engine.write(write), log.append("second"));
-    assert!(matches!(first.wait(), Err(EngineError::OtherEngine)));
-    assert!(matches!(second.wait(), Err(EngineError::Cancelled(_))));
+    assert_matches!(first.wait(), Err(EngineError::OtherEngine));
+    assert_matches!(second.wait(), Err(EngineError::Cancelled(_)));
     // The log that has the foreign one's number is not in the write.
     let mut write = WriteBatch::new();
     write
@@ -549,7 +549,7 @@ fn a_damaged_value_of_an_earlier_release_affects_only_its_log() {
     for _ in 0..2 {
         let (_engine, log) = open(&dir);
         assert_eq!(values(&log), [b"record"]);
-        assert!(matches!(log.value().wait(), Err(EngineError::ValueLost(7))));
+        assert_matches!(log.value().wait(), Err(EngineError::ValueLost(7)));
     }
     open(&dir).1.set_value("new").wait().unwrap();
     let (engine, log) = open(&dir);

@@ -74,7 +74,7 @@ fn read(commands: &Arc<Commands>, topic: TopicId, numbers: &[u32]) -> Result<Vec
         (VALUES, Err(error)) => Pending::of(Err(error)),
         _ => partition.read(Offset(0), 1),
     };
-    let reads = Vec::from_iter(partitions.iter().zip(ends).map(read));
+    let reads: Vec<_> = partitions.iter().zip(ends).map(read).collect();
     let unless_damaged = |read: Pending<Fetched>| match read.wait() {
         Err(EngineError::Read(ReadError::Damaged { .. }) | EngineError::Fenced(FenceReason::Damaged))
             if topic == VALUES =>
@@ -121,9 +121,10 @@ fn finish_rewrite(saved: &Fetched, log: &LogHandle) -> Result<(), EngineError> {
         from: head.offset,
         to: saved.next_offset(),
     })?;
-    match from <= log.status().wait()?.end {
-        true => log.truncate(from).wait()?,
-        false => log.reset(from).wait()?,
+    if from <= log.status().wait()?.end {
+        log.truncate(from).wait()?;
+    } else {
+        log.reset(from).wait()?;
     }
     log.start_epoch(LeaderEpoch(epoch)).wait()?;
     if !records.is_empty() {

@@ -113,8 +113,9 @@ impl WriteBatch {
 /// A write that counts with `size` against the limit.
 pub(super) fn checked(parts: SmallVec<Part, 1>, size: usize, commands: &Commands) -> ChangeKind {
     let max = commands.max_batch_bytes;
-    match size <= max {
-        true => ChangeKind::Write(parts),
-        false => ChangeKind::Refused(AppendError::TooLarge { size, max }.into()),
+    if size <= max {
+        ChangeKind::Write(parts)
+    } else {
+        ChangeKind::Refused(AppendError::TooLarge { size, max }.into())
     }
 }

@@ -73,7 +73,7 @@ impl DeviceCosts {
     pub(super) fn break_even(&self, now: u64) -> Option<u64> {
         let ns_per_byte = self.ns_per_byte()?;
         let recent = self.direct.iter().filter(|it| now < it.ended_at + FORGET_NS);
-        let sizes = Vec::from_iter(recent.filter_map(|it| it.break_even(ns_per_byte)));
+        let sizes: Vec<_> = recent.filter_map(|it| it.break_even(ns_per_byte)).collect();
         Some(sizes)
             .filter(|it| it.len() >= MIN_SAMPLES)
             .and_then(median)

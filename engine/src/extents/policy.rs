@@ -146,11 +146,7 @@ impl WritePolicy {
         }
         let log = &mut self.logs[index];
         if log.after != period.number {
-            let bytes = if log.after + 1 == period.number {
-                log.bytes
-            } else {
-                0
-            };
+            let bytes = if log.after + 1 == period.number { log.bytes } else { 0 };
             let backlog = (period.backlog() as f64 * bytes as f64 / period.bytes.max(1) as f64) as u64;
             // Gathering can halve a backlog, so a smaller gap between the limits would let a partition swing.
             let is_gathered = match log.gathered {

@@ -60,11 +60,7 @@ impl Accepted {
     /// The journal space that it needs on either path.
     pub(crate) fn room(&self) -> u64 {
         let batch = self.batch.batch;
-        let body = if self.is_oversized {
-            2 * BLOCK
-        } else {
-            batch.len as usize
-        };
+        let body = if self.is_oversized { 2 * BLOCK } else { batch.len as usize };
         (RedoRecord::Append { batch }.dir_bytes() + body_room(body)) as u64
     }
 }
@@ -477,11 +473,7 @@ impl RunQueue {
             run.stage == Stage::Writing && (own.segment, own.from) == (write.segment, write.from)
         };
         if let Some(run) = self.runs_mut(write.log).find(is_its) {
-            run.stage = if is_written {
-                Stage::Written
-            } else {
-                Stage::Journaled
-            };
+            run.stage = if is_written { Stage::Written } else { Stage::Journaled };
         }
     }
 
@@ -502,14 +494,19 @@ impl RunQueue {
     pub(crate) fn abandon(&mut self) -> Vec<(LogNo, u64)> {
         let in_flight = std::mem::take(&mut self.in_flight);
         let held = std::mem::take(self).held.into_values().flatten();
-        self.in_flight = Vec::from_iter(in_flight.into_iter().map(|it| Flight {
-            is_awaited: false,
-            ..it
-        }));
-        let mut commands = Vec::from_iter(held.filter_map(|held| match held {
-            Held::Record(_, effect) => effect.command(),
-            Held::Run(_) => None,
-        }));
+        self.in_flight = in_flight
+            .into_iter()
+            .map(|it| Flight {
+                is_awaited: false,
+                ..it
+            })
+            .collect::<Vec<_>>();
+        let mut commands: Vec<_> = held
+            .filter_map(|held| match held {
+                Held::Record(_, effect) => effect.command(),
+                Held::Run(_) => None,
+            })
+            .collect();
         commands.sort_by_key(|(log, _)| *log);
         commands
     }

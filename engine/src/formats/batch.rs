@@ -456,11 +456,7 @@ pub(crate) fn check_crc(batch: &[u8], stated: u32) -> Result<(), BatchError> {
 }
 
 fn compare_crc(stated: u32, found: u32) -> Result<(), BatchError> {
-    if found == stated {
-        Ok(())
-    } else {
-        Err(BatchError::Crc { stated, found })
-    }
+    if found == stated { Ok(()) } else { Err(BatchError::Crc { stated, found }) }
 }
 
 /// Stamps a validated batch with its base offset and leader epoch, and updates `header` to match. With

@@ -264,6 +264,8 @@ impl PartitionMeta {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::collection::vec;
     use proptest::prelude::*;
 
@@ -374,10 +376,7 @@ mod tests {
         check(&newer, MetaError::UnsupportedVersion { found: 9 });
         let mut rotten = file.clone();
         rotten[20] ^= 4;
-        assert!(matches!(
-            PartitionMeta::decode(&rotten),
-            Err(MetaError::BadChecksum { .. })
-        ));
+        assert_matches!(PartitionMeta::decode(&rotten), Err(MetaError::BadChecksum { .. }));
         // Earlier releases wrote a single sector, which is valid. Half a sector is not.
         assert_eq!(NodeMeta::decode(&node().encode()[..META_BYTES]), Ok(node()));
         let half = NodeMeta::decode(&node().encode()[..META_BYTES / 2]);

@@ -387,10 +387,8 @@ impl ProducerTable {
     pub(crate) fn keep_known(&mut self, older: &ProducerTable, first: Offset) {
         for (id, producer) in older.iter() {
             if !self.producers.contains_key(&id) {
-                let mut known = match producer.end() <= first {
-                    true => *producer,
-                    false => Producer::new(producer.epoch),
-                };
+                let mut known =
+                    if producer.end() <= first { *producer } else { Producer::new(producer.epoch) };
                 known.last_ms = producer.last_ms;
                 known.incomplete = false;
                 self.insert(id, known);
@@ -419,9 +417,10 @@ impl ProducerTable {
     pub(crate) fn lacks(&self, header: &BatchHeader) -> bool {
         self.get(header.producer_id).is_some_and(|known| {
             let (cached, base) = (known.batches(), header.base_offset);
-            let is_recent = match known.epoch == header.producer_epoch {
-                true => cached.len() < CACHED_BATCHES || cached[0].base < base,
-                false => known.epoch < header.producer_epoch,
+            let is_recent = if known.epoch == header.producer_epoch {
+                cached.len() < CACHED_BATCHES || cached[0].base < base
+            } else {
+                known.epoch < header.producer_epoch
             };
             is_recent && cached.iter().all(|batch| batch.base != base)
         })

@@ -255,6 +255,8 @@ impl<M> Endpoint<M> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -278,7 +280,7 @@ mod tests {
         let mut nodes = mesh::<u32>(2, 2).unwrap();
         assert!(nodes[0].send(1, 1).is_ok() && nodes[0].send(1, 2).is_ok());
         assert_eq!(nodes[0].room(1), 0);
-        assert!(matches!(nodes[0].send(1, 3), Err(Full(3))));
+        assert_matches!(nodes[0].send(1, 3), Err(Full(3)));
         assert!(nodes[0].send(0, 9).is_ok(), "other queues are not concerned");
         let mut got = Vec::new();
         nodes[1].drain(|from, message| got.push((from, message)));

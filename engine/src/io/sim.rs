@@ -695,9 +695,10 @@ impl SimDisk {
                     let blocks = pos / BLOCK as u64..(pos + len as u64).div_ceil(BLOCK as u64);
                     reads.extend(blocks.map(|block| (inode, block)));
                 }
-                match self.tree.file(inode).is_unreadable(pos, len as u64) {
-                    true => Err(EIO),
-                    false => Ok(self.read(inode, pos, len, fault)),
+                if self.tree.file(inode).is_unreadable(pos, len as u64) {
+                    Err(EIO)
+                } else {
+                    Ok(self.read(inode, pos, len, fault))
                 }
             }
             DiskOp::Sync { .. } => self.sync(inode, flight.seq, fault),
@@ -710,9 +711,10 @@ impl SimDisk {
                 Ok(Done::Ok)
             }
             DiskOp::Allocate { pos, len, .. } => {
-                match self.config.reserves_all {
-                    true => self.take_bytes(len)?,
-                    false => self.take_space(inode, pos, len)?,
+                if self.config.reserves_all {
+                    self.take_bytes(len)?;
+                } else {
+                    self.take_space(inode, pos, len)?;
                 }
                 self.tree.file_mut(inode).allocate(seq, pos, len);
                 Ok(Done::Ok)

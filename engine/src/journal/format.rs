@@ -92,10 +92,7 @@ impl FileHeader {
     pub fn encode(&self) -> BufSlice {
         let mut bytes = Vec::with_capacity(FILE_HEADER_BYTES);
         bytes.put_u32(FILE_MAGIC);
-        bytes.put_u32(match self.takes_runs {
-            true => RUNS_FORMAT_VERSION,
-            false => FORMAT_VERSION,
-        });
+        bytes.put_u32(if self.takes_runs { RUNS_FORMAT_VERSION } else { FORMAT_VERSION });
         bytes.put_u32(self.node);
         bytes.put_u16(self.shard);
         bytes.put_u16(0);
@@ -495,11 +492,12 @@ impl<'a> Frame<'a> {
     /// When one does not match.
     pub fn verify_body(&self, records: &[RedoRecord]) -> Result<(), JournalError> {
         let is_whole = |batch: &PlacedBatch| self.body(batch.body_at, batch.len).is_ok_and(batch::verify_crc);
-        match body_crc(self.bytes, self.header.dirs_end(), records) == self.header.body_crc
+        if body_crc(self.bytes, self.header.dirs_end(), records) == self.header.body_crc
             && records.iter().filter_map(RedoRecord::full_batch).all(is_whole)
         {
-            true => Ok(()),
-            false => Err(JournalError::Checksum("body")),
+            Ok(())
+        } else {
+            Err(JournalError::Checksum("body"))
         }
     }
 

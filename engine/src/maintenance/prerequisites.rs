@@ -90,7 +90,7 @@ impl Prerequisites {
             .segments_in(&later)
             .take(more)
             .filter(|it| it.max_timestamp().is_none());
-        let bases = Vec::from_iter([base].into_iter().chain(unknown.map(|it| it.base)));
+        let bases: Vec<_> = [base].into_iter().chain(unknown.map(|it| it.base)).collect();
         self.loading.push(Loads {
             examination,
             bases: bases.clone(),
@@ -105,9 +105,12 @@ impl Prerequisites {
         while let Some(at) = self.loading.iter().position(has_ended) {
             let loads = self.loading.remove(at);
             let needed = loads.segments(logs).next();
-            let is_loaded = |it: &Segment| match loads.needs_intervals {
-                true => matches!(it.index, IndexState::Ready(_)),
-                false => it.max_timestamp().is_some(),
+            let is_loaded = |it: &Segment| {
+                if loads.needs_intervals {
+                    matches!(it.index, IndexState::Ready(_))
+                } else {
+                    it.max_timestamp().is_some()
+                }
             };
             if needed.is_some_and(is_loaded) {
                 let width = MAX_LOADS.min(2 * loads.examination.width);

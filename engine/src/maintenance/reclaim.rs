@@ -77,11 +77,7 @@ impl Reclaim {
 
     /// The fewest deleted bytes that are worth a hole, or a roll.
     pub(crate) fn min_bytes(&self, is_disk_full: bool) -> Option<u64> {
-        let bytes = if self.is_urgent(is_disk_full) {
-            1
-        } else {
-            MIN_FREED_BYTES
-        };
+        let bytes = if self.is_urgent(is_disk_full) { 1 } else { MIN_FREED_BYTES };
         self.is_enabled.then_some(bytes)
     }
 
@@ -265,9 +261,10 @@ impl Reclaim {
 impl Hole {
     /// The block in which the prefix ends has remaining records too.
     fn end(&self) -> Pos {
-        match Canary::FreesFirstLiveBlock.is_on() {
-            true => self.prefix.end.ceil(B),
-            false => self.prefix.end.floor(B),
+        if Canary::FreesFirstLiveBlock.is_on() {
+            self.prefix.end.ceil(B)
+        } else {
+            self.prefix.end.floor(B)
         }
     }
 

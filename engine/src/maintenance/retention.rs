@@ -80,9 +80,10 @@ impl Retention {
             self.step = self.next_step(now, cfg.retention_check_ms);
         }
         let logs = self.next..(self.next + CHECK_SLICE).min(count);
-        (self.next, self.due) = match logs.end == count {
-            true => (0, now.after_ms(cfg.retention_check_ms.min(MAX_ROUND_MS))),
-            false => (logs.end, now.mono),
+        (self.next, self.due) = if logs.end == count {
+            (0, now.after_ms(cfg.retention_check_ms.min(MAX_ROUND_MS)))
+        } else {
+            (logs.end, now.mono)
         };
         Some(Slice {
             logs,
@@ -156,11 +157,7 @@ impl<'a> RetainedLog<'a> {
         {
             let rest = total.saturating_sub(segment.end().0);
             let too_much = log.settings.retention_bytes.is_some_and(|most| rest >= most);
-            let is_due = if too_much {
-                Ok(true)
-            } else {
-                self.is_expired(segment.base, time)
-            };
+            let is_due = if too_much { Ok(true) } else { self.is_expired(segment.base, time) };
             missing = is_due.err();
             if !is_due.unwrap_or(false) || segment.next > log.high_watermark {
                 break;
@@ -203,11 +200,7 @@ impl<'a> RetainedLog<'a> {
             .index()
             .covering_range(first, segment.end())
             .take_while(|it| {
-                let deleted = if Canary::RetentionCutsBelowLimit.is_on() {
-                    it.pos
-                } else {
-                    it.end
-                };
+                let deleted = if Canary::RetentionCutsBelowLimit.is_on() { it.pos } else { it.end };
                 let is_expired = keep
                     .is_some_and(|keep| it.max_timestamp > 0 && time.has_outlived(it.max_timestamp, keep));
                 it.next <= log.high_watermark && (is_too_much(deleted.0) || is_expired)

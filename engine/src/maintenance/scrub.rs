@@ -130,10 +130,7 @@ impl Scrub {
         let total = log.segments.iter().map(on_disk).sum();
         let below = |s: &&Segment| reached.is_some_and(|(base, _)| s.base < base);
         let passed: u64 = log.segments.iter().filter(below).map(on_disk).sum();
-        let bytes = match done {
-            true => total,
-            false => passed + reached.map_or(0, |(_, pos)| pos.0),
-        };
+        let bytes = if done { total } else { passed + reached.map_or(0, |(_, pos)| pos.0) };
         ScrubView { done, bytes, total }
     }
 

@@ -28,10 +28,7 @@ impl Log {
     #[inline]
     pub(crate) fn check_continued_by(&self, header: &BatchHeader) -> Result<(), AppendError> {
         let (base, log_end) = (header.base_offset, self.log_end());
-        match base == log_end {
-            true => Ok(()),
-            false => Err(AppendError::NotNext { base, log_end }),
-        }
+        if base == log_end { Ok(()) } else { Err(AppendError::NotNext { base, log_end }) }
     }
 
     /// Checks a producer's sequence. Returns the original's offsets for a duplicate.
@@ -42,13 +39,16 @@ impl Log {
         begins_anywhere: bool,
     ) -> Result<Option<Appended>, AppendError> {
         let (producer_id, found) = (header.producer_id, header.base_sequence);
-        let unknown = |full: bool| match begins_anywhere && !full {
-            true => Ok(None),
-            false => Err(AppendError::UnknownProducer {
-                producer_id,
-                found,
-                full,
-            }),
+        let unknown = |full: bool| {
+            if begins_anywhere && !full {
+                Ok(None)
+            } else {
+                Err(AppendError::UnknownProducer {
+                    producer_id,
+                    found,
+                    full,
+                })
+            }
         };
         match self.producers.check(header) {
             Verdict::Append => Ok(None),

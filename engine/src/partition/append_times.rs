@@ -48,11 +48,7 @@ impl AppendTimes {
             } else {
                 segment.first_append_ms
             },
-            last_append: if segment.last_append_ms == 0 {
-                saved.last_append
-            } else {
-                segment.last_append_ms
-            },
+            last_append: if segment.last_append_ms == 0 { saved.last_append } else { segment.last_append_ms },
             max_timestamp: segment.max_timestamp().unwrap_or(saved.max_timestamp),
             ..saved
         }

@@ -36,11 +36,7 @@ pub(crate) fn check_bytes(log: &Log, segment: Offset, from: Pos, bytes: &[u8]) -
                 (len, interval.first.0..interval.next.0, whole)
             }
             Some(_) => {
-                return if good > 0 {
-                    Checked::Good(good)
-                } else {
-                    Checked::StaleIndex
-                };
+                return if good > 0 { Checked::Good(good) } else { Checked::StaleIndex };
             }
             None => {
                 let (_, open_offset) = builder.open_start();

@@ -298,9 +298,10 @@ impl Compaction {
     #[inline]
     pub(crate) fn horizon(&self) -> Horizon {
         let mut horizon = self.progress.horizon();
-        let copied = match Canary::FailedSpliceCountsAsClean.is_on() {
-            true => horizon.purged,
-            false => self.copied_clean.min(horizon.purged),
+        let copied = if Canary::FailedSpliceCountsAsClean.is_on() {
+            horizon.purged
+        } else {
+            self.copied_clean.min(horizon.purged)
         };
         horizon.clean = horizon.clean.max(copied);
         horizon

@@ -220,7 +220,7 @@ impl Log {
             let overlaps = |block: &Pos| block.0 < it.bytes.end && it.bytes.start < block.0 + BLOCK as u64;
             it.segment == segment && blocks.iter().any(overlaps)
         };
-        for damage in Vec::from_iter(self.damage.iter().filter(is_hit).cloned()) {
+        for damage in self.damage.iter().filter(is_hit).cloned().collect::<Vec<_>>() {
             let since_ms = since_ms.unwrap_or(damage.since_ms);
             self.add_damage(Damage {
                 cause: Cause::Unreadable,

@@ -41,10 +41,7 @@ impl FirstBatch {
     /// Judges a file by its `front`, which is the result of a read of `asked` bytes.
     fn judge(self, base: Offset, front: &[u8], asked: usize) -> Origin {
         let (mut pos, mut next) = (0, base);
-        let lacks = |bytes: usize| match bytes > asked {
-            true => Origin::Unclear(bytes),
-            false => Origin::Foreign,
-        };
+        let lacks = |bytes: usize| if bytes > asked { Origin::Unclear(bytes) } else { Origin::Foreign };
         loop {
             if pos > 0 && front.len() < pos + HEADER_BYTES {
                 return lacks(pos + HEADER_BYTES);

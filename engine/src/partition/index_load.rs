@@ -342,10 +342,7 @@ impl IndexLoader<'_> {
         // Appends are indexed only if the index reaches the segment's end.
         let has_more = end < segment.end().0
             || (segment.state() == SegmentState::Active && !Canary::IndexEndsAtDamage.is_on());
-        match has_more && self.skip_known_damage() {
-            true => self.scan(),
-            false => Next::Loaded,
-        }
+        if has_more && self.skip_known_damage() { self.scan() } else { Next::Loaded }
     }
 
     fn take_index_file(&mut self, bytes: &[u8]) {

@@ -505,9 +505,8 @@ impl Log {
 
     /// Forgets a file of diverged batches that the durable log start has passed, and returns its path.
     pub(crate) fn take_expired_diverged(&mut self) -> Option<String> {
-        let end = |name: &SegmentName| match Canary::DivergedExpiresEarly.is_on() {
-            true => Some(name.base().plus(1)),
-            false => name.next(),
+        let end = |name: &SegmentName| {
+            if Canary::DivergedExpiresEarly.is_on() { Some(name.base().plus(1)) } else { name.next() }
         };
         let has_expired =
             |name: &SegmentName| end(name) <= Some(self.durable_start) && self.state == LogState::Open;
@@ -837,11 +836,7 @@ impl Log {
         // The snapshot does not record which of these indexes predate a truncation, so all of them are rebuilt.
         log.stale_indexes.extend(&entry.vouched);
         log.vouched = entry.vouched.clone();
-        log.listing = if log.oldest < log.segments[0].base {
-            Listing::Unknown
-        } else {
-            Listing::Known
-        };
+        log.listing = if log.oldest < log.segments[0].base { Listing::Unknown } else { Listing::Known };
         log.expects_dir = log.listing == Listing::Unknown || log.segments.iter().any(|s| s.written > Pos(0));
         log
     }
@@ -1000,24 +995,26 @@ mod tests {
             segment_bytes: 1 << 30,
             ..LogSettings::default()
         };
-        let logs = Vec::from_iter((0..100).map(|index| {
-            let id = PartitionId {
-                index,
-                ..PartitionId::default()
-            };
-            Log::new(
-                id,
-                "",
-                settings.clone(),
-                EpochTable::default(),
-                ProducerTable::new(4),
-            )
-        }));
-        let mut ages = Vec::from_iter(logs.iter().map(Log::roll_ms));
+        let logs: Vec<_> = (0..100)
+            .map(|index| {
+                let id = PartitionId {
+                    index,
+                    ..PartitionId::default()
+                };
+                Log::new(
+                    id,
+                    "",
+                    settings.clone(),
+                    EpochTable::default(),
+                    ProducerTable::new(4),
+                )
+            })
+            .collect();
+        let mut ages: Vec<_> = logs.iter().map(Log::roll_ms).collect();
         ages.sort_unstable();
         assert!(ages[0] > settings.segment_ms / 100 * 99 && ages[99] <= settings.segment_ms);
         assert!(ages.windows(2).all(|pair| pair[1] - pair[0] > 1000));
-        let mut sizes = Vec::from_iter(logs.iter().map(Log::roll_bytes));
+        let mut sizes: Vec<_> = logs.iter().map(Log::roll_bytes).collect();
         sizes.sort_unstable();
         assert!(sizes[0] > 1020 << 20 && sizes[99] <= 1 << 30);
         assert!(sizes.windows(2).all(|pair| pair[1] - pair[0] > 16 << 10));

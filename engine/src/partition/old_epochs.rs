@@ -94,9 +94,10 @@ impl Log {
         while from < to {
             let middle = from + (to - from) / 2;
             let last = self.segments[middle].next.min(limit).0.saturating_sub(1);
-            match self.epoch_of(Offset(last))? > epoch {
-                true => to = middle,
-                false => from = middle + 1,
+            if self.epoch_of(Offset(last))? > epoch {
+                to = middle;
+            } else {
+                from = middle + 1;
             }
         }
         let Some(segment) = self.segments.get(from).filter(|_| from <= last_at) else {

@@ -98,12 +98,11 @@ impl Log {
             .filter_map(|entry| segment_base(&entry.name, STAND_IN));
         let unknown = Vec::from_iter(unknown.filter(|base| self.segment(*base).is_none()));
         let mut files = segment_files(listing);
-        let cleaned = Vec::from_iter(
-            files
-                .iter()
-                .map(|(name, _)| *name)
-                .filter(|name| name.generation() > 0),
-        );
+        let cleaned: Vec<_> = files
+            .iter()
+            .map(|(name, _)| *name)
+            .filter(|name| name.generation() > 0)
+            .collect();
         files.retain(|(name, len)| {
             *len > 0 && !unknown.contains(&name.base()) && !cleaned.iter().any(|it| it.supersedes(*name))
         });
@@ -172,9 +171,10 @@ impl Log {
         let is_missing = self
             .damage_at(base)
             .is_some_and(|it| it.cause == Cause::Missing && !it.bytes.is_empty());
-        let is_back = match self.has_stand_in(base) {
-            true => is_complete(len, end),
-            false => has_grown || (is_missing && len == end.0),
+        let is_back = if self.has_stand_in(base) {
+            is_complete(len, end)
+        } else {
+            has_grown || (is_missing && len == end.0)
         };
         let Some(segment) = self.segment_mut(base).filter(|_| is_back) else {
             return false;

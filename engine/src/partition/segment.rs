@@ -164,9 +164,10 @@ impl Tail {
         // A partition that has filled a chunk is busy: the next one is twice as large.
         let last = self.chunks.back().filter(|_| room_ahead);
         let grown = last.map_or(BLOCK, |chunk| USUAL_CHUNK.min(chunk.buf.capacity() * 2));
-        let buf = match start == Pos(0) && wanted <= SMALL_CHUNK {
-            true => AppendBuf::small(wanted.next_power_of_two()),
-            false => AppendBuf::with_capacity(wanted.max(grown).min(MAX_CHUNK).next_power_of_two()),
+        let buf = if start == Pos(0) && wanted <= SMALL_CHUNK {
+            AppendBuf::small(wanted.next_power_of_two())
+        } else {
+            AppendBuf::with_capacity(wanted.max(grown).min(MAX_CHUNK).next_power_of_two())
         };
         self.push_chunk(Chunk { start, buf });
     }
@@ -340,10 +341,7 @@ impl Tail {
     /// Truncates the tail to `to`, which must be in memory or be the start of a block.
     pub(crate) fn truncate(&mut self, to: Pos) {
         let floor = to.floor(B);
-        let prefix = match to > floor {
-            true => self.copy_of(floor, to),
-            false => Vec::new(),
-        };
+        let prefix = if to > floor { self.copy_of(floor, to) } else { Vec::new() };
         while self.chunks.back().is_some_and(|chunk| chunk.start >= floor) {
             self.pop_back_chunk();
         }

@@ -183,11 +183,7 @@ impl Compressor {
 /// The seed of a checkpoint's entry checksums. It combines the number with the term, because the number of a checkpoint
 /// that a crash interrupted is used again.
 pub(crate) fn entry_seed(term: Term, number: u64) -> u64 {
-    if Canary::UnnumberedSnapshot.is_on() {
-        0
-    } else {
-        term.0.rotate_left(32) ^ number
-    }
+    if Canary::UnnumberedSnapshot.is_on() { 0 } else { term.0.rotate_left(32) ^ number }
 }
 
 /// Checksum of an entry, seeded with the identity of its checkpoint.

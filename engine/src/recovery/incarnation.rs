@@ -12,9 +12,10 @@ const MAX_DISTANCE: u64 = 1 << 16;
 
 /// The incarnation to count up from, given the `highest` one so far.
 pub(super) fn unpredictable(highest: u64, disk: &mut dyn Disk) -> u64 {
-    match highest < FIRST_SECRET {
-        true => FIRST_SECRET + disk.secret() as u64 % FIRST_SECRET,
-        false => highest,
+    if highest < FIRST_SECRET {
+        FIRST_SECRET + disk.secret() as u64 % FIRST_SECRET
+    } else {
+        highest
     }
 }
 

@@ -148,17 +148,9 @@ impl Files<'_> {
     pub(crate) fn make_dirs(&mut self, path: &str) -> Result<(), RecoverError> {
         let mut parent = String::new();
         for part in path.split('/') {
-            let dir = if parent.is_empty() {
-                part.to_owned()
-            } else {
-                format!("{parent}/{part}")
-            };
+            let dir = if parent.is_empty() { part.to_owned() } else { format!("{parent}/{part}") };
             self.make_dir(&dir)?;
-            let synced = if parent.is_empty() {
-                ".".to_owned()
-            } else {
-                parent.clone()
-            };
+            let synced = if parent.is_empty() { ".".to_owned() } else { parent.clone() };
             self.one(&synced, DiskOp::SyncDir { path: synced.clone() })?;
             parent = dir;
         }
@@ -566,11 +558,7 @@ fn refuse_a_lost_journal(
 
 /// The unit of frame sizes. No two frames share a block that the device writes as a whole.
 fn grain(disk: &dyn Disk) -> usize {
-    if Canary::SmallGrain.is_on() {
-        BLOCK
-    } else {
-        disk.grain()
-    }
+    if Canary::SmallGrain.is_on() { BLOCK } else { disk.grain() }
 }
 
 /// Creates a shard's directories, and returns whether it has a journal. A missing journal is an error if partitions

@@ -360,11 +360,7 @@ fn run_once(
         return Err(failed);
     }
     // If the older snapshot's part of the journal is already recycled, only the newest one needs to be covered.
-    let keep = if snapshots.keep < recycled_lsn {
-        snapshots.lsn
-    } else {
-        snapshots.keep
-    };
+    let keep = if snapshots.keep < recycled_lsn { snapshots.lsn } else { snapshots.keep };
     Ok(replay.finish(keep))
 }
 
@@ -591,11 +587,7 @@ impl Replay<'_> {
         while log.log_end() < batch.base {
             let (segment, from) = (log.active().base, log.active().end());
             let max_end = from.plus(log.unnamed_loss);
-            let to = if segment == batch.segment {
-                max_end.min(batch.pos)
-            } else {
-                max_end
-            };
+            let to = if segment == batch.segment { max_end.min(batch.pos) } else { max_end };
             let written = self.extents.read_written(files, (log.id, segment), from, to)?;
             for (header, bytes) in batches(&written.unwrap_or_default()).map_while(Result::ok) {
                 let follows = header.base_offset == log.log_end() && header.next_offset() <= batch.base;

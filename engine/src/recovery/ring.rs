@@ -251,10 +251,7 @@ fn open_file(
         shard: cfg.shard.0,
         what,
     };
-    let class = match Canary::AckBeforeSync.is_on() {
-        true => FileClass::Segment,
-        false => FileClass::Journal,
-    };
+    let class = if Canary::AckBeforeSync.is_on() { FileClass::Segment } else { FileClass::Journal };
     let how = OpenHow {
         class,
         create: false,

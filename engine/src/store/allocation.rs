@@ -269,11 +269,7 @@ fn room_need(segment: &Segment, waiting: u64, step: u64, segment_bytes: u64) -> 
     }
     // After a restart, only the space below the written bytes is known to be allocated.
     let from = segment.allocated.max(segment.written.floor(B));
-    let ahead = if segment.state() == SegmentState::Active {
-        from.plus(step)
-    } else {
-        needed
-    };
+    let ahead = if segment.state() == SegmentState::Active { from.plus(step) } else { needed };
     let to = step_to(from, ahead, segment_bytes).max(needed);
     if from >= to {
         return Need::Nothing;

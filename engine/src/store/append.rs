@@ -224,12 +224,13 @@ impl Store {
             });
         }
         let current = log.epoch();
-        match epoch == current || (is_copy && epoch > current) {
-            true => Ok(log),
-            false => Err(AppendError::WrongEpoch {
+        if epoch == current || (is_copy && epoch > current) {
+            Ok(log)
+        } else {
+            Err(AppendError::WrongEpoch {
                 asked: epoch,
                 current,
-            }),
+            })
         }
     }
 
@@ -376,10 +377,7 @@ impl Store {
                 .is_some_and(|it| it.state() == SegmentState::Sealing);
         let is_its_turn = is_awaited || self.io.admits_catch_up(self.write_path.held_bytes());
         if !is_its_turn || awaits_seals || !self.has_room(len as u64) || is_full {
-            return match self.is_out_of_space() {
-                true => Err(AppendError::NoSpace),
-                false => Ok(Err(Obstacle::Room)),
-            };
+            return if self.is_out_of_space() { Err(AppendError::NoSpace) } else { Ok(Err(Obstacle::Room)) };
         }
         if rolls {
             self.roll(no, out);
@@ -425,9 +423,10 @@ impl Store {
         let pressure = (&self.write_back, self.waiting_bytes > 0);
         let route = self.write_path.route(now, &self.commit, batch, pressure);
         let has_file = || log.active().allocated.0 > 0 && matches!(log.active().file, FileState::Open(_));
-        match route != Route::Journal && has_file() && self.files().has_durable_name(no, out) {
-            true => route,
-            false => Route::Journal,
+        if route != Route::Journal && has_file() && self.files().has_durable_name(no, out) {
+            route
+        } else {
+            Route::Journal
         }
     }
 
@@ -486,9 +485,10 @@ impl Store {
         self.write_back.add(Usage { dirty, memory });
         self.stats.batches += 1;
         self.stats.accepted_bytes += dirty;
-        match request.is_awaited {
-            true => self.io.note_append(now.mono, (no, batch.next), dirty),
-            false => self.io.note_catch_up(now.mono, dirty, route == Route::Journal),
+        if request.is_awaited {
+            self.io.note_append(now.mono, (no, batch.next), dirty);
+        } else {
+            self.io.note_catch_up(now.mono, dirty, route == Route::Journal);
         }
 
         let next = Accepted {
@@ -498,11 +498,7 @@ impl Store {
                 has_header: header.has_producer(),
             },
             route,
-            class: if request.is_awaited {
-                IoClass::Journal
-            } else {
-                IoClass::CatchUp
-            },
+            class: if request.is_awaited { IoClass::Journal } else { IoClass::CatchUp },
             is_oversized: route == Route::Direct && bytes.len() > self.commit.max_batch_bytes(),
         };
         self.write_path

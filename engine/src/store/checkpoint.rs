@@ -173,11 +173,7 @@ impl Checkpointer {
         Checkpointer {
             files,
             allocated,
-            written: if number == 0 {
-                allocated.map(|_| 0)
-            } else {
-                allocated
-            },
+            written: if number == 0 { allocated.map(|_| 0) } else { allocated },
             replaced_by: [0; SNAPSHOT_FILES.len()],
             newer,
             number,
@@ -294,12 +290,11 @@ impl Checkpointer {
             (BLOCK + self.body.len().max(self.body_bytes + self.value_bytes)).next_multiple_of(PIECE) as u64;
         let small = |slot: &usize| self.allocated[*slot] < min_size;
         let target = self.target();
-        match self.tight {
-            true => Some(target).filter(small).map(|slot| (slot, min_size)),
-            false => {
-                let mut slots = (0..SNAPSHOT_FILES.len()).map(|i| (target + i) % SNAPSHOT_FILES.len());
-                slots.find(small).map(|slot| (slot, 2 * min_size))
-            }
+        if self.tight {
+            Some(target).filter(small).map(|slot| (slot, min_size))
+        } else {
+            let mut slots = (0..SNAPSHOT_FILES.len()).map(|i| (target + i) % SNAPSHOT_FILES.len());
+            slots.find(small).map(|slot| (slot, 2 * min_size))
         }
     }
 
@@ -513,11 +508,7 @@ impl Checkpointer {
                 .unwrap_or_default();
         }
         self.drained_at = stats.written_back_bytes + write_back.dirty();
-        self.set_phase(if done {
-            Phase::Draining
-        } else {
-            Phase::Capturing { next: last }
-        });
+        self.set_phase(if done { Phase::Draining } else { Phase::Capturing { next: last } });
     }
 
     /// Stops a checkpoint from waiting for this log, if its captured bytes are written.
@@ -547,9 +538,10 @@ impl Checkpointer {
         self.closing = std::mem::take(&mut self.sealed);
         self.set_phase(Phase::Syncing);
         let op = ops.id(Pending::Checkpoint);
-        let sync = match Canary::CheckpointBeforeSync.is_on() {
-            true => DiskOp::SyncDir { path: ".".to_owned() },
-            false => DiskOp::SyncAll,
+        let sync = if Canary::CheckpointBeforeSync.is_on() {
+            DiskOp::SyncDir { path: ".".to_owned() }
+        } else {
+            DiskOp::SyncAll
         };
         out.ops.push((op, sync));
     }
@@ -709,10 +701,7 @@ impl Checkpointer {
         self.added_bytes -= self.covered_bytes;
         // Keep the buffer: the next snapshot is about as large, and fresh memory costs page faults.
         self.body.clear();
-        let freed = match Canary::FreedBelowNewer.is_on() {
-            true => self.newer_lsn,
-            false => older,
-        };
+        let freed = if Canary::FreedBelowNewer.is_on() { self.newer_lsn } else { older };
         commit.recycle(freed, carried);
     }
 }
@@ -846,9 +835,10 @@ impl Store {
                 self.checkpoint.set_phase(Phase::Flushing);
                 let file = self.checkpoint.files[self.checkpoint.target()];
                 let op = self.ops.id(Pending::Checkpoint);
-                let sync = match Canary::CheckpointBeforeFlush.is_on() {
-                    true => DiskOp::SyncDir { path: ".".to_owned() },
-                    false => DiskOp::Sync { file },
+                let sync = if Canary::CheckpointBeforeFlush.is_on() {
+                    DiskOp::SyncDir { path: ".".to_owned() }
+                } else {
+                    DiskOp::Sync { file }
                 };
                 out.ops.push((op, sync));
             }

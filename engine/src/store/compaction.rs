@@ -109,9 +109,10 @@ impl Store {
         if progress.is_orphaned(&offsets, epoch) && !Canary::TruncatesBelowHorizon.is_on() {
             return Err(MustResync::PartialCopy);
         }
-        match progress.misses_tombstones(&offsets, source) {
-            true => Err(MustResync::MissedTombstones),
-            false => Ok(()),
+        if progress.misses_tombstones(&offsets, source) {
+            Err(MustResync::MissedTombstones)
+        } else {
+            Ok(())
         }
     }
 

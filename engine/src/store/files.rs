@@ -180,11 +180,7 @@ impl LogFiles<'_> {
     /// Registers a sealed segment's open file, and closes the oldest ones beyond the limit.
     pub(super) fn note_sealed_open(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
         self.open_files.note_opened(no, base);
-        let limit = if self.is_crowded() {
-            CROWDED_OPEN_SEALED
-        } else {
-            MAX_OPEN_SEALED
-        };
+        let limit = if self.is_crowded() { CROWDED_OPEN_SEALED } else { MAX_OPEN_SEALED };
         self.close_sealed_beyond(limit, out);
     }
 

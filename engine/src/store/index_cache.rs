@@ -42,11 +42,7 @@ impl Size {
             false => Size {
                 bytes,
                 excerpts: 0,
-                growing: if is_active && segment.allocated > Pos(0) {
-                    bytes
-                } else {
-                    0
-                },
+                growing: if is_active && segment.allocated > Pos(0) { bytes } else { 0 },
             },
         }
     }

@@ -31,9 +31,10 @@ impl Store {
                 }
                 Next::OpenSegment => return self.files().open_segment(no, base, false, out),
                 Next::Release { file, is_open } => {
-                    match is_open {
-                        true => self.files().close_file(file, out),
-                        false => self.ops.files.release(file),
+                    if is_open {
+                        self.files().close_file(file, out);
+                    } else {
+                        self.ops.files.release(file);
                     }
                     self.with_loader(no, base, |loader| loader.scan())
                 }

@@ -58,12 +58,12 @@ impl Store {
         log.spare_stand_ins = stand_ins.filter(|base| log.may_need_stand_in(*base)).collect();
         log.request_epoch_checkpoint();
         log.stale_indexes.clear();
-        log.stale_files = Vec::from_iter(
-            log.stale_files
-                .iter()
-                .copied()
-                .filter(|it| !log.is_wholly_stale(*it)),
-        );
+        log.stale_files = log
+            .stale_files
+            .iter()
+            .copied()
+            .filter(|it| !log.is_wholly_stale(*it))
+            .collect::<Vec<_>>();
 
         for name in names.iter().filter(|n| deleted_from(&n.name).is_some()) {
             self.queue_removal(format!("{dir}/{}", name.name), false, now.mono);

@@ -192,11 +192,7 @@ impl Store {
             return;
         };
         let time = self.wall_time(now);
-        let step = if self.is_disk_full() || self.needs_every_block() {
-            Step::Delete
-        } else {
-            slice.step
-        };
+        let step = if self.is_disk_full() || self.needs_every_block() { Step::Delete } else { slice.step };
         // Other timers wait for their settings, which arrive after the cluster's time. This one needs none.
         let expires_producers =
             slice.expires_producers && !self.clock.as_ref().is_some_and(Clock::awaits_cluster);
@@ -325,9 +321,12 @@ impl Store {
         }
         let (start, missing) = self
             .retained(no)
-            .map(|log| match self.needs_every_block() {
-                true => log.new_start_within_segment(time),
-                false => log.new_start(time),
+            .map(|log| {
+                if self.needs_every_block() {
+                    log.new_start_within_segment(time)
+                } else {
+                    log.new_start(time)
+                }
             })
             .unwrap_or_default();
         match start.filter(|_| step == Step::Delete) {

@@ -285,11 +285,7 @@ impl Pack {
             (Some(Operation::Renew { to, checkpoint }), None) => {
                 (self.generation, self.next_key, self.stored, self.live) = (self.generation + 1, 0, 0, 0);
                 (self.written, self.queued, self.allocated) = (0, 0, to);
-                self.other_free_at = Some(if Canary::PackIsFreedEarly.is_on() {
-                    0
-                } else {
-                    checkpoint + 1
-                });
+                self.other_free_at = Some(if Canary::PackIsFreedEarly.is_on() { 0 } else { checkpoint + 1 });
             }
             (Some(Operation::Write), None) => {
                 self.written += self.writes.pop_front().map_or(0, |it| it.len() as u64);

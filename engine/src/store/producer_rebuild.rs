@@ -242,11 +242,7 @@ impl Store {
                 self.abandon_rebuild(no);
                 return;
             }
-            let end = if Canary::RebuildSkipsCopies.is_on() {
-                rebuild.committed
-            } else {
-                end
-            };
+            let end = if Canary::RebuildSkipsCopies.is_on() { rebuild.committed } else { end };
             if rebuild.next >= end {
                 self.rebuild_done(now, no, out);
                 return;

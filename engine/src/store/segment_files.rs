@@ -162,7 +162,7 @@ impl Store {
                     // segments later.
                     log.listing = Listing::Unknown;
                     log.leftovers = true;
-                    for base in Vec::from_iter(log.segments.iter().map(|s| s.base)) {
+                    for base in log.segments.iter().map(|s| s.base).collect::<Vec<_>>() {
                         log.stale_indexes.insert(base);
                         log.note_stale_file(base);
                     }
@@ -437,15 +437,17 @@ impl Store {
             }
             Err(error) => {
                 segment.file = FileState::Closed;
-                match is_open {
-                    true => self.files().close_file(file, out),
-                    false => self.ops.files.release(file),
+                if is_open {
+                    self.files().close_file(file, out);
+                } else {
+                    self.ops.files.release(file);
                 }
                 self.drive_index_load(now, no, base, out, |loader| loader.on_segment_file(false));
                 self.resume_reads(now, no, base, Some(error), out);
-                match error.is_exhaustion() {
-                    true => self.allocation_failed(now, no, error, out),
-                    false => self.fence_for_missing_files(no, out),
+                if error.is_exhaustion() {
+                    self.allocation_failed(now, no, error, out);
+                } else {
+                    self.fence_for_missing_files(no, out);
                 }
             }
         }

@@ -79,11 +79,7 @@ impl ShortageWatch {
         }
         tracing::error!("{shortage}: new records are refused until that is resolved");
         let is_relapse = self.ended_at.is_some_and(|at| now - at < RELAPSE_NS);
-        self.hold = if is_relapse {
-            (2 * self.hold).min(MAX_HOLD_NS)
-        } else {
-            MIN_HOLD_NS
-        };
+        self.hold = if is_relapse { (2 * self.hold).min(MAX_HOLD_NS) } else { MIN_HOLD_NS };
     }
 
     /// A log could not get its directory, a file or space.
@@ -149,10 +145,8 @@ impl ShortageWatch {
     }
 
     pub(super) fn next_wake(&self) -> Option<u64> {
-        self.current.map(|_| match self.failed.is_empty() {
-            true => self.failed_at + self.hold,
-            false => self.probe_at,
-        })
+        self.current
+            .map(|_| if self.failed.is_empty() { self.failed_at + self.hold } else { self.probe_at })
     }
 }
 
@@ -208,12 +202,13 @@ impl Store {
             self.free_descriptors(out);
         }
         while let Some(no) = self.shortages.next_probe(now.mono) {
-            match self
+            if self
                 .log(no)
                 .is_some_and(|log| log.fenced.is_none() && !log.is_dropping())
             {
-                true => self.advance_active_allocation(now, no, out),
-                false => self.shortages.log_recovered(no),
+                self.advance_active_allocation(now, no, out);
+            } else {
+                self.shortages.log_recovered(no);
             }
         }
         // The logs whose accepted bytes had no space may have been deleted.

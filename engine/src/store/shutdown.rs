@@ -99,9 +99,10 @@ impl Store {
         }
         if let ShutdownPhase::Finishing(finishing) = &mut self.stop {
             let mut finishing = std::mem::take(finishing);
-            self.stop = match self.finish_files(now, &mut finishing, out) {
-                true => ShutdownPhase::Finished,
-                false => ShutdownPhase::Finishing(finishing),
+            self.stop = if self.finish_files(now, &mut finishing, out) {
+                ShutdownPhase::Finished
+            } else {
+                ShutdownPhase::Finishing(finishing)
             };
         }
     }

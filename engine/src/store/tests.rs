@@ -405,7 +405,7 @@ fn batch_of(value: &[u8], timestamp: i64, producer: Option<(i64, i32)>) -> Vec<u
 }
 
 fn joined(pieces: &[BufSlice]) -> Vec<u8> {
-    Vec::from_iter(pieces.iter().map(|piece| &**piece)).concat()
+    pieces.iter().map(|piece| &**piece).collect::<Vec<_>>().concat()
 }
 
 fn value(i: usize) -> Vec<u8> {

@@ -199,7 +199,12 @@ impl Store {
         read: &ReadBytes,
         out: &mut Outbox,
     ) {
-        let bytes = Vec::from_iter(read.batches.iter().map(|piece| &**piece)).concat();
+        let bytes = read
+            .batches
+            .iter()
+            .map(|piece| &**piece)
+            .collect::<Vec<_>>()
+            .concat();
         let result = self.command_target(partition).and_then(|no| {
             let log = self
                 .log_mut(no)
@@ -530,14 +535,12 @@ impl Store {
         self.write_back.remove(before);
         self.pending_removals.defer_set_aside(no, gone);
         self.replan_reads(now, no, out);
-        match takes_awaited {
-            true => self.checkpoint.restart(&mut self.logs),
-            false => self.checkpoint.unpin(no, &mut self.logs),
+        if takes_awaited {
+            self.checkpoint.restart(&mut self.logs);
+        } else {
+            self.checkpoint.unpin(no, &mut self.logs);
         }
-        let prefix = match Canary::TruncateWithoutPrefix.is_on() {
-            true => vec![0; prefix.len()],
-            false => prefix,
-        };
+        let prefix = if Canary::TruncateWithoutPrefix.is_on() { vec![0; prefix.len()] } else { prefix };
         let record = RedoRecord::Truncate {
             partition,
             offset,
@@ -584,12 +587,12 @@ impl Store {
         if log.is_wholly_stale(active) {
             stale.push(log.path(active, "log"));
         }
-        log.stale_files = Vec::from_iter(
-            log.stale_files
-                .iter()
-                .copied()
-                .filter(|it| !log.is_wholly_stale(*it)),
-        );
+        log.stale_files = log
+            .stale_files
+            .iter()
+            .copied()
+            .filter(|it| !log.is_wholly_stale(*it))
+            .collect::<Vec<_>>();
         stale.retain(|_| !log.has_no_files());
         self.pending_removals.truncating.retain(|(other, _)| *other != no);
         self.note_deleted(now, None);

@@ -364,13 +364,11 @@ impl Findings {
     /// As in Kafka, a bad timestamp takes precedence, unless its record has no key either.
     #[inline]
     fn check_records(&self, rules: &Rules) -> Result<(), Rejection> {
-        let keys = match self.invalid.has(Violation::NullKey) {
-            true => Err(Rejection::NullKey),
-            false => Ok(()),
-        };
-        match self.invalid.has(Violation::Timestamp) {
-            true => self.check_times(rules).and(keys),
-            false => keys.and_then(|()| self.check_times(rules)),
+        let keys = if self.invalid.has(Violation::NullKey) { Err(Rejection::NullKey) } else { Ok(()) };
+        if self.invalid.has(Violation::Timestamp) {
+            self.check_times(rules).and(keys)
+        } else {
+            keys.and_then(|()| self.check_times(rules))
         }
     }
 

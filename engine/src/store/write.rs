@@ -162,11 +162,7 @@ impl Store {
         {
             is_ready &= self.prepare_appends(now, part, *no, out)?;
         }
-        if is_ready {
-            Poll::Ready(Ok(()))
-        } else {
-            Poll::Pending
-        }
+        if is_ready { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
     /// Returns by how much the part's value enlarges a snapshot.
@@ -263,9 +259,10 @@ impl Store {
             is_awaited: true,
         };
         // Its piece table can make a batch oversized. A frame has room for that.
-        let route = match epoch.is_some() || self.is_oversized(len as usize) {
-            true => Route::Journal,
-            false => self.route(now, no, &request, out),
+        let route = if epoch.is_some() || self.is_oversized(len as usize) {
+            Route::Journal
+        } else {
+            self.route(now, no, &request, out)
         };
         self.accept(
             now,
@@ -298,9 +295,10 @@ impl Store {
         let room = ready!(self.room_for_change(now, bytes));
         target(&mut self.logs, no).sequel_bytes = 0;
         room.map_err(as_command_error)?;
-        match !self.write_path.is_holding(no) && self.commit.has_command_room() {
-            true => Poll::Ready(Ok(no)),
-            false => Poll::Pending,
+        if !self.write_path.is_holding(no) && self.commit.has_command_room() {
+            Poll::Ready(Ok(no))
+        } else {
+            Poll::Pending
         }
     }
 

@@ -272,9 +272,10 @@ impl WriteBack {
             self.remove(Usage::dirty(written.0 - before.0));
         }
         self.tail_allowance += (written.0 - before.0) / WRITTEN_PER_CACHED;
-        match is_cold {
-            true => self.tails.evict(segment, written, cache),
-            false => self.tails.keep(no, segment),
+        if is_cold {
+            self.tails.evict(segment, written, cache);
+        } else {
+            self.tails.keep(no, segment);
         }
     }
 
@@ -290,9 +291,10 @@ impl WriteBack {
             .max(1.0 - 2.0 * room / capacity)
             .clamp(0.0, 1.0);
         let by_bounds = CALM_SHARE + (URGENT_SHARE - CALM_SHARE) * urgency * urgency;
-        let by_checkpoint = match room < 0.45 * capacity {
-            true => draining as f64 / (room - capacity / 8.0).max(1.0),
-            false => 0.0,
+        let by_checkpoint = if room < 0.45 * capacity {
+            draining as f64 / (room - capacity / 8.0).max(1.0)
+        } else {
+            0.0
         };
         let by_debt = if self.is_outrun { OUTRUN_SHARE } else { 0.0 };
         by_bounds.max(by_checkpoint).max(by_debt).min(URGENT_SHARE)

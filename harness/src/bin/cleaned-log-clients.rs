@@ -22,11 +22,7 @@ struct Case {
 
 fn cases(topic: &CleanedTopic, client: &str) -> Vec<Case> {
     // kafka-go stalls if a response ends with a compressed batch whose last record is removed. Kafka keeps such batches too.
-    let [least, small] = if client == "kafka-go" {
-        [LARGE; 2]
-    } else {
-        [1, 200]
-    };
+    let [least, small] = if client == "kafka-go" { [LARGE; 2] } else { [1, 200] };
     let by_offset = |bytes: u32, start: u64| Case {
         name: format!("{bytes}:{start}"),
         start,

@@ -60,11 +60,7 @@ impl Tree {
             let Ok(rest) = path.strip_prefix(from) else {
                 continue;
             };
-            let renamed = if rest.as_os_str().is_empty() {
-                to.to_path_buf()
-            } else {
-                to.join(rest)
-            };
+            let renamed = if rest.as_os_str().is_empty() { to.to_path_buf() } else { to.join(rest) };
             if let Some(number) = self.numbers.remove(path) {
                 self.numbers.insert(renamed.clone(), number);
             }

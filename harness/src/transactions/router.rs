@@ -121,7 +121,7 @@ impl Router {
     /// For brokers of the harness.
     #[must_use]
     pub fn to<'a>(brokers: impl IntoIterator<Item = &'a Broker>) -> Router {
-        let setups = Vec::from_iter(brokers.into_iter().map(|broker| &broker.setup));
+        let setups: Vec<_> = brokers.into_iter().map(|broker| &broker.setup).collect();
         let addresses = setups
             .iter()
             .map(|it| (it.kafka.ip().to_string(), it.kafka.port()));

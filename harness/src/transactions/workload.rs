@@ -161,11 +161,7 @@ impl Workload {
         let mut last_timeout = self.timeout;
         while !stop.load(Ordering::Relaxed) {
             let (started, intent) = (Instant::now(), Intent::draw(&mut rng));
-            let timeout = if intent == Intent::CommitAtTimeout {
-                SHORT_TIMEOUT
-            } else {
-                self.timeout
-            };
+            let timeout = if intent == Intent::CommitAtTimeout { SHORT_TIMEOUT } else { self.timeout };
             if (producer.needs_epoch() || timeout != last_timeout) && !try_init(&mut producer, timeout)? {
                 continue;
             }
@@ -184,13 +180,11 @@ impl Workload {
     /// Returns the number of records.
     fn transact(&self, producer: &mut Producer, id: TransactionId, intent: Intent, rng: &mut Rng) -> u32 {
         // Retries can cause duplicates; without them, outcomes stay unknown.
-        producer.router.retry_for = if rng.odds(1, 3) {
-            Duration::ZERO
-        } else {
-            self.router.retry_for
-        };
+        producer.router.retry_for = if rng.odds(1, 3) { Duration::ZERO } else { self.router.retry_for };
         let count = rng.between(1, MAX_RECORDS) as u32;
-        let partitions = Vec::from_iter((0..count).map(|_| rng.below(self.partitions.into()) as u32));
+        let partitions: Vec<_> = (0..count)
+            .map(|_| rng.below(self.partitions.into()) as u32)
+            .collect();
         (self.log)(Event::Begin(id, partitions.clone()));
         let started = Instant::now();
         let (outcome, error) = match (self.write(producer, id, &partitions), intent) {

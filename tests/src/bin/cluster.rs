@@ -96,7 +96,12 @@ impl Args {
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    let variants = &*Vec::from_iter(args.variant.iter().map(|it| &*it.clone().leak())).leak();
+    let variants = &*args
+        .variant
+        .iter()
+        .map(|it| &*it.clone().leak())
+        .collect::<Vec<_>>()
+        .leak();
     let named = Plan::new(args.seed, args.faults)
         .with_scenario(args.scenario)
         .with_variants(variants);
@@ -105,9 +110,10 @@ fn main() -> ExitCode {
     }
     let is_single = args.count == 1 && args.minutes.is_none();
     // Broker logs help with a single run, but would drown the results of many.
-    let level = match is_single {
-        true => tracing_subscriber::filter::LevelFilter::DEBUG,
-        false => tracing_subscriber::filter::LevelFilter::OFF,
+    let level = if is_single {
+        tracing_subscriber::filter::LevelFilter::DEBUG
+    } else {
+        tracing_subscriber::filter::LevelFilter::OFF
     };
     tracing_subscriber::fmt()
         .with_max_level(level)

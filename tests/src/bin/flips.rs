@@ -240,9 +240,10 @@ fn flip_byte(args: &Args, image: &Whole, file: &ImageFile, pos: u64, tally: &Mut
             continue;
         }
         let twice = args.at.is_some() || chance.is_multiple_of(TWICE);
-        let outcome = match image.node.has(file) {
-            true => image.node.flip(file, pos, bit),
-            false => image.stores.flip(file, pos, bit, twice),
+        let outcome = if image.node.has(file) {
+            image.node.flip(file, pos, bit)
+        } else {
+            image.stores.flip(file, pos, bit, twice)
         };
         count().add(args, file, pos, bit, &outcome);
     }

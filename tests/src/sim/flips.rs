@@ -526,12 +526,11 @@ fn fill(session: &mut Session) -> Result<BTreeMap<PartitionId, LogSettings>, Str
             sequence,
         };
         let (first, second) = (value(len, sequence as usize), value(30, 1));
-        let producer = match id == rolled {
-            true => {
-                sequence += 2;
-                producer
-            }
-            false => Producer::NONE,
+        let producer = if id == rolled {
+            sequence += 2;
+            producer
+        } else {
+            Producer::NONE
         };
         let bytes = batch::build(&[&first, &second], 1_700_000_000_000, producer);
         session.append(id, &bytes).map(drop)
@@ -615,14 +614,8 @@ fn files(disk: &SimDisk) -> Vec<ImageFile> {
             .names(if dir.is_empty() { "." } else { &dir })
             .unwrap_or_default()
         {
-            let path = match dir.is_empty() {
-                true => entry.name.clone(),
-                false => format!("{dir}/{}", entry.name),
-            };
-            match entry.is_dir {
-                true => dirs.push(path),
-                false => found.push(image_file(disk, path)),
-            }
+            let path = if dir.is_empty() { entry.name.clone() } else { format!("{dir}/{}", entry.name) };
+            if entry.is_dir { dirs.push(path) } else { found.push(image_file(disk, path)) }
         }
     }
     found.sort_by(|a, b| a.path.cmp(&b.path));

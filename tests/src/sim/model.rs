@@ -370,10 +370,7 @@ impl Partition {
             .pending
             .iter()
             .any(|p| matches!(p.change, Change::Truncate(_)));
-        let end = match undecided {
-            true => self.state.end.max(self.certain.end),
-            false => self.state.end,
-        };
+        let end = if undecided { self.state.end.max(self.certain.end) } else { self.state.end };
         if start > end {
             return self.violation(format!("log start {start} is beyond the log end {end}"));
         }

@@ -286,10 +286,13 @@ impl Runner {
             84..88 => self.retry_an_old_batch()?,
             88..92 => self.let_time_pass()?,
             92..94 if self.plan.profile == Profile::Decay => self.rot_journal()?,
-            92..94 if self.plan.profile == Profile::Rot => match self.rng.odds(1, 3) {
-                true => self.fill_or_free_disk()?,
-                false => self.rot_in_a_segment()?,
-            },
+            92..94 if self.plan.profile == Profile::Rot => {
+                if self.rng.odds(1, 3) {
+                    self.fill_or_free_disk()?;
+                } else {
+                    self.rot_in_a_segment()?;
+                }
+            }
             92..94 => self.fill_or_free_disk()?,
             94..95 => self.stop_cleanly()?,
             95..97 => self.drain()?,

@@ -92,11 +92,7 @@ fn an_open_transaction_in_tiered_storage_is_caught() {
 fn assert_tiering_catches(cases: &[(Canary, Plan, &str)]) {
     for &(canary, plan, symptom) in cases {
         // The simulated clients panic at a batch that fails its checksum.
-        let symptoms = if symptom.is_empty() {
-            &["", PANIC][..]
-        } else {
-            &[symptom]
-        };
+        let symptoms = if symptom.is_empty() { &["", PANIC][..] } else { &[symptom] };
         assert_catches(Bug::Broker(canary), |seed| plan.with_seed(seed), symptoms);
     }
 }

@@ -111,9 +111,10 @@ fn drops_needed_copy() -> Result<(), String> {
         ..PartitionRecord::single(NodeId(4), LeaderEpoch(6))
     };
     begin_reassignment(&mut record, &[]);
-    match record.dropping.contains(&NodeId(4)) {
-        true => Err("node 4 is told to delete the last copy that has everything".to_owned()),
-        false => Ok(()),
+    if record.dropping.contains(&NodeId(4)) {
+        Err("node 4 is told to delete the last copy that has everything".to_owned())
+    } else {
+        Ok(())
     }
 }
 
@@ -157,9 +158,10 @@ fn strangers_at_once() -> Result<(), String> {
     strangers.on_rejected(MonoTime(1), at, second);
     // The first one begins anyway; were it refused here, too, the second would go on waiting.
     strangers.on_rejected(MonoTime(2), at, first);
-    match strangers.may_start_at(MonoTime(3 * LAG), at, second) {
-        true => Err("the second batch shuts out the first, later".to_owned()),
-        false => Ok(()),
+    if strangers.may_start_at(MonoTime(3 * LAG), at, second) {
+        Err("the second batch shuts out the first, later".to_owned())
+    } else {
+        Ok(())
     }
 }
 
@@ -252,9 +254,10 @@ fn anew_where_it_spoke() -> Result<(), String> {
     let topic = Topic::new(at.topic, "t".to_owned(), TopicConfig::default(), vec![record]);
     let mut suspects = FailedReplicas::default();
     suspects.mark_failed(at, 5);
-    match suspects.begin_resyncs(NodeId(2), &[Arc::new(topic)]).is_empty() {
-        true => Ok(()),
-        false => Err("node 2 is taken for in sync with an empty copy".to_owned()),
+    if suspects.begin_resyncs(NodeId(2), &[Arc::new(topic)]).is_empty() {
+        Ok(())
+    } else {
+        Err("node 2 is taken for in sync with an empty copy".to_owned())
     }
 }
 

@@ -214,7 +214,7 @@ pub(super) fn ignore_revocations(release: Release) {
     wait_until("a stored revocation", || {
         let _ = members
             .node(1)
-            .cli(&Vec::from_iter(acl("remove", "bob").split(' ')), b"");
+            .cli(&acl("remove", "bob").split(' ').collect::<Vec<_>>(), b"");
         has_revocation()
     });
     let before = members.node(1).run("acls list", "");

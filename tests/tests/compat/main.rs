@@ -69,10 +69,7 @@ impl Release {
 
     /// Releases before the fifth have neither connection shards nor pretended cores, and get `--cores`.
     fn server_or_cores(self, setup: Setup, cores: &str) -> Setup {
-        match self >= Release::Fifth {
-            true => setup.small_server(),
-            false => setup.cores(cores),
-        }
+        if self >= Release::Fifth { setup.small_server() } else { setup.cores(cores) }
     }
 
     fn with_all_features(self, setup: Setup, ca: &Authority) -> Setup {
@@ -177,7 +174,11 @@ fn native(broker: &Broker) -> Native {
 /// The output of a command, by the broker's own program, that must succeed.
 #[track_caller]
 fn run(broker: &Broker, identity: &Identity, command: &str, input: &str) -> String {
-    let output = broker.cli_as(identity, &Vec::from_iter(command.split(' ')), input.as_bytes());
+    let output = broker.cli_as(
+        identity,
+        &command.split(' ').collect::<Vec<_>>(),
+        input.as_bytes(),
+    );
     assert_eq!(output.code, 0, "{command}: {}", output.stderr);
     String::from_utf8(output.stdout).expect("text")
 }
@@ -356,7 +357,7 @@ fn the_first_releases_consumer_reads_a_cleaned_log() {
             cleaned::TOPIC
         );
         let mut found = vec![Vec::new(); cleaned::PARTITIONS as usize];
-        for line in output(&Release::First.program(), &Vec::from_iter(command.split(' '))).lines() {
+        for line in output(&Release::First.program(), &command.split(' ').collect::<Vec<_>>()).lines() {
             let record: serde_json::Value = serde_json::from_str(line).expect("JSON");
             found[record["partition"].as_u64().expect("a partition") as usize].push(Keyed {
                 offset: record["offset"].as_u64().expect("an offset"),

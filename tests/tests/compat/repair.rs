@@ -42,9 +42,12 @@ pub(super) fn copy_rewritten_segment(release: Release) {
     members.wait_in_sync(topic, 1);
     (1..3).for_each(|node| assert!(members.node(node).stop().success()));
     members.produce(3, "t", 21..22);
-    let expected = Vec::from_iter((0..10).chain(20..22).map(|number| format!("line {number}")));
+    let expected: Vec<_> = (0..10)
+        .chain(20..22)
+        .map(|number| format!("line {number}"))
+        .collect();
     assert_eq!(
-        Vec::from_iter(members.node(3).run("consume t", "").lines()),
+        members.node(3).run("consume t", "").lines().collect::<Vec<_>>(),
         expected
     );
 }

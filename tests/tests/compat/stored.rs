@@ -219,11 +219,10 @@ fn abort_and_commit(brokers: &[Broker]) {
 /// A share consumer at the leader of `jobs`, and the offsets that it has acquired.
 fn take_jobs(brokers: &[Broker]) -> (ShareConsumer, Vec<i64>) {
     assert_eq!(share::heartbeat(brokers, "m", 0, "jobs").error_code, 0);
-    let mut consumers = Vec::from_iter(
-        brokers
-            .iter()
-            .map(|broker| ShareConsumer::new(broker, "m", "jobs")),
-    );
+    let mut consumers: Vec<_> = brokers
+        .iter()
+        .map(|broker| ShareConsumer::new(broker, "m", "jobs"))
+        .collect();
     let mut offsets = Vec::new();
     wait_until("the last job", || {
         consumers.rotate_left(1);

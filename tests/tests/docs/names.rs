@@ -38,8 +38,11 @@ fn in_manual(unknown: impl Fn(&str) -> Vec<String>) -> BTreeSet<String> {
     pages.retain(|page| !page.starts_with(docs.join("internals")));
     pages.push(repository().join("README.md"));
     let of_page = |page: &Path| {
-        let found = Vec::from_iter(code(page).iter().flat_map(|line| unknown(line)));
-        Vec::from_iter(found.iter().map(|name| format!("{name} in {}", page.display())))
+        let found: Vec<_> = code(page).iter().flat_map(|line| unknown(line)).collect();
+        found
+            .iter()
+            .map(|name| format!("{name} in {}", page.display()))
+            .collect::<Vec<_>>()
     };
     pages.iter().flat_map(|page| of_page(page)).collect()
 }
@@ -50,7 +53,7 @@ struct Commands(BTreeMap<String, BTreeSet<String>>);
 impl Commands {
     fn of_program() -> Commands {
         let script = String::from_utf8(cli(program(), &["completions", "bash"], b"").stdout).expect("text");
-        let lines = Vec::from_iter(script.lines().map(str::trim));
+        let lines: Vec<_> = script.lines().map(str::trim).collect();
         let commands = lines.windows(2).filter_map(|pair| {
             let words = pair[1]
                 .strip_prefix("opts=")?
@@ -71,7 +74,7 @@ impl Commands {
 
     /// The words that `ringfence` would refuse. The manual often leaves out the program's name.
     fn unknown(&self, line: &str) -> Vec<String> {
-        let words = Vec::from_iter(line.split_whitespace().take_while(|word| *word != "#"));
+        let words: Vec<_> = line.split_whitespace().take_while(|word| *word != "#").collect();
         let calls = words.split(|word| ["|", "&&", "||", ">", "do"].contains(word));
         calls.flat_map(|call| self.unknown_in_call(call)).collect()
     }
@@ -143,7 +146,7 @@ fn every_setting_exists() {
         known.extend(product.split('"').filter_map(setting).map(str::to_owned));
     }
     let unknown = |line: &str| {
-        let words = Vec::from_iter(line.split_whitespace());
+        let words: Vec<_> = line.split_whitespace().collect();
         let is_assigned = |at: &usize| words[*at].contains('=') || words.get(at + 1) == Some(&"=");
         let places = (0..words.len()).filter(|at| words.len() == 1 || is_assigned(at));
         let names = places.filter_map(|at| setting(words[at]));

@@ -162,11 +162,7 @@ impl Model for Handover {
             Action::AnnounceOrWithdraw if state.version < MAX_VERSION && may_withdraw => state.version += 1,
             Action::Learn(version) => {
                 state.known_version = version;
-                state.hold = if version % 2 == 1 {
-                    Hold::Holding
-                } else {
-                    Hold::Off
-                };
+                state.hold = if version % 2 == 1 { Hold::Holding } else { Hold::Off };
             }
             Action::Review => self.review(&mut state)?,
             Action::Lapse if state.hold == Hold::Ready && !self.has(Flaw::LapsedHoldAcknowledges) => {

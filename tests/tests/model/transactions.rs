@@ -277,11 +277,7 @@ impl Protocol {
             }
             Action::Complete(of) => {
                 let is_hasty = self.has(Flaw::ForgetsUncommittedMarker);
-                let batches = if is_hasty {
-                    &state.log.batches
-                } else {
-                    state.log.committed()
-                };
+                let batches = if is_hasty { &state.log.batches } else { state.log.committed() };
                 require(state.is_marker_sent[of] && is_past(batches, of))?;
                 state.memory.owes_marker[of] = false;
             }

@@ -295,7 +295,7 @@ fn topics_follow_the_brokers_codec_and_cleanup_policy() {
     let run = |fixture: &Fixture, command: &str, input: &[u8]| {
         fixture
             .broker
-            .cli(&Vec::from_iter(command.split(' ')), input)
+            .cli(&command.split(' ').collect::<Vec<_>>(), input)
             .code
     };
     let mut client = kafka(&fixture);

@@ -39,7 +39,7 @@ fn wait_for(broker: &Broker, route: &str, condition: impl Fn(&Value) -> bool) {
 
 #[track_caller]
 fn run(broker: &Broker, command: &str, input: &[u8]) -> String {
-    let output = broker.cli(&Vec::from_iter(command.split(' ')), input);
+    let output = broker.cli(&command.split(' ').collect::<Vec<_>>(), input);
     assert_eq!(output.code, 0, "{command}: {output:?}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }

@@ -47,7 +47,10 @@ fn copies_are_exact(broker: &Broker) {
         broker.run(&format!("produce {topic} --input json --keep-partitions"), &lines);
         lines = broker.run(&format!("consume {topic} --json"), "");
         assert_eq!(
-            Vec::from_iter(lines.lines().map(|it| it.parse::<Value>().expect("JSON"))),
+            lines
+                .lines()
+                .map(|it| it.parse::<Value>().expect("JSON"))
+                .collect::<Vec<_>>(),
             records
         );
     }

@@ -383,7 +383,7 @@ fn a_leader_gets_back_the_part_of_a_lost_file_that_its_follower_has() {
         broker.metric("ringfence_damaged_offsets") == 10.0
     });
     broker.run("repair t --partition 0 --skip-range 10..20 --confirm", "");
-    assert_eq!(consumed(broker, "t"), Vec::from_iter((0..10).chain([20])));
+    assert_eq!(consumed(broker, "t"), (0..10).chain([20]).collect::<Vec<_>>());
     pair.wait_isr(&[leader, follower]);
 }
 
@@ -420,7 +420,7 @@ fn repair_spares_the_offsets_that_a_follower_has() {
     wait_until("the rest is repaired", || {
         broker.cli(&["consume", "t"], b"").code == 0
     });
-    assert_eq!(consumed(broker, "t"), Vec::from_iter((0..10).chain([20])));
+    assert_eq!(consumed(broker, "t"), (0..10).chain([20]).collect::<Vec<_>>());
     pair.wait_isr(&[pair.leader, pair.follower]);
 }
 
@@ -460,7 +460,7 @@ fn repair_gives_up_only_what_both_replicas_have_lost() {
     std::fs::write(rotten, bytes).expect("it is writable");
     cluster.restart_together(&[leader, follower]);
     pair.wait_isr(&[leader, follower]);
-    let expected = Vec::from_iter((0..31).filter(|offset| ![10, 20].contains(offset)));
+    let expected: Vec<_> = (0..31).filter(|offset| ![10, 20].contains(offset)).collect();
     let broker = &*pair.cluster.node(leader);
     wait_until("no damage remains", || {
         // A refusal asks for another run.

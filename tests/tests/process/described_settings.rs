@@ -342,7 +342,7 @@ fn every_described_value_can_be_given_back() {
         f.broker = f.broker.setup.start();
         assert_eq!(all(&f.broker), before);
 
-        let copied = Vec::from_iter(topic.iter().map(|(key, value)| (&**key, &**value)));
+        let copied: Vec<_> = topic.iter().map(|(key, value)| (&**key, &**value)).collect();
         let factor = broker["default.replication.factor"].parse().expect("a number");
         let created = connect(&f.broker).create_topic("copy", 1, factor, &copied);
         assert_eq!(created.error_code, 0, "{created:?}");

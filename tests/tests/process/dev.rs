@@ -42,7 +42,7 @@ impl Sandbox {
     #[track_caller]
     pub(crate) fn run(&self, command: &str, input: &str) -> String {
         let line = format!("{command} --bootstrap {}", self.dev.ready.native);
-        let output = cli(program(), &Vec::from_iter(line.split(' ')), input.as_bytes());
+        let output = cli(program(), &line.split(' ').collect::<Vec<_>>(), input.as_bytes());
         assert_eq!(output.code, 0, "{command}: {}", output.stderr);
         String::from_utf8(output.stdout).expect("text")
     }

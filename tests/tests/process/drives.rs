@@ -19,7 +19,10 @@ mod failed;
 const KAFKA_STORAGE_ERROR: i16 = 56;
 
 fn on(mut setup: Setup, dirs: &[&PathBuf]) -> Setup {
-    setup.data = Vec::from_iter(dirs.iter().map(|dir| dir.display().to_string()))
+    setup.data = dirs
+        .iter()
+        .map(|dir| dir.display().to_string())
+        .collect::<Vec<_>>()
         .join(",")
         .into();
     setup

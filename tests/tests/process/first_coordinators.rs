@@ -1,5 +1,7 @@
 //! A new cluster's first requests to its coordinators get no error that makes a client back off.
 
+use std::assert_matches;
+
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
@@ -30,7 +32,7 @@ fn first_call(
     let mut coordinator = connect(found.node_id.0 as usize - 1);
     wait_until("the coordinator", || {
         let error = call(&mut coordinator);
-        assert!(matches!(error, 0 | NOT_COORDINATOR), "{key}: error {error}");
+        assert_matches!(error, 0 | NOT_COORDINATOR, "{key}: error {error}");
         error == 0
     });
 }
@@ -67,7 +69,11 @@ fn the_first_requests_wait_for_their_coordinators() {
         return;
     };
     members.wait_in_sync(members.create("t", 1, &[]), 1);
-    let addresses = &Vec::from_iter(members.brokers.iter().map(|it| it.setup.kafka));
+    let addresses = &members
+        .brokers
+        .iter()
+        .map(|it| it.setup.kafka)
+        .collect::<Vec<_>>();
     std::thread::scope(|scope| {
         for through in 0..addresses.len() {
             scope.spawn(move || {

@@ -13,11 +13,7 @@ const OFFSETS: &str = "__consumer_offsets";
 fn run(broker: &Broker, args: &[&str], code: i32) -> String {
     let output = broker.cli(args, b"");
     assert_eq!(output.code, code, "{args:?}: {}", output.stderr);
-    if code == 0 {
-        String::from_utf8(output.stdout).expect("text")
-    } else {
-        output.stderr
-    }
+    if code == 0 { String::from_utf8(output.stdout).expect("text") } else { output.stderr }
 }
 
 #[track_caller]

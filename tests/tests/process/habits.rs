@@ -32,7 +32,7 @@ fn column(list: &Value, field: &str) -> String {
 /// What `produce` says on standard error.
 fn remarks(broker: &Broker, flags: &str, input: &str) -> String {
     let command = format!("produce {flags}");
-    let output = broker.cli(&Vec::from_iter(command.split(' ')), input.as_bytes());
+    let output = broker.cli(&command.split(' ').collect::<Vec<_>>(), input.as_bytes());
     assert_eq!(output.code, 0, "{output:?}");
     output.stderr
 }

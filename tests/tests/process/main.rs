@@ -147,7 +147,7 @@ fn json(broker: &Broker, command: &str) -> serde_json::Value {
 
 #[track_caller]
 fn assert_refused(broker: &Broker, command: &str, cause: &str) {
-    let output = broker.cli(&Vec::from_iter(command.split(' ')), b"");
+    let output = broker.cli(&command.split(' ').collect::<Vec<_>>(), b"");
     assert!(
         output.code > 0 && output.stderr.contains(cause),
         "{command}: {output:?}"

@@ -19,7 +19,9 @@ fn large(setup: Setup, cores: &str) -> Setup {
 /// Enough connections that some reach a connection shard.
 fn clients(broker: &Broker) -> Vec<Client> {
     broker.run("topics create t --partitions 32", "");
-    Vec::from_iter((0..16).map(|_| Client::connect(broker.setup.kafka).expect("a connection")))
+    (0..16)
+        .map(|_| Client::connect(broker.setup.kafka).expect("a connection"))
+        .collect()
 }
 
 fn write_to_all_partitions(client: &mut Client, bytes: usize) {

@@ -131,9 +131,12 @@ impl Prometheus {
 
     /// Whether the query yields a number.
     fn has_data(&self, query: &str) -> bool {
-        let encode = |byte: u8| match byte.is_ascii_alphanumeric() || byte == b'_' {
-            true => char::from(byte).to_string(),
-            false => format!("%{byte:02X}"),
+        let encode = |byte: u8| {
+            if byte.is_ascii_alphanumeric() || byte == b'_' {
+                char::from(byte).to_string()
+            } else {
+                format!("%{byte:02X}")
+            }
         };
         let query: String = query.bytes().map(encode).collect();
         let data = self.api(&format!("query?query={query}"));

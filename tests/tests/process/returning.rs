@@ -41,7 +41,7 @@ fn stopped() -> (Fixture, PartitionId, PathBuf) {
 fn assert_whole(mut f: Fixture, at: PartitionId, records: usize) {
     assert!(!f.broker.run("scrub t", "").contains("DAMAGE"));
     for _ in 0..2 {
-        assert!(values(&mut f.connect(), at) == Vec::from_iter((0..records).map(value)));
+        assert!(values(&mut f.connect(), at) == (0..records).map(value).collect::<Vec<_>>());
         f.broker.kill_and_restart();
     }
     assert!(f.broker.stop().success());
@@ -144,7 +144,7 @@ fn an_unreadable_file_is_not_called_damaged() {
         (&several, &drives(&several)[0], &["metadata"]),
     ];
     for (setup, dir, names) in cases {
-        let paths = Vec::from_iter(names.iter().map(|name| dir.join(name)));
+        let paths: Vec<_> = names.iter().map(|name| dir.join(name)).collect();
         while_owned_by_root(&paths, || assert_blames_permission(&setup.refused().1, &paths[0]));
         assert_eq!(setup.start().run("consume t", ""), "kept\n", "{names:?}");
     }

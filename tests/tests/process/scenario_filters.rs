@@ -44,7 +44,11 @@ fn leaders(sandbox: &Sandbox, other: &str) -> Vec<i32> {
             .find(|it| it.name == Some(topic_name(name)))
             .expect("the topic");
         topic.partitions.sort_by_key(|it| it.partition_index);
-        Vec::from_iter(topic.partitions.iter().map(|it| it.leader_id.0))
+        topic
+            .partitions
+            .iter()
+            .map(|it| it.leader_id.0)
+            .collect::<Vec<_>>()
     };
     [of("t"), of(other)].concat()
 }
@@ -106,12 +110,11 @@ fn a_failed_group_spares_the_others_of_its_request() {
         let request = DescribeGroupsRequest::default()
             .with_groups(groups.iter().map(|it| GroupId((*it).into())).collect());
         let described = sandbox.connect().call(4, &request).expect("a response").groups;
-        Vec::from_iter(
-            described
-                .iter()
-                .filter(|it| it.error_code != 0)
-                .map(|it| (it.group_id.to_string(), it.error_code)),
-        )
+        described
+            .iter()
+            .filter(|it| it.error_code != 0)
+            .map(|it| (it.group_id.to_string(), it.error_code))
+            .collect::<Vec<_>>()
     };
     assert_eq!(describe(&["spared"]), []);
     assert_eq!(
@@ -267,7 +270,7 @@ fn a_rule_for_one_partition_moves_only_its_leader() {
     let leader = sandbox.dev.ready.brokers[first[0] as usize - 1].native;
     let ask_leader = |command: &str| {
         let line = format!("fault {command} --bootstrap {leader}");
-        let output = cli(program(), &Vec::from_iter(line.split(' ')), b"");
+        let output = cli(program(), &line.split(' ').collect::<Vec<_>>(), b"");
         assert_eq!(output.code, 0, "{}", output.stderr);
     };
     let large = "a".repeat(500_000);
@@ -345,7 +348,7 @@ fn options_that_cannot_apply_are_refused() {
             "fault scenario {scenario} --bootstrap {}",
             sandbox.dev.ready.native
         );
-        let output = cli(program(), &Vec::from_iter(line.split(' ')), b"");
+        let output = cli(program(), &line.split(' ').collect::<Vec<_>>(), b"");
         assert!(
             output.code != 0 && output.stderr.contains(cause),
             "{scenario}: {}",

@@ -289,7 +289,7 @@ fn the_command_refuses_bad_choices_of_requests() {
         ("kill-leader --probability 0.5", "takes no probability"),
     ] {
         let line = format!("fault scenario {options} --bootstrap {}", free_address());
-        let output = cli(program(), &Vec::from_iter(line.split(' ')), b"");
+        let output = cli(program(), &line.split(' ').collect::<Vec<_>>(), b"");
         assert!(
             output.code == 2 && output.stderr.contains(cause),
             "{options}: {output:?}"

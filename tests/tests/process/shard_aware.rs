@@ -135,7 +135,7 @@ fn requests_reach_their_shard_without_a_hop() {
     ] {
         let (view, setup) = (View::of(&f.broker), &f.broker.setup);
         assert_eq!(view.ids(), [1, SECOND_SHARD + 1]);
-        let ports = Vec::from_iter(view.brokers.values().map(SocketAddr::port));
+        let ports: Vec<_> = view.brokers.values().map(SocketAddr::port).collect();
         assert_eq!(
             ports,
             [0, 1].map(|shard| setup.shard_aware_address().port() + shard)
@@ -164,7 +164,11 @@ fn admin_requests_take_shard_ids_and_list_each_item_once() {
         let (mut client, mut listed) = (view.connect(id), Vec::new());
         wait_until("all of the offsets topic to load", || {
             let response = client.call(4, &ListGroupsRequest::default()).expect("ListGroups");
-            listed = Vec::from_iter(response.groups.iter().map(|group| group.group_id.to_string()));
+            listed = response
+                .groups
+                .iter()
+                .map(|group| group.group_id.to_string())
+                .collect::<Vec<_>>();
             response.error_code == 0
         });
         assert!(coordinators.contains(&(id, listed)));
@@ -211,7 +215,7 @@ fn clients_follow_a_failover_and_a_changed_shard_count() {
     let topic = cluster.create("t", PARTITIONS as u32, &[]);
     let check = |cluster: &Members, nodes: &[i32], sharded: &[i32]| {
         let second = sharded.iter().map(|node| node + SECOND_SHARD);
-        let ids = Vec::from_iter(nodes.iter().copied().chain(second));
+        let ids: Vec<_> = nodes.iter().copied().chain(second).collect();
         let live = || nodes.iter().map(|node| &cluster.brokers[*node as usize - 1]);
         wait_until("every broker to show the shards and leaders", || {
             live()

@@ -162,10 +162,13 @@ fn each_shard_of_a_shard_aware_listener_has_its_own_session() {
             .brokers;
         brokers.len() == 2
     });
-    let mut sessions = Vec::from_iter(brokers.iter().map(|broker| ShareConsumer {
-        client: Client::connect((address.ip(), broker.port as u16).into()).expect("a connection"),
-        ..consumer(&f.broker, "a")
-    }));
+    let mut sessions: Vec<_> = brokers
+        .iter()
+        .map(|broker| ShareConsumer {
+            client: Client::connect((address.ip(), broker.port as u16).into()).expect("a connection"),
+            ..consumer(&f.broker, "a")
+        })
+        .collect();
     for offset in 0..6 {
         produce(&f.broker, offset..offset + 1);
         assert_eq!(sessions[offset as usize % 2].fetch(), [(offset..=offset, 1)]);
@@ -239,7 +242,9 @@ fn members_sessions_and_locks_stay_within_their_budgets() {
             .error_message
             .is_some_and(|it| it.contains("group.memory.bytes"))
     );
-    let mut others = Vec::from_iter((0..40).map(|number| consumer(&f.broker, &number.to_string())));
+    let mut others: Vec<_> = (0..40)
+        .map(|number| consumer(&f.broker, &number.to_string()))
+        .collect();
     assert_eq!(
         others.iter_mut().map(|it| it.call().error_code).max(),
         Some(SHARE_SESSION_LIMIT_REACHED)

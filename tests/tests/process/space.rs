@@ -59,7 +59,7 @@ fn a_trimmed_segment_is_no_damage_to_scrub_or_dump() {
         ),
         ("topics trim t --before 111", "file.delete.delay.ms"),
     ] {
-        let output = f.broker.cli(&Vec::from_iter(command.split(' ')), b"");
+        let output = f.broker.cli(&command.split(' ').collect::<Vec<_>>(), b"");
         let said = String::from_utf8_lossy(&output.stdout).into_owned() + &output.stderr;
         assert!(said.contains(note), "{command}: {said}");
     }

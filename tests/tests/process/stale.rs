@@ -1,5 +1,6 @@
 //! Data directories that are restored from a backup or a snapshot, or cloned.
 
+use std::assert_matches;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -246,10 +247,7 @@ fn fork(pair: &mut Pair) {
     // The first of them may still reach the follower's socket.
     for _ in 0..4 {
         let response = native.call(&produce(pair.at, &plain(&[b"tail"]), Acks::Leader));
-        assert!(
-            matches!(&response, Ok(Response::Produce(produced)) if produced.partitions[0].error.is_none()),
-            "{response:?}"
-        );
+        assert_matches!(&response, Ok(Response::Produce(produced)) if produced.partitions[0].error.is_none());
     }
 }
 

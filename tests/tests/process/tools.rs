@@ -43,7 +43,8 @@ fn the_offsets_topic_shrinks_and_a_reader_that_lags_goes_on() {
     // Both groups belong to this partition.
     let (groups, partition) = (["g", "5"], 3);
     let mut f = Fixture::with(|setup| setup.config("log.retention.check.interval.ms", "100"));
-    let run = |broker: &Broker, command: &str| broker.cli(&Vec::from_iter(command.split(' ')), b"a\nb\nc\n");
+    let run =
+        |broker: &Broker, command: &str| broker.cli(&command.split(' ').collect::<Vec<_>>(), b"a\nb\nc\n");
     for command in ["topics create t", "produce t", "consume t --group g --max 1"] {
         assert_eq!(run(&f.broker, command).code, 0);
     }

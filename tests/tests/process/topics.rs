@@ -1,5 +1,6 @@
 //! What topics promise: settings, timestamps, codecs, long polls, retention, deletion.
 
+use std::assert_matches;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -75,14 +76,14 @@ fn settings_are_checked_kept_and_altered() {
         native.topic("wrong").error,
         Some(WireError::UnknownTopicOrPartition)
     );
-    assert!(matches!(
+    assert_matches!(
         alter(&mut native, "chosen", "retention.ms", "1000000"),
         Response::AlterTopic
-    ));
-    assert!(matches!(
+    );
+    assert_matches!(
         alter(&mut native, "chosen", "segment.ms", "x"),
         Response::Refused(_)
-    ));
+    );
     f.broker.kill_and_restart();
     let description = describe(&mut f.connect(), "chosen");
     assert_eq!(description.partitions.len(), 3);
@@ -457,7 +458,7 @@ fn the_name_of_kafkas_metadata_log_is_reserved() {
 fn deleting_many_unknown_topics_takes_no_request_for_each() {
     let f = Fixture::new();
     f.broker.run("topics create t77 other", "");
-    let names = Vec::from_iter((0..10_000).map(|i| format!("t{i}"))).join(" ");
+    let names = (0..10_000).map(|i| format!("t{i}")).collect::<Vec<_>>().join(" ");
     let results = super::json(&f.broker, &format!("topics delete --if-exists {names}"));
     let deleted = results
         .as_array()

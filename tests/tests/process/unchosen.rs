@@ -134,7 +134,7 @@ fn a_line_that_leaves_the_file_is_held_back_until_it_returns() {
     let mut broker = start(&with_line);
     let file = dir.path().join("ringfence.toml");
     let text = fs::read_to_string(&file).unwrap();
-    let others = Vec::from_iter(text.lines().filter(|line| !line.contains("900000")));
+    let others: Vec<_> = text.lines().filter(|line| !line.contains("900000")).collect();
     fs::write(&file, others.join("\n")).unwrap();
     broker.signal("HUP");
     wait_until("the reload", || broker.output().contains("settings reloaded"));

@@ -95,7 +95,7 @@ fn check(broker: &Broker, at: PartitionId, acknowledged: u64) -> u64 {
     }
     assert!(found.is_sorted_by(|a, b| a.offset < b.offset));
     assert!(found.iter().all(|it| *it == record(it.offset)));
-    assert_eq!(values(&found), values(&Vec::from_iter((0..end).map(record))));
+    assert_eq!(values(&found), values(&(0..end).map(record).collect::<Vec<_>>()));
     end
 }
 
@@ -107,9 +107,10 @@ fn cut_during(step: Step, broker: &Broker, volume: &Volume, dir: &Path) {
         }
         broker.signal("STOP");
         let is_caught = step.is_under_way(dir);
-        match is_caught {
-            true => volume.cut_power(),
-            false => broker.signal("CONT"),
+        if is_caught {
+            volume.cut_power();
+        } else {
+            broker.signal("CONT");
         }
         is_caught
     });
@@ -158,7 +159,7 @@ fn cuts_during_cleaning(kind: FileSystem, test: &str) {
         broker = broker.setup.start();
         end = check(&broker, at, acknowledged);
     }
-    let live = values(&Vec::from_iter((0..end).map(record))).len();
+    let live = values(&(0..end).map(record).collect::<Vec<_>>()).len();
     wait_until("a fully cleaned log", || {
         keyed::records(&keyed::stored(&mut connect(&broker), at, 0)).len() <= live + 1
     });

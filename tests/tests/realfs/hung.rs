@@ -146,12 +146,17 @@ fn a_frozen_device_blocks_no_shard_and_its_leaders_move() {
     };
     let hang = Hang::begin(&below, (depth, usual));
     let large = batch::build(&[&vec![b'v'; 900_000]], 1, Producer::NONE);
-    let _producers = Vec::from_iter(pair.hung.repeat(8).into_iter().map(|at| {
-        let mut client = Client::connect(pair.broker().setup.kafka).expect("the broker listens");
-        let request = produce_request("t", at.index.cast_signed(), &large);
-        client.send(PRODUCE_VERSION, &request).expect("the broker reads");
-        client
-    }));
+    let _producers: Vec<_> = pair
+        .hung
+        .repeat(8)
+        .into_iter()
+        .map(|at| {
+            let mut client = Client::connect(pair.broker().setup.kafka).expect("the broker listens");
+            let request = produce_request("t", at.index.cast_signed(), &large);
+            client.send(PRODUCE_VERSION, &request).expect("the broker reads");
+            client
+        })
+        .collect();
     pair.assert_isolated(&pair.hung, "DISK_STALLED");
     assert!(!pair.broker().output().contains("blocked in the kernel"));
     drop(hang);

@@ -86,7 +86,11 @@ impl LocalCluster {
     }
 
     pub(super) fn last_output(&self) -> String {
-        Vec::from_iter(self.brokers.iter().map(LocalBroker::last_output)).join("\n")
+        self.brokers
+            .iter()
+            .map(LocalBroker::last_output)
+            .collect::<Vec<_>>()
+            .join("\n")
     }
 
     /// Restarts one broker after the other, which empties their caches.
@@ -128,10 +132,13 @@ impl LocalBroker {
             .iter()
             .map(|workspace| tempfile::tempdir_in(&workspace.dir));
         let dirs = dirs.collect::<io::Result<Vec<_>>>()?;
-        let data = Vec::from_iter(dirs.iter().map(|dir| dir.path().join("data").into_os_string()));
+        let data: Vec<_> = dirs
+            .iter()
+            .map(|dir| dir.path().join("data").into_os_string())
+            .collect();
         data.iter().try_for_each(fs::create_dir)?;
         // A lone number would be a count.
-        let cores = Vec::from_iter(cores.iter().map(|core| format!("{core}-{core}")));
+        let cores: Vec<_> = cores.iter().map(|core| format!("{core}-{core}")).collect();
         let mut setup = Setup::of(program.to_owned(), dirs[0].path())
             // RINGFENCE_* variables could name the journal or the etcd of the host's real broker.
             .wrapper(&["env", "-i"])
@@ -165,7 +172,7 @@ impl LocalBroker {
     /// The log goes with the directory, so errors quote its end.
     fn last_output(&self) -> String {
         let output = self.process.output();
-        let lines = Vec::from_iter(output.lines());
+        let lines: Vec<_> = output.lines().collect();
         lines[lines.len().saturating_sub(3)..].join("\n")
     }
 }

@@ -36,14 +36,10 @@ impl Layout {
         if count > cores.len() {
             return Err(HostError::Cores(count, cores.len()));
         }
-        let taken = Vec::from_iter(cores.iter().copied().cycle().take(count * brokers));
+        let taken: Vec<_> = cores.iter().copied().cycle().take(count * brokers).collect();
         let rest = cores.get(taken.len()..).unwrap_or_default();
         // Fewer cores than this could not saturate the broker.
-        let generator = if 2 * rest.len() >= taken.len() {
-            rest
-        } else {
-            cores
-        };
+        let generator = if 2 * rest.len() >= taken.len() { rest } else { cores };
         Ok(Layout {
             brokers: taken.chunks(count).map(<[usize]>::to_vec).collect(),
             generator: generator.to_vec(),
@@ -70,11 +66,7 @@ impl Layout {
     }
 
     pub(super) fn shards_on(&self, drive: usize) -> usize {
-        if drive < self.drives {
-            self.brokers.len() * self.cores() / self.drives
-        } else {
-            0
-        }
+        if drive < self.drives { self.brokers.len() * self.cores() / self.drives } else { 0 }
     }
 }
 

@@ -61,7 +61,7 @@ pub(super) fn html(report: &Report) -> String {
     let all = results(report, |workload| {
         [workload.metrics(), &[Metric::CpuPerGb, Metric::Memory]].concat()
     });
-    let names = Vec::from_iter(report.hosts.iter().map(|host| host.name.as_str()));
+    let names: Vec<_> = report.hosts.iter().map(|host| host.name.as_str()).collect();
     let sections = [
         ("Failures", list(&report.failures)),
         ("Warnings", list(&report.warnings)),
@@ -78,7 +78,12 @@ pub(super) fn html(report: &Report) -> String {
 pub(super) fn summary(report: &Report) -> String {
     let table = markdown_table(results(report, |workload| workload.metrics()[..1].to_vec()));
     let failures = report.failures.iter().map(|failure| format!("Failed: {failure}"));
-    Vec::from_iter([table].into_iter().chain(caveats(report)).chain(failures)).join("\n")
+    [table]
+        .into_iter()
+        .chain(caveats(report))
+        .chain(failures)
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 fn workloads(report: &Report) -> BTreeSet<Workload> {
@@ -134,7 +139,10 @@ fn results(report: &Report, metrics: fn(Workload) -> Vec<Metric>) -> Table {
                 .systems
                 .iter()
                 .map(|column| cell(column, workload, metric).unwrap_or_default().1);
-            let row = Vec::from_iter([workload.title(), metric.title().into()].into_iter().chain(cells));
+            let row: Vec<_> = [workload.title(), metric.title().into()]
+                .into_iter()
+                .chain(cells)
+                .collect();
             if row[2..].iter().any(|text| !text.is_empty()) {
                 table.push(row);
             }
@@ -162,7 +170,7 @@ fn bars(report: &Report, workload: Workload) -> String {
     chart::labelled_bars(
         &workload.title(),
         metric,
-        &Vec::from_iter(report.systems.iter().filter_map(bar)),
+        &report.systems.iter().filter_map(bar).collect::<Vec<_>>(),
     )
 }
 
@@ -280,11 +288,7 @@ fn system(kind: &Kind) -> String {
                 _ => format!("{brokers} brokers on the same drives that sync before they acknowledge"),
             },
             memory_bytes.map_or("the default".into(), |bytes| format!("{} MiB of", bytes >> 20)),
-            if *shares_cores {
-                "shares its cores"
-            } else {
-                "has other cores"
-            }
+            if *shares_cores { "shares its cores" } else { "has other cores" }
         ),
         Kind::Cluster {
             address,

@@ -25,7 +25,7 @@ pub(super) fn measure(args: &CompareArgs, cluster: &Cluster) -> Outcome<Figure> 
     let rounds = (0..args.rounds)
         .map(|_| round(&broker, &admin, &topics))
         .collect::<Outcome<Vec<_>>>()?;
-    let [before, during] = [0, 1].map(|phase| median(&Vec::from_iter(rounds.iter().map(|it| it[phase]))));
+    let [before, during] = [0, 1].map(|phase| median(&rounds.iter().map(|it| it[phase]).collect::<Vec<_>>()));
     Ok(Figure {
         name: "p99 on the other drive while one hangs, to undisturbed".to_owned(),
         measured: format!("{during:.2} ms"),
@@ -62,9 +62,10 @@ fn round(broker: &Broker, admin: &Admin, [healthy, hung]: &[String; 2]) -> Outco
             clock.sleep_until(end);
             command(broker, "fault clear")
         })?;
-        match other.percentile(start..end, 50.0) > 1_000.0 {
-            true => Ok(()),
-            false => Err("the drive did not hang".into()),
+        if other.percentile(start..end, 50.0) > 1_000.0 {
+            Ok(())
+        } else {
+            Err("the drive did not hang".into())
         }
     })?;
     Ok([WARM_UP..start, start..end].map(|seconds| timeline.percentile(seconds, 99.0)))

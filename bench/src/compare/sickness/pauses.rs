@@ -55,7 +55,7 @@ pub(super) fn measure(args: &CompareArgs, ringfence: &Cluster) -> Outcome<Vec<Fi
     for _ in 0..args.rounds {
         all.iter_mut().try_for_each(|it| it.run(args.seconds))?;
     }
-    let series = Vec::from_iter(all.iter().map(|it| (it.title, it.points(args.seconds))));
+    let series: Vec<_> = all.iter().map(|it| (it.title, it.points(args.seconds))).collect();
     let title = format!("{}, from second {}", help(&Row::PausedFollower), args.seconds);
     fs::write(
         args.out.join("paused-follower.svg"),
@@ -108,7 +108,7 @@ impl Contender<'_> {
     /// Of the round with the median p99.
     fn points(&self, seconds: f64) -> Vec<(f64, f64)> {
         let [_, paused] = self.p99s(seconds);
-        let mut rounds = Vec::from_iter(paused.iter().zip(&self.rounds));
+        let mut rounds: Vec<_> = paused.iter().zip(&self.rounds).collect();
         rounds.sort_by(|a, b| a.0.total_cmp(b.0));
         let windows = rounds[rounds.len() / 2]
             .1

@@ -83,11 +83,7 @@ impl Storage {
         if let Some(last) = self.frame.last_mut() {
             last.append_zeros(padded - bytes);
         }
-        let pos = if self.position + padded as u64 > JOURNAL_BYTES {
-            0
-        } else {
-            self.position
-        };
+        let pos = if self.position + padded as u64 > JOURNAL_BYTES { 0 } else { self.position };
         self.position = pos + padded as u64;
         let bufs = self.frame.drain(..).map(AppendBuf::freeze).collect();
         let write = DiskOp::Write {

@@ -132,10 +132,7 @@ impl GroupClient {
         let begin = Instant::now();
         loop {
             let survey = self.survey().await?;
-            let limit = match survey.is_transient {
-                true => patience,
-                false => patience.min(ELECTION),
-            };
+            let limit = if survey.is_transient { patience } else { patience.min(ELECTION) };
             if survey.errors.is_empty() || begin.elapsed() >= limit {
                 return Ok(ClusterLags {
                     groups: self.measure(survey.readers).await?,

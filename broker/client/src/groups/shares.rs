@@ -164,7 +164,11 @@ impl GroupClient {
 
     /// The stored start follows deletions only while the group fetches.
     async fn discount_deleted(&mut self, queues: &mut [QueueState]) -> Result<()> {
-        let behind = Vec::from_iter(queues.iter().filter(|it| it.lag > Some(0)).map(QueueState::at));
+        let behind: Vec<_> = queues
+            .iter()
+            .filter(|it| it.lag > Some(0))
+            .map(QueueState::at)
+            .collect();
         if behind.is_empty() {
             return Ok(());
         }

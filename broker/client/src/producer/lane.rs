@@ -552,9 +552,10 @@ mod tests {
             rig.respond(0, put_off());
             rig.respond(1, stored(7));
             assert_eq!(rig.send(), [0], "for its offset");
-            match refused {
-                true => rig.respond(0, Outcome::Refused(refusal(WireError::MessageTooLarge))),
-                false => rig.now += too_late,
+            if refused {
+                rig.respond(0, Outcome::Refused(refusal(WireError::MessageTooLarge)));
+            } else {
+                rig.now += too_late;
             }
             // The producer keeps its id: there is no gap in its sequences.
             rig.push();

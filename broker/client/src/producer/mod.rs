@@ -161,10 +161,7 @@ impl Producer {
     /// Creates a producer with its own producer id.
     pub async fn new(client: &Client, config: ProducerConfig) -> Result<Producer, ClientError> {
         let idempotent = config.acks != Acks::None;
-        let identity = match idempotent {
-            true => Some(identity(client).await?),
-            false => None,
-        };
+        let identity = if idempotent { Some(identity(client).await?) } else { None };
         let lane_config = LaneConfig {
             in_flight: config.in_flight.clamp(1, MAX_IN_FLIGHT),
             batch_bytes: config.batch_bytes,

@@ -75,9 +75,10 @@ struct Sequences {
 impl Model {
     /// Whether it serves clients as a leader.
     fn check_leads(&self) -> Result<(), WireError> {
-        match self.leader == self.node && !self.deposed {
-            true => Ok(()),
-            false => Err(WireError::NotLeaderOrFollower),
+        if self.leader == self.node && !self.deposed {
+            Ok(())
+        } else {
+            Err(WireError::NotLeaderOrFollower)
         }
     }
 

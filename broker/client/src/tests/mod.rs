@@ -4,6 +4,7 @@ mod fake;
 mod leaderless;
 mod prefetching;
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -247,7 +248,7 @@ fn a_batch_that_cannot_be_delivered_fails_at_its_deadline() {
         let producer = Producer::new(&client, config).await.unwrap();
         broker.kill();
         let error = send(&producer, &topic, 0, "lost").await.wait().await.unwrap_err();
-        assert!(matches!(error, ClientError::GaveUp { .. }), "{error}");
+        assert_matches!(error, ClientError::GaveUp { .. }, "{error}");
     });
 }
 
@@ -324,7 +325,7 @@ fn damaged_bytes_are_never_handed_out() {
             .await
             .unwrap();
         let error = consumer.next().await.unwrap_err();
-        assert!(matches!(error, ClientError::Damaged { .. }), "{error}");
+        assert_matches!(error, ClientError::Damaged { .. }, "{error}");
     });
 }
 
@@ -358,9 +359,9 @@ fn unknown_topics_and_dead_addresses_are_named() {
         );
         broker.kill();
         let error = Client::connect(config(&broker)).await.err().unwrap();
-        assert!(matches!(error, ClientError::Connect { .. }), "{error}");
+        assert_matches!(error, ClientError::Connect { .. }, "{error}");
         let error = Client::connect(ClientConfig::new("no-port")).await.err().unwrap();
-        assert!(matches!(error, ClientError::Resolve { .. }), "{error}");
+        assert_matches!(error, ClientError::Resolve { .. }, "{error}");
     });
 }
 

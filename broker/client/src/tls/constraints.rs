@@ -45,7 +45,7 @@ fn permits(names: &NameConstraints, address: &str) -> bool {
         _ => None,
     };
     let [permitted, excluded] = [&names.permitted_subtrees, &names.excluded_subtrees]
-        .map(|subtrees| Vec::from_iter(subtrees.iter().flatten().filter_map(compare)));
+        .map(|subtrees| subtrees.iter().flatten().filter_map(compare).collect::<Vec<_>>());
     (permitted.is_empty() || permitted.contains(&true)) && !excluded.contains(&true)
 }
 

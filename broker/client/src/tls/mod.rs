@@ -184,10 +184,10 @@ fn suites(names: &str) -> Result<Vec<SupportedCipherSuite>, TlsError> {
     let all = provider().cipher_suites.clone();
     let is_named =
         |suite: &&SupportedCipherSuite| names.is_empty() || list(names).any(|name| name == name_of(suite));
-    match Vec::from_iter(all.iter().filter(is_named).copied()) {
+    match all.iter().filter(is_named).copied().collect::<Vec<_>>() {
         chosen if chosen.is_empty() => Err(TlsError::Setting(format!(
             "ssl.cipher.suites must have one of {}",
-            Vec::from_iter(all.iter().map(name_of)).join(", ")
+            all.iter().map(name_of).collect::<Vec<_>>().join(", ")
         ))),
         chosen => Ok(chosen),
     }
@@ -352,9 +352,10 @@ impl Material {
     }
 
     pub fn may_replace(&self, old: &Material) -> Result<(), TlsError> {
-        match self.is_expired() && !old.is_expired() {
-            true => Err(TlsError::Setting("the new certificate has expired".to_owned())),
-            false => Ok(()),
+        if self.is_expired() && !old.is_expired() {
+            Err(TlsError::Setting("the new certificate has expired".to_owned()))
+        } else {
+            Ok(())
         }
     }
 

@@ -27,7 +27,7 @@ impl CanonicalName {
 }
 
 fn attribute_set(part: &RelativeDistinguishedName) -> Vec<Attribute> {
-    let mut attributes = Vec::from_iter(part.iter().map(attribute));
+    let mut attributes: Vec<_> = part.iter().map(attribute).collect();
     // Their order in a certificate depends on their encoding.
     attributes.sort();
     attributes
@@ -45,7 +45,7 @@ fn fold(text: &str) -> String {
     // The step through upper case equates letters such as ß and ss.
     let upper = text.nfkd().flat_map(char::to_uppercase);
     let folded: String = upper.flat_map(char::to_lowercase).nfkc().collect();
-    Vec::from_iter(folded.split_whitespace()).join(" ")
+    folded.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]

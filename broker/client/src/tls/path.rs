@@ -27,9 +27,10 @@ pub(super) struct PathSearch<'a> {
 
 impl<'a> PathSearch<'a> {
     pub(super) fn run(&self) -> Result<(), CertificateError> {
-        match self.leaf.is_version_1() && self.role == Role::Client {
-            true => Ok(self.find_issuer()?),
-            false => self.find_path(),
+        if self.leaf.is_version_1() && self.role == Role::Client {
+            Ok(self.find_issuer()?)
+        } else {
+            self.find_path()
         }
     }
 
@@ -42,7 +43,7 @@ impl<'a> PathSearch<'a> {
 
     fn find_path(&self) -> Result<(), CertificateError> {
         let (entries, anchors): (Vec<_>, Vec<_>) = self.anchors().into_iter().unzip();
-        let intermediates = Vec::from_iter(self.intermediates.iter().map(|it| it.der.clone()));
+        let intermediates: Vec<_> = self.intermediates.iter().map(|it| it.der.clone()).collect();
         let violation = Cell::new(None);
         let check = |path: &VerifiedPath<'_>| {
             // By address, because two certificates of one CA yield equal anchors.

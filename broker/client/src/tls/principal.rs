@@ -36,7 +36,7 @@ pub(super) fn former_form(name: &Name) -> String {
 }
 
 fn join(name: &Name, attribute: fn(&AttributeTypeAndValue) -> String) -> String {
-    let written = |part: &RelativeDistinguishedName| Vec::from_iter(part.iter().map(attribute)).join("+");
+    let written = |part: &RelativeDistinguishedName| part.iter().map(attribute).collect::<Vec<_>>().join("+");
     let mut parts = Vec::from_iter(name.iter_rdn().map(written));
     parts.reverse();
     parts.join(",")

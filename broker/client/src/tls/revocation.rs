@@ -91,7 +91,10 @@ impl List {
 
     /// Verifies the list if the truststore has its issuer.
     fn verified(mut self, entries: &[Certificate]) -> Result<List, Violation> {
-        let candidates = Vec::from_iter(entries.iter().filter(|entry| entry.subject == self.issuer));
+        let candidates: Vec<_> = entries
+            .iter()
+            .filter(|entry| entry.subject == self.issuer)
+            .collect();
         if !candidates.is_empty() {
             self.signer = Some(
                 self.find_signer(&candidates)?

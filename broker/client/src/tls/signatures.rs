@@ -60,7 +60,13 @@ pub(super) fn with_p521(provided: WebPkiSupportedAlgorithms) -> WebPkiSupportedA
     let own = (SignatureScheme::ECDSA_NISTP521_SHA512, &P521_ALGORITHMS[..1]);
     *EXTENDED.get_or_init(|| WebPkiSupportedAlgorithms {
         all: [provided.all, &P521_ALGORITHMS].concat().leak(),
-        mapping: Vec::from_iter(provided.mapping.iter().map(extend).chain([own])).leak(),
+        mapping: provided
+            .mapping
+            .iter()
+            .map(extend)
+            .chain([own])
+            .collect::<Vec<_>>()
+            .leak(),
     })
 }
 

@@ -39,10 +39,7 @@ fn without_revoked(entries: Vec<Certificate>, revocations: &Revocations) -> Vec<
 
 /// The issuer of the certificates that an entry admits.
 fn issuer_hint(entry: &Certificate) -> Option<DistinguishedName> {
-    let name = match entry.is_authority() {
-        true => entry.fields.subject(),
-        false => entry.fields.issuer(),
-    };
+    let name = if entry.is_authority() { entry.fields.subject() } else { entry.fields.issuer() };
     name.to_der().ok().map(Into::into)
 }
 
@@ -111,7 +108,10 @@ impl Truststore {
     ) -> Result<(), CertificateError> {
         let leaf = &Certificate::parse(presented).ok_or(Violation::Malformed)?;
         // One that cannot be parsed cannot be checked, so no path may use it.
-        let intermediates = &Vec::from_iter(intermediates.iter().filter_map(Certificate::parse));
+        let intermediates = &intermediates
+            .iter()
+            .filter_map(Certificate::parse)
+            .collect::<Vec<_>>();
         let (entries, revocations) = (&self.entries, &self.revocations);
         if intermediates
             .iter()
@@ -159,9 +159,10 @@ impl Truststore {
             .iter()
             .filter(|(scheme, _)| *scheme == signed.scheme);
         let algorithms = schemes.flat_map(|(_, algorithms)| algorithms.iter().copied());
-        Some(match verifies(algorithms, key, message, signed.signature()) {
-            true => Ok(HandshakeSignatureValid::assertion()),
-            false => Err(CertificateError::BadSignature.into()),
+        Some(if verifies(algorithms, key, message, signed.signature()) {
+            Ok(HandshakeSignatureValid::assertion())
+        } else {
+            Err(CertificateError::BadSignature.into())
         })
     }
 }

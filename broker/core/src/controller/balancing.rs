@@ -34,11 +34,7 @@ impl Controller {
 
     /// An operator's throttle takes precedence over the balancer's.
     pub(super) fn effective_throttle(&self) -> u64 {
-        if self.throttle > 0 {
-            self.throttle
-        } else {
-            self.balancer_throttle
-        }
+        if self.throttle > 0 { self.throttle } else { self.balancer_throttle }
     }
 
     fn state(&self) -> ClusterState<'_> {
@@ -84,9 +80,10 @@ impl Controller {
             request,
             BalanceRequest::Decommission { .. } | BalanceRequest::Rebalance { .. }
         );
-        let goals = match moves && self.unreconciled() > 0 {
-            true => Err(RESTORED.to_owned()),
-            false => self.balancer.goals_after(request, self.state()),
+        let goals = if moves && self.unreconciled() > 0 {
+            Err(RESTORED.to_owned())
+        } else {
+            self.balancer.goals_after(request, self.state())
         };
         if let (BalanceRequest::Drain { node, .. }, Ok(_)) = (request, &goals) {
             self.restore.note_drain(node);

@@ -285,11 +285,7 @@ impl Brokers {
                 let first = known.first_heartbeat_at.is_none();
                 known.first_heartbeat_at.get_or_insert(now);
                 let changed = known.update(request);
-                return if first {
-                    HeartbeatOutcome::Known
-                } else {
-                    HeartbeatOutcome::Repeated { changed }
-                };
+                return if first { HeartbeatOutcome::Known } else { HeartbeatOutcome::Repeated { changed } };
             }
         }
         self.register(now, request);
@@ -516,11 +512,7 @@ impl Brokers {
     /// Marks a broker as being removed. After `false` it counts as dead until its next heartbeat.
     pub(super) fn set_removing(&mut self, node: NodeId, forget: bool) {
         if let Some(broker) = self.all.get_mut(&node) {
-            broker.enter(if forget {
-                BrokerState::Forgotten
-            } else {
-                BrokerState::Gone
-            });
+            broker.enter(if forget { BrokerState::Forgotten } else { BrokerState::Gone });
         }
     }
 

@@ -132,9 +132,10 @@ impl ClusterDefaults {
             return false;
         }
         let differs = known.is_some() || self.profiles.values().any(|other| *other != profile);
-        match profile.is_empty() {
-            true => self.profiles.remove(&node),
-            false => self.profiles.insert(node, profile),
+        if profile.is_empty() {
+            self.profiles.remove(&node)
+        } else {
+            self.profiles.insert(node, profile)
         };
         self.agree() || differs || is_rebuilt
     }
@@ -298,9 +299,10 @@ impl ClusterDefaults {
 
     fn of_members(&self, key: &'static str) -> Option<u64> {
         let ranks = self.ranks(key).map(|(_, rank)| rank);
-        match key == TIMESTAMP_TYPE && self.kept.uses_append_time {
-            true => ranks.min(),
-            false => combine(key, ranks),
+        if key == TIMESTAMP_TYPE && self.kept.uses_append_time {
+            ranks.min()
+        } else {
+            combine(key, ranks)
         }
     }
 

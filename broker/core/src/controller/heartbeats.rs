@@ -269,10 +269,7 @@ impl Controller {
             if let (Some(named), None) = (heartbeat.known, known) {
                 self.sessions.outdated.insert(node, named);
             }
-            let asked = match admitted {
-                true => self.sessions.due_report_requests(node, now),
-                false => Vec::new(),
-            };
+            let asked = if admitted { self.sessions.due_report_requests(node, now) } else { Vec::new() };
             let is_behind = known != Some(self.changes.last()) || self.registrar.has_changes_for(node);
             let is_sent = sent.is_some_and(|page| page.latest == self.changes.last() && now < page.until);
             let has_changes = is_behind && !is_sent && !self.writes.is_group_incomplete(now);
@@ -324,9 +321,10 @@ impl Controller {
     /// Only the last page carries log requests. Until then the broker keeps its old roles, and a log could outgrow its report.
     fn next_update(&mut self, node: NodeId, known: Option<u64>, asked: Vec<LogRequest>) -> Update {
         let mut update = self.next_page(node, known);
-        match update.metadata.is_last || Canary::EarlyPageReportsLogs.is_on() {
-            true => update.log_requests = asked,
-            false => self.sessions.mark_unsent(node, &asked),
+        if update.metadata.is_last || Canary::EarlyPageReportsLogs.is_on() {
+            update.log_requests = asked;
+        } else {
+            self.sessions.mark_unsent(node, &asked);
         }
         update
     }
@@ -360,11 +358,7 @@ impl Controller {
             // Never end a page at the broker's `outdated` revision: its next heartbeat would report that revision and
             // restart the full update.
             if outdated != Some(revision) && self.tuning.is_crossed(Threshold::PageRecords, count + 1) {
-                cut_at = Some(if Canary::PagedUpdateSkipsRecord.is_on() {
-                    at
-                } else {
-                    revision
-                });
+                cut_at = Some(if Canary::PagedUpdateSkipsRecord.is_on() { at } else { revision });
                 break;
             }
             revision = at;

@@ -142,23 +142,9 @@ impl Controller {
         } = job;
         let response = match finish {
             Finish::Create(mut stored) => {
-                let id = stored.topic.id;
                 stored.chunks = written.into_values().collect();
                 stored.version = version;
-                tracing::info!(topic = %stored.topic.name, %id, partitions = stored.topic.partitions.len(), "topic created");
-                let created = TopicCreated {
-                    id,
-                    partitions: stored.topic.partitions.len() as u32,
-                    replication_factor: stored.topic.replication_factor(),
-                };
-                warn_of_shortfall(
-                    &stored.topic.name,
-                    created.replication_factor,
-                    stored.topic.state.goal,
-                );
-                self.add_topic(*stored);
-                self.mark_topic_dirty(id);
-                Response::CreateTopic(created)
+                Response::CreateTopic(self.on_created(*stored))
             }
             Finish::Alter {
                 topic,
@@ -199,6 +185,24 @@ impl Controller {
         if let Some(call) = call {
             respond(call, response, out);
         }
+    }
+
+    fn on_created(&mut self, stored: StoredTopic) -> TopicCreated {
+        let id = stored.topic.id;
+        tracing::info!(topic = %stored.topic.name, %id, partitions = stored.topic.partitions.len(), "topic created");
+        let created = TopicCreated {
+            id,
+            partitions: stored.topic.partitions.len() as u32,
+            replication_factor: stored.topic.replication_factor(),
+        };
+        warn_of_shortfall(
+            &stored.topic.name,
+            created.replication_factor,
+            stored.topic.state.goal,
+        );
+        self.add_topic(stored);
+        self.mark_topic_dirty(id);
+        created
     }
 
     /// Fails an operation that a full store rejected, and releases what it had reserved.

@@ -96,9 +96,10 @@ impl Controller {
             return Err(Refusal::because(WireError::UnsupportedVersion, message));
         }
         self.check_history(now, request)?;
-        match self.balancer.is_removed(node, request.disk) {
-            true => Err(RefusalCause::Decommissioned.refusal(node)),
-            false => Ok(()),
+        if self.balancer.is_removed(node, request.disk) {
+            Err(RefusalCause::Decommissioned.refusal(node))
+        } else {
+            Ok(())
         }
     }
 
@@ -130,7 +131,9 @@ impl Controller {
             .filter(|it| is_quiet(it) && !self.brokers.is_shutting_down(it.0))
             .map(|(node, _)| node);
         // After the takeover, only a deposed predecessor's broker can be unheard.
-        let silent = Vec::from_iter(witnessed.chain(self.brokers.unheard().map(|it| it.info.node)));
+        let silent: Vec<_> = witnessed
+            .chain(self.brokers.unheard().map(|it| it.info.node))
+            .collect();
         let (before, slow) = (
             self.brokers.slow(),
             self.slow_brokers.review(now, &silent, may_be_slow),

@@ -175,10 +175,7 @@ impl<'a> Merge<'a> {
         if let Some(rival) = displaced {
             self.rename(rival, copy);
         }
-        let name = match rival == displaced {
-            true => copied.name.clone(),
-            false => recovered_name(&copied.name, id),
-        };
+        let name = if rival == displaced { copied.name.clone() } else { recovered_name(&copied.name, id) };
         tracing::warn!(topic = name, %id, "recovering a topic that etcd lacks");
         let mut stored = StoredTopic {
             topic: Topic {
@@ -234,9 +231,10 @@ impl<'a> Merge<'a> {
         self.assign(&mut stored, copied, copy);
         let (before, after) = (&original.topic.partitions, &stored.topic.partitions);
         // A chunk that grows changes together with the topic's record.
-        let first = match after.len() > before.len() {
-            true => before.len() as u32 / CHUNK,
-            false => original.chunks.len() as u32,
+        let first = if after.len() > before.len() {
+            before.len() as u32 / CHUNK
+        } else {
+            original.chunks.len() as u32
         };
         let mut batch = MetadataBatch::new(&self.controller.tuning);
         let chunks = before.chunks(CHUNK as usize).zip(after.chunks(CHUNK as usize));
@@ -260,11 +258,7 @@ impl<'a> Merge<'a> {
     /// Gives a topic the partitions and replicas of its copy.
     fn assign(&self, stored: &mut StoredTopic, copied: &CopiedTopic, copy: &MetadataCopy) {
         let topic = &mut stored.topic;
-        let disputed = if self.is_disputed() {
-            topic.partitions.len() as u32
-        } else {
-            0
-        };
+        let disputed = if self.is_disputed() { topic.partitions.len() as u32 } else { 0 };
         let count = topic.partitions.len().max(copied.partitions.len());
         topic
             .partitions
@@ -360,10 +354,7 @@ fn reassigned(record: &PartitionRecord, assignment: &Assignment) -> PartitionRec
         adding: assignment.adding.clone(),
         removing: assignment.removing.clone(),
         dropping: assignment.dropping.clone(),
-        before: match Canary::MergeForgetsOrigin.is_on() {
-            true => Vec::new(),
-            false => assignment.before.clone(),
-        },
+        before: if Canary::MergeForgetsOrigin.is_on() { Vec::new() } else { assignment.before.clone() },
         ..PartitionRecord::without_leader(assignment.replicas.clone())
     }
 }

@@ -8,6 +8,7 @@ use super::writes::Waiter;
 use super::{Controller, Outbox, shortfall};
 use crate::metadata::assignment::check_brokers;
 use crate::metadata::drives::FailedDrives;
+use crate::metadata::records::PartitionRecord;
 use crate::settings::goal::MIN_ISR;
 use crate::{NodeId, PartitionId, WireError};
 
@@ -59,12 +60,11 @@ impl Controller {
         }
         let topic = &stored.topic;
         let id = topic.id;
-        let mut counts = Vec::from_iter(
-            topic
-                .partitions
-                .iter()
-                .map(|record| record.target_replica_count()),
-        );
+        let mut counts: Vec<_> = topic
+            .partitions
+            .iter()
+            .map(|record| record.target_replica_count())
+            .collect();
         let (live, failed) = (self.assignable().live, self.brokers.failed_drives());
         let mut moves = Vec::new();
         for wanted in &request.moves {
@@ -73,12 +73,7 @@ impl Controller {
             if target.is_empty() && record.adding.is_empty() && record.removing.is_empty() {
                 return Err(Refusal::of(WireError::NoReassignmentInProgress));
             }
-            let copies = match target.len() {
-                0 if !record.before.is_empty() => record.before.len(),
-                0 => record.replicas.len() - record.adding.len(),
-                copies => copies,
-            };
-            counts[wanted.partition as usize] = u16::try_from(copies).unwrap_or(u16::MAX);
+            counts[wanted.partition as usize] = replica_count_after(record, &target);
             // An existing replica may stay even if its broker is down.
             let able = [&live[..], &record.replicas].concat();
             check_brokers(&wanted.replicas, &able).map_err(|error| refuse(&error))?;
@@ -105,11 +100,7 @@ impl Controller {
             check_count(counts[index].into(), least)?;
         }
         // Otherwise the replicas would be added again.
-        let goal = if moves.iter().any(reduces) {
-            shortfall::overruled(topic)
-        } else {
-            topic.state.goal
-        };
+        let goal = if moves.iter().any(reduces) { shortfall::overruled(topic) } else { topic.state.goal };
         if config != topic.config || goal != topic.state.goal {
             self.store_config(id, config, goal, out);
             return Ok(Outcome::Busy);
@@ -120,6 +111,16 @@ impl Controller {
         self.waiters.push(Waiter::moves(call, partitions));
         Ok(Outcome::Started)
     }
+}
+
+/// An empty `target` cancels a move.
+fn replica_count_after(record: &PartitionRecord, target: &[NodeId]) -> u16 {
+    let count = match target.len() {
+        0 if !record.before.is_empty() => record.before.len(),
+        0 => record.replicas.len() - record.adding.len(),
+        count => count,
+    };
+    u16::try_from(count).unwrap_or(u16::MAX)
 }
 
 /// A move to a failed drive would never end.

@@ -29,9 +29,10 @@ pub(super) struct Witnesses {
 
 impl Witnesses {
     pub(super) fn note(&mut self, node: NodeId, is_covered: bool) {
-        let (own, other) = match is_covered {
-            true => (&mut self.of_store, &mut self.of_lost_history),
-            false => (&mut self.of_lost_history, &mut self.of_store),
+        let (own, other) = if is_covered {
+            (&mut self.of_store, &mut self.of_lost_history)
+        } else {
+            (&mut self.of_lost_history, &mut self.of_store)
         };
         own.insert(node);
         other.remove(&node);

@@ -171,11 +171,7 @@ impl RestoreState {
 
     /// The floor if the controller itself elects the partitions whose ISR the restore emptied; 0 if the operator must.
     pub(super) fn survey_floor(&self) -> u32 {
-        if self.recovery.is_manual {
-            0
-        } else {
-            self.floors.floor
-        }
+        if self.recovery.is_manual { 0 } else { self.floors.floor }
     }
 
     fn has_records_below_floor<'a>(&self, mut records: impl Iterator<Item = &'a PartitionRecord>) -> bool {
@@ -299,9 +295,10 @@ impl Controller {
     }
 
     fn provenance(&self, sent: &SentCopy) -> Provenance {
-        let support = match self.restore.awaited().contains(&sent.node) {
-            true => Ordering::Less,
-            false => self.restore.witnesses.support_for_store(),
+        let support = if self.restore.awaited().contains(&sent.node) {
+            Ordering::Less
+        } else {
+            self.restore.witnesses.support_for_store()
         };
         let has_recovered = sent.copy.head.stamp.epoch > self.epoch.0 + CONTROLLER_STEP / 2;
         match (support, has_recovered) {
@@ -430,9 +427,10 @@ impl Controller {
             self.restore.recovery.is_manual = copy.head.is_partial;
         }
         let merge = Merge::new(self, is_late.then_some(&self.restore.recovery), gate);
-        let mut steps = match Canary::RestoreIgnoresCopies.is_on() {
-            true => VecDeque::new(),
-            false => merge.transactions(copy),
+        let mut steps = if Canary::RestoreIgnoresCopies.is_on() {
+            VecDeque::new()
+        } else {
+            merge.transactions(copy)
         };
         let recovery = &mut self.restore.recovery;
         for partition in copy.topics().flat_map(|(_, topic)| &topic.partitions) {
@@ -573,12 +571,13 @@ impl Controller {
     }
 
     fn await_only(&mut self, missing: BTreeSet<NodeId>, out: &mut Outbox) {
-        match missing.is_empty() {
-            true => tracing::info!("the metadata is reconciled with all brokers"),
-            false => tracing::warn!(
+        if missing.is_empty() {
+            tracing::info!("the metadata is reconciled with all brokers");
+        } else {
+            tracing::warn!(
                 ?missing,
                 "retention and compaction are suspended until these brokers start or are forgotten"
-            ),
+            );
         }
         self.restore.recovery.pending = missing;
         self.changes.note(Item::Brokers);

@@ -78,13 +78,15 @@ impl SlowBrokers {
             (self.overloads, self.ignores_losses_until) = (Default::default(), now + LOSS_MEMORY_NS);
             self.suspects.retain(|(it, _)| it.node != node);
         }
-        match latencies.is_spared {
-            true => self.spared.insert(node),
-            false => self.spared.remove(&node),
+        if latencies.is_spared {
+            self.spared.insert(node)
+        } else {
+            self.spared.remove(&node)
         };
-        match latencies.is_catching_up {
-            true => self.catching_up.insert(node),
-            false => self.catching_up.remove(&node),
+        if latencies.is_catching_up {
+            self.catching_up.insert(node)
+        } else {
+            self.catching_up.remove(&node)
         };
         if now < self.ignores_losses_until {
             latencies.lossy_peers.clear();
@@ -130,11 +132,10 @@ impl SlowBrokers {
             }
         }
         let outliers = Vec::from_iter(self.outliers(now, silent).filter(|it| may_be_slow(it.node)));
-        self.suspects = Vec::from_iter(
-            outliers
-                .iter()
-                .map(|it| (*it, self.suspected_since(*it).unwrap_or(now))),
-        );
+        self.suspects = outliers
+            .iter()
+            .map(|it| (*it, self.suspected_since(*it).unwrap_or(now)))
+            .collect::<Vec<_>>();
         let is_suspect = self.review_probation(now);
         let confirmed = self.confirm(now, silent);
         if let Some(verdict) = &mut self.verdict {
@@ -324,10 +325,7 @@ impl SlowBrokers {
                 .filter(|(_, other)| *other != node)
                 .map(|(nanos, _)| nanos)
         };
-        let reference = match Canary::SlowestBrokerIsSlow.is_on() {
-            true => 0,
-            false => others().max()?,
-        };
+        let reference = if Canary::SlowestBrokerIsSlow.is_on() { 0 } else { others().max()? };
         (others().count() >= WITNESSES && is_outlier(slowest, reference)).then_some(node)
     }
 }

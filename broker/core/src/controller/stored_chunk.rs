@@ -39,10 +39,7 @@ impl StoredChunk {
                 .collect(),
             displaced,
         };
-        match stored.quorum.is_empty() {
-            true => encode(stored),
-            false => encode_upgraded(stored),
-        }
+        if stored.quorum.is_empty() { encode(stored) } else { encode_upgraded(stored) }
     }
 
     /// Adds this chunk's entries to those of its topic.

@@ -20,6 +20,8 @@ mod stale;
 mod takeover;
 mod voters;
 
+use std::assert_matches;
+
 use ringfence_protocol::native::{
     AddPartitions, DeleteTopic, ElectRequest, ElectionKind, FailedReplica, Move, ReassignRequest,
 };
@@ -68,10 +70,8 @@ fn a_new_topic_is_led_and_whole_and_everybody_knows() {
     let topic = &rig.controller.topics[&id].topic;
     assert_eq!(topic.settings.min_insync_replicas, 2, "of three, two are enough");
     rig.check_metadata_propagated();
-    assert!(
-        matches!(rig.response(create("t", 1, &[])), Response::Refused(refusal)
-        if refusal.error == Some(WireError::TopicAlreadyExists))
-    );
+    assert_matches!(rig.response(create("t", 1, &[])), Response::Refused(refusal)
+        if refusal.error == Some(WireError::TopicAlreadyExists));
 }
 
 /// The record is written and the transition is legal, because the partition never had a leader.
@@ -349,14 +349,14 @@ fn new_partitions_are_where_their_maker_wants_them() {
     }
     for (replicas, validate_only) in [([1, 2], true), ([2, 1], false)] {
         let response = rig.response(grow(3, &[&replicas], validate_only));
-        assert!(matches!(response, Response::AddPartitions), "{response:?}");
+        assert_matches!(response, Response::AddPartitions);
     }
     for (index, replicas) in [[3, 1], [2, 3], [2, 1]].into_iter().enumerate() {
         let record = rig.record(id, index as u32);
         assert_eq!(
             (&*record.replicas, record.leader),
             (
-                &Vec::from_iter(replicas.iter().copied().map(NodeId))[..],
+                &replicas.iter().copied().map(NodeId).collect::<Vec<_>>()[..],
                 Some(NodeId(replicas[0]))
             )
         );
@@ -463,10 +463,7 @@ fn a_protected_topic_stays() {
     let call = rig.call(delete("t"));
     let refused = rig.responses.remove(&call);
     let disabled = Some(WireError::TopicDeletionDisabled);
-    assert!(
-        matches!(&refused, Some(Response::Refused(refusal)) if refusal.error == disabled),
-        "{refused:?}"
-    );
+    assert_matches!(&refused, Some(Response::Refused(refusal)) if refusal.error == disabled);
     assert!(
         rig.controller
             .record(PartitionId { topic: id, index: 0 })
@@ -480,7 +477,7 @@ fn a_deletion_waits_for_offline_brokers_but_frees_the_name() {
     let id = rig.create("t", 5, &[]);
     rig.kill(3);
     rig.run(1);
-    assert!(matches!(rig.response(delete("t")), Response::DeleteTopic));
+    assert_matches!(rig.response(delete("t")), Response::DeleteTopic);
     let again = rig.create("t", 1, &[]);
     rig.run(4);
     assert_eq!(rig.controller.metrics().deletions_pending, 1);
@@ -516,27 +513,25 @@ fn a_partition_moves_when_the_new_replicas_are_in_sync() {
         .unwrap();
     let old = before.leader.unwrap();
     let target: Vec<u32> = before.replicas[1..].iter().map(|it| it.0).chain([new]).collect();
-    assert!(matches!(rig.response(reassign(0, &target)), Response::Reassign));
+    assert_matches!(rig.response(reassign(0, &target)), Response::Reassign);
     let moving = rig.record(id, 0);
     assert_eq!((moving.replicas.len(), moving.leader), (4, Some(old)));
     rig.request_isr(id, &[(1, 0), (2, 0), (3, 0), (4, 0)]);
     rig.run(3);
     let after = rig.record(id, 0);
-    let target = Vec::from_iter(target.into_iter().map(NodeId));
+    let target: Vec<_> = target.into_iter().map(NodeId).collect();
     assert_eq!(after.replicas, target);
     assert!(after.leader.is_some_and(|leader| target.contains(&leader)));
     assert!(
         after.dropping.is_empty(),
         "the old replica was deleted: {after:?}"
     );
-    assert!(
-        matches!(rig.response(reassign(0, &[])), Response::Refused(refusal)
-        if refusal.error == Some(WireError::NoReassignmentInProgress))
-    );
+    assert_matches!(rig.response(reassign(0, &[])), Response::Refused(refusal)
+        if refusal.error == Some(WireError::NoReassignmentInProgress));
     // A cancelled reassignment.
     rig.response(reassign(
         0,
-        &Vec::from_iter(before.replicas.iter().copied().map(|it| it.0)),
+        &before.replicas.iter().copied().map(|it| it.0).collect::<Vec<_>>(),
     ));
     rig.response(reassign(0, &[]));
     rig.run(3);
@@ -746,7 +741,7 @@ fn a_controller_that_was_replaced_gives_up() {
     let result = crate::metadata::MetadataStore::commit(&mut rig.store, transaction);
     let mut out = Vec::new();
     old.handle(rig.now, Event::Committed { write, result }, &mut out);
-    assert!(matches!(&out[..], [Effect::Resign { .. }]));
+    assert_matches!(&out[..], [Effect::Resign { .. }]);
     assert_eq!(rig.record(id, 0).leader, Some(leader));
 }
 
@@ -894,7 +889,7 @@ fn after_a_power_cut_everywhere_the_longest_log_leads() {
     rig.run(10);
     for index in 0..3 {
         let record = rig.record(id, index);
-        assert!(matches!(record.leader, Some(NodeId(2) | NodeId(3))), "{record:?}");
+        assert_matches!(record.leader, Some(NodeId(2) | NodeId(3)), "{record:?}");
         assert!(
             !record.isr.contains(&NodeId(1)) && record.isr.len() == 2 && !record.unclean,
             "{record:?}"
@@ -972,10 +967,8 @@ fn a_full_store_refuses_people_and_keeps_the_controller() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 1, &[]);
     rig.full = true;
-    assert!(
-        matches!(rig.response(create("u", 300, &[])), Response::Refused(refusal)
-        if refusal.error == Some(WireError::StorageError))
-    );
+    assert_matches!(rig.response(create("u", 300, &[])), Response::Refused(refusal)
+        if refusal.error == Some(WireError::StorageError));
     let leader = rig.record(id, 0).leader.unwrap();
     rig.kill(leader.0);
     rig.run(5);
@@ -1041,7 +1034,7 @@ fn a_lower_minimum_ends_what_was_eligible() {
         }],
         unset: Vec::new(),
     });
-    assert!(matches!(rig.response(alter), Response::AlterTopic));
+    assert_matches!(rig.response(alter), Response::AlterTopic);
     rig.kill(leader.0);
     rig.run(3);
     let record = rig.record(id, 0);

@@ -57,7 +57,7 @@ impl Controller {
                 drives: broker.drives.count(),
             })
         };
-        let shapes = Vec::from_iter(self.brokers.nodes().filter_map(shape));
+        let shapes: Vec<_> = self.brokers.nodes().filter_map(shape).collect();
         if shapes == self.load.shapes() {
             return;
         }
@@ -284,9 +284,10 @@ impl Controller {
             }
             chosen => chosen.to_vec(),
         };
-        let leader_epoch = match first > 0 && !self.brokers.has_heard_all() {
-            true => distinct_epoch(self.lineage.term()),
-            false => 0,
+        let leader_epoch = if first > 0 && !self.brokers.has_heard_all() {
+            distinct_epoch(self.lineage.term())
+        } else {
+            0
         };
         for (index, replicas) in (first..).zip(places) {
             let at = PartitionId {
@@ -348,11 +349,7 @@ impl Controller {
             self.check_memory(name, Some(TopicShape::of(before)), TopicShape::of(&topic))?;
         }
         let has_started = self.store_topic(Some((call, &decided)), topic, out);
-        Ok(if has_started {
-            Outcome::Started
-        } else {
-            Outcome::Busy
-        })
+        Ok(if has_started { Outcome::Started } else { Outcome::Busy })
     }
 
     /// Stores what the controller has derived, unless another write of the topic is pending.

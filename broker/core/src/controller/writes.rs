@@ -356,11 +356,7 @@ impl Controller {
         let is_first = self.sessions.has_sent_no_metadata();
         self.writes.group_writes(
             first,
-            if is_first {
-                began_at + FIRST_GROUP_WAIT_NS
-            } else {
-                MonoTime::ZERO
-            },
+            if is_first { began_at + FIRST_GROUP_WAIT_NS } else { MonoTime::ZERO },
         );
     }
 

@@ -43,9 +43,10 @@ pub fn creation(name: &str, replication_factor: u16) -> CreateTopic {
 /// The settings that an offsets topic from an earlier release lacks, because that trimmed it instead of compacting it.
 pub(crate) fn missing_settings(topic: &Topic) -> Vec<(&'static str, &'static str)> {
     let is_missing = |(key, _): &(&str, &str)| topic.config.overrides().all(|(own, _)| own != *key);
-    match topic.name == OFFSETS_TOPIC && !topic.config.own_cleanup().compacts {
-        true => SETTINGS.into_iter().filter(is_missing).collect(),
-        false => Vec::new(),
+    if topic.name == OFFSETS_TOPIC && !topic.config.own_cleanup().compacts {
+        SETTINGS.into_iter().filter(is_missing).collect()
+    } else {
+        Vec::new()
     }
 }
 

@@ -233,10 +233,7 @@ pub fn sentence(rule: &FaultRule) -> String {
         text += &format!(" of {} ms", rule.stall_ms);
     }
     let writes = ["torn-write", "short-write", "lost-write"];
-    let what = match writes.contains(&rule.effect.as_str()) {
-        true => "write",
-        false => "any operation",
-    };
+    let what = if writes.contains(&rule.effect.as_str()) { "write" } else { "any operation" };
     text += &format!(
         " on {} of {}",
         any(&rule.operation, what),
@@ -273,6 +270,8 @@ fn milliseconds<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Option<u32
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use ringfence_engine::io::fault::FaultKind;
 
@@ -369,6 +368,6 @@ mod tests {
             "{text}"
         );
         let many = "[[fault]]\neffect = 'eio'\n".repeat(MAX_RULES + 1);
-        assert!(matches!(Plan::from_toml(&many), Err(PlanError::TooMany(65))));
+        assert_matches!(Plan::from_toml(&many), Err(PlanError::TooMany(65)));
     }
 }

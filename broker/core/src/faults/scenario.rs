@@ -629,7 +629,7 @@ mod tests {
     fn a_scenario_does_not_hide_another_with_the_same_seed() {
         let scenarios = arm([0.1, 0.1].map(|share| started(json!({"probability": share}))));
         hits(&scenarios, 10_000);
-        let fired = Vec::from_iter(scenarios.all.iter().map(|it| it.fired()));
+        let fired: Vec<_> = scenarios.all.iter().map(|it| it.fired()).collect();
         assert!(fired.iter().all(|it| (800..1100).contains(it)), "{fired:?}");
     }
 

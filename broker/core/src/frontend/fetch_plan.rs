@@ -162,11 +162,7 @@ impl FetchPlan {
             }
             // Budget left over because batches are not split is not worth another round.
             let is_spent = is_read || (part.bytes > 0 && part.has_backlog());
-            left = left.saturating_sub(if is_spent {
-                budget.max(part.bytes)
-            } else {
-                part.bytes
-            });
+            left = left.saturating_sub(if is_spent { budget.max(part.bytes) } else { part.bytes });
         }
         round
     }
@@ -217,9 +213,10 @@ impl FetchPlan {
             }
             return;
         }
-        match self.results.is_empty() {
-            true => self.results = results,
-            false => self.results.extend(results),
+        if self.results.is_empty() {
+            self.results = results;
+        } else {
+            self.results.extend(results);
         }
         if self.results.len() == self.requests.len() && !self.results.is_sorted_by_key(|(index, _)| *index) {
             self.results.sort_by_cached_key(|(index, _)| *index);

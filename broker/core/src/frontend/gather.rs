@@ -60,10 +60,11 @@ macro_rules! results {
 
             pub(super) fn merge(&mut self, other: WorkResult) {
                 match (self, other) {
-                    $((WorkResult::$kind(parts), WorkResult::$kind(more)) => match parts.is_empty() {
-                        true => *parts = more,
-                        false => parts.extend(more),
-                    },)*
+                    $((WorkResult::$kind(parts), WorkResult::$kind(more)) => if parts.is_empty() {
+*parts = more;
+} else {
+parts.extend(more)
+},)*
                     (_, other) => tracing::error!(?other, "a result of another kind than its request"),
                 }
             }

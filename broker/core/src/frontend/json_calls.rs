@@ -45,9 +45,10 @@ pub(super) struct JsonCalls(Table<NativeCall>);
 
 impl JsonCalls {
     pub(super) fn begin(&mut self, call: NativeCall) -> Result<u64, Refusal> {
-        match self.0.len() < MAX_CALLS {
-            true => Ok(self.0.insert(call)),
-            false => Err(Refusal::of(WireError::Overloaded)),
+        if self.0.len() < MAX_CALLS {
+            Ok(self.0.insert(call))
+        } else {
+            Err(Refusal::of(WireError::Overloaded))
         }
     }
 

@@ -143,9 +143,10 @@ impl Metering {
         listener: &mut Listener,
         incoming: &Incoming,
     ) -> Option<u64> {
-        match self.has_quotas && incoming.greeted {
-            true => self.enter(cx, listener, incoming),
-            false => None,
+        if self.has_quotas && incoming.greeted {
+            self.enter(cx, listener, incoming)
+        } else {
+            None
         }
     }
 
@@ -273,7 +274,7 @@ impl Metering {
     fn on_share_result(&mut self, cx: &Context<'_>, result: &crate::share::ShareResult) {
         self.accounting.count_topics(
             (cx.now.mono, cx.metadata),
-            &Vec::from_iter(result.iter().flatten()),
+            &result.iter().flatten().collect::<Vec<_>>(),
             |(at, _)| at.topic,
             |run| {
                 let bytes = run.iter().map(|(_, it)| length(&it.records) as u64).sum();

@@ -295,11 +295,7 @@ impl Frontend {
         let (now, net) = (cx.now, &mut cx.out.net);
         match event {
             NetEvent::Accepted { conn, listener, peer } => {
-                let protocol = if listener >= KAFKA_LISTENER {
-                    Protocol::Kafka
-                } else {
-                    Protocol::Native
-                };
+                let protocol = if listener >= KAFKA_LISTENER { Protocol::Kafka } else { Protocol::Native };
                 let state = self.connections.open(conn, listener, peer);
                 self.listener.accept(now, conn, peer, protocol, state, net);
                 self.review_login(now, conn);

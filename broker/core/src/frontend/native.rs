@@ -172,9 +172,10 @@ fn metadata(cache: &MetadataCache, request: &MetadataRequest) -> MetadataRespons
     MetadataResponse {
         cluster: cache.node().cluster,
         controller: Some(cache.controller()),
-        brokers: match cache.brokers().is_empty() {
-            true => vec![broker_info(cache.node())],
-            false => cache.brokers().values().cloned().collect(),
+        brokers: if cache.brokers().is_empty() {
+            vec![broker_info(cache.node())]
+        } else {
+            cache.brokers().values().cloned().collect()
         },
         topics,
     }

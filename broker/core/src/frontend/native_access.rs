@@ -196,15 +196,16 @@ impl Screen {
                 .retain(|setting| self.shows(&topic.name, &setting.key));
             if !self.access.topic(Describe, &topic.name) {
                 let hidden = super::native::unknown(DENIED);
-                *topic = match Some(index) < self.named {
-                    true => TopicInfo {
+                *topic = if Some(index) < self.named {
+                    TopicInfo {
                         name: topic.name.clone(),
                         ..hidden
-                    },
-                    false => TopicInfo {
+                    }
+                } else {
+                    TopicInfo {
                         id: topic.id,
                         ..hidden
-                    },
+                    }
                 };
             }
         }

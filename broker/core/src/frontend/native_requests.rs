@@ -146,9 +146,10 @@ impl Frontend {
         let mut report = Traffic::merge(survey.reports, survey.request.sort);
         report.truncate(survey.request.limit.min(MAX_ROWS));
         let (CallRef { home, call }, result) = (survey.call, JsonResult::Traffic(report));
-        match home == shard {
-            true => self.json_done(cx, call, result),
-            false => cx.out.send(home, Message::JsonDone(call, Box::new(result))),
+        if home == shard {
+            self.json_done(cx, call, result);
+        } else {
+            cx.out.send(home, Message::JsonDone(call, Box::new(result)));
         }
     }
 
@@ -176,16 +177,17 @@ impl Frontend {
     }
 
     fn on_peer_call(&mut self, cx: &mut Context<'_>, call: NativeCall, frame: &Frame<BufSlice>) {
-        let request = match frame.header.is(Api::ShareState) {
-            true => transaction::decode(&frame.tail()).map(|it| {
+        let request = if frame.header.is(Api::ShareState) {
+            transaction::decode(&frame.tail()).map(|it| {
                 (
                     share_io::operation(cx.metadata, ShareIo::State(it)),
                     ReplyTo::SharePeer(call),
                 )
-            }),
-            false => transaction::decode(&frame.tail())
+            })
+        } else {
+            transaction::decode(&frame.tail())
                 .and_then(TransactionCall::from_wire)
-                .map(|it| (Operation::Transaction(Box::new(it)), ReplyTo::Peer(call))),
+                .map(|it| (Operation::Transaction(Box::new(it)), ReplyTo::Peer(call)))
         };
         let refusal = match (self.listener.replica(call.conn), request) {
             (Some(_), Some((operation, reply_to))) => return self.submit(cx, operation, reply_to),
@@ -229,11 +231,12 @@ impl Frontend {
         if !access.caller().is_broker {
             native_access::require_topic(&access, AclOperation::Describe, &topic.name)?;
         }
-        match partition.shard(cx.metadata.node().shards) == self.connections.shard() {
-            true => Ok(partition),
-            false => Err(invalid(
+        if partition.shard(cx.metadata.node().shards) == self.connections.shard() {
+            Ok(partition)
+        } else {
+            Err(invalid(
                 "another shard owns this partition; name that shard in Hello",
-            )),
+            ))
         }
     }
 

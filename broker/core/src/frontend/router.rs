@@ -364,14 +364,7 @@ impl Router {
         items: Vec<RecordDeletion>,
         timeout_ms: u32,
     ) {
-        let deadline = self.deadline(
-            cx,
-            if timeout_ms == 0 {
-                DEFAULT_TIMEOUT_MS
-            } else {
-                timeout_ms
-            },
-        );
+        let deadline = self.deadline(cx, if timeout_ms == 0 { DEFAULT_TIMEOUT_MS } else { timeout_ms });
         self.scatter(
             cx,
             key,
@@ -572,11 +565,9 @@ impl Router {
     /// Notes that a part of a call goes to `owner`.
     fn route(&mut self, key: u64, owner: ShardId) -> Option<&mut Call> {
         let call = self.calls.get_mut(key)?;
-        call.route = call.route.max(if owner == self.id {
-            Route::Local
-        } else {
-            Route::Hop
-        });
+        call.route = call
+            .route
+            .max(if owner == self.id { Route::Local } else { Route::Hop });
         Some(call)
     }
 
@@ -701,9 +692,10 @@ impl Router {
             call: key,
         };
         for (owner, _) in self.calls.get(key).iter().flat_map(|call| &call.owners) {
-            match *owner == self.id {
-                true => self.outputs.push_back(Output::Action(Action::CompleteNow(call))),
-                false => out.send(*owner, Message::CompleteNow(call)),
+            if *owner == self.id {
+                self.outputs.push_back(Output::Action(Action::CompleteNow(call)));
+            } else {
+                out.send(*owner, Message::CompleteNow(call));
             }
         }
     }
@@ -815,9 +807,10 @@ impl Router {
     /// Counts a call to the control thread, or refuses it if there are too many.
     fn begin_admin_call(&mut self, call: u64) -> bool {
         let has_room = self.admin_calls < MAX_ADMIN_CALLS;
-        match has_room {
-            true => self.admin_calls += 1,
-            false => self.complete(call, OperationResult::refused(WireError::Overloaded)),
+        if has_room {
+            self.admin_calls += 1;
+        } else {
+            self.complete(call, OperationResult::refused(WireError::Overloaded));
         }
         has_room
     }

@@ -128,9 +128,10 @@ impl Session {
     /// Whether the peer may act as broker `node`. Without TLS or an authorizer, its claim is trusted.
     pub(super) fn may_act_as_broker(&self, policies: &Policies, node: NodeId) -> bool {
         self.authenticated().is_some_and(|Peer { identity, .. }| {
-            match identity.is_encrypted || policies.has_authorizer {
-                true => identity.broker == Some(node.0),
-                false => true,
+            if identity.is_encrypted || policies.has_authorizer {
+                identity.broker == Some(node.0)
+            } else {
+                true
             }
         })
     }

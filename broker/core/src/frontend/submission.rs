@@ -17,11 +17,7 @@ impl Frontend {
 
     pub(super) fn limit_fetch(&self, conn: Option<ConnId>, wait_ms: &mut u32, max_bytes: &mut u32) {
         let is_draining = conn.is_some_and(|conn| self.listener.is_draining(conn));
-        let max_wait_ms = if is_draining {
-            0
-        } else {
-            self.limits.max_fetch_wait_ms
-        };
+        let max_wait_ms = if is_draining { 0 } else { self.limits.max_fetch_wait_ms };
         *wait_ms = u64::from(*wait_ms).min(max_wait_ms) as u32;
         *max_bytes = self
             .limit_bytes(conn, *max_bytes)
@@ -88,14 +84,12 @@ impl Frontend {
                 }
             }
             ReplyTo::Kafka { conn, request, part } => {
-                let result = match self.listener.is_full_of_responses() {
-                    // Its response may describe every topic. Clients retry it after a disconnect.
-                    true if self.kafka.cancel_metadata(request) => {
-                        return self.listener.close(conn, true, &mut cx.out.net);
-                    }
-                    true => result.without_large_response(),
-                    false => result,
-                };
+                let is_full = self.listener.is_full_of_responses();
+                // Its response may describe every topic. Clients retry it after a disconnect.
+                if is_full && self.kafka.cancel_metadata(request) {
+                    return self.listener.close(conn, true, &mut cx.out.net);
+                }
+                let result = if is_full { result.without_large_response() } else { result };
                 match &result {
                     OperationResult::Group(result) => {
                         self.stats.group_errors.add(result.is_err().into());

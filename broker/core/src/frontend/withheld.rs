@@ -60,11 +60,7 @@ impl Withheld {
     /// Lets the next tick release what belongs to other scenarios than these.
     pub(super) fn keep_only(&mut self, scenarios: &ArmedScenarios) {
         for ((due, conn, seq), it) in std::mem::take(&mut self.delayed) {
-            let due = if scenarios.has(&it.scenario) {
-                due
-            } else {
-                MonoTime::ZERO
-            };
+            let due = if scenarios.has(&it.scenario) { due } else { MonoTime::ZERO };
             self.delayed.insert((due, conn, seq), it);
         }
         let ended = self.hung.iter().filter(|(_, it)| !scenarios.has(it));
@@ -72,9 +68,10 @@ impl Withheld {
     }
 
     pub(super) fn next_wake(&self) -> Option<MonoTime> {
-        match self.closing.is_empty() {
-            true => self.delayed.keys().next().map(|(due, ..)| *due),
-            false => Some(MonoTime::ZERO),
+        if self.closing.is_empty() {
+            self.delayed.keys().next().map(|(due, ..)| *due)
+        } else {
+            Some(MonoTime::ZERO)
         }
     }
 

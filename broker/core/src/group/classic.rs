@@ -89,11 +89,7 @@ impl ClassicGroup {
             .iter()
             .filter_map(|own| Some((own.instance.clone()?, own.member.clone())));
         let mut group = ClassicGroup {
-            phase: if value.members.is_empty() {
-                Phase::Empty
-            } else {
-                Phase::Stable
-            },
+            phase: if value.members.is_empty() { Phase::Empty } else { Phase::Stable },
             phase_since_ms: value.state_since_ms,
             generation: value.generation,
             protocol_type: value.protocol_type,
@@ -216,11 +212,7 @@ impl ClassicGroup {
     }
 
     fn store_if_new(&self, cx: &mut Context<'_>) -> Result<(), GroupError> {
-        if cx.stored.is_empty() {
-            self.store(cx)
-        } else {
-            Ok(())
-        }
+        if cx.stored.is_empty() { self.store(cx) } else { Ok(()) }
     }
 
     fn enter(&mut self, env: Env<'_>, phase: Phase) {
@@ -289,11 +281,7 @@ impl ClassicGroup {
         DescribedGroup {
             state: self.state_name().to_owned(),
             protocol_type: self.protocol_type.clone(),
-            protocol: if is_stable {
-                self.protocol.clone()
-            } else {
-                String::new()
-            },
+            protocol: if is_stable { self.protocol.clone() } else { String::new() },
             members: members.collect(),
             ..DescribedGroup::default()
         }
@@ -659,11 +647,7 @@ impl ClassicGroup {
             protocol: Some(self.protocol.clone()),
             leader: self.leader.clone(),
             member: id.to_owned(),
-            members: if id == self.leader {
-                members.collect()
-            } else {
-                Vec::new()
-            },
+            members: if id == self.leader { members.collect() } else { Vec::new() },
             ..JoinGroupResponse::default()
         }
     }

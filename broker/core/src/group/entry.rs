@@ -233,11 +233,7 @@ impl Group {
         let existed = self.exists();
         let (state, mut cx) = self.open(env, effects);
         state.offsets.unshelve(&mut cx);
-        let admitted = if existed {
-            Ok(())
-        } else {
-            admit_without_group(&cx, &request, client, may_create)
-        };
+        let admitted = if existed { Ok(()) } else { admit_without_group(&cx, &request, client, may_create) };
         if matches!(request, GroupRequest::Share(_)) && !existed {
             state.membership = Membership::Share(ShareGroup::default());
         }

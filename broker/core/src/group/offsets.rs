@@ -332,7 +332,10 @@ impl Offsets {
             .committed
             .range::<str, _>(from)
             .map_while(|(name, _)| name.strip_prefix(SHELF));
-        for topic in Vec::from_iter(ids.filter_map(|id| metadata.topic(TopicId::parse(id)?))) {
+        for topic in ids
+            .filter_map(|id| metadata.topic(TopicId::parse(id)?))
+            .collect::<Vec<_>>()
+        {
             let shelf = format!("{SHELF}{}", topic.id);
             for (index, value) in self.committed[&shelf].clone() {
                 // A coordinator of 0.6.0 may have taken a later commit.

@@ -160,10 +160,7 @@ impl OffsetsPartition {
 
     pub(super) fn fail_waiting(&mut self, error: GroupError, out: &mut Responses) {
         debug_assert!(error.may_follow_append());
-        let error = match Canary::AppendedCommitRefused.is_on() {
-            true => GroupError::LOAD_IN_PROGRESS,
-            false => error,
-        };
+        let error = if Canary::AppendedCommitRefused.is_on() { GroupError::LOAD_IN_PROGRESS } else { error };
         let parked = self.groups.by_id.values_mut().flat_map(Group::take_parked);
         let tickets = self.held.drain(..).map(|held| held.ticket).chain(parked);
         out.extend(tickets.map(|ticket| (ticket, Err(error))));

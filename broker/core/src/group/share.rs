@@ -193,9 +193,10 @@ impl ShareGroup {
         }
         self.subscribe(cx, &id, self.updated(client, request))?;
         let timing = timing(cx.env, cx.group);
-        response.heartbeat_interval_ms = match self.update_targets(cx.env) {
-            true => timing.heartbeat_interval_ms,
-            false => timing.heartbeat_interval_ms.min(PENDING_INTERVAL_MS),
+        response.heartbeat_interval_ms = if self.update_targets(cx.env) {
+            timing.heartbeat_interval_ms
+        } else {
+            timing.heartbeat_interval_ms.min(PENDING_INTERVAL_MS)
         };
         let mut member = self.take(&id);
         let is_changed = self.apply_target(cx, &id, &mut member);
@@ -258,7 +259,7 @@ impl ShareGroup {
             return Ok(());
         }
         let topics = info.topics.iter().filter_map(|name| metadata.named(name));
-        let missing = Vec::from_iter(topics.flat_map(|topic| states::missing(cx, topic)));
+        let missing: Vec<_> = topics.flat_map(|topic| states::missing(cx, topic)).collect();
         if is_changed || !missing.is_empty() {
             let key = Key::ShareMember(id.to_owned());
             GroupError::RECORD_TOO_LARGE.unless(cx.can_store(&key, &info))?;

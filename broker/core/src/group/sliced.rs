@@ -25,11 +25,7 @@ impl StepBudget {
 
     /// Takes steps, and first waits for the next slice if none are left.
     pub(super) async fn spend(&self, steps: usize) {
-        poll_fn(|_| match self.take(steps) {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
-        })
-        .await;
+        poll_fn(|_| if self.take(steps) { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 }
 

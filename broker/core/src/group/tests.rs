@@ -4,6 +4,7 @@ mod crowds;
 mod memory;
 mod migration;
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use ringfence_engine::formats::batch;
@@ -581,7 +582,7 @@ fn a_sweep_of_many_groups_yields_between_their_partitions() {
     rig.coordinator.topic_deleted(TOPIC, 0);
     for term in terms {
         let operations = rig.coordinator.poll(rig.now, &rig.metadata);
-        assert!(matches!(operations[..], [(swept, LogOperation::Append(_))] if swept == term));
+        assert_matches!(operations[..], [(swept, LogOperation::Append(_))] if swept == term);
     }
 }
 

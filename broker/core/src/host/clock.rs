@@ -128,7 +128,7 @@ impl ClockVotes {
     /// `None` while the clocks that have voted agree, but are too few or unstable. `now_ms` is the controller's monotonic time.
     pub(crate) fn agreed(&self, now_ms: i64, registered: impl Iterator<Item = NodeId>) -> Option<AgreedTime> {
         let all = Vec::from_iter(registered.map(|node| self.offsets.get(&node).copied()));
-        let mut votes = Vec::from_iter(all.iter().copied().flatten());
+        let mut votes: Vec<_> = all.iter().copied().flatten().collect();
         votes.sort_unstable_by_key(|it| it.host_ms);
         let mut stable = votes.iter().filter(|it| it.is_stable).map(|it| it.host_ms);
         let is_disputed = votes.last()?.host_ms.saturating_sub(votes[0].host_ms) > AGREEMENT_MS;

@@ -136,10 +136,11 @@ impl<S> Listener<S> {
             self.unpause(now, next, net);
             self.close_if_drained(next, net);
             let is_miss = |conn: &Connection<S>| conn.starved && conn.in_flight == in_flight;
-            match self.conns.get(&next).is_some_and(is_miss) {
+            if self.conns.get(&next).is_some_and(is_miss) {
                 // A large frame may find no room where a small one does.
-                true => misses += 1,
-                false => self.progress.on_advance(),
+                misses += 1;
+            } else {
+                self.progress.on_advance();
             }
             if misses == MAX_MISSES {
                 break;
@@ -197,9 +198,10 @@ impl<S> Listener<S> {
 /// fetches, which may wait for those very frames. So an eighth of the budget may be in progress whatever the backlogs hold.
 #[inline]
 pub(super) fn is_worth_waiting(in_progress: usize, budget: usize) -> bool {
-    match Canary::BacklogsLockBudget.is_on() {
-        true => in_progress > 0,
-        false => in_progress > budget / LEAST_IN_PROGRESS_DIVISOR,
+    if Canary::BacklogsLockBudget.is_on() {
+        in_progress > 0
+    } else {
+        in_progress > budget / LEAST_IN_PROGRESS_DIVISOR
     }
 }
 
@@ -207,8 +209,5 @@ pub(super) fn is_worth_waiting(in_progress: usize, budget: usize) -> bool {
 /// quarter of the budget free. It counts as half of the budget at most, or it might never get its turn.
 #[inline]
 pub(super) fn fits(len: usize, free: usize, budget: usize) -> bool {
-    match len > LARGE_FRAME {
-        true => len.min(budget / 2) + budget / 4 <= free,
-        false => len <= free,
-    }
+    if len > LARGE_FRAME { len.min(budget / 2) + budget / 4 <= free } else { len <= free }
 }

@@ -210,18 +210,20 @@ impl<S> Connection<S> {
 
     /// The bytes of the shard's budget that the peer's address may still use.
     pub(super) fn address_room(&self, limits: &Limits) -> usize {
-        match self.is_broker || address::is_localhost(self.peer.ip()) {
-            true => usize::MAX,
-            false => (limits.max_shard_bytes / 2).saturating_sub(self.held.total()),
+        if self.is_broker || address::is_localhost(self.peer.ip()) {
+            usize::MAX
+        } else {
+            (limits.max_shard_bytes / 2).saturating_sub(self.held.total())
         }
     }
 
     /// Whether its requests and responses hold too much for another request to be dispatched.
     pub(super) fn is_too_busy(&self, limits: &Limits) -> bool {
         // On a small host, the shard's default budget is below that of a connection.
-        match limits.max_shard_bytes < limits.max_connection_bytes {
-            true => self.busy > limits.max_shard_bytes / 2,
-            false => self.busy > limits.max_connection_bytes,
+        if limits.max_shard_bytes < limits.max_connection_bytes {
+            self.busy > limits.max_shard_bytes / 2
+        } else {
+            self.busy > limits.max_connection_bytes
         }
     }
 
@@ -229,9 +231,10 @@ impl<S> Connection<S> {
     /// meant for clients would delay every produce.
     pub(super) fn max_in_flight(&self, limits: &Limits) -> usize {
         const MIN_FOR_BROKERS: usize = 64;
-        match self.is_broker {
-            true => limits.max_in_flight.max(MIN_FOR_BROKERS),
-            false => limits.max_in_flight,
+        if self.is_broker {
+            limits.max_in_flight.max(MIN_FOR_BROKERS)
+        } else {
+            limits.max_in_flight
         }
     }
 

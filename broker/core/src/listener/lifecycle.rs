@@ -251,11 +251,7 @@ impl<S> Listener<S> {
             let deadline = conn.deadline(&self.limits);
             let expired = deadline <= now.instant() && (!busy || conn.hard_deadline() <= now.instant());
             let idle = self.limits.idle_ms.max(1);
-            conn.armed = if deadline <= now.instant() {
-                now.instant().after_ms(idle)
-            } else {
-                deadline
-            };
+            conn.armed = if deadline <= now.instant() { now.instant().after_ms(idle) } else { deadline };
             self.timers.insert((conn.armed, id));
             if expired {
                 self.stats.connections_expired.add(1);

@@ -129,10 +129,7 @@ impl Listings {
         if self.bytes + bytes > self.max_shard_bytes / 4 && self.running.values().any(|it| it.api == api) {
             return None;
         }
-        let permit = match bytes > self.max_shard_bytes {
-            true => Some(budget.permit_listing()?),
-            false => None,
-        };
+        let permit = if bytes > self.max_shard_bytes { Some(budget.permit_listing()?) } else { None };
         Some(Reservation { api, bytes, permit })
     }
 

@@ -125,9 +125,10 @@ impl<S> Listener<S> {
         let greeting = matches!(conn.stage, Stage::Greeting { .. });
         let (deposit, is_new) = (conn.assembler.deposit(), conn.assembler.is_between_frames());
         let (free, address_room) =
-            match is_worth_waiting(in_progress.saturating_sub(deposit), limits.max_shard_bytes) {
-                true => (free, conn.address_room(limits)),
-                false => (usize::MAX, usize::MAX),
+            if is_worth_waiting(in_progress.saturating_sub(deposit), limits.max_shard_bytes) {
+                (free, conn.address_room(limits))
+            } else {
+                (usize::MAX, usize::MAX)
             };
         let mut is_starved = false;
         let step = if conn.may_read(limits) {
@@ -209,12 +210,11 @@ impl<S> Listener<S> {
     }
 
     fn next_runnable(&mut self) -> Option<ConnId> {
-        match self.deferred.is_empty() || self.is_full_of_responses() {
-            true => self.runnable.pop_front(),
-            false => {
-                self.progress.on_advance();
-                self.deferred.pop_front()
-            }
+        if self.deferred.is_empty() || self.is_full_of_responses() {
+            self.runnable.pop_front()
+        } else {
+            self.progress.on_advance();
+            self.deferred.pop_front()
         }
     }
 

@@ -119,11 +119,7 @@ impl<S> Listener<S> {
 
     fn note_lock(&mut self, is_unexplained: bool) {
         let reviews = &mut self.progress.unexplained;
-        *reviews = if is_unexplained {
-            reviews.saturating_add(1)
-        } else {
-            0
-        };
+        *reviews = if is_unexplained { reviews.saturating_add(1) } else { 0 };
         if *reviews == LOCKED_REVIEWS {
             tracing::error!(
                 "a shard reads no requests although it has room; restart the broker, and report this as a bug"

@@ -2,6 +2,8 @@
 
 mod waits;
 
+use std::assert_matches;
+
 use proptest::prelude::*;
 use ringfence_engine::io::NetOp;
 use ringfence_engine::io::buf::AppendBuf;
@@ -313,7 +315,9 @@ fn served_of_crowd(crowd: u32, early: usize, address: fn(u32) -> u8, has_parked:
         bench.receive(CONN, &request(1));
         assert_eq!(bench.frames().len(), 1, "it never gets a response");
     }
-    let ids = Vec::from_iter((2..2 + crowd).map(|slot| ConnId { slot, generation: 1 }));
+    let ids: Vec<_> = (2..2 + crowd)
+        .map(|slot| ConnId { slot, generation: 1 })
+        .collect();
     for id in &ids {
         let peer = SocketAddr::from(([10, 0, 0, address(id.slot)], 1));
         bench
@@ -685,10 +689,8 @@ fn kafka_frames_are_delimited_and_absurd_lengths_cost_nothing() {
         let id = open(&mut bench, slot);
         bench.net.clear();
         bench.receive(id, &length.to_be_bytes());
-        assert!(
-            matches!(bench.net[..], [NetOp::Close { conn, .. }] if conn == id),
-            "{length}"
-        );
+        assert_matches!(bench.net[..], [NetOp::Close { conn, .. }] if conn == id,
+            "{length}");
     }
     assert_eq!(bench.stats.held_bytes.get(), held);
 }
@@ -781,7 +783,7 @@ fn with_listings(budgets: &Budgets, weight: usize) -> Bench {
 fn large_listings_of_one_api_take_turns() {
     assert_eq!(with_listings(&Budgets::default(), 0).frames().len(), 3);
     let mut bench = with_listings(&Budgets::default(), 8 << 20);
-    let served = |bench: &mut Bench| Vec::from_iter(bench.frames().iter().map(|it| it.conn));
+    let served = |bench: &mut Bench| bench.frames().iter().map(|it| it.conn).collect::<Vec<_>>();
     assert_eq!(served(&mut bench), [CONN]);
     bench.open(OTHER);
     for request in [Request::<BufSlice>::ClusterInfo, Request::ListTopics] {

@@ -390,11 +390,7 @@ impl<S: MetadataStore> Catalog<S> {
 
     /// Keeps the releases that would misread a topic with these settings from opening this directory.
     pub(crate) fn note_settings(&mut self, topic: &Topic) -> Result<(), MetadataError> {
-        let format = if topic.has_newer_setting() {
-            NEWER_SETTINGS_FORMAT
-        } else {
-            TOPICS_FORMAT
-        };
+        let format = if topic.has_newer_setting() { NEWER_SETTINGS_FORMAT } else { TOPICS_FORMAT };
         if format > self.marked_format
             && let Some(stored) = self.store.read(CLUSTER)?
         {

@@ -49,12 +49,13 @@ impl DriveIds {
             record: T,
             drives: &'a [DriveId],
         }
-        match self.are_several() {
-            true => encode_upgraded(Stored {
+        if self.are_several() {
+            encode_upgraded(Stored {
                 record,
                 drives: &self.drives,
-            }),
-            false => encode(record),
+            })
+        } else {
+            encode(record)
         }
     }
 

@@ -27,10 +27,7 @@ impl ProducerIds {
     /// `random` must not derive from anything in the data directory.
     #[must_use]
     pub(crate) fn new(random: u64) -> ProducerIds {
-        let offset = match Canary::ProducerIdsFromDisk.is_on() {
-            true => 0,
-            false => random % BLOCKS,
-        };
+        let offset = if Canary::ProducerIdsFromDisk.is_on() { 0 } else { random % BLOCKS };
         ProducerIds { offset }
     }
 

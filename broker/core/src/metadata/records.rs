@@ -244,11 +244,7 @@ pub struct PartitionRecord {
 /// The replicas that a leaderless partition waits for: its missing candidates. If all of those run and none leads, their logs have to be
 /// compared with those of the other replicas.
 pub fn awaited_replicas<N: Copy>(candidates: &[N], replicas: &[N], is_running: impl Fn(N) -> bool) -> Vec<N> {
-    let needed = if candidates.iter().all(|node| is_running(*node)) {
-        replicas
-    } else {
-        candidates
-    };
+    let needed = if candidates.iter().all(|node| is_running(*node)) { replicas } else { candidates };
     needed.iter().copied().filter(|node| !is_running(*node)).collect()
 }
 
@@ -517,6 +513,8 @@ pub fn topic_id(key: &str, text: &str) -> Result<TopicId, MetadataError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -577,10 +575,10 @@ mod tests {
             b"{\"format\":1}",
             b"[1]",
         ] {
-            assert!(matches!(
+            assert_matches!(
                 decode::<BootRecord>("boot", bytes),
                 Err(MetadataError::Damaged { .. })
-            ));
+            );
         }
     }
 }

@@ -83,11 +83,7 @@ impl Latencies {
         let slow = (0..)
             .zip(&shards)
             .filter(|(_, it)| !is_outlier(worst, it.disk.unwrap_or(0)));
-        let drives = if Canary::SlowDriveEvictsBroker.is_on() {
-            1
-        } else {
-            drives
-        };
+        let drives = if Canary::SlowDriveEvictsBroker.is_on() { 1 } else { drives };
         let slowest = Drives::of_shards(drives, slow.map(|(shard, _)| ShardId(shard)));
         let lacks_cpu = shards.iter().any(|it| it.lacks_cpu && it.disk == Some(worst));
         // A rule may be for one shard only.

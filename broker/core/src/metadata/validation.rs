@@ -34,27 +34,21 @@ impl Default for TopicLimits {
 impl TopicLimits {
     pub(crate) fn check_partitions(self, asked: u32) -> Result<(), TopicError> {
         let most = self.partitions;
-        match (1..=most).contains(&asked) {
-            true => Ok(()),
-            false => Err(TopicError::Partitions { asked, most }),
+        if (1..=most).contains(&asked) {
+            Ok(())
+        } else {
+            Err(TopicError::Partitions { asked, most })
         }
     }
 
     /// The limit is for users' topics: nobody can choose the size of an internal one.
     pub(crate) fn check_new(self, name: &str, partitions: u32) -> Result<(), TopicError> {
-        let limits = if is_internal_topic(name) {
-            TopicLimits::default()
-        } else {
-            self
-        };
+        let limits = if is_internal_topic(name) { TopicLimits::default() } else { self };
         limits.check_partitions(partitions)
     }
 
     pub(crate) fn check_deletion(self) -> Result<(), TopicError> {
-        match self.deletion {
-            true => Ok(()),
-            false => Err(TopicError::NoDeletion),
-        }
+        if self.deletion { Ok(()) } else { Err(TopicError::NoDeletion) }
     }
 
     /// Checks only the topic's overrides, because a default may exceed the limit of a small journal.
@@ -83,11 +77,7 @@ impl TopicLimits {
 
 /// The name check of the metadata stores, which hold the internal topics too. The frontend keeps clients from creating them.
 pub(crate) fn check_stored_name(name: &str) -> Result<(), TopicNameError> {
-    if is_internal_topic(name) {
-        Ok(())
-    } else {
-        check_topic_name(name)
-    }
+    if is_internal_topic(name) { Ok(()) } else { check_topic_name(name) }
 }
 
 /// Checks that `nodes` brokers can hold `factor` replicas.
@@ -103,9 +93,10 @@ pub(crate) fn check_replicas(factor: u16, nodes: u16) -> Result<(), TopicError> 
 
 /// Refuses the deletion of a topic that has `deletion.protection`. ACLs are checked by the frontend.
 pub(crate) fn authorize_deletion(topic: &Topic) -> Result<(), TopicError> {
-    match topic.settings.protected {
-        true => Err(TopicError::Protected(topic.name.clone())),
-        false => Ok(()),
+    if topic.settings.protected {
+        Err(TopicError::Protected(topic.name.clone()))
+    } else {
+        Ok(())
     }
 }
 

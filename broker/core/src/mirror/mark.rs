@@ -118,11 +118,10 @@ impl Stopped {
 
     /// Such as `partitions 0-3, 7`.
     pub fn partitions(&self) -> String {
-        let run = |&(first, last): &(u32, u32)| match first == last {
-            true => first.to_string(),
-            false => format!("{first}-{last}"),
+        let run = |&(first, last): &(u32, u32)| {
+            if first == last { first.to_string() } else { format!("{first}-{last}") }
         };
-        let runs = Vec::from_iter(self.runs.iter().map(run)).join(", ");
+        let runs = self.runs.iter().map(run).collect::<Vec<_>>().join(", ");
         match self.count {
             1 => format!("partition {runs}"),
             count if count == self.runs.iter().map(|(a, b)| b - a + 1).sum::<u32>() => {
@@ -174,11 +173,10 @@ pub fn problems(copies: &[(String, Mark)], now_ms: i64) -> Vec<Problem> {
     causes.extend(
         slow.map(|which| format!("{which} still catching up; `ringfence mirror status` shows the lag")),
     );
-    Vec::from_iter(
-        causes
-            .iter()
-            .map(|it| Problem::new(Subject::Mirror, Impact::Warning, it)),
-    )
+    causes
+        .iter()
+        .map(|it| Problem::new(Subject::Mirror, Impact::Warning, it))
+        .collect::<Vec<_>>()
 }
 
 /// The start of a sentence about the copies that match, if there are any.

@@ -32,8 +32,9 @@ pub const FINAL_OFFSET: i32 = i32::MIN + 2;
 
 /// The offset of a source's group in a copy that ends at `end`. Beyond that it would skip records after a promotion.
 pub fn cap(offset: i64, end: Offset) -> i64 {
-    match Canary::MirroredGroupPassesCopy.is_on() {
-        true => offset,
-        false => offset.min(end.0.cast_signed()),
+    if Canary::MirroredGroupPassesCopy.is_on() {
+        offset
+    } else {
+        offset.min(end.0.cast_signed())
     }
 }

@@ -56,9 +56,9 @@ fn what_precedes_an_unusable_batch_is_copied_and_the_partition_stops() {
         let (mut copier, mut second) = (loaded(0), source_batch(3));
         second[at] = byte;
         fetch(&mut copier, &fetched(&[source_batch(0), second].concat()));
-        assert!(matches!(copier.next_step(0), Some(Step::Import(run)) if batch::batches(&run).count() == 1));
+        assert_matches!(copier.next_step(0), Some(Step::Import(run)) if batch::batches(&run).count() == 1);
         copier.on_step(0, Outcome::Done);
-        assert!(matches!(copier.stop(), Some((Stop::Unreadable, detail)) if detail.starts_with("offset 3")));
+        assert_matches!(copier.stop(), Some((Stop::Unreadable, detail)) if detail.starts_with("offset 3"));
         assert_eq!((copier.lag(0), copier.next_step(0)), (None, None));
         assert_eq!(copier.next_step(60_000), Some(Step::Load));
     }

@@ -91,11 +91,7 @@ impl FailedReplicas {
         };
         let reported = self.failed.iter().map(|(at, replica)| FailedReplica {
             partition: *at,
-            epoch: LeaderEpoch(if waits(at, replica) {
-                replica.last_reported_epoch
-            } else {
-                0
-            }),
+            epoch: LeaderEpoch(if waits(at, replica) { replica.last_reported_epoch } else { 0 }),
         });
         reported.collect()
     }

@@ -183,10 +183,11 @@ impl Follower {
     }
 
     pub(crate) fn may_lose_committed(&self) -> bool {
-        match self.accepts_loss {
-            true => self.unclean || !self.in_sync,
+        if self.accepts_loss {
+            self.unclean || !self.in_sync
+        } else {
             // A candidate has caught up since the unclean election, so that does not explain what the leader lacks.
-            false => self.unclean && !self.in_sync && !self.eligible,
+            self.unclean && !self.in_sync && !self.eligible
         }
     }
 
@@ -358,12 +359,13 @@ impl Follower {
         if must_keep && !self.may_lose_committed() {
             return Step::Stop;
         }
-        match truncate_to < own.log_start && !Canary::GapBelowStart.is_on() {
+        if truncate_to < own.log_start && !Canary::GapBelowStart.is_on() {
             // The logs diverge below the local log start, so resync. Example: the log starts at 200, and an unclean
             // election picks a leader whose log ends at 150. A plain truncation would continue at 200 and miss the new
             // 150..200.
-            true => response.log_start.map_or(Step::Rest, Step::StartAt),
-            false => Step::Cut(truncate_to.max(own.log_start)),
+            response.log_start.map_or(Step::Rest, Step::StartAt)
+        } else {
+            Step::Cut(truncate_to.max(own.log_start))
         }
     }
 

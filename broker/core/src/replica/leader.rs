@@ -204,9 +204,10 @@ impl Leader {
 
     /// The end of the records that this leader or an earlier one may have committed.
     pub(crate) fn possibly_committed_end(&self) -> Offset {
-        match Canary::RepairEndsAtStaleWatermark.is_on() {
-            true => self.high_watermark,
-            false => self.high_watermark.max(self.epoch_start),
+        if Canary::RepairEndsAtStaleWatermark.is_on() {
+            self.high_watermark
+        } else {
+            self.high_watermark.max(self.epoch_start)
         }
     }
 

@@ -146,11 +146,7 @@ impl LogStarts {
             self.switch_to(follower_id);
         }
         if let Some(known) = self.entry(follower_id) {
-            known.refusals = if is_valid {
-                0
-            } else {
-                known.refusals.saturating_add(1)
-            };
+            known.refusals = if is_valid { 0 } else { known.refusals.saturating_add(1) };
             known.start = known.start.min(offset);
         }
     }

@@ -50,10 +50,7 @@ impl MoveProgress {
         if backlog.replicas != self.least.replicas || backlog.bytes < self.least.bytes {
             (self.least, self.since) = (backlog, now.instant());
         }
-        match now.instant().since(self.since) > STALL_NS {
-            true => backlog.replicas,
-            false => 0,
-        }
+        if now.instant().since(self.since) > STALL_NS { backlog.replicas } else { 0 }
     }
 }
 

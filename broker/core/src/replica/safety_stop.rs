@@ -62,11 +62,7 @@ pub(crate) enum Evidence {
 
 impl LastCommitted {
     pub(crate) fn compare(self, response: &FetchedPartition<BufSlice>) -> Evidence {
-        let not_comparable = if self.has_stopped {
-            Evidence::Lacks
-        } else {
-            Evidence::Matches
-        };
+        let not_comparable = if self.has_stopped { Evidence::Lacks } else { Evidence::Matches };
         if response.error == Some(WireError::OffsetOutOfRange) {
             let is_leader = response.epoch == Some(self.leader_epoch);
             return match response.log_start.zip(response.log_end) {

@@ -91,13 +91,12 @@ mod tests {
     fn passes(throttle: &mut Throttle, begin: u64, batch: usize) -> usize {
         let (mut now, mut bytes) = (begin, 0);
         while now < begin + 10 * SECOND {
-            match throttle.is_open(MonoTime(now)) {
-                true => {
-                    throttle.charge(MonoTime(now), 2 * batch);
-                    throttle.refund(batch);
-                    bytes += batch;
-                }
-                false => now = throttle.opens_at().0,
+            if throttle.is_open(MonoTime(now)) {
+                throttle.charge(MonoTime(now), 2 * batch);
+                throttle.refund(batch);
+                bytes += batch;
+            } else {
+                now = throttle.opens_at().0;
             }
         }
         bytes

@@ -120,9 +120,10 @@ impl Patterns {
         let mut rules = names.get(&acl.name).cloned().unwrap_or_default();
         rules.set(acl, exists);
         // A resource without ACLs must not count as listed.
-        match rules.0.is_empty() {
-            true => _ = names.remove_mut(&acl.name),
-            false => names.insert_mut(acl.name.clone(), rules),
+        if rules.0.is_empty() {
+            _ = names.remove_mut(&acl.name);
+        } else {
+            names.insert_mut(acl.name.clone(), rules);
         }
     }
 

@@ -37,12 +37,13 @@ impl SettingsChange {
         let SettingsChange::Group(change) = self else {
             return Ok(());
         };
-        match Room::new(state, budget).take(edit, state.group_settings(&change.group).is_none()) {
-            true => Ok(()),
-            false => Err(Refusal::because(
+        if Room::new(state, budget).take(edit, state.group_settings(&change.group).is_none()) {
+            Ok(())
+        } else {
+            Err(Refusal::because(
                 WireError::InvalidRequest,
                 StateKind::Security.refusal(),
-            )),
+            ))
         }
     }
 

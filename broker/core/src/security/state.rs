@@ -272,9 +272,10 @@ impl SecurityState {
             exists && superseded,
         );
         let mut own = self.users.get(&name).cloned().unwrap_or_default();
-        match exists {
-            true => own.insert(verifier.hash, verifier),
-            false => own.remove(&verifier.hash),
+        if exists {
+            own.insert(verifier.hash, verifier)
+        } else {
+            own.remove(&verifier.hash)
         };
         set(&mut self.users, name, Some(own).filter(|own| !own.is_empty()));
     }
@@ -389,8 +390,9 @@ pub(super) fn set<K: Ord + Clone, V>(map: &mut RedBlackTreeMapSync<K, V>, key: K
 }
 
 pub(super) fn set_member<T: Ord + Clone>(set: &mut RedBlackTreeSetSync<T>, item: T, is_member: bool) {
-    match is_member {
-        true => set.insert_mut(item),
-        false => _ = set.remove_mut(&item),
+    if is_member {
+        set.insert_mut(item);
+    } else {
+        _ = set.remove_mut(&item);
     }
 }

@@ -251,15 +251,16 @@ fn after_requests(requests: &str) -> String {
         for bits in request.split(' ').skip(1) {
             let hash = if bits == "256" { Hash::Sha256 } else { Hash::Sha512 };
             let (name, mechanism) = ("ann".to_owned(), hash as i8);
-            match request.starts_with("set") {
-                true => body.upsertions.push(CredentialUpsertion {
+            if request.starts_with("set") {
+                body.upsertions.push(CredentialUpsertion {
                     name,
                     mechanism,
                     iterations: 4096,
                     salt: Blob(vec![number]),
                     salted_password: Blob(vec![0; hash.output_len()]),
-                }),
-                false => body.deletions.push(CredentialDeletion { name, mechanism }),
+                });
+            } else {
+                body.deletions.push(CredentialDeletion { name, mechanism });
             }
         }
         let (state, mut edits) = (state_of(records.clone()), Vec::new());

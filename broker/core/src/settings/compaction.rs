@@ -92,11 +92,7 @@ impl TopicSettings {
 
     /// Those of the limits that the brokers apply. A copy's mirror applies the others, as far as the source has deleted.
     pub(crate) fn enforced_retention(&self) -> Retention {
-        if self.is_copy {
-            self.copy_retention
-        } else {
-            self.retention()
-        }
+        if self.is_copy { self.copy_retention } else { self.retention() }
     }
 
     /// The engine's part.
@@ -131,13 +127,14 @@ impl TopicConfig {
             max_lag_ms,
             ..
         } = self.over(&TopicSettings::default());
-        match min_lag_ms <= max_lag_ms {
-            true => Ok(()),
-            false => Err(TopicConfigError::BadValue {
+        if min_lag_ms <= max_lag_ms {
+            Ok(())
+        } else {
+            Err(TopicConfigError::BadValue {
                 key: MIN_LAG.to_owned(),
                 value: min_lag_ms.to_string(),
                 reason: format!("expected at most {MAX_LAG}, which is {max_lag_ms}"),
-            }),
+            })
         }
     }
 }

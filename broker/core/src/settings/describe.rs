@@ -130,10 +130,7 @@ impl Described {
 
 /// A URL may have a secret in its query.
 fn shown(value: &str) -> String {
-    match value.contains("://") {
-        true => redact(value),
-        false => value.to_owned(),
-    }
+    if value.contains("://") { redact(value) } else { value.to_owned() }
 }
 
 /// The type of a topic setting.

@@ -54,7 +54,11 @@ impl Config {
         }
         errors.truncate(most);
         if let count @ 2.. = errors.len() {
-            let lines = Vec::from_iter(errors.iter().map(ToString::to_string)).join("\n  ");
+            let lines = errors
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join("\n  ");
             return Err(ConfigError::Contradiction(format!(
                 "{count} settings must change:\n  {lines}"
             )));
@@ -161,9 +165,10 @@ impl Draft {
             return;
         }
         let is_cluster = |key: &&str| key.starts_with("controller.quorum.") || *key == "zookeeper.connect";
-        let hint = match self.config.metadata == MetadataChoice::Embedded && ignored.iter().any(is_cluster) {
-            true => "; this broker is a single node until metadata.store names an etcd",
-            false => "",
+        let hint = if self.config.metadata == MetadataChoice::Embedded && ignored.iter().any(is_cluster) {
+            "; this broker is a single node until metadata.store names an etcd"
+        } else {
+            ""
         };
         tracing::warn!(
             "these Kafka settings have no effect here: {}{hint}",

@@ -49,9 +49,10 @@ pub fn refusal(config: &Config) -> Option<String> {
 
 /// Each request that is not met, with the next step.
 pub fn unmet(config: &Config) -> Vec<String> {
-    let replicas = match config.is_clustered() {
-        true => of_internal_topics(config),
-        false => refusal(config).or_else(|| of_single_node(config)),
+    let replicas = if config.is_clustered() {
+        of_internal_topics(config)
+    } else {
+        refusal(config).or_else(|| of_single_node(config))
     };
     replicas.into_iter().chain(of_syncs(config)).collect()
 }
@@ -149,7 +150,7 @@ mod tests {
             ("log.flush.interval.messages=1 log.durability=memory", true, false),
         ] {
             let all = settings.replace("ETCD", "metadata.store=etcd://127.0.0.1:1") + " log.dirs=d";
-            let pairs = Vec::from_iter(all.split(' ').map(|it| it.split_once('=').unwrap()));
+            let pairs: Vec<_> = all.split(' ').map(|it| it.split_once('=').unwrap()).collect();
             let flags = pairs.iter().map(|&(key, value)| (key.into(), value.into()));
             let config = Config::from_layers(&[Layer::flags(flags.collect())]).unwrap();
             let found = unmet(&config);

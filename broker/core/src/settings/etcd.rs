@@ -102,11 +102,7 @@ fn endpoint(text: &str) -> Result<String, EtcdAddressError> {
             !host.is_empty() && host.chars().all(of_a_name)
         }
     };
-    if good && port != 0 {
-        Ok(format!("{host}:{port}"))
-    } else {
-        Err(wrong())
-    }
+    if good && port != 0 { Ok(format!("{host}:{port}")) } else { Err(wrong()) }
 }
 
 /// The setting `etcd.compaction`. Compaction is global: it discards the history of etcd's other users too.

@@ -84,11 +84,7 @@ fn unreadable(path: &Path, reason: &dyn std::error::Error) -> ConfigError {
 
 fn flatten(prefix: &str, table: &toml::Table, entries: &mut Vec<(String, String)>) {
     for (name, value) in table {
-        let key = if prefix.is_empty() {
-            name.clone()
-        } else {
-            format!("{prefix}.{name}")
-        };
+        let key = if prefix.is_empty() { name.clone() } else { format!("{prefix}.{name}") };
         match value {
             toml::Value::Table(inner) => flatten(&key, inner, entries),
             toml::Value::Array(items) => {

@@ -223,11 +223,7 @@ impl Forecast {
         edit.set
             .iter()
             .for_each(|(key, value)| forecast.note_set(key, value, node, &after));
-        let stored = if node.is_some() {
-            &after[target].own
-        } else {
-            &after[target].cluster
-        };
+        let stored = if node.is_some() { &after[target].own } else { &after[target].cluster };
         for other in edit.unset.iter().filter_map(|key| spelling(stored, meaning(key))) {
             forecast
                 .notes

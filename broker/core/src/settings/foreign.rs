@@ -60,7 +60,7 @@ fn is_built_in_login(key: &str, value: &str) -> bool {
     let class = value
         .strip_prefix("org.apache.kafka.common.security.")
         .unwrap_or_default();
-    let words = Vec::from_iter(class.trim_end_matches(';').split_whitespace());
+    let words: Vec<_> = class.trim_end_matches(';').split_whitespace().collect();
     is_security(key)
         && match words[..] {
             [

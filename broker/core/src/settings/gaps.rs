@@ -20,7 +20,7 @@ pub(super) fn check(config: &Config, is_kafka_plaintext: bool) -> Result<(), Str
         unnamed_cluster(config),
         plaintext_etcd(config, &policies),
     ];
-    match Vec::from_iter(gaps.into_iter().flatten()) {
+    match gaps.into_iter().flatten().collect::<Vec<_>>() {
         gaps if gaps.is_empty() => Ok(()),
         gaps => Err(gaps.join(". Also, ")),
     }

@@ -71,9 +71,10 @@ impl Factors {
     /// later, except for the internal topics, for which no client could choose another.
     pub(crate) fn initial(self, topic: &str, brokers: impl FnOnce() -> u16) -> u16 {
         let goal = self.goal(topic);
-        match goal.configured == 0 || is_internal_topic(topic) {
-            true => brokers().clamp(1, goal.replicas),
-            false => goal.replicas,
+        if goal.configured == 0 || is_internal_topic(topic) {
+            brokers().clamp(1, goal.replicas)
+        } else {
+            goal.replicas
         }
     }
 

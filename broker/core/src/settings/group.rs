@@ -175,7 +175,11 @@ impl GroupConfig {
             (_, Some(Err(why))) => Err(format!("{name}: {why}")),
             (None, None) => Err(format!(
                 "'{name}' is not a setting of groups, which have {}",
-                Vec::from_iter(GROUP_KEYS.iter().map(|key| key.name)).join(", ")
+                GROUP_KEYS
+                    .iter()
+                    .map(|key| key.name)
+                    .collect::<Vec<_>>()
+                    .join(", ")
             )),
         }
     }

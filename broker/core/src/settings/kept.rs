@@ -81,7 +81,7 @@ impl GivenLimits {
         self.kept = limits.keys().cloned().collect();
         self.accepted.retain(|name| self.kept.contains(name));
         let given = read.given.keys().filter(|name| is_limit(name));
-        let given = Vec::from_iter(given.filter_map(|name| deciding(&read.given, name)));
+        let given: Vec<_> = given.filter_map(|name| deciding(&read.given, name)).collect();
         self.entries = read.limit_entries.iter().chain(&given).cloned().collect();
         let is_kept = |name: &str| self.kept.iter().any(|other| meaning(other) == meaning(name));
         limits.extend(given.into_iter().filter(|(name, _)| !is_kept(name)));

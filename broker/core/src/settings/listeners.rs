@@ -225,12 +225,11 @@ fn completed<const N: usize>(given: &str, all: [(&str, Option<String>); N]) -> S
         .into_iter()
         .filter(|(name, _)| listed.iter().all(|it| it != name));
     let missing = missing.filter_map(|(name, address)| Some(format!("{name}://{}", address?)));
-    Vec::from_iter(
-        ringfence_protocol::connection::security::list(given)
-            .map(str::to_owned)
-            .chain(missing),
-    )
-    .join(",")
+    ringfence_protocol::connection::security::list(given)
+        .map(str::to_owned)
+        .chain(missing)
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 impl Config {

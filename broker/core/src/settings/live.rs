@@ -158,14 +158,13 @@ pub(crate) fn changed<'a>(
 }
 
 fn why_unknown(name: &str) -> String {
-    match foreign::is_of_kafka(name) {
-        true => {
-            format!("Kafka's setting '{name}' has no effect here; leave it out")
-        }
-        false => format!(
+    if foreign::is_of_kafka(name) {
+        format!("Kafka's setting '{name}' has no effect here; leave it out")
+    } else {
+        format!(
             "unknown broker setting '{name}'{}",
             suggestion(name, KEYS.iter().map(|key| key.name))
-        ),
+        )
     }
 }
 

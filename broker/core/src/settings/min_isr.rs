@@ -17,11 +17,7 @@ impl MinIsrDefault {
     /// The value for a partition with `factor` replicas. It never exceeds that factor.
     pub(crate) fn for_factor(self, topic: &str, factor: u16) -> u32 {
         let (factor, is_internal) = (u32::from(factor.max(1)), is_internal_topic(topic));
-        let least = if factor >= 3 && (is_internal || !self.is_stored) {
-            2
-        } else {
-            1
-        };
+        let least = if factor >= 3 && (is_internal || !self.is_stored) { 2 } else { 1 };
         // Whatever users' topics ask for, groups and transactions survive the loss of a minority.
         let most = if is_internal { factor / 2 + 1 } else { factor };
         self.replicas.clamp(least, most)

@@ -68,12 +68,13 @@ pub(super) fn cluster_name(name: &str) -> Result<Option<String>, String> {
 
 /// Kafka would ask a config provider for `${provider:key}`. Taken literally, it is a password that anybody can guess.
 pub(super) fn password(text: &str) -> Result<(), String> {
-    match text.starts_with("${") && text.ends_with('}') {
-        true => Err(
+    if text.starts_with("${") && text.ends_with('}') {
+        Err(
             "placeholders are not expanded; put the password itself into the file or the environment"
                 .to_owned(),
-        ),
-        false => Ok(()),
+        )
+    } else {
+        Ok(())
     }
 }
 
@@ -152,7 +153,11 @@ pub(super) fn states_protocol(settings: &Settings, name: &str) -> bool {
 /// The protocol map with further entries, for messages.
 pub(super) fn map_with(settings: &Settings, entries: impl Iterator<Item = String>) -> String {
     let given = settings.get(MAP).into_iter().flat_map(|map| list(map));
-    Vec::from_iter(given.map(str::to_owned).chain(entries)).join(",")
+    given
+        .map(str::to_owned)
+        .chain(entries)
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 fn protocol_of(settings: &Settings, name: &str) -> Option<SecurityProtocol> {
@@ -346,11 +351,7 @@ impl Config {
                 "sasl.bootstrap.username and sasl.bootstrap.password must be set together".to_owned(),
             );
         }
-        if self.is_clustered() {
-            check_cluster(given).map_err(str::to_owned)
-        } else {
-            Ok(())
-        }
+        if self.is_clustered() { check_cluster(given).map_err(str::to_owned) } else { Ok(()) }
     }
 }
 

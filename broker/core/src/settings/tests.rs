@@ -2,6 +2,7 @@
 
 mod security;
 
+use std::assert_matches;
 use std::path::PathBuf;
 
 use super::*;
@@ -86,22 +87,22 @@ fn bad_values_are_refused_by_name() {
         let text = error.to_string();
         assert!(text.contains(key) && text.contains(part), "{key}={value}: {text}");
     }
-    assert!(matches!(
+    assert_matches!(
         build(&[("no.such.key", "1")]),
         Err(ConfigError::UnknownKey { .. })
-    ));
-    assert!(matches!(
+    );
+    assert_matches!(
         Config::from_layers(&[]),
         Err(ConfigError::Missing { key: "log.dirs", .. })
-    ));
-    assert!(matches!(Layer::from_toml("= 3"), Err(ConfigError::Syntax(_))));
-    assert!(matches!(
+    );
+    assert_matches!(Layer::from_toml("= 3"), Err(ConfigError::Syntax(_)));
+    assert_matches!(
         build(&[
             ("socket.request.max.bytes", "200000000"),
             ("max.in.flight.bytes.per.connection", "199999999")
         ]),
         Err(ConfigError::Contradiction(_))
-    ));
+    );
 }
 
 #[test]
@@ -264,7 +265,7 @@ fn what_kafka_accepts_is_accepted_unless_it_could_not_be_honored() {
         .lines()
         .filter(|it| !it.starts_with('#'))
     {
-        let [scope, key, values @ ..] = &Vec::from_iter(line.split(' '))[..] else {
+        let [scope, key, values @ ..] = &line.split(' ').collect::<Vec<_>>()[..] else {
             panic!("{line}");
         };
         for value in values.iter().map(|it| it.trim_matches('"')) {

@@ -107,11 +107,12 @@ impl BucketUrl {
                 path: path.to_owned(),
             })
         });
-        match url.is_some() || text.is_empty() {
-            true => Ok(url),
-            false => Err(format!(
+        if url.is_some() || text.is_empty() {
+            Ok(url)
+        } else {
+            Err(format!(
                 "expected s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///DIRECTORY; an endpoint and credentials belong in {OPTIONS}"
-            )),
+            ))
         }
     }
 }

@@ -19,9 +19,10 @@ fn whole<T: TryFrom<u128>>(amount: u128, unit: u128, name: impl std::fmt::Displa
 /// # Errors
 /// What is expected instead.
 pub fn size<T: TryFrom<u128>, const UNIT: u128>(text: &str) -> Result<T, String> {
-    let bytes = match has_unit(text) {
-        true => parse_size::parse_size(text).ok().map(u128::from),
-        false => text.parse::<u64>().ok().map(|count| u128::from(count) * UNIT),
+    let bytes = if has_unit(text) {
+        parse_size::parse_size(text).ok().map(u128::from)
+    } else {
+        text.parse::<u64>().ok().map(|count| u128::from(count) * UNIT)
     };
     whole(
         bytes.ok_or("expected a whole number, or a size such as 64MiB or 2GB")?,
@@ -45,11 +46,7 @@ pub fn percent(text: &str) -> Result<f64, String> {
 /// A share of one, as a number or a percentage.
 pub fn fraction(text: &str) -> Result<f64, String> {
     let number = percent(text).map_err(|_| "expected a share such as 0.2 or 20%")?;
-    Ok(if text.ends_with('%') {
-        number / 100.0
-    } else {
-        number
-    })
+    Ok(if text.ends_with('%') { number / 100.0 } else { number })
 }
 
 /// A duration, counted in `MICROS` microseconds.
@@ -104,19 +101,20 @@ pub fn normalize(key: &str, value: &str) -> Result<String, String> {
 /// The value of a setting for people: with its unit, and exact.
 pub fn readable(key: &str, value: &str) -> String {
     let (is_time, is_size) = (key.ends_with(".ms"), key.ends_with(".bytes"));
-    let units: &[(i64, &str)] = match is_time {
-        true => &[
+    let units: &[(i64, &str)] = if is_time {
+        &[
             (86_400_000, "day"),
             (3_600_000, "hour"),
             (60_000, "minute"),
             (1_000, "second"),
-        ],
-        false => &[
+        ]
+    } else {
+        &[
             (1 << 40, "TiB"),
             (1 << 30, "GiB"),
             (1 << 20, "MiB"),
             (1 << 10, "KiB"),
-        ],
+        ]
     };
     let amount = match value.trim().parse().ok().filter(|_| is_time || is_size) {
         None => return value.to_owned(),

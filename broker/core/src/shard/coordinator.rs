@@ -111,12 +111,11 @@ impl Shard {
         let (at, memory) = (call.partition(), self.limits.max_shard_bytes);
         let is_held = is_held(&self.handovers, at);
         let is_exempt = is_held && passes_hold(self, &call);
-        let call = match is_exempt {
-            true => Some(call),
-            false => {
-                let is_blocked = is_blocked(self, at);
-                (self.succession.waiting).offer(now.instant(), is_blocked, memory, ticket, call)
-            }
+        let call = if is_exempt {
+            Some(call)
+        } else {
+            let is_blocked = is_blocked(self, at);
+            (self.succession.waiting).offer(now.instant(), is_blocked, memory, ticket, call)
         };
         let call = match call.map(|call| (is_held && !is_exempt, call)) {
             None => return,
@@ -412,11 +411,7 @@ impl Shard {
             epoch: Some(key.leader_epoch),
             records: BufSlice::copy_of(&marker.encode(self.store.wall_time(now).stamp())),
         };
-        let acks = if Canary::MarkerAckedBeforeCommit.is_on() {
-            Acks::None
-        } else {
-            Acks::All
-        };
+        let acks = if Canary::MarkerAckedBeforeCommit.is_on() { Acks::None } else { Acks::All };
         let task = ProduceTask::new(
             ticket,
             now.instant().after_ms(MARKER_TIMEOUT_MS),

@@ -116,9 +116,10 @@ impl Shard {
 
     /// `Err` if this leader can no longer delete the records.
     fn tail_of(&mut self, id: PartitionId, before: Offset, upload: AwaitedUpload) -> Result<Tail, WireError> {
-        match self.leading(id, Some(upload.epoch)).is_ok() && !self.is_stopping() {
-            true => Ok(self.tier.flush(&self.store, &self.metadata, id, before)),
-            false => Err(WireError::NotLeaderOrFollower),
+        if self.leading(id, Some(upload.epoch)).is_ok() && !self.is_stopping() {
+            Ok(self.tier.flush(&self.store, &self.metadata, id, before))
+        } else {
+            Err(WireError::NotLeaderOrFollower)
         }
     }
 

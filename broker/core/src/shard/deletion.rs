@@ -58,9 +58,10 @@ impl Shard {
                 .partitions
                 .get(&id)
                 .is_some_and(|state| state.role() == Role::Deleting);
-            match has_failed && !is_dropping && !is_topic_gone {
-                true => self.repairs.defer_deletion(id, token),
-                false => self.begin_drop(now, token, id, out),
+            if has_failed && !is_dropping && !is_topic_gone {
+                self.repairs.defer_deletion(id, token);
+            } else {
+                self.begin_drop(now, token, id, out);
             }
         }
         self.commands.report_if_done(token, out);
@@ -88,9 +89,10 @@ impl Shard {
     /// Retries the deletions that conflicted with a truncation or with another deletion.
     pub(super) fn retry_drops(&mut self, now: Now, out: &mut Outbox) {
         for (deletion, id) in std::mem::take(&mut self.drops_to_retry) {
-            match still_exists(&self.partitions, deletion, id) {
-                true => self.drop_partition(now, deletion, id, out),
-                false => self.on_dropped(now, deletion, id, Ok(()), out),
+            if still_exists(&self.partitions, deletion, id) {
+                self.drop_partition(now, deletion, id, out);
+            } else {
+                self.on_dropped(now, deletion, id, Ok(()), out);
             }
         }
     }

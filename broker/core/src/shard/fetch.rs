@@ -166,11 +166,7 @@ impl Fetches {
             *is_stale = true;
         }
         // Advancing checks all parts, so do it only after the last read completes.
-        if task.is_reading() {
-            None
-        } else {
-            self.advance(source, key)
-        }
+        if task.is_reading() { None } else { self.advance(source, key) }
     }
 
     /// Reads all parts, then responds or waits.

@@ -255,16 +255,8 @@ impl Shard {
     /// Applies the controller's throttle rate for moves. With 0 the node's configured rate applies.
     pub(super) fn throttle(&mut self, granted: u64) {
         self.metadata.set_throttle(granted);
-        let rate = if granted > 0 {
-            granted
-        } else {
-            self.limits.catch_up_rate
-        };
-        let shards = if rate > 0 {
-            throttled_shards(&self.metadata, self.id)
-        } else {
-            1
-        };
+        let rate = if granted > 0 { granted } else { self.limits.catch_up_rate };
+        let shards = if rate > 0 { throttled_shards(&self.metadata, self.id) } else { 1 };
         self.follower_sessions.set_rate(share_of(rate, shards));
     }
 

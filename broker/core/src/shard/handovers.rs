@@ -223,10 +223,7 @@ impl Handovers {
 }
 
 fn lifetime_ns() -> u64 {
-    match Canary::HoldNeverEnds.is_on() {
-        true => u64::MAX / 2,
-        false => LIFETIME_NS,
-    }
+    if Canary::HoldNeverEnds.is_on() { u64::MAX / 2 } else { LIFETIME_NS }
 }
 
 /// Whether this node leads the next epoch, and knows all that is committed.

@@ -149,13 +149,14 @@ impl Shard {
             ..Latencies::default()
         });
         let brokers = self.metadata.brokers();
-        let live = Vec::from_iter(brokers.values().filter(|_| is_on));
+        let live: Vec<_> = brokers.values().filter(|_| is_on).collect();
         let peers = probe.pings.begin_round(now.instant(), me, &live);
         if let Some(event) = probe.pings.report_silence(now.instant()) {
             out.send_event(event);
         }
         let link = |node: NodeId| LinkId::for_ping(self.id, node, brokers[&node].shards);
-        self.fetcher.ping(&Vec::from_iter(peers.into_iter().map(link)));
+        self.fetcher
+            .ping(&peers.into_iter().map(link).collect::<Vec<_>>());
     }
 
     pub(super) fn check_isr(&mut self, now: Now, id: PartitionId, out: &mut Outbox) {

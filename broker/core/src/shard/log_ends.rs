@@ -38,7 +38,7 @@ fn positions(
         (end > start).then_some((Some(epoch), end))
     };
     let ends = std::iter::successors(Some((last_epoch, view.log_end)), previous);
-    let mut positions = Vec::from_iter(ends.take(depth + 1).chain([(None, start)]));
+    let mut positions: Vec<_> = ends.take(depth + 1).chain([(None, start)]).collect();
     positions.reverse();
     Some(positions)
 }
@@ -59,7 +59,11 @@ impl Shard {
                 self.adopt_start(now, request.partition, start, out);
             }
         }
-        self.report_log_ends(now, &Vec::from_iter(requests.iter().map(|it| it.partition)), out);
+        self.report_log_ends(
+            now,
+            &requests.iter().map(|it| it.partition).collect::<Vec<_>>(),
+            out,
+        );
     }
 
     /// Raises the log start of a replica that is about to be elected. Another replica has that start, so all below it is committed.

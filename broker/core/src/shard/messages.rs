@@ -12,9 +12,10 @@ use crate::{Now, ShardId};
 impl Shard {
     /// Sends a message to any shard. One to this shard is handled at once.
     pub(super) fn send_message(&mut self, now: Now, to: ShardId, message: Message, out: &mut Outbox) {
-        match to == self.id {
-            true => self.on_message(now, Peer::Shard(to), message, out),
-            false => out.send(to, message),
+        if to == self.id {
+            self.on_message(now, Peer::Shard(to), message, out);
+        } else {
+            out.send(to, message);
         }
     }
 

@@ -418,8 +418,9 @@ fn led_high_watermark(partitions: &Partitions, at: PartitionId) -> Option<Offset
 }
 
 fn committed_end(store: &Store, partitions: &Partitions, at: PartitionId) -> Option<Offset> {
-    match Canary::LookupPassesUncommittedMarker.is_on() {
-        true => store.readable_offset(at, led_high_watermark(partitions, at)?),
-        false => store.stable_offset(at, led_high_watermark(partitions, at)?),
+    if Canary::LookupPassesUncommittedMarker.is_on() {
+        store.readable_offset(at, led_high_watermark(partitions, at)?)
+    } else {
+        store.stable_offset(at, led_high_watermark(partitions, at)?)
     }
 }

@@ -163,9 +163,10 @@ impl Partition {
     /// The log start that clients see. A replica that was tiered by 0.4.0 may not know it yet.
     #[inline]
     pub(super) fn visible_start(&self, tier: &Tier, store: &Store, local_start: Offset) -> Option<Offset> {
-        match self.is_tiered {
-            true => tier.start(store, self.id, local_start).ok(),
-            false => Some(local_start),
+        if self.is_tiered {
+            tier.start(store, self.id, local_start).ok()
+        } else {
+            Some(local_start)
         }
     }
 

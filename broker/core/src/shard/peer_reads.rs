@@ -125,11 +125,7 @@ impl PeerReads {
     }
 
     pub(super) fn has_timed_out(&self, now: Now, purpose: Purpose, id: PartitionId) -> bool {
-        let timeout_ms = if purpose == Purpose::ForkCheck {
-            FORK_CHECK_TIMEOUT_MS
-        } else {
-            TIMEOUT_MS
-        };
+        let timeout_ms = if purpose == Purpose::ForkCheck { FORK_CHECK_TIMEOUT_MS } else { TIMEOUT_MS };
         self.current
             .get(&(purpose, id))
             .is_none_or(|it| it.began.instant().after_ms(timeout_ms) <= now.instant())

@@ -430,9 +430,9 @@ mod tests {
                 &mut Outbox::default(),
             );
         }
-        let tokens = |link: &Link| Vec::from_iter(link.calls.iter().map(|call| call.token));
+        let tokens = |link: &Link| link.calls.iter().map(|call| call.token).collect::<Vec<_>>();
         assert_eq!(
-            Vec::from_iter(peers.links.values().map(tokens)),
+            peers.links.values().map(tokens).collect::<Vec<_>>(),
             [vec![0, 1, 3], vec![2]]
         );
     }

@@ -47,9 +47,10 @@ impl Jitter {
     }
 
     fn get(&self) -> Option<u64> {
-        let longest = match Canary::SilenceIgnoresJitter.is_on() {
-            true => 0,
-            false => self.longest[0].max(self.longest[1]),
+        let longest = if Canary::SilenceIgnoresJitter.is_on() {
+            0
+        } else {
+            self.longest[0].max(self.longest[1])
         };
         (self.pings >= JITTER_SAMPLES).then_some(longest)
     }
@@ -113,7 +114,10 @@ impl Pings {
                 (1..=NEIGHBORS).contains(&at.abs_diff(own).min(live.len() - at.abs_diff(own)))
             })
         };
-        let near = Vec::from_iter((0..live.len()).filter(|at| is_near(*at)).map(|at| live[at]));
+        let near: Vec<_> = (0..live.len())
+            .filter(|at| is_near(*at))
+            .map(|at| live[at])
+            .collect();
         for (node, peer) in &mut self.peers {
             if !near
                 .iter()
@@ -240,12 +244,14 @@ mod tests {
 
     /// Broker 1 begins a round among this many.
     fn begin(pings: &mut Pings, now: u64, brokers: u32) -> Vec<u32> {
-        let live = Vec::from_iter((1..=brokers).map(|node| {
-            broker_info(&NodeInfo {
-                node: NodeId(node),
-                ..NodeInfo::default()
+        let live: Vec<_> = (1..=brokers)
+            .map(|node| {
+                broker_info(&NodeInfo {
+                    node: NodeId(node),
+                    ..NodeInfo::default()
+                })
             })
-        }));
+            .collect();
         pings
             .begin_round(MonoTime(now), NodeId(1), &Vec::from_iter(&live))
             .into_iter()

@@ -80,10 +80,7 @@ impl Reporter<'_> {
             (None, None) if space.is_unreadable(self.id) => UNREADABLE.to_owned(),
             (None, None) => shortage.unwrap_or_default(),
         };
-        match problem.is_empty() {
-            true => problem,
-            false => space.on_drive(self.id, problem),
-        }
+        if problem.is_empty() { problem } else { space.on_drive(self.id, problem) }
     }
 
     fn drive_figures(&self) -> impl Iterator<Item = (String, u64)> {

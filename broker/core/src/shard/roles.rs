@@ -123,13 +123,14 @@ impl Shard {
         let left = Vec::from_iter(changed).into_iter();
         let delta = TopicDelta { before, after, left };
         self.metadata.put_topic(
-            match self
+            if self
                 .metadata
                 .tuning()
                 .is_crossed(Threshold::UpdatePartitions, delta.left.len())
             {
-                true => delta.interim(),
-                false => Arc::clone(&delta.after),
+                delta.interim()
+            } else {
+                Arc::clone(&delta.after)
             },
         );
 
@@ -269,9 +270,10 @@ impl Shard {
         }
         let (state, span) = (self.partitions.get(&id)?, self.store.remote_span(id)?);
         let is_copy = self.tier.is_copied(span) && !state.has_served();
-        let reason = match is_copy || self.store.view(id)?.log_end < span.end {
-            true => Some(Reason::Backup),
-            false => (!is_new && !state.has_served()).then_some(Reason::Restart),
+        let reason = if is_copy || self.store.view(id)?.log_end < span.end {
+            Some(Reason::Backup)
+        } else {
+            (!is_new && !state.has_served()).then_some(Reason::Restart)
         };
         reason.filter(|_| !Canary::RestoredLeaderSkipsBucket.is_on())
     }
@@ -430,7 +432,7 @@ impl Shard {
                 .config
                 .tier()
                 .is_enabled
-                .then(|| topic.state.tier.generation),
+                .then_some(topic.state.tier.generation),
         );
         self.tier.watch(now, topic, self.store.remote_span(id));
         self.apply_retention(id, topic);

@@ -1,6 +1,6 @@
 //! Starts the work on this shard's partitions, expires it and returns its result.
 
-use ringfence_protocol::native::{Acks, Isolation};
+use ringfence_protocol::native::Acks;
 
 use super::Shard;
 use super::delete_records::DeleteRecordsTask;
@@ -239,9 +239,10 @@ impl Shard {
             && let (Some(leader), Some(log)) = (state.leader(), state.log())
         {
             self.watches.touch(state.id());
-            match leader.has_followers() {
-                true => self.store.journal_high_watermark_at(log, leader.high_watermark()),
-                false => self.store.set_high_watermark_at(log, leader.high_watermark()),
+            if leader.has_followers() {
+                self.store.journal_high_watermark_at(log, leader.high_watermark());
+            } else {
+                self.store.set_high_watermark_at(log, leader.high_watermark());
             }
             self.wake(slot);
         }

@@ -171,9 +171,10 @@ impl Shard {
                     .expect("it waits for its epoch")
                     .pending += 1;
                 let token = self.store_calls.insert(StoreCall::TierRestart(token));
-                match self.store.view(id).is_some_and(|view| view.log_end < offset) {
-                    true => self.store.start_at(now, token, id, offset, &mut out.disk),
-                    false => self.store.clear(now, token, id, &mut out.disk),
+                if self.store.view(id).is_some_and(|view| view.log_end < offset) {
+                    self.store.start_at(now, token, id, offset, &mut out.disk);
+                } else {
+                    self.store.clear(now, token, id, &mut out.disk);
                 }
             }
         }

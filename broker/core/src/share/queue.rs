@@ -306,11 +306,8 @@ impl Queue {
             .min(horizon(&self.window, &self.settings))
             .min(first + u64::from(allowance.records));
         let expected = cx.logs.bytes(self.identity.partition, first..end);
-        let isolation = if self.settings.reads_committed {
-            Isolation::Committed
-        } else {
-            Isolation::Uncommitted
-        };
+        let isolation =
+            if self.settings.reads_committed { Isolation::Committed } else { Isolation::Uncommitted };
         let part = FetchPartition {
             partition: self.identity.partition,
             epoch: Some(self.identity.epoch),

@@ -72,13 +72,21 @@ impl Queues {
 
     pub(super) fn touch(&mut self, at: Option<PartitionId>) {
         let partitions = at.map_or_else(|| self.ids.range(..), |at| self.ids.range(at..=at));
-        for id in Vec::from_iter(partitions.flat_map(|(_, groups)| groups.values().copied())) {
+        for id in partitions
+            .flat_map(|(_, groups)| groups.values().copied())
+            .collect::<Vec<_>>()
+        {
             self.schedule(id, MonoTime::ZERO);
         }
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) {
-        for (_, id) in Vec::from_iter(self.timers.range(..=(cx.now.instant(), u64::MAX)).copied()) {
+        for (_, id) in self
+            .timers
+            .range(..=(cx.now.instant(), u64::MAX))
+            .copied()
+            .collect::<Vec<_>>()
+        {
             if self.update(cx, id, |queue, cx, log| queue.poll(cx, id, log)) == Some(false) {
                 self.close(cx, id, WireError::NotLeaderOrFollower);
             }
@@ -147,11 +155,12 @@ impl Queues {
         {
             visit.found.allowance.records = 0;
         }
-        for id in Vec::from_iter(
-            self.ids
-                .values()
-                .filter_map(|groups| groups.get(&key.group).copied()),
-        ) {
+        for id in self
+            .ids
+            .values()
+            .filter_map(|groups| groups.get(&key.group).copied())
+            .collect::<Vec<_>>()
+        {
             self.update(cx, id, |queue, _, _| queue.release(&key.member));
         }
     }

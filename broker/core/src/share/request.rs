@@ -184,11 +184,7 @@ impl Request {
 
     pub(super) fn end(&mut self, is_session_closed: bool) {
         if self.phase != Phase::Closed {
-            self.phase = if is_session_closed {
-                Phase::Closed
-            } else {
-                Phase::Ended
-            };
+            self.phase = if is_session_closed { Phase::Closed } else { Phase::Ended };
         }
     }
 

@@ -46,7 +46,11 @@ impl Session {
         options: &FetchOptions,
         request: &mut Request,
     ) -> Vec<PartitionId> {
-        let added = Vec::from_iter(options.added.iter().filter(|at| self.partitions.insert(**at)));
+        let added: Vec<_> = options
+            .added
+            .iter()
+            .filter(|at| self.partitions.insert(**at))
+            .collect();
         options
             .forgotten
             .iter()
@@ -58,7 +62,7 @@ impl Session {
                 request.mention(at);
             }
         }
-        let mut order = Vec::from_iter(self.partitions.iter().copied());
+        let mut order: Vec<_> = self.partitions.iter().copied().collect();
         order.rotate_left(self.fetches % self.partitions.len().max(1));
         self.fetches += 1;
         order

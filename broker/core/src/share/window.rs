@@ -267,11 +267,7 @@ impl Window {
     /// Forgets the offsets that an unclean election has given to other records. In this leader's log, `epoch` is the
     /// highest up to the window's own, and ends at `epoch_end`.
     pub(super) fn truncate(&mut self, epoch: i32, epoch_end: u64) {
-        let end = if epoch == self.epoch.0 {
-            epoch_end
-        } else {
-            epoch_end.min(self.epoch.1)
-        };
+        let end = if epoch == self.epoch.0 { epoch_end } else { epoch_end.min(self.epoch.1) };
         if end < self.end() {
             let kept = self.split(end);
             self.spans.truncate(kept);

@@ -17,12 +17,13 @@ pub struct Broken {
 pub type Checked = Result<(), Broken>;
 
 pub(crate) fn ensure(holds: bool, rule: &'static str) -> Checked {
-    match holds {
-        true => Ok(()),
-        false => Err(Broken {
+    if holds {
+        Ok(())
+    } else {
+        Err(Broken {
             rule,
             place: String::new(),
-        }),
+        })
     }
 }
 

@@ -196,11 +196,9 @@ impl<T: Clone> Cache<T> {
 
     pub(super) fn on_downloaded(&mut self, now: Now, at: Location, content: Option<T>) {
         let item = self.items.get_mut(&at).expect("a download is protected");
-        item.protected_until = now.instant().after_ms(if content.is_some() {
-            PROTECTION_MS
-        } else {
-            FAILURE_MS
-        });
+        item.protected_until =
+            now.instant()
+                .after_ms(if content.is_some() { PROTECTION_MS } else { FAILURE_MS });
         item.content = content.ok_or(Miss::Failed);
         self.downloads -= 1;
     }
@@ -219,8 +217,9 @@ mod tests {
         }
         .partition(0);
         let (mut cache, now, mut downloads) = (Cache::new(8 << 10), Now::default(), 0);
-        let mut readers =
-            Vec::from_iter((0..100).map(|at| Location::new(prefix, &Entry::default(), at..at + 1_000, 0)));
+        let mut readers: Vec<_> = (0..100)
+            .map(|at| Location::new(prefix, &Entry::default(), at..at + 1_000, 0))
+            .collect();
         while !readers.is_empty() {
             readers.retain(|at| cache.get(now, *at).map(|()| cache.release(*at)).is_err());
             assert!(cache.bytes() <= 8 << 10);

@@ -123,7 +123,7 @@ impl Claim {
     /// Of the holders, or of the last ones that had renewed the claim.
     pub fn places(&self) -> Vec<Place> {
         let of_holder = |it: &Holder| Some(Place::of(it.directory, it.site.as_ref()?));
-        match Vec::from_iter(self.brokers.values().filter_map(of_holder)) {
+        match self.brokers.values().filter_map(of_holder).collect::<Vec<_>>() {
             places if places.is_empty() => self.former.clone(),
             places => places,
         }
@@ -309,9 +309,10 @@ impl Claimant {
         };
         let (holder, term) = (claim.brokers.get(&self.node), self.progress().term);
         if claim.is_held_by(self.node, self.incarnation()) {
-            return match holder.is_some_and(|it| it.site.as_ref() == Some(&self.site)) && term <= claim.term {
-                true => Permission::Holds,
-                false => self.renew(claim.clone(), true),
+            return if holder.is_some_and(|it| it.site.as_ref() == Some(&self.site)) && term <= claim.term {
+                Permission::Holds
+            } else {
+                self.renew(claim.clone(), true)
             };
         }
         let continues = holder.is_some_and(|it| self.continues(it, has_majority));
@@ -320,9 +321,10 @@ impl Claimant {
         }
         let was_displaced = holder
             .is_some_and(|it| it.displaced.and_then(|it| self.position(it)) > self.position(it.incarnation));
-        match was_displaced || held.is_some_and(|(id, own)| id == claim.id && own < *number) {
-            true => Permission::Displaced(self.note_displacement(claim)),
-            false => self.renew(claim.clone(), continues),
+        if was_displaced || held.is_some_and(|(id, own)| id == claim.id && own < *number) {
+            Permission::Displaced(self.note_displacement(claim))
+        } else {
+            self.renew(claim.clone(), continues)
         }
     }
 
@@ -395,7 +397,7 @@ mod tests {
 
     fn etcd(endpoints: &[&str]) -> Option<Etcd> {
         Some(Etcd {
-            endpoints: Vec::from_iter(endpoints.iter().map(|it| (*it).to_owned())),
+            endpoints: endpoints.iter().map(|it| (*it).to_owned()).collect(),
             prefix: "rf/".to_owned(),
         })
     }

@@ -64,11 +64,7 @@ impl Gate {
 
     pub(super) fn on_failure(&mut self, now: Now, error: &TierError) {
         if error.is_outage() {
-            let earlier = if now.instant() < self.lapses_at {
-                self.failures
-            } else {
-                0
-            };
+            let earlier = if now.instant() < self.lapses_at { self.failures } else { 0 };
             (self.failures, self.cause) = (earlier.saturating_add(1), Some(error.clone()));
             self.lapses_at = now.instant().after_ms(3 * self.max_spacing_ms);
         }

@@ -118,11 +118,7 @@ impl Identity {
     pub(super) fn wake_at(&self, env: &Env<'_>) -> MonoTime {
         let is_needed =
             self.is_first_shard && (env.metadata.settings().tier.url.is_some() || !self.topics.is_empty());
-        if is_needed && !self.is_busy() {
-            self.due
-        } else {
-            MonoTime::MAX
-        }
+        if is_needed && !self.is_busy() { self.due } else { MonoTime::MAX }
     }
 
     /// Returns whether the topic concerns the bucket.
@@ -160,10 +156,7 @@ impl Identity {
 
     /// `Ok(false)` until the bucket has answered.
     fn check(&self, id: BucketId) -> Result<bool, TierError> {
-        match self.absent.contains(&id) {
-            true => Err(TierError::WrongBucket(id)),
-            false => Ok(self.has(id)),
-        }
+        if self.absent.contains(&id) { Err(TierError::WrongBucket(id)) } else { Ok(self.has(id)) }
     }
 
     /// Whether this broker has seen the topic's bucket. A topic that has recorded none relies on its descriptor.
@@ -252,11 +245,10 @@ impl Identity {
             return None;
         }
         let is_settled = self.topics.values().all(Option::is_some);
-        self.due = env.now.instant().after_ms(if is_settled {
-            tuning.purge_ms
-        } else {
-            tuning.settle_ms
-        });
+        self.due = env
+            .now
+            .instant()
+            .after_ms(if is_settled { tuning.purge_ms } else { tuning.settle_ms });
         self.sought = self.topics.values().flatten().copied().collect();
         let (step, op) = self.list(env);
         self.step = step;

@@ -141,11 +141,7 @@ impl Trailer {
             next: last.next,
             bytes: last.position.saturating_add(last.bytes),
             max_timestamp,
-            time: if (0..=uploaded_ms).contains(&max_timestamp) {
-                max_timestamp
-            } else {
-                uploaded_ms
-            },
+            time: if (0..=uploaded_ms).contains(&max_timestamp) { max_timestamp } else { uploaded_ms },
             ..Entry::default()
         }
     }
@@ -236,13 +232,15 @@ impl Manifest {
     /// Fails if it lacks one of these offsets that it does not show as deleted.
     pub(super) fn check_holds(&self, prefix: Prefix, offsets: Range<Offset>) -> Result<(), TierError> {
         let (start, end) = (offsets.start.0, offsets.end.0);
-        let missing = match self.is_rebuilt && start < self.start {
-            true => start..self.start.min(end),
-            false => start.max(self.end())..end,
+        let missing = if self.is_rebuilt && start < self.start {
+            start..self.start.min(end)
+        } else {
+            start.max(self.end())..end
         };
-        match missing.is_empty() {
-            true => Ok(()),
-            false => Err(TierError::Lacks(prefix.manifests(), missing)),
+        if missing.is_empty() {
+            Ok(())
+        } else {
+            Err(TierError::Lacks(prefix.manifests(), missing))
         }
     }
 
@@ -250,11 +248,12 @@ impl Manifest {
     pub(super) fn with_start(&self, mut span: RemoteSpan) -> RemoteSpan {
         let start = Offset(self.start);
         // Earlier objects may yet arrive from a copy, and must not count as deleted.
-        match span.start.max(span.end) == Offset(0)
+        if span.start.max(span.end) == Offset(0)
             || (span.is_start_inherited && (start.0..=self.end()).contains(&span.start.0))
         {
-            true => (span.start, span.is_start_inherited) = (start, self.start > 0),
-            false => span.delete_below(start),
+            (span.start, span.is_start_inherited) = (start, self.start > 0);
+        } else {
+            span.delete_below(start);
         }
         span.is_start_inherited |=
             Canary::EveryStartIsInherited.is_on() && span.start == start && self.start > 0;

@@ -17,11 +17,7 @@ impl MemoryBucket {
     }
 
     pub fn keys(&self, directory: &str) -> impl Iterator<Item = &String> + use<'_> {
-        let prefix = if directory.is_empty() {
-            String::new()
-        } else {
-            format!("{directory}/")
-        };
+        let prefix = if directory.is_empty() { String::new() } else { format!("{directory}/") };
         self.0
             .range(prefix.clone()..)
             .map(|(key, _)| key)
@@ -34,7 +30,7 @@ impl MemoryBucket {
             Op::Create(key, pieces) => {
                 self.0.insert(
                     key.clone(),
-                    Vec::from_iter(pieces.iter().map(|it| &it[..])).concat(),
+                    pieces.iter().map(|it| &it[..]).collect::<Vec<_>>().concat(),
                 );
                 Reply::Done
             }

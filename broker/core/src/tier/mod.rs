@@ -352,7 +352,13 @@ impl Tier {
         self.rollback.forget(topic, &mut self.outputs);
         self.jobs.abandon(Job::Compare(topic));
         let [first, last] = [0, u32::MAX].map(|index| PartitionId { topic, index });
-        for id in Vec::from_iter(self.logs.range(first..=last).map(|(id, _)| *id).chain([first])) {
+        for id in self
+            .logs
+            .range(first..=last)
+            .map(|(id, _)| *id)
+            .chain([first])
+            .collect::<Vec<_>>()
+        {
             self.resign(id);
         }
     }

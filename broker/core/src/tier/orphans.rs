@@ -178,11 +178,7 @@ impl Orphans {
         if !self.backoff.is_over(cx.env.now) {
             return None;
         }
-        let least = if is_uploading && expired.is_none() {
-            BATCH
-        } else {
-            1
-        };
+        let least = if is_uploading && expired.is_none() { BATCH } else { 1 };
         if self.garbage.len() >= least || self.versions.len() >= BATCH {
             cx.gates.deletions.admit(cx.env.now).ok()?;
             let objects = self

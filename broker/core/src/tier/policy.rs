@@ -56,17 +56,19 @@ impl Policy {
         );
         let may_delete =
             env.store.has_current_settings(env.now) && cx.rollback.deletion_hold(topic).is_none();
-        let stable = match Canary::UploadPassesStableOffset.is_on() {
-            true => Some(view.high_watermark),
-            false => env.store.stable_offset(id, view.high_watermark),
+        let stable = if Canary::UploadPassesStableOffset.is_on() {
+            Some(view.high_watermark)
+        } else {
+            env.store.stable_offset(id, view.high_watermark)
         };
         let estimate = env
             .store
             .bytes_between(id, Offset(manifest.end()), view.high_watermark);
         // These count as in the store's own retention.
-        let only_local = match Canary::BucketTrustsEstimatedSize.is_on() {
-            true => estimate,
-            false => env.store.segment_bytes_from(id, Offset(manifest.end())),
+        let only_local = if Canary::BucketTrustsEstimatedSize.is_on() {
+            estimate
+        } else {
+            env.store.segment_bytes_from(id, Offset(manifest.end()))
         };
         Some(Policy {
             view,
@@ -83,16 +85,8 @@ impl Policy {
             ages_from_upload: !settings.has_chosen_retention,
             may_delete,
             grace_ms: grace::of_topic(env.metadata, topic),
-            total: if may_delete {
-                settings.enforced_retention()
-            } else {
-                Retention::default()
-            },
-            local: if may_delete && uploads {
-                local
-            } else {
-                Retention::default()
-            },
+            total: if may_delete { settings.enforced_retention() } else { Retention::default() },
+            local: if may_delete && uploads { local } else { Retention::default() },
             end_position: manifest.end_position() + estimate,
             least_end_position: manifest.end_position() + only_local,
             now_ms: env.time.earliest(),
@@ -119,11 +113,7 @@ impl Policy {
     }
 
     pub(super) fn has_expired(&self, entry: &Entry) -> bool {
-        let surplus = if Canary::BucketKeepsTooLittle.is_on() {
-            entry.bytes
-        } else {
-            0
-        };
+        let surplus = if Canary::BucketKeepsTooLittle.is_on() { entry.bytes } else { 0 };
         exceeds(entry, self.total, self.least_end_position + surplus, self.now_ms)
     }
 
@@ -150,9 +140,10 @@ impl Policy {
 pub fn exceeds(entry: &Entry, retention: Retention, end_position: u64, now_ms: i64) -> bool {
     // As on a disk, records from the future age from their arrival. A long way between the two may be the uploader's wrong clock instead.
     let is_plausible = entry.max_timestamp.saturating_sub(entry.time) <= MAX_SKEW_MS;
-    let time = match entry.max_timestamp > now_ms.saturating_add(if is_plausible { 0 } else { MAX_SKEW_MS }) {
-        true => entry.time,
-        false => entry.time.max(entry.max_timestamp),
+    let time = if entry.max_timestamp > now_ms.saturating_add(if is_plausible { 0 } else { MAX_SKEW_MS }) {
+        entry.time
+    } else {
+        entry.time.max(entry.max_timestamp)
     };
     let age = u64::try_from(now_ms.saturating_sub(time)).unwrap_or(0);
     retention.ms.is_some_and(|most| age > most)

@@ -379,9 +379,10 @@ impl Purge {
 
     fn next_generation(&mut self) -> Option<Op> {
         let Some(generation) = self.generations.pop() else {
-            self.stray_passes = match take(&mut self.finds_stray) {
-                true => (self.stray_passes + 1).min(MAX_STRAY_PASSES),
-                false => 0,
+            self.stray_passes = if take(&mut self.finds_stray) {
+                (self.stray_passes + 1).min(MAX_STRAY_PASSES)
+            } else {
+                0
             };
             if self.due.is_none() {
                 self.backoff = Backoff::default();

@@ -213,7 +213,7 @@ impl Inventory {
         let kept = self.intact_entries(goal, floor)?;
         let from = kept.last().map(|it| it.next);
         let mut chain = self.chain(goal, from.unwrap_or(0))?;
-        let origins = Vec::from_iter(chain.iter().filter_map(|it| self.records(it)?.origin));
+        let origins: Vec<_> = chain.iter().filter_map(|it| self.records(it)?.origin).collect();
         let stated = origins.iter().map(|it| it.start).max();
         let deliberate = origins.iter().filter(|it| !it.is_start_inherited);
         let floor = goal.lower(deliberate.map(|it| it.start).fold(floor, u64::max));
@@ -289,12 +289,12 @@ impl Inventory {
     /// Whether the listing has exactly the shape of a whole page: so many objects, and each page beside its first one.
     fn is_listed_whole(&self, page: &Entry) -> bool {
         let width = |level: u8| TierTuning::default().page_entries.saturating_pow(level.into());
-        let names = Vec::from_iter(
-            self.names
-                .range((page.first, 0)..)
-                .take_while(|it| it.0 < page.next)
-                .filter(|it| it.1 <= page.number),
-        );
+        let names: Vec<_> = self
+            .names
+            .range((page.first, 0)..)
+            .take_while(|it| it.0 < page.next)
+            .filter(|it| it.1 <= page.number)
+            .collect();
         let groups = || names.chunk_by(|a, b| a.0 == b.0);
         groups().count() == width(page.level)
             && groups().enumerate().all(|(at, group)| {
@@ -382,21 +382,20 @@ impl Inventory {
     /// The history's objects from an offset on, including those that are described but missing.
     fn chain(&self, goal: &Goal, from: u64) -> Lookup<Vec<Entry>> {
         let described = self.described();
-        let unknown = Vec::from_iter(
-            self.names
-                .range((from, 0)..)
-                .copied()
-                .filter(|it| self.admits(goal, *it) && !described.contains_key(it)),
-        );
+        let unknown: Vec<_> = self
+            .names
+            .range((from, 0)..)
+            .copied()
+            .filter(|it| self.admits(goal, *it) && !described.contains_key(it))
+            .collect();
         // A page has the offset of an earlier object, and saves the download of its objects.
         let may_be_page = |name: &Name| self.names.range((name.0, 0)..*name).next().is_some();
         self.require(unknown.iter().copied().filter(may_be_page).collect())?;
         self.require(unknown)?;
-        let mut chain = Vec::from_iter(
-            described
-                .into_values()
-                .filter(|it| from <= it.first && self.admits(goal, it.name())),
-        );
+        let mut chain: Vec<_> = described
+            .into_values()
+            .filter(|it| from <= it.first && self.admits(goal, it.name()))
+            .collect();
         chain.sort_by_key(|it| Reverse(it.number));
         chain.dedup_by(|older, newer| older.next > newer.first);
         chain.reverse();
@@ -417,12 +416,13 @@ impl Inventory {
             chain.truncate(gap_from(chain, local_start));
         } else if first.is_some() || !is_whole {
             chain.drain(..first.filter(|_| is_whole).unwrap_or(0));
-            chain.truncate(match goal.stops_at_gap {
-                true => gap_from(chain, 0),
-                false => chain
+            chain.truncate(if goal.stops_at_gap {
+                gap_from(chain, 0)
+            } else {
+                chain
                     .iter()
                     .rposition(|it| self.has(it))
-                    .map_or(0, |last| last + 1),
+                    .map_or(0, |last| last + 1)
             });
         }
     }
@@ -431,16 +431,15 @@ impl Inventory {
     fn epochs(&self, chain: &[Entry]) -> Lookup<Vec<(u32, u64)>> {
         let base = &self.versions.manifest;
         let known = base.start..base.end();
-        let new = Vec::from_iter(
-            chain
-                .iter()
-                .filter(|it| self.has(it) && !known.contains(&(it.next - 1))),
-        );
-        let read = Vec::from_iter(
-            new.iter()
-                .enumerate()
-                .filter_map(|(at, it)| Some((at, &self.records(it)?.epochs))),
-        );
+        let new: Vec<_> = chain
+            .iter()
+            .filter(|it| self.has(it) && !known.contains(&(it.next - 1)))
+            .collect();
+        let read: Vec<_> = new
+            .iter()
+            .enumerate()
+            .filter_map(|(at, it)| Some((at, &self.records(it)?.epochs)))
+            .collect();
         let changes = read
             .windows(2)
             .filter(|pair| pair[0].1.last().map(|it| it.0) != pair[1].1.first().map(|it| it.0));
@@ -497,7 +496,10 @@ impl Inventory {
         } = &self.versions;
         let names = |of: &Manifest| {
             let rest = self.flatten(of.entries.get(kept..).unwrap_or_default(), &|_| false);
-            Vec::from_iter(rest.iter().filter(|it| of.start < it.next).map(Entry::name))
+            rest.iter()
+                .filter(|it| of.start < it.next)
+                .map(Entry::name)
+                .collect::<Vec<_>>()
         };
         // Only a rebuilt manifest makes a leader upload records again.
         let is_behind = !manifest.is_rebuilt && goal.leader.confirmed > Some(manifest.end());

@@ -133,11 +133,7 @@ impl RemoteLog {
     }
 
     fn miss(&self) -> Miss {
-        if self.backoff.has_failed() {
-            Miss::Failed
-        } else {
-            Miss::Pending
-        }
+        if self.backoff.has_failed() { Miss::Failed } else { Miss::Pending }
     }
 
     pub(super) fn manifest(&self) -> Result<&Manifest, Miss> {
@@ -232,11 +228,7 @@ impl RemoteLog {
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Option<Io> {
-        let phase = if self.wait.reason().is_some() {
-            Phase::Waiting
-        } else {
-            Phase::Serving
-        };
+        let phase = if self.wait.reason().is_some() { Phase::Waiting } else { Phase::Serving };
         if !matches!(self.step, Step::Idle)
             || !self.backoff.is_over(cx.env.now)
             || cx.env.replicas.phase(self.id()) != phase
@@ -527,11 +519,7 @@ impl RemoteLog {
             cx.outputs
                 .extend(is_short.then_some(Output::Behind(id, Some(Offset(end)))));
             self.wait.end(cx.outputs);
-            return Err(if is_same {
-                TierError::Fenced(later)
-            } else {
-                TierError::Diverged(end)
-            });
+            return Err(if is_same { TierError::Fenced(later) } else { TierError::Diverged(end) });
         }
         if is_short || !is_same {
             tracing::warn!(partition = %id, offset = end, "the log lacks records that the bucket has; restarting it at the bucket's end");

@@ -19,7 +19,7 @@ impl Restorable {
     /// By name. Brokers before 0.7.0 report none.
     pub fn all(cluster: &ClusterInfo) -> Vec<Restorable> {
         let figures = cluster.shards.iter().flat_map(|shard| &shard.figures);
-        let mut all = Vec::from_iter(figures.filter_map(Restorable::of_figure));
+        let mut all: Vec<_> = figures.filter_map(Restorable::of_figure).collect();
         // It was just restored, or only its tiering has ended.
         all.retain(|it| cluster.topics.iter().all(|topic| topic.id != it.prefix.topic));
         all.sort_by_cached_key(|it| (it.name.clone(), it.address()));

@@ -153,9 +153,10 @@ impl Rollback {
 
     /// Why a topic may not delete now. Held changes and kept defaults need no entry, because the values that keep more stay in force.
     pub(super) fn deletion_hold(&self, topic: &Topic) -> Option<DeletionHold> {
-        match topic.is_suspended {
-            true => Some(DeletionHold::Unreconciled),
-            false => self.holds(topic.id).then_some(DeletionHold::BucketIsAhead),
+        if topic.is_suspended {
+            Some(DeletionHold::Unreconciled)
+        } else {
+            self.holds(topic.id).then_some(DeletionHold::BucketIsAhead)
         }
     }
 
@@ -188,7 +189,7 @@ impl Rollback {
 
     fn waiting(&self, topic: TopicId) -> Vec<PartitionId> {
         let [first, last] = [0, u32::MAX].map(|index| PartitionId { topic, index });
-        Vec::from_iter(self.waits.range(first..=last).map(|(id, _)| *id))
+        self.waits.range(first..=last).map(|(id, _)| *id).collect()
     }
 
     /// Has the leader of a topic that is not tiered wait for the comparison. Returns whether it does.
@@ -196,9 +197,10 @@ impl Rollback {
         let Some(open) = self.open.get(&term.0.topic) else {
             return false;
         };
-        let reason = match open.is_copy || open.is_ahead() {
-            true => Some(Reason::Backup),
-            false => (Some(now.instant()) < self.start_ends_at).then_some(Reason::Restart),
+        let reason = if open.is_copy || open.is_ahead() {
+            Some(Reason::Backup)
+        } else {
+            (Some(now.instant()) < self.start_ends_at).then_some(Reason::Restart)
         };
         if self.waits.get(&term.0).is_none_or(|it| it.term() != term) {
             self.resign(term.0, outputs);

@@ -126,11 +126,14 @@ impl ClosedTopics {
         let mut outputs = Vec::new();
         for (&topic, closed) in &mut self.0 {
             let [first, last] = [0, u32::MAX].map(|index| PartitionId { topic, index });
-            let tails = Vec::from_iter(logs.range_mut(first..=last).filter_map(|(id, log)| {
-                let end = env.replicas.final_end(*id, env.store)?;
-                log.flush(end);
-                Some((id.index, Tail::of(log, env.store, env.metadata, end)))
-            }));
+            let tails: Vec<_> = logs
+                .range_mut(first..=last)
+                .filter_map(|(id, log)| {
+                    let end = env.replicas.final_end(*id, env.store)?;
+                    log.flush(end);
+                    Some((id.index, Tail::of(log, env.store, env.metadata, end)))
+                })
+                .collect();
             if let Some(topic) = env
                 .metadata
                 .topic(topic)
@@ -140,11 +143,7 @@ impl ClosedTopics {
                 let is_queued = tails.iter().any(|(index, tail)| {
                     matches!(tail, Tail::Uploading(_)) && jobs.awaits_room(Job::Log(id(*index)))
                 });
-                let others = if is_queued {
-                    env.stats.remote_uploaded_bytes.get()
-                } else {
-                    0
-                };
+                let others = if is_queued { env.stats.remote_uploaded_bytes.get() } else { 0 };
                 let reports = closed.reports(env.now, &tails, others);
                 if !reports.is_empty() {
                     let aborts = closed.aborts(env.now, &tails);
@@ -169,12 +168,11 @@ impl Closed {
         let is_busy = tails
             .iter()
             .any(|(_, it)| elapsed_ms(moved_at, now) < it.patience_ms());
-        let settled = Vec::from_iter(
-            tails
-                .iter()
-                .filter(|(_, it)| *it == Tail::Settled)
-                .map(|(index, _)| *index),
-        );
+        let settled: Vec<_> = tails
+            .iter()
+            .filter(|(_, it)| *it == Tail::Settled)
+            .map(|(index, _)| *index)
+            .collect();
         let is_known = |(count, at)| count == settled.len() && elapsed_ms(at, now) < REPORT_MS;
         if !has_moved && self.reported.is_some_and(is_known) {
             return Vec::new();

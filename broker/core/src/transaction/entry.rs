@@ -299,11 +299,14 @@ impl Entry {
                     ..self.producer
                 }
         };
-        let decided = |is_commit, partitions: &BTreeSet<_>| match partitions.contains(partition) {
-            true => Fate::MarkerOwed { is_commit },
-            false => Fate::Orphaned {
-                is_commit: is_commit && !self.reuses_epoch(),
-            },
+        let decided = |is_commit, partitions: &BTreeSet<_>| {
+            if partitions.contains(partition) {
+                Fate::MarkerOwed { is_commit }
+            } else {
+                Fate::Orphaned {
+                    is_commit: is_commit && !self.reuses_epoch(),
+                }
+            }
         };
         match (&self.previous, self.state.outcome()) {
             (Some(it), _) if is_of(it.marker.batch_epoch) => decided(it.marker.is_commit, &it.partitions),
@@ -497,10 +500,7 @@ impl Entry {
 
     fn decide(&mut self, is_commit: bool, ending: Ending) {
         (self.ending, self.overlap) = (Some(ending), Overlap::Never);
-        self.enter(match is_commit {
-            true => State::PrepareCommit,
-            false => State::PrepareAbort,
-        });
+        self.enter(if is_commit { State::PrepareCommit } else { State::PrepareAbort });
     }
 
     /// Called when all markers of its oldest decision are committed.

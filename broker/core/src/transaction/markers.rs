@@ -99,9 +99,10 @@ impl Markers {
     }
 
     pub(super) fn next_wake(&self) -> Option<MonoTime> {
-        match self.ready.is_empty() && !self.has_news {
-            true => self.retries.front().map(|(at, _)| *at),
-            false => Some(MonoTime::ZERO),
+        if self.ready.is_empty() && !self.has_news {
+            self.retries.front().map(|(at, _)| *at)
+        } else {
+            Some(MonoTime::ZERO)
         }
     }
 

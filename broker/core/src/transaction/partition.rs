@@ -140,11 +140,7 @@ impl StatePartition {
         mut deadline: MonoTime,
     ) {
         if self.loader.is_some() || self.is_stalled {
-            let error = if self.is_stalled {
-                UNAVAILABLE
-            } else {
-                GroupError::LOAD_IN_PROGRESS
-            };
+            let error = if self.is_stalled { UNAVAILABLE } else { GroupError::LOAD_IN_PROGRESS };
             return cx.out.push(Output::Respond(ticket, Err(error)));
         }
         let id = &self.entries.subject(&request);
@@ -177,9 +173,10 @@ impl StatePartition {
     fn awaited(&mut self, id: &str, request: &TransactionRequest, result: &TransactionResult) -> Position {
         match (request, result, self.entries.get(id)) {
             (TransactionRequest::Admit(admission), Ok(_), Some(entry)) => {
-                match admission.awaits_registration || entry.reuses_epoch() {
-                    true => entry.stored_at,
-                    false => Position::default(),
+                if admission.awaits_registration || entry.reuses_epoch() {
+                    entry.stored_at
+                } else {
+                    Position::default()
                 }
             }
             (TransactionRequest::Inquire(_), Ok(TransactionResponse::Done), _) => Position::default(),

@@ -262,11 +262,11 @@ impl UpdateExtension {
         }
         page.unreached = self.unreached;
         page.lifetimes = self.lifetimes.unwrap_or_default();
-        page.handovers = Vec::from_iter(
-            self.handovers
-                .into_iter()
-                .flat_map(TopicHandovers::into_handovers),
-        );
+        page.handovers = self
+            .handovers
+            .into_iter()
+            .flat_map(TopicHandovers::into_handovers)
+            .collect::<Vec<_>>();
         if let Some(slow) = &mut page.slow {
             slow.keeps_rack = self.slow_broker_keeps_rack;
         }

@@ -275,12 +275,13 @@ impl FetchOutcome {
 
     #[inline]
     pub(crate) fn of_records(horizon: Horizon) -> FetchOutcome {
-        match horizon == Horizon::default() {
-            true => FetchOutcome::Plain,
-            false => FetchOutcome::Compacted {
+        if horizon == Horizon::default() {
+            FetchOutcome::Plain
+        } else {
+            FetchOutcome::Compacted {
                 removed: horizon.removed,
                 purged: horizon.purged,
-            },
+            }
         }
     }
 

@@ -1,5 +1,7 @@
 //! Pins each reserved value of protocol version 1. The literals are what released brokers send, and must not change.
 
+use std::assert_matches;
+
 use ringfence_protocol::drives::Drives;
 use ringfence_protocol::native::{
     BrokerInfo, ControllerEpoch, DiskId, InSync, PartitionsDropped, ReplicaEnd, SessionRequest,
@@ -64,7 +66,13 @@ fn request() -> SessionRequest {
     ];
     let report = br#"{"digest":123,"received":null,"merged":null,"applied":null,"offer":null}"#;
     let extension = br#"{"reach":{"is_reached":false,"connected":[]},"lossy_peers":[],"is_catching_up":false,"congested_peers":[],"ready_handovers":[]} "#;
-    let words = |text: &[u8]| Vec::from_iter(text.as_chunks().0.iter().map(|word| u32::from_le_bytes(*word)));
+    let words = |text: &[u8]| {
+        text.as_chunks()
+            .0
+            .iter()
+            .map(|word| u32::from_le_bytes(*word))
+            .collect::<Vec<_>>()
+    };
     let dropped = [
         (TOPIC, vec![1]),
         (b"rf-registry.v1..", words(report)),
@@ -192,10 +200,12 @@ fn a_copy_of_the_metadata_is_no_deleted_replica() {
 #[test]
 fn an_isr_request_keeps_its_reserved_values() {
     let members = |list: &[(u32, u64)]| {
-        Vec::from_iter(list.iter().map(|&(node, generation)| InSync {
-            node: NodeId(node),
-            generation,
-        }))
+        list.iter()
+            .map(|&(node, generation)| InSync {
+                node: NodeId(node),
+                generation,
+            })
+            .collect::<Vec<_>>()
     };
     let (isr, node) = (|| members(&[(1, 0), (2, 5)]), NodeId(2));
     let last = |excess: u64| (0x7fff_ffff, 0x4000_0000_0000_0000 + excess);
@@ -224,10 +234,13 @@ fn response() -> SessionResponse {
     let topic = |id: &[u8; 16], settings: &[(&str, &str)]| TopicState {
         id: TopicId(*id),
         name: String::new(),
-        settings: Vec::from_iter(settings.iter().map(|&(key, value)| Setting {
-            key: key.into(),
-            value: value.into(),
-        })),
+        settings: settings
+            .iter()
+            .map(|&(key, value)| Setting {
+                key: key.into(),
+                value: value.into(),
+            })
+            .collect(),
         count: 0,
         partitions: Vec::new(),
     };
@@ -316,7 +329,7 @@ fn an_update_keeps_its_reserved_values() {
         ["segment.ms", "retention.ms"]
     );
     assert_eq!(topic.partitions[0].1.before, [NodeId(2), NodeId(1)]);
-    assert!(matches!(&update.registry, Some(Ok(page)) if page.is_last));
+    assert_matches!(&update.registry, Some(Ok(page)) if page.is_last);
     assert_eq!(
         update.log_requests,
         [LogRequest {

@@ -229,9 +229,10 @@ impl FetchResult {
 
     /// The end of what its reader may see.
     pub(crate) fn visible_end(&self) -> Option<Offset> {
-        match self.stability.is_committed {
-            true => self.stable_offset(),
-            false => self.fetched.high_watermark,
+        if self.stability.is_committed {
+            self.stable_offset()
+        } else {
+            self.fetched.high_watermark
         }
     }
 }

@@ -61,18 +61,22 @@ mod tests {
 
     #[test]
     fn responses_that_share_a_buffer_keep_their_own_bytes() {
-        let bytes = |frame: Vec<BufSlice>| Vec::from_iter(frame.iter().flat_map(|piece| piece.to_vec()));
+        let bytes = |frame: Vec<BufSlice>| frame.iter().flat_map(|piece| piece.to_vec()).collect::<Vec<_>>();
         let mut encoder = ResponseEncoder::default();
-        let frames = Vec::from_iter((4..=18).cycle().zip(0..200).map(|(version, seed)| {
-            let (header, body) = (
-                Api::Fetch.header(version),
-                FetchResponse::sample(&mut Source::new(seed)),
-            );
-            (
-                encoder.encode(&header, &body, None).0,
-                header.encode_response(&body),
-            )
-        }));
+        let frames: Vec<_> = (4..=18)
+            .cycle()
+            .zip(0..200)
+            .map(|(version, seed)| {
+                let (header, body) = (
+                    Api::Fetch.header(version),
+                    FetchResponse::sample(&mut Source::new(seed)),
+                );
+                (
+                    encoder.encode(&header, &body, None).0,
+                    header.encode_response(&body),
+                )
+            })
+            .collect();
         for (shared, alone) in frames {
             assert_eq!(bytes(shared), bytes(alone));
         }

@@ -90,11 +90,7 @@ impl RequestHeader {
     /// Encodes the response to a request that was denied, with `code` instead. An API that reports no denials gets it everywhere.
     pub fn encode_failed(&self, body: &dyn Field, code: i16) -> Vec<BufSlice> {
         const DENIALS: &[i16] = &[29, 30, 31, 53];
-        let replaces = if self.write_response(body, None).has_error {
-            DENIALS
-        } else {
-            &[0]
-        };
+        let replaces = if self.write_response(body, None).has_error { DENIALS } else { &[0] };
         self.write_response(body, Some(InjectedError { code, replaces }))
             .take_response()
     }

@@ -60,12 +60,13 @@ pub fn frame_len(start: &[u8], max: usize) -> Result<Option<usize>, FrameError> 
         return Err(FrameError::TooShort(length.cast_unsigned()));
     }
     let length = length.unsigned_abs() as usize + LENGTH;
-    match length > max {
-        true => Err(FrameError::TooLong {
+    if length > max {
+        Err(FrameError::TooLong {
             length: length as u64,
             max,
-        }),
-        false => Ok(Some(length)),
+        })
+    } else {
+        Ok(Some(length))
     }
 }
 

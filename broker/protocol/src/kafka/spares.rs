@@ -45,11 +45,7 @@ impl<T: Reusable> Pool<T> {
     pub fn take_for(&mut self, partitions: usize) -> Vec<T> {
         let (list, bytes) = self.lists.pop().unwrap_or_default();
         self.bytes -= bytes;
-        if bytes <= (partitions + 1) * MAX_BYTES_PER_PARTITION {
-            list
-        } else {
-            Vec::new()
-        }
+        if bytes <= (partitions + 1) * MAX_BYTES_PER_PARTITION { list } else { Vec::new() }
     }
 
     pub fn give(&mut self, mut list: Vec<T>) {

@@ -309,10 +309,7 @@ impl Writer {
 
     #[inline]
     pub fn main_list(&mut self, own: &impl Field) {
-        match self.list.is_some() {
-            true => self.put_encoded_list(),
-            false => own.put(self),
-        }
+        if self.list.is_some() { self.put_encoded_list() } else { own.put(self) }
     }
 
     #[cold]
@@ -357,9 +354,10 @@ impl Writer {
     /// Writes the tagged fields that are present. They must be in ascending order of tag.
     #[inline]
     pub fn tagged(&mut self, fields: &[(u32, Option<&dyn Field>)]) {
-        match fields.iter().all(|(_, field)| field.is_none()) {
-            true => self.bytes.push(0),
-            false => self.put_tagged(fields),
+        if fields.iter().all(|(_, field)| field.is_none()) {
+            self.bytes.push(0);
+        } else {
+            self.put_tagged(fields);
         }
     }
 
@@ -770,10 +768,11 @@ macro_rules! messages {
                     &mut self,
                     input: &mut $crate::kafka::wire::Reader<'_>,
                 ) -> std::result::Result<(), $crate::kafka::wire::DecodeError> {
-                    $(match ($($versions)*).contains(&input.shape.version) {
-                        true => $crate::kafka::wire::Field::overwrite(&mut self.$field, input)?,
-                        false => self.$field = messages!(@default $($default)?),
-                    })*
+                    $(if ($($versions)*).contains(&input.shape.version) {
+$crate::kafka::wire::Field::overwrite(&mut self.$field, input)?
+} else {
+self.$field = messages!(@default $($default)?)
+})*
                     $($(self.$tag_field = None;)*)?
                     if input.shape.flexible {
                         input.tagged(|_input, _tag| {

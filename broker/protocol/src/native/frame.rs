@@ -264,9 +264,10 @@ impl Encoded<BufSlice> {
     /// Like [`Self::into_pieces`], for a frame that its peer may leave unread.
     #[inline]
     pub fn into_response(self) -> Vec<BufSlice> {
-        match self.head.len() > PIECE_BYTES && self.tail.is_empty() {
-            true => pieces::copy(&[], &self.head),
-            false => self.into_pieces(),
+        if self.head.len() > PIECE_BYTES && self.tail.is_empty() {
+            pieces::copy(&[], &self.head)
+        } else {
+            self.into_pieces()
         }
     }
 

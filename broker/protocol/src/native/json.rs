@@ -19,12 +19,13 @@ pub trait JsonRequest: Serialize + DeserializeOwned {
 
     fn decode(tail: &[u8]) -> Result<Self, Refusal> {
         let invalid = |message: String| Refusal::because(WireError::InvalidRequest, message);
-        match tail.len() <= Self::MAX_BYTES {
-            true => serde_json::from_slice(tail).map_err(|error| invalid(error.to_string())),
-            false => Err(invalid(format!(
+        if tail.len() <= Self::MAX_BYTES {
+            serde_json::from_slice(tail).map_err(|error| invalid(error.to_string()))
+        } else {
+            Err(invalid(format!(
                 "this request has at most {} bytes",
                 Self::MAX_BYTES
-            ))),
+            )))
         }
     }
 

@@ -141,11 +141,7 @@ pub fn decode(frame: &Frame<BufSlice>, mut apply: impl FnMut(PushedPart)) -> Res
         });
     }
     input.finish()?;
-    if at == tail.len() {
-        Ok(())
-    } else {
-        Err(mismatch(at))
-    }
+    if at == tail.len() { Ok(()) } else { Err(mismatch(at)) }
 }
 
 #[cfg(test)]
@@ -167,17 +163,19 @@ mod tests {
             wants_starts: n == 2,
             is_catch_up: n > 0,
         };
-        let mut parts = Vec::from_iter((0..3).map(|n| PushedPart {
-            header: header(n),
-            fetched: FetchedPartition {
-                records: vec![BufSlice::copy_of(&[n as u8]); n as usize],
-                ..FetchedPartition::failed(PartitionId::default(), WireError::Overloaded)
-            },
-        }));
+        let mut parts: Vec<_> = (0..3)
+            .map(|n| PushedPart {
+                header: header(n),
+                fetched: FetchedPartition {
+                    records: vec![BufSlice::copy_of(&[n as u8]); n as usize],
+                    ..FetchedPartition::failed(PartitionId::default(), WireError::Overloaded)
+                },
+            })
+            .collect();
 
         let pieces = encode(&mut parts);
         let mut head = pieces[0].to_vec();
-        let tail = Vec::from_iter(pieces[1..].iter().flat_map(|it| it.to_vec()));
+        let tail: Vec<_> = pieces[1..].iter().flat_map(|it| it.to_vec()).collect();
         assert_eq!(head.len() + tail.len(), PREFIX + 4 + 3 * HEAD_BYTES + 3);
         let mut read = |tail: &[u8]| {
             seal(&mut head, CORRELATION, tail.len());

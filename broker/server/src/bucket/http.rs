@@ -101,9 +101,10 @@ pub(super) fn builder(options: &ClientOptions, authorities: &[Certificate]) -> R
             .proxy(Proxy::all(url)?.no_proxy(excluded))
             .tls_certs_merge(authority.transpose()?);
     }
-    Ok(match values.is_on(Key::NoSystemCertificates)? {
-        true => builder.tls_certs_only(authorities.to_vec()),
-        false => builder.tls_certs_merge(authorities.to_vec()),
+    Ok(if values.is_on(Key::NoSystemCertificates)? {
+        builder.tls_certs_only(authorities.to_vec())
+    } else {
+        builder.tls_certs_merge(authorities.to_vec())
     })
 }
 

@@ -77,9 +77,10 @@ impl Connector {
             None => options.clone(),
         };
         let builder = || http::builder(&options, &self.authorities);
-        let direct = match http::inherits_proxy(&options) {
-            true => Some(HttpClient::new(builder()?.no_proxy().build()?)),
-            false => None,
+        let direct = if http::inherits_proxy(&options) {
+            Some(HttpClient::new(builder()?.no_proxy().build()?))
+        } else {
+            None
         };
         Ok(Link {
             client: HttpClient::new(builder()?.build()?),

@@ -177,7 +177,7 @@ impl Bucket {
     }
 
     async fn delete(&self, keys: &[String]) -> Result<(), TierError> {
-        let paths = Vec::from_iter(keys.iter().map(|key| Ok(self.path(key))));
+        let paths: Vec<_> = keys.iter().map(|key| Ok(self.path(key))).collect();
         self.request(async {
             let mut results = self.store.delete_stream(Box::pin(tokio_stream::iter(paths)));
             while let Some(result) = results.next().await {

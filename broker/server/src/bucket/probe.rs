@@ -43,9 +43,10 @@ async fn check(bucket: &Bucket, key: &str) -> Result<(), TierError> {
     if is_new && *bucket.get(key, Some(1..3)).await? != *b"ir" {
         return Err(TierError::Unsuitable("returns other bytes than it was given"));
     }
-    match bucket.list(DIRECTORY, "").await?.iter().any(|it| it == key) {
-        true => Ok(()),
-        false => Err(TierError::Unsuitable("does not list a new object at once")),
+    if bucket.list(DIRECTORY, "").await?.iter().any(|it| it == key) {
+        Ok(())
+    } else {
+        Err(TierError::Unsuitable("does not list a new object at once"))
     }
 }
 

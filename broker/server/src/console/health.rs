@@ -29,11 +29,7 @@ pub(super) enum Severity {
 
 impl Severity {
     fn of_impact(impact: Impact) -> Severity {
-        if impact == Impact::Warning {
-            Severity::Warning
-        } else {
-            Severity::Critical
-        }
+        if impact == Impact::Warning { Severity::Warning } else { Severity::Critical }
     }
 
     pub(super) fn of_broker(problem: BrokerProblem) -> Severity {

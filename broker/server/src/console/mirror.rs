@@ -11,10 +11,13 @@ use super::cluster::Cluster;
 
 pub(super) async fn list(cluster: &Cluster, access: &Access, query: &Query) -> Result<Value, ApiError> {
     let topics = cluster.connect().await?.all_topics(|_| false).await?.topics;
-    let copies = Vec::from_iter(topics.iter().filter_map(|topic| {
-        let mark = TopicState::of_info(topic).mark?;
-        (query.matches(&topic.name) && access.sees(&topic.name)).then_some((topic, mark))
-    }));
+    let copies: Vec<_> = topics
+        .iter()
+        .filter_map(|topic| {
+            let mark = TopicState::of_info(topic).mark?;
+            (query.matches(&topic.name) && access.sees(&topic.name)).then_some((topic, mark))
+        })
+        .collect();
     let now_ms = now().wall_ms;
     let stop = |it: &Stopped| json!({"partitions": it.partitions(), "cause": it.stop.cause(), "advice": it.stop.advice()});
     let page = query.page(&copies)?.map(|(topic, mark)| {
@@ -25,7 +28,7 @@ pub(super) async fn list(cluster: &Cluster, access: &Access, query: &Query) -> R
             "complete_ago_ms": mark.complete_ms().map(|ms| (now_ms - ms).max(0)),
             "is_stale": mark.is_stale(now_ms),
             "is_catching_up": mark.progress.catching_up,
-            "stopped": Vec::from_iter(mark.progress.stopped.iter().map(stop)),
+            "stopped": mark.progress.stopped.iter().map(stop).collect::<Vec<_>>(),
         })
     });
     Ok(json!({"total": copies.len(), "copies": Vec::from_iter(page)}))

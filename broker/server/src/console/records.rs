@@ -77,7 +77,7 @@ async fn page_of(
         "last_stable_offset": stable,
         "high_watermark": end,
         "next": next,
-        "errors": Vec::from_iter(errors.iter().map(|it| name_topic(it, topic.id, &topic.name))),
+        "errors": errors.iter().map(|it| name_topic(it, topic.id, &topic.name)).collect::<Vec<_>>(),
         "records": records,
     }))
 }

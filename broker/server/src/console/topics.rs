@@ -175,7 +175,7 @@ fn restorable(all: &[Restorable], is_shown: impl Fn(&str) -> bool) -> Value {
             .map(|it| it.name.as_str())
             .filter(|name| is_shown(name)),
     );
-    json!({"total": names.len(), "names": Vec::from_iter(names.iter().take(RESTORABLE_NAMES))})
+    json!({"total": names.len(), "names": names.iter().take(RESTORABLE_NAMES).collect::<Vec<_>>()})
 }
 
 pub(super) async fn get(

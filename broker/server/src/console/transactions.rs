@@ -16,17 +16,21 @@ pub(super) async fn list(cluster: &Cluster, access: &Access, query: &Query) -> R
     let is_listed = |id: &str| {
         query.matches(id) && access.allows(AclOperation::Describe, ResourceType::TransactionalId, id)
     };
-    let listed = Vec::from_iter(
-        all.transactions
-            .iter()
-            .filter(|open| is_listed(&open.transactional_id)),
-    );
+    let listed: Vec<_> = all
+        .transactions
+        .iter()
+        .filter(|open| is_listed(&open.transactional_id))
+        .collect();
     let page = Vec::from_iter(query.page(&listed)?.map(|open| summary(open, access)));
     Ok(json!({"total": listed.len(), "transactions": page, "errors": all.errors}))
 }
 
 fn summary(open: &DescribedTransaction, access: &Access) -> Value {
-    let topics = Vec::from_iter(open.topics.iter().filter(|topic| access.sees(&topic.name)));
+    let topics: Vec<_> = open
+        .topics
+        .iter()
+        .filter(|topic| access.sees(&topic.name))
+        .collect();
     let partitions = topics.iter().flat_map(|topic| {
         topic
             .partitions

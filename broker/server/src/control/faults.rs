@@ -248,9 +248,10 @@ impl ActivePlan {
             let message = format!("there is no rule {id}; `ringfence fault list` shows the rules");
             return Err(Refusal::because(WireError::InvalidRequest, message));
         }
-        let mut ids = match request.ids.is_empty() {
-            true => self.rules.keys().copied().collect(),
-            false => request.ids.clone(),
+        let mut ids = if request.ids.is_empty() {
+            self.rules.keys().copied().collect()
+        } else {
+            request.ids.clone()
         };
         ids.sort_unstable();
         ids.dedup();
@@ -282,6 +283,8 @@ impl ActivePlan {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const ORIGIN: RequestOrigin = RequestOrigin {
@@ -393,7 +396,7 @@ mod tests {
         assert_eq!(info.rules[1].rule, rule("enospc", Some(1)));
         let act = service.on_request(ORIGIN, Request::FaultClear(FaultClear { ids: vec![1, 1] }));
         let cleared = drivers.done(&mut service, act);
-        assert!(matches!(cleared, Response::FaultClear(FaultCleared { rules: 1 })));
+        assert_matches!(cleared, Response::FaultClear(FaultCleared { rules: 1 }));
         assert!(drivers.0[0].rules().is_empty());
         let act = service.on_request(ORIGIN, add(vec![rule("eio", None)]));
         let added = drivers.done(&mut service, act);

@@ -93,11 +93,7 @@ impl LocalWrites {
                     .for_each(|(_, post)| withdraw_producer_ids(post));
             }
         }
-        let leaving = if store.has_deferred_commits() {
-            covered
-        } else {
-            self.held.len()
-        };
+        let leaving = if store.has_deferred_commits() { covered } else { self.held.len() };
         Ok(self.held.drain(..leaving).collect())
     }
 
@@ -152,7 +148,10 @@ mod tests {
                 }
             };
             let released = writes.end(&mut store, write).unwrap();
-            assert_eq!(Vec::from_iter(released.iter().map(|(shard, _)| *shard)), expected);
+            assert_eq!(
+                released.iter().map(|(shard, _)| *shard).collect::<Vec<_>>(),
+                expected
+            );
             writes.begin(&mut store);
             assert_eq!(
                 writes.hold(&store, 3, Post::StopListening).is_none(),

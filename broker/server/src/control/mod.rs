@@ -341,9 +341,10 @@ impl Control {
                 .iter_mut()
                 .for_each(|addresses| addresses.truncate(1));
         }
-        match control.is_in_cluster() {
-            true => control.open_own_topics()?,
-            false => control.start_security(None),
+        if control.is_in_cluster() {
+            control.open_own_topics()?;
+        } else {
+            control.start_security(None);
         }
         control
             .serve(&rung, tasks, [terminate, interrupt, hangup])
@@ -841,7 +842,7 @@ impl Control {
             tracing::warn!(%error, "cannot notify systemd of readiness");
         }
         let (node, shards) = (self.node.node, self.node.shards);
-        let addresses = Vec::from_iter(self.listeners[0].iter().flatten());
+        let addresses: Vec<_> = self.listeners[0].iter().flatten().collect();
         let (native, kafka, admin) = (addresses[0], addresses.get(1), self.admin);
         let others = match self.shard_count() - shards {
             0 => String::new(),

@@ -41,7 +41,12 @@ async fn measure(layout: &mut Layout, broker: &OwnBroker) -> Result<(), ClientEr
     for partition in &mut layout.partitions {
         partition.bytes = cluster.bytes(
             partition.id,
-            &Vec::from_iter(partition.replicas.iter().copied().map(|it| it.0)),
+            &partition
+                .replicas
+                .iter()
+                .copied()
+                .map(|it| it.0)
+                .collect::<Vec<_>>(),
         );
     }
     Ok(())

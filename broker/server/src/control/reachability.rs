@@ -34,11 +34,7 @@ async fn read(store: &Etcd, term: Version) -> Result<(BTreeSet<u32>, Version), M
         return Ok(Default::default());
     };
     let record: Record = decode(KEY, &found.value)?;
-    let nodes = if record.term == term.0 {
-        record.nodes
-    } else {
-        BTreeSet::new()
-    };
+    let nodes = if record.term == term.0 { record.nodes } else { BTreeSet::new() };
     Ok((nodes, found.version))
 }
 

@@ -238,9 +238,10 @@ impl SecurityService {
                 edits.len(),
             )
         };
-        let result = match call.request.is_read() {
-            true => self.read(arrived, plan).await,
-            false => self.change(arrived, plan).await,
+        let result = if call.request.is_read() {
+            self.read(arrived, plan).await
+        } else {
+            self.change(arrived, plan).await
         };
         match result {
             Ok((event, 0)) => event,

@@ -165,7 +165,7 @@ impl Survey {
         replacements: &[PathBuf],
     ) -> Result<Survey, DrivesError> {
         let [paths, replacements] =
-            [paths, replacements].map(|list| Vec::from_iter(list.iter().map(|path| absolute(path))));
+            [paths, replacements].map(|list| list.iter().map(|path| absolute(path)).collect::<Vec<_>>());
         if let Some(path) = replacements.iter().find(|path| !paths.contains(path)) {
             return Err(DrivesError::NotListed(path.clone()));
         }

@@ -138,13 +138,7 @@ impl DataDir {
         }
         // Truncate first: XFS frees the blocks of a removed file only later.
         let emptied = file.set_len(0).and_then(|()| file.sync_all());
-        match emptied.and_then(|()| {
-            if lacks_inode {
-                fs::remove_file(&path)
-            } else {
-                Ok(())
-            }
-        }) {
+        match emptied.and_then(|()| if lacks_inode { fs::remove_file(&path) } else { Ok(()) }) {
             Ok(()) => {
                 tracing::warn!(free, "the disk is full; using the reserved space to start");
             }
@@ -220,11 +214,12 @@ impl DataDir {
     /// identity.
     pub fn identity(&self, node: u32) -> Result<Option<NodeMeta>, DataDirError> {
         let Some(meta) = self.read(NODE_META, NodeMeta::decode)? else {
-            return match exists(&self.path.join(JOURNAL_SET))? || layout::holds_records(&self.path)? {
-                true => Err(DataDirError::Missing {
+            return if exists(&self.path.join(JOURNAL_SET))? || layout::holds_records(&self.path)? {
+                Err(DataDirError::Missing {
                     path: self.path.join(NODE_META),
-                }),
-                false => self.check_unused().map(|()| None),
+                })
+            } else {
+                self.check_unused().map(|()| None)
             };
         };
         if meta.node_id != node {
@@ -419,6 +414,8 @@ pub(crate) fn make_dirs(path: &Path) -> Result<(), DataDirError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use ringfence_engine::formats::meta::COPY_AT;
 
     use super::*;
@@ -473,7 +470,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let _held = DataDir::open(dir.path()).unwrap();
         let error = DataDir::open(dir.path()).unwrap_err();
-        assert!(matches!(error, DataDirError::InUse { .. }), "{error}");
+        assert_matches!(error, DataDirError::InUse { .. }, "{error}");
     }
 
     #[test]
@@ -481,14 +478,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let data = DataDir::open(dir.path()).unwrap();
         data.set_identity(&meta(7)).unwrap();
-        assert!(matches!(
+        assert_matches!(
             data.identity(1),
             Err(DataDirError::OtherNode {
                 node: 1,
                 found: 7,
                 ..
             })
-        ));
+        );
         let path = dir.path().join(NODE_META);
         let whole = fs::read(&path).unwrap();
         let mut bytes = whole.clone();
@@ -498,13 +495,13 @@ mod tests {
         assert_eq!(fs::read(&path).unwrap(), whole);
         bytes[COPY_AT + 20] ^= 1;
         fs::write(&path, &bytes).unwrap();
-        assert!(matches!(data.identity(7), Err(DataDirError::Damaged { .. })));
+        assert_matches!(data.identity(7), Err(DataDirError::Damaged { .. }));
         bytes[8] = 99;
         fs::write(&path, &bytes).unwrap();
         assert!(data.identity(7).is_err());
         fs::remove_file(&path).unwrap();
         let partition = ringfence_engine::types::PartitionId::default();
         fs::create_dir_all(dir.path().join(format!("logs/{partition}"))).unwrap();
-        assert!(matches!(data.identity(7), Err(DataDirError::Missing { .. })));
+        assert_matches!(data.identity(7), Err(DataDirError::Missing { .. }));
     }
 }

@@ -257,9 +257,12 @@ fn folders(data_dirs: &[PathBuf]) -> Vec<PathBuf> {
     ];
     let is_outside =
         |it: &&PathBuf| it.is_absolute() && !data_dirs.iter().any(|dir| it.starts_with(absolute(dir)));
-    let usable = choices
-        .iter()
-        .map(|dirs| Vec::from_iter(dirs.iter().filter(is_outside).map(|it| it.join(FOLDER))));
+    let usable = choices.iter().map(|dirs| {
+        dirs.iter()
+            .filter(is_outside)
+            .map(|it| it.join(FOLDER))
+            .collect::<Vec<_>>()
+    });
     usable.into_iter().find(|it| !it.is_empty()).unwrap_or_default()
 }
 

@@ -39,11 +39,7 @@ fn bad_request(why: impl ToString) -> Failure {
 impl From<Refusal> for Failure {
     fn from(refusal: Refusal) -> Failure {
         Failure(
-            if refusal.error == Some(WireError::InvalidRequest) {
-                400
-            } else {
-                503
-            },
+            if refusal.error == Some(WireError::InvalidRequest) { 400 } else { 503 },
             refusal.message,
         )
     }
@@ -52,11 +48,7 @@ impl From<Refusal> for Failure {
 impl From<Unmet> for Failure {
     fn from(unmet: Unmet) -> Failure {
         Failure(
-            if matches!(unmet, Unmet::Unknown(_)) {
-                400
-            } else {
-                504
-            },
+            if matches!(unmet, Unmet::Unknown(_)) { 400 } else { 504 },
             unmet.to_string(),
         )
     }
@@ -140,25 +132,29 @@ async fn wait(service: &ScenarioService, wait: Wait) -> Result<Value, Failure> {
     }
     // This request delays the broker's restart, so it ends after one more look.
     let is_last = std::cell::Cell::new(false);
-    let list = async || match is_last.replace(service.is_restarting()) {
-        true => Err(Failure(
-            503,
-            "the broker is restarting; repeat the request".to_owned(),
-        )),
-        false => Ok(service.handle(ScenarioRequest::List).await?),
+    let list = async || {
+        if is_last.replace(service.is_restarting()) {
+            Err(Failure(
+                503,
+                "the broker is restarting; repeat the request".to_owned(),
+            ))
+        } else {
+            Ok(service.handle(ScenarioRequest::List).await?)
+        }
     };
     Ok(json!(wait.run(list).await?))
 }
 
 /// A client for this broker's rules; `None` once it has crashed.
 async fn client(service: &ScenarioService) -> Result<Option<Client>, Failure> {
-    match service
+    if service
         .handle(ScenarioRequest::Local(LocalRequest::List))
         .await?
         .has_crashed()
     {
-        true => Ok(None),
-        false => Ok(Some(service.own_client().await?)),
+        Ok(None)
+    } else {
+        Ok(Some(service.own_client().await?))
     }
 }
 

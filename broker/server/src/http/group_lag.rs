@@ -195,7 +195,7 @@ mod tests {
         }
         lags.state().set(Some(vec![measured]));
         let page = scrape(&lags);
-        let samples = Vec::from_iter(page.lines().filter(|it| it.starts_with("share_")));
+        let samples: Vec<_> = page.lines().filter(|it| it.starts_with("share_")).collect();
         assert_eq!(samples.len(), 3, "{page}");
         assert!(samples.iter().all(|it| it.ends_with(" 4")), "{page}");
     }

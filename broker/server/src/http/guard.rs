@@ -95,9 +95,10 @@ impl Guard {
         identity: &Identity,
         headers: &HeaderMap,
     ) -> Option<Access> {
-        let user = match self.policy.needs_login(identity.is_encrypted) {
-            true => Some(self.log_in(address, headers).await?),
-            false => identity.subject.clone(),
+        let user = if self.policy.needs_login(identity.is_encrypted) {
+            Some(self.log_in(address, headers).await?)
+        } else {
+            identity.subject.clone()
         };
         let caller = Caller {
             principal: Caller::principal_of(user.as_deref()),

@@ -107,19 +107,22 @@ impl Problems {
                 other.summary()
             ),
         };
-        let mut lines = Vec::from_iter(
-            self.list()
-                .iter()
-                .filter(|it| impacts.contains(&it.impact))
-                .map(line),
-        );
+        let mut lines: Vec<_> = self
+            .list()
+            .iter()
+            .filter(|it| impacts.contains(&it.impact))
+            .map(line)
+            .collect();
         lines.dedup();
         lines.concat()
     }
 
     fn of(&self, subject: Subject) -> Vec<Problem> {
         let each = |impact, causes: &[String]| {
-            Vec::from_iter(causes.iter().map(|it| Problem::new(subject, impact, it)))
+            causes
+                .iter()
+                .map(|it| Problem::new(subject, impact, it))
+                .collect::<Vec<_>>()
         };
         match subject {
             Subject::Etcd => each(Impact::StopsRollout, &self.metadata.blockers()),

@@ -99,11 +99,7 @@ async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, site: &Site, peer
         Ok::<_, Infallible>(site.respond(request.into_parts(), peer).await)
     });
     let connection = protocol().serve_connection(TokioIo::new(stream), service);
-    let timeout = if site.scenarios.is_some() {
-        FAULTS_TIMEOUT
-    } else {
-        TIMEOUT
-    };
+    let timeout = if site.scenarios.is_some() { FAULTS_TIMEOUT } else { TIMEOUT };
     match tokio::time::timeout(timeout, connection).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "admin connection failed"),

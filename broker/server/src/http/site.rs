@@ -151,9 +151,10 @@ impl Site {
             let may_view_records = self.is_trusted(request, (address, identity));
             return self.api(route, request, access, may_view_records).await;
         }
-        match access.cluster(AclOperation::Describe) {
-            true => self.health.page(path),
-            false => text(403, "not authorized: this page needs DESCRIBE on the cluster\n"),
+        if access.cluster(AclOperation::Describe) {
+            self.health.page(path)
+        } else {
+            text(403, "not authorized: this page needs DESCRIBE on the cluster\n")
         }
     }
 

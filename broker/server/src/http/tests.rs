@@ -192,7 +192,15 @@ fn a_shard_without_progress_is_a_problem() {
     let stats: Vec<Arc<ShardStats>> = (0..2).map(|_| Arc::default()).collect();
     let health = Health::new(stats.clone(), Arc::default(), Arc::default());
     health.ready();
-    let cause = || Vec::from_iter(health.problems.list().iter().map(ToString::to_string)).concat();
+    let cause = || {
+        health
+            .problems
+            .list()
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .concat()
+    };
     stats[1].shard_locked.set(1);
     assert_eq!(health.page("/readyz").0, 503);
     assert!(cause().contains("shard 1 reads no requests"), "{}", cause());
@@ -218,9 +226,11 @@ fn a_stuck_shard_fails_the_liveness_probe_unless_another_drive_works() {
         stuck
             .iter()
             .for_each(|shard| stats[*shard].turned_at.set(stuck_since));
-        let space = DiskSpace::of(Vec::from_iter(
-            (0..drives).map(|_| ringfence_core::host::space::Drive::default()),
-        ));
+        let space = DiskSpace::of(
+            (0..drives)
+                .map(|_| ringfence_core::host::space::Drive::default())
+                .collect::<Vec<_>>(),
+        );
         let health = Health::new(stats, Arc::new(space), Arc::default());
         assert_eq!(health.page("/livez").0, status, "{stuck:?} on {drives}");
     }

@@ -51,10 +51,7 @@ impl KeySet {
                 }),
             }
         }
-        match set.keys.is_empty() {
-            true => Err(invalid(why_empty(&json, &set.left_out))),
-            false => Ok(set),
-        }
+        if set.keys.is_empty() { Err(invalid(why_empty(&json, &set.left_out))) } else { Ok(set) }
     }
 
     pub(super) fn validate(&self, token: &BearerToken, policy: &TokenPolicy) -> Result<Verified, SaslError> {
@@ -69,11 +66,7 @@ impl KeySet {
         let left = claims["exp"].as_f64().ok_or(TokenError::Expired)?
             - UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
         // Otherwise the client would have to renew the login at once.
-        let seconds = if left < 1.0 {
-            left + policy.skew_seconds as f64
-        } else {
-            left
-        };
+        let seconds = if left < 1.0 { left + policy.skew_seconds as f64 } else { left };
         Ok(Verified {
             user: user.to_owned(),
             lifetime_ms: Some(MAX_LIFETIME_MS.min((seconds * 1e3) as u64)),
@@ -92,11 +85,7 @@ impl KeySet {
                 result => return Ok(result?.claims),
             }
         }
-        Err(if self.keys.is_empty() {
-            SaslError::NoKeys
-        } else {
-            TokenError::Signature.into()
-        })
+        Err(if self.keys.is_empty() { SaslError::NoKeys } else { TokenError::Signature.into() })
     }
 }
 

@@ -101,9 +101,10 @@ async fn read_keys(endpoint: &Endpoint) -> io::Result<KeySet> {
 }
 
 fn unreadable(endpoint: &Endpoint, has_keys: bool, error: &str) -> Problem {
-    let (impact, effect) = match has_keys {
-        true => (Impact::Warning, "the known keys stay in use until a restart"),
-        false => (Impact::StopsRollout, "no client can log in with a token"),
+    let (impact, effect) = if has_keys {
+        (Impact::Warning, "the known keys stay in use until a restart")
+    } else {
+        (Impact::StopsRollout, "no client can log in with a token")
     };
     let cause = format!(
         "{endpoint} gives no keys ({error}), so {effect}; check the identity provider and sasl.oauthbearer.jwks.endpoint.url"

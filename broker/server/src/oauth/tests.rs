@@ -1,5 +1,6 @@
 //! Key sets as providers serve them, and what a token gets while its key is not known yet.
 
+use std::assert_matches;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc::Receiver;
@@ -112,11 +113,9 @@ fn a_key_that_is_left_out_is_named_and_verifies_nothing() {
         ),
     ] {
         let keys = key_set(&[unfit.key(change), fit.key(json!({}))]);
-        let notes = Vec::from_iter(keys.left_out.iter().map(ToString::to_string));
-        assert!(
-            matches!(&notes[..], [note] if note.starts_with(r#"key "unfit""#) && note.contains(cause)),
-            "{notes:?}"
-        );
+        let notes: Vec<_> = keys.left_out.iter().map(ToString::to_string).collect();
+        assert_matches!(&notes[..], [note] if note.starts_with(r#"key "unfit""#) && note.contains(cause),
+            "{notes:?}");
         assert_eq!(
             user(&keys, &unfit.token("ES256")),
             Err(TokenError::Signature.into())

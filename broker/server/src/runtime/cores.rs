@@ -157,7 +157,7 @@ impl CorePlan {
 }
 
 fn listed(allowed: &[Cpu], list: &[u16]) -> Result<Vec<Cpu>, String> {
-    let ids = Vec::from_iter(allowed.iter().map(|it| it.id));
+    let ids: Vec<_> = allowed.iter().map(|it| it.id).collect();
     let find = |core: &u16| {
         let found = allowed.iter().find(|it| it.id == usize::from(*core));
         found

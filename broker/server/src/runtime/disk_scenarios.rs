@@ -93,7 +93,7 @@ impl DiskScenarios {
     ) {
         if !armed.is_down {
             let has_ended = |id: &u32| armed.all.iter().all(|it| rule_id(it) != *id);
-            for id in Vec::from_iter(self.rules.keys().copied().filter(has_ended)) {
+            for id in self.rules.keys().copied().filter(has_ended).collect::<Vec<_>>() {
                 self.rules.remove(&id);
                 // Otherwise the broker would go on handing its partitions over for some seconds.
                 shard.forget_shortage(now);

@@ -250,11 +250,7 @@ impl Driver {
         let completions = self.reactor.stats().completions;
         let mut has_messages = false;
         let (shard, out) = (&mut self.shard, &mut self.out);
-        let mut wake = if self.tls.is_busy() || self.activity.is_polling() {
-            Some(0)
-        } else {
-            due
-        };
+        let mut wake = if self.tls.is_busy() || self.activity.is_polling() { Some(0) } else { due };
         if self.outgoing.is_waiting() {
             let retry = now().mono.saturating_add(MAILBOX_RETRY_NS);
             wake = Some(wake.map_or(retry, |wake| wake.min(retry)));
@@ -380,10 +376,7 @@ impl Driver {
         let mut posts = std::mem::take(&mut self.posts);
         self.endpoint.drain(|from, post| posts.push((from, post)));
         for (from, post) in posts.drain(..) {
-            let from = match from == self.control {
-                true => Peer::Control,
-                false => Peer::Shard(ShardId(from as u16)),
-            };
+            let from = if from == self.control { Peer::Control } else { Peer::Shard(ShardId(from as u16)) };
             match post {
                 Post::Message(message) => self.deliver(from, message),
                 Post::WithTls(message, state) => {

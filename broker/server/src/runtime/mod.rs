@@ -295,10 +295,7 @@ fn check_findings(findings: Vec<Finding>) -> Result<(), ServeError> {
         .into_iter()
         .filter(|finding| finding.verdict == Verdict::Fail)
         .collect();
-    match fatal.is_empty() {
-        true => Ok(()),
-        false => Err(ServeError::Host(fatal)),
-    }
+    if fatal.is_empty() { Ok(()) } else { Err(ServeError::Host(fatal)) }
 }
 
 /// Makes a start's choice of shards and sizes for these existing drives, with its errors and warnings, and changes nothing.

@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn a_connection_goes_to_the_responsive_shard_with_the_fewest() {
-        let stats = Vec::from_iter((0..4).map(|_| Arc::<ShardStats>::default()));
+        let stats: Vec<_> = (0..4).map(|_| Arc::<ShardStats>::default()).collect();
         let (placement, now) = (
             Placement::new(&stats, vec![false, true]),
             10 * PUBLISH_INTERVAL_NS,

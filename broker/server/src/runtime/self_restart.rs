@@ -41,11 +41,7 @@ impl SelfRestart {
 
     /// The plan of the command line applies to the first process only.
     pub(super) fn plan(&self, given: Plan) -> Plan {
-        if self.inherited.is_some() {
-            Plan::default()
-        } else {
-            given
-        }
+        if self.inherited.is_some() { Plan::default() } else { given }
     }
 
     pub(super) fn let_cluster_fail_over(&self, config: &Config) {

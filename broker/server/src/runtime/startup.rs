@@ -104,10 +104,7 @@ impl ClaimedHost {
         // So may that of a broker within another program.
         let is_guarded = options.host.is_some() && !options.is_disposable && !config.is_disposable;
         let storage = Storage::open(config, &options.replacements, is_guarded, |home| {
-            match options.is_disposable {
-                true => Ok(()),
-                false => check_host(home, config, shards),
-            }
+            if options.is_disposable { Ok(()) } else { check_host(home, config, shards) }
         })?;
         let journal_disk = storage.journal_disk()?;
         let owners = plan.owners_on(config, machine, &journal_disk);
@@ -129,9 +126,10 @@ impl ClaimedHost {
         let budgets = Budgets::new(state_limits(&config, machine, shards, buffer_bytes));
         tracing::info!(requests_per_shard = config.limits.max_shard_bytes, state = ?budgets.limits(), "memory budgets");
         Ok(ClaimedHost {
-            cache_bytes: match counts_mapped_memory() {
-                true => 0,
-                false => cache_bytes(&config, machine, owners, buffer_bytes),
+            cache_bytes: if counts_mapped_memory() {
+                0
+            } else {
+                cache_bytes(&config, machine, owners, buffer_bytes)
             },
             config,
             storage,
@@ -337,9 +335,10 @@ impl Launch<'_> {
         let shards = self.host.cores.iter().zip(endpoints).zip(stats).zip(0..);
         let setups = shards.map(|(((cores, endpoint), stats), shard)| ShardSetup {
             resources: resources.clone(),
-            drive: match shard < owners {
-                true => self.journals.drives[usize::from(shard % drives)].clone(),
-                false => DriveSetup::none(&self.journals.ring),
+            drive: if shard < owners {
+                self.journals.drives[usize::from(shard % drives)].clone()
+            } else {
+                DriveSetup::none(&self.journals.ring)
             },
             cache: (shard < owners)
                 .then(|| map_cache(self.host.cache_bytes))
@@ -417,11 +416,7 @@ fn open_metadata(
         recovery::refuse_member(data.path(), &store)?;
     }
     store.keep_copy()?;
-    let founding = if recovers {
-        OnEmptyEtcd::Wait
-    } else {
-        OnEmptyEtcd::New
-    };
+    let founding = if recovers { OnEmptyEtcd::Wait } else { OnEmptyEtcd::New };
     let fresh_id = match (&config.metadata, cluster_id(&store)?) {
         (MetadataChoice::Etcd(etcd), None) => {
             let found =
@@ -512,11 +507,7 @@ fn membership(
             partitions: config.num_partitions,
             limits: topic_limits(config),
             replication_factor: cluster.replication_factor,
-            rebalance_ms: if cluster.rebalance {
-                cluster.rebalance_s * 1000
-            } else {
-                0
-            },
+            rebalance_ms: if cluster.rebalance { cluster.rebalance_s * 1000 } else { 0 },
         },
         controlled_shutdown: cluster.controlled_shutdown,
     }))

@@ -251,7 +251,7 @@ impl Storage {
     pub(super) fn nearness(&self) -> impl Fn(usize, usize) -> bool {
         let nodes_of =
             |drive: &Option<OpenDrive>| Some(BlockDevice::of(drive.as_ref()?.data.path())?.numa_nodes());
-        let nodes = Vec::from_iter(self.drives.iter().map(nodes_of));
+        let nodes: Vec<_> = self.drives.iter().map(nodes_of).collect();
         move |shard, core| {
             nodes[shard % nodes.len()]
                 .iter()

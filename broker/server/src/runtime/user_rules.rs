@@ -47,7 +47,9 @@ impl UserRules {
     ) -> BTreeSet<PartitionId> {
         if !rules.clone().map(|it| it.id).eq(self.ids.iter().copied()) {
             self.ids = rules.clone().map(|it| it.id).collect();
-            let scopes = Vec::from_iter(rules.filter_map(|it| Scope::of(it.fault.path.as_deref()?)));
+            let scopes: Vec<_> = rules
+                .filter_map(|it| Scope::of(it.fault.path.as_deref()?))
+                .collect();
             if self.scopes.iter().any(|it| !scopes.contains(it)) {
                 shard.forget_shortage(now);
             }

@@ -91,11 +91,7 @@ impl Watchdog {
         for (shard, watched) in self.shards.iter_mut().enumerate() {
             let beats = watched.pulse.beats.load(Relaxed);
             let stays = std::mem::replace(&mut watched.beats, beats) == beats && !beats.is_multiple_of(2);
-            watched.unchanged_for = if stays {
-                watched.unchanged_for + INTERVAL
-            } else {
-                Duration::ZERO
-            };
+            watched.unchanged_for = if stays { watched.unchanged_for + INTERVAL } else { Duration::ZERO };
             // It entered the kernel up to an interval before it was first seen there.
             let is_blocked = watched.unchanged_for + INTERVAL >= limit;
             if is_blocked && watched.stats.shard_blocked.get() == 0 {

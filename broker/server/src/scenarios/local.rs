@@ -279,7 +279,7 @@ impl LocalScenarios {
         if !self.stays_down() && ended.iter().any(|it| !it.kind().hits_requests()) {
             self.is_recovering.set(true);
         }
-        let in_force = Vec::from_iter(ended.iter().filter(|it| !it.has_ended()).cloned());
+        let in_force: Vec<_> = ended.iter().filter(|it| !it.has_ended()).cloned().collect();
         self.undo(&in_force, restart).await;
         self.report(&ended)
     }

@@ -53,20 +53,18 @@ async fn elect_preferred(client: &Client, cluster: &ClusterInfo, brokers: &[Brok
             .filter(|node| may_lead(node) && it.isr.contains(node));
         is_settled && preferred.is_some_and(|node| it.leader != Some(*node))
     };
-    let misplaced = Vec::from_iter(
-        cluster
-            .partitions
-            .iter()
-            .filter(is_misplaced)
-            .map(|it| it.partition),
-    );
+    let misplaced: Vec<_> = cluster
+        .partitions
+        .iter()
+        .filter(is_misplaced)
+        .map(|it| it.partition)
+        .collect();
     for topic in &cluster.topics {
-        let own = Vec::from_iter(
-            misplaced
-                .iter()
-                .filter(|at| at.topic == topic.id)
-                .map(|at| at.index),
-        );
+        let own: Vec<_> = misplaced
+            .iter()
+            .filter(|at| at.topic == topic.id)
+            .map(|at| at.index)
+            .collect();
         if !own.is_empty() {
             // The next look shows the outcome.
             let _ = client.elect(ElectionKind::Preferred, &topic.name, own).await;

@@ -163,11 +163,7 @@ impl Sizes {
             // Recovery is fastest if most of the journal fits into memory.
             && needed <= config.memory_bytes.unwrap_or(share)
             && needed <= disk.share(shards).max(existing.unwrap_or(0));
-        let journal = if may_grow && takes(journal) < batch {
-            needed
-        } else {
-            journal
-        };
+        let journal = if may_grow && takes(journal) < batch { needed } else { journal };
         let has_short_files = disk
             .file_bytes
             .is_some_and(|bytes| largest_batch(bytes) < takes(journal));
@@ -218,9 +214,10 @@ pub(crate) fn buffer_bytes(store: &StoreConfig, owners: u16, shards: u16) -> u64
 
 /// Each owner's cache in idle memory. It leaves room beside the `buffers`, so that a broker alone seldom makes the kernel reclaim.
 pub(crate) fn cache_bytes(config: &Config, machine: Machine, owners: u16, buffers: u64) -> u64 {
-    match config.given.contains_key("log.memory.bytes") {
-        true => 0,
-        false => machine.memory.saturating_sub(BASE_MEMORY + buffers) / 3 * 2 / u64::from(owners),
+    if config.given.contains_key("log.memory.bytes") {
+        0
+    } else {
+        machine.memory.saturating_sub(BASE_MEMORY + buffers) / 3 * 2 / u64::from(owners)
     }
 }
 

@@ -514,6 +514,8 @@ fn apply(write: &redb::WriteTransaction, transaction: &Transaction) -> Result<Co
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn put(key: &str, guard: u64, value: &str) -> Transaction {
@@ -579,10 +581,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut store = Embedded::open(&dir.path().join("metadata.redb")).unwrap();
         for key in ["t/a", "t/b", "s", "t", "u"] {
-            assert!(matches!(
-                store.commit(put(key, 0, key)).unwrap(),
-                Commit::Applied(_)
-            ));
+            assert_matches!(store.commit(put(key, 0, key)).unwrap(), Commit::Applied(_));
         }
         let keys: Vec<String> = store
             .list("t/")

@@ -33,11 +33,7 @@ impl Limits {
     }
 
     fn of(&self, address: IpAddr) -> usize {
-        let default = if is_localhost(address) {
-            usize::MAX
-        } else {
-            self.max_connections.div_ceil(2)
-        };
+        let default = if is_localhost(address) { usize::MAX } else { self.max_connections.div_ceil(2) };
         self.overrides
             .get(&address.to_canonical())
             .copied()
@@ -65,11 +61,7 @@ impl AddressLimits {
     }
 
     pub(super) fn of(&self, address: IpAddr) -> usize {
-        let reserve = if is_localhost(address) {
-            self.at_start.of(address).min(LOCAL_RESERVE)
-        } else {
-            0
-        };
+        let reserve = if is_localhost(address) { self.at_start.of(address).min(LOCAL_RESERVE) } else { 0 };
         self.current.of(address).max(reserve)
     }
 }

@@ -81,9 +81,10 @@ pub struct Gateway {
 }
 
 fn broker_names(config: &Config) -> BrokerNames {
-    match config.is_clustered() {
-        true => BrokerNames::of_cluster(config.cluster_name.as_deref()),
-        false => BrokerNames::default(),
+    if config.is_clustered() {
+        BrokerNames::of_cluster(config.cluster_name.as_deref())
+    } else {
+        BrokerNames::default()
     }
 }
 

@@ -74,9 +74,10 @@ impl Peers {
         let mut reviewed = lock(&self.reviewed);
         reviewed.peers.retain(|peer| peer.strong_count() > 0);
         for peer in arrived.iter().filter_map(Weak::upgrade) {
-            match reviewed.trust.as_ref().is_none_or(|it| peer.is_admitted_by(it)) {
-                true => reviewed.peers.push(Arc::downgrade(&peer)),
-                false => (peer.close)(),
+            if reviewed.trust.as_ref().is_none_or(|it| peer.is_admitted_by(it)) {
+                reviewed.peers.push(Arc::downgrade(&peer));
+            } else {
+                (peer.close)();
             }
         }
     }

@@ -23,9 +23,10 @@ impl Queues {
         let address = self.turns.pop_front()?;
         let queue = self.jobs.get_mut(&address)?;
         let job = queue.pop_front();
-        match queue.is_empty() {
-            true => drop(self.jobs.remove(&address)),
-            false => self.turns.push_back(address),
+        if queue.is_empty() {
+            drop(self.jobs.remove(&address));
+        } else {
+            self.turns.push_back(address);
         }
         job
     }

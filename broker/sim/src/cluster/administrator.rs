@@ -52,11 +52,7 @@ impl Administrator {
         Administrator {
             rng,
             next_at: if is_enabled { 0 } else { u64::MAX },
-            retention: if is_enabled {
-                "retention.bytes"
-            } else {
-                "retention.ms"
-            },
+            retention: if is_enabled { "retention.bytes" } else { "retention.ms" },
             varies_min_isr: plan.has_wide_produces(),
             pending: None,
             acknowledged: 0,

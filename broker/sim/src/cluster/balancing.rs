@@ -51,9 +51,10 @@ impl BalancingOperator<'_> {
             operator.drain(node)?;
         }
         if nodes.len() > factor.into() {
-            match factor > 1 && operator.rng.odds(1, 3) {
-                true => operator.leave_dead(node)?,
-                false => operator.decommission(node)?,
+            if factor > 1 && operator.rng.odds(1, 3) {
+                operator.leave_dead(node)?;
+            } else {
+                operator.decommission(node)?;
             }
         }
         operator.restore_order()?;

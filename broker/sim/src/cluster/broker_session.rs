@@ -22,9 +22,10 @@ use super::{MS, Plan, SESSION_MS};
 const HEARTBEAT_RETRY_NS: u64 = 70 * MS;
 
 pub(super) fn timing(plan: &Plan) -> Timing {
-    let (session_ms, max_wait_ms) = match plan.has_default_timeouts() {
-        true => (Settings::default().session_ms, Timing::MAX_WAIT_MS),
-        false => (SESSION_MS, 80),
+    let (session_ms, max_wait_ms) = if plan.has_default_timeouts() {
+        (Settings::default().session_ms, Timing::MAX_WAIT_MS)
+    } else {
+        (SESSION_MS, 80)
     };
     Timing {
         session_ns: session_ms * MS,

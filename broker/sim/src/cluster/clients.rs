@@ -148,9 +148,10 @@ impl Clients {
     }
 
     fn is_done(&self, client: &Client) -> bool {
-        let goes_on = match client.role.deletes() {
-            true => !self.spares_records && (!self.finishing || self.deleting),
-            false => !self.finishing,
+        let goes_on = if client.role.deletes() {
+            !self.spares_records && (!self.finishing || self.deleting)
+        } else {
+            !self.finishing
         };
         !goes_on && client.role.writes() && client.role.unfinished().is_none()
     }
@@ -246,9 +247,10 @@ impl Cluster {
                 continue;
             }
             let is_misrouted = |connection: &Connection| connection.route != client.role.route();
-            match client.is_waiting || client.connection.as_ref().is_some_and(is_misrouted) {
-                true => self.disconnect(at),
-                false => self.send_next(at),
+            if client.is_waiting || client.connection.as_ref().is_some_and(is_misrouted) {
+                self.disconnect(at);
+            } else {
+                self.send_next(at);
             }
         }
         Ok(())
@@ -277,10 +279,7 @@ impl Cluster {
     fn guess_leader(&mut self, partition: PartitionId) -> Option<NodeId> {
         let known = self.visible_record(partition).and_then(|record| record.leader);
         let nodes: Vec<NodeId> = self.hosts.keys().copied().collect();
-        let node = match self.clients.rng.odds(1, 12) {
-            true => *self.clients.rng.pick(&nodes),
-            false => known?,
-        };
+        let node = if self.clients.rng.odds(1, 12) { *self.clients.rng.pick(&nodes) } else { known? };
         self.is_up(node).then_some(node)
     }
 
@@ -368,17 +367,20 @@ impl Cluster {
             return;
         };
         let (speaks_kafka, partitions) = (client.speaks_kafka, self.partitions());
-        let leads = Vec::from_iter(partitions.into_iter().filter_map(|partition| {
-            let epoch = self
-                .visible_record(partition)
-                .filter(|it| it.leader == Some(node))?
-                .leader_epoch;
-            Some(Leader {
-                partition,
-                node,
-                epoch,
+        let leads: Vec<_> = partitions
+            .into_iter()
+            .filter_map(|partition| {
+                let epoch = self
+                    .visible_record(partition)
+                    .filter(|it| it.leader == Some(node))?
+                    .leader_epoch;
+                Some(Leader {
+                    partition,
+                    node,
+                    epoch,
+                })
             })
-        }));
+            .collect();
         if let Some(connection) = &mut self.clients.all[at].connection {
             connection.leads = (!speaks_kafka).then_some(leads);
             connection.leads_expire_at = self.now + METADATA_AGE_NS;
@@ -414,9 +416,10 @@ impl Cluster {
             .enumerate()
             .filter_map(|(at, client)| Some((at, client.connection.as_mut()?)));
         let Some((at, connection)) = connections.find(|(_, connection)| connection.wire == wire) else {
-            match self.plan.has_mirror {
-                true => self.mirror_arrivals.push((wire, bytes)),
-                false => self.load_inboxes.on_arrival(self.now, (wire, bytes)),
+            if self.plan.has_mirror {
+                self.mirror_arrivals.push((wire, bytes));
+            } else {
+                self.load_inboxes.on_arrival(self.now, (wire, bytes));
             }
             return Ok(());
         };

@@ -90,14 +90,13 @@ fn diverge(clone: &mut Cluster, deletes_topic: bool) -> Result<(Sender, Heartbea
     clone.judge.suspend();
     clone.clients.finish();
     let id = clone.topic;
-    match deletes_topic {
-        true => {
-            while clone.topics().iter().any(|topic| topic.id == id) {
-                clone.delete_topic();
-                clone.run_for(100 * MS)?;
-            }
+    if deletes_topic {
+        while clone.topics().iter().any(|topic| topic.id == id) {
+            clone.delete_topic();
+            clone.run_for(100 * MS)?;
         }
-        false => clone.set_retention(Some(SHORT_RETENTION_MS))?,
+    } else {
+        clone.set_retention(Some(SHORT_RETENTION_MS))?;
     }
     clone.run_for(SECOND)?;
     let (now, own) = (clone.now, clone.now_at(NODE));
@@ -158,15 +157,16 @@ fn hold_request(topic: &Topic, decision: HeldDecision) -> Request<BufSlice> {
 impl Cluster {
     /// Confirms what restores have held back: without a clone, each such change goes back to a command. Returns a topic that had one.
     pub(super) fn confirm_held(&mut self) -> Option<String> {
-        self.decide_held(
-            |topic| match topic.state.held.as_ref().is_some_and(|it| it.deletes_topic) {
-                true => Request::DeleteTopic(DeleteTopic {
+        self.decide_held(|topic| {
+            if topic.state.held.as_ref().is_some_and(|it| it.deletes_topic) {
+                Request::DeleteTopic(DeleteTopic {
                     name: topic.name.clone(),
                     id: topic.id,
-                }),
-                false => hold_request(topic, HeldDecision::Confirm),
-            },
-        )
+                })
+            } else {
+                hold_request(topic, HeldDecision::Confirm)
+            }
+        })
     }
 
     fn decide_held(&mut self, decision: impl Fn(&Topic) -> Request<BufSlice>) -> Option<String> {

@@ -75,11 +75,7 @@ impl Keyed {
 
     /// Returns the offset below which records may lack a key. Only the first topic gets its policy late.
     pub(super) fn keyless(&self, id: PartitionId) -> u64 {
-        if id.topic == TOPIC {
-            self.profile.keyless
-        } else {
-            0
-        }
+        if id.topic == TOPIC { self.profile.keyless } else { 0 }
     }
 
     /// Records that a consumer's scan from the log start, begun at `began`, has reached the high watermark.
@@ -220,9 +216,10 @@ impl Cluster {
         what: &str,
         condition: impl Fn(&Cluster) -> bool,
     ) -> Result<(), Violation> {
-        match self.wait(CONVERGENCE_NS, condition)? {
-            true => Ok(()),
-            false => Err(Violation(format!("timed out waiting until {what}"))),
+        if self.wait(CONVERGENCE_NS, condition)? {
+            Ok(())
+        } else {
+            Err(Violation(format!("timed out waiting until {what}")))
         }
     }
 }

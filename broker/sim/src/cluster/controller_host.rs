@@ -16,9 +16,10 @@ pub(super) fn lease_ns(plan: &Plan) -> u64 {
 
 /// For how much longer a controller that outlasts a pause is paused.
 pub(super) fn paused_for(cluster: &Cluster) -> u64 {
-    match cluster.control.lease_ns > 0 && cluster.control.is_there() {
-        true => (cluster.sickness.resumes_at(cluster.control.host())).saturating_sub(cluster.now),
-        false => 0,
+    if cluster.control.lease_ns > 0 && cluster.control.is_there() {
+        (cluster.sickness.resumes_at(cluster.control.host())).saturating_sub(cluster.now)
+    } else {
+        0
     }
 }
 
@@ -123,10 +124,11 @@ fn rejoin(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
     let outdated = applied(cluster);
     cluster.isolated.clear();
     cluster.expect("the session resumes", |cluster| is_in_session(cluster, node))?;
-    match applied(cluster) == outdated {
-        true => Err(Violation(format!(
+    if applied(cluster) == outdated {
+        Err(Violation(format!(
             "node {node} is in session again with its old roles"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }

@@ -194,11 +194,7 @@ impl Crowd {
     }
 
     fn add_consumers(&mut self, cluster: &mut Cluster) {
-        let padding = if self.kind == Kind::LongPolls {
-            VALUE_BYTES
-        } else {
-            0
-        };
+        let padding = if self.kind == Kind::LongPolls { VALUE_BYTES } else { 0 };
         for number in 0..CONSUMERS {
             let mut consumer = self.connect(cluster);
             consumer.send(cluster, FETCH_VERSION, &long_poll(number, padding));
@@ -280,9 +276,10 @@ impl Crowd {
     fn check_leader(&self, cluster: &mut Cluster) -> Result<(), Violation> {
         let has_moved = |it: &Cluster| load::leader(it, self.first).is_ok_and(|leader| leader != LEADER);
         if total(cluster, |it| it.shard_locked.get()) > 0 {
-            let outcome = match cluster.wait(5 * SECOND, has_moved)? {
-                true => "has given up its leadership",
-                false => "keeps leading",
+            let outcome = if cluster.wait(5 * SECOND, has_moved)? {
+                "has given up its leadership"
+            } else {
+                "keeps leading"
             };
             return Err(Violation(format!("a shard is locked, and {outcome}")));
         }

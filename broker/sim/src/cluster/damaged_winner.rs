@@ -30,9 +30,10 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
         return restore_follower(cluster, at, [leader, followers[0], followers[1]]);
     }
     crash_all(cluster, leader);
-    match cluster.plan.has("lost file") {
-        true => cluster.lose_newest_file(leader, at),
-        false => cluster.spoil_batch(leader, at, committed),
+    if cluster.plan.has("lost file") {
+        cluster.lose_newest_file(leader, at);
+    } else {
+        cluster.spoil_batch(leader, at, committed);
     }
     // Consumers expect a record at every offset.
     cluster.clients.only_retry();
@@ -58,11 +59,7 @@ pub(super) fn run_with_restore(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.clients.only_retry();
     cluster.start(leader);
     cluster.start(restored);
-    let seconds = if cluster.plan.has("intact follower is late") {
-        40
-    } else {
-        8
-    };
+    let seconds = if cluster.plan.has("intact follower is late") { 40 } else { 8 };
     cluster.run_for(seconds * SECOND)?;
     let view = cluster.process(restored).and_then(|process| process.view(at));
     let leads = cluster.record(at).is_some_and(|it| it.leader == Some(restored));
@@ -89,9 +86,10 @@ pub(super) fn run_with_partial_copy(cluster: &mut Cluster) -> Result<(), Violati
     let first = write_uneven_tails(cluster, at, [leader, followers[1], followers[0]])?;
     let end = seal(cluster, leader, at)?;
     crash_all(cluster, leader);
-    match cluster.plan.has("lost file") {
-        true => cluster.lose_newest_file(leader, at),
-        false => (first..end).for_each(|offset| cluster.spoil_batch(leader, at, offset)),
+    if cluster.plan.has("lost file") {
+        cluster.lose_newest_file(leader, at);
+    } else {
+        (first..end).for_each(|offset| cluster.spoil_batch(leader, at, offset));
     }
     cluster.clients.only_retry();
     cluster.heal();

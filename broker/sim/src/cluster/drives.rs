@@ -30,7 +30,7 @@ impl HostDrives {
             content: Content::Empty,
             replaces: false,
         };
-        let dirs = Vec::from_iter((0..plan.drives()).map(dir));
+        let dirs: Vec<_> = (0..plan.drives()).map(dir).collect();
         HostDrives {
             rng: Rng::new(plan.seed.rotate_left(17) ^ u64::from(node.0)),
             set: DriveSet::new(node, &dirs, node.0.into()).expect("they are empty"),

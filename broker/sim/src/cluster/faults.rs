@@ -183,9 +183,10 @@ impl Cluster {
     }
 
     fn move_partition(&mut self) {
-        let topic = match self.side_topics.is_empty() || self.rng.odds(1, 2) {
-            true => &self.wanted,
-            false => &self.rng.pick(&self.side_topics).1,
+        let topic = if self.side_topics.is_empty() || self.rng.odds(1, 2) {
+            &self.wanted
+        } else {
+            &self.rng.pick(&self.side_topics).1
         };
         self.move_partition_of(topic.name.clone(), topic.replication_factor);
     }

@@ -240,11 +240,8 @@ impl GroupRun<'_> {
                         false,
                         self.cluster.now + self.cluster.jitter.between(0, client.member.longest_pause()),
                     );
-                    client.succeeded_at = if next == Next::Served {
-                        self.cluster.now
-                    } else {
-                        client.succeeded_at
-                    };
+                    client.succeeded_at =
+                        if next == Next::Served { self.cluster.now } else { client.succeeded_at };
                     self.cluster.summary.acknowledged += u64::from(next == Next::Committed);
                 }
             }

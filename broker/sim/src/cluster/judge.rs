@@ -171,11 +171,12 @@ impl Judge {
             return Ok(());
         };
         let is_other = before.0 == now.0 && before.2.is_some() && now.2.is_some() && before.2 != now.2;
-        match before.0 > now.0 || before.1 > now.1 || is_other {
-            true => Err(Violation(format!(
+        if before.0 > now.0 || before.1 > now.1 || is_other {
+            Err(Violation(format!(
                 "{partition}: its record went from leader epoch, partition epoch and leader {before:?} to {now:?}"
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 
@@ -207,9 +208,10 @@ impl Judge {
 
     /// Checks that no producer id is issued twice.
     pub(super) fn producer_id(&mut self, id: i64) -> Result<(), Violation> {
-        match self.producer_ids.insert(id) {
-            true => Ok(()),
-            false => Err(Violation(format!("producer id {id} was handed out twice"))),
+        if self.producer_ids.insert(id) {
+            Ok(())
+        } else {
+            Err(Violation(format!("producer id {id} was handed out twice")))
         }
     }
 }
@@ -250,11 +252,12 @@ impl Cluster {
     /// The other checks let one voter lack records, so a partition may have voters only if the run has asked for them.
     fn check_commit_rule(&self, at: PartitionId, record: &PartitionRecord) -> Result<(), Violation> {
         let is_requested = self.plan.has_quorum() || self.plan.scenario == Some(Scenario::QuorumFailover);
-        match record.has_voters() && !is_requested {
-            true => Err(Violation(format!(
+        if record.has_voters() && !is_requested {
+            Err(Violation(format!(
                 "{at} has voters, and nobody asked for quorum commit"
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 
@@ -270,17 +273,14 @@ impl Cluster {
             let Some(view) = process.and_then(|process| process.view(at)) else {
                 continue;
             };
-            let synced = if memory {
-                view.log_end.0
-            } else {
-                view.durable_end.0
-            };
+            let synced = if memory { view.log_end.0 } else { view.durable_end.0 };
             // A restarted replica shows its span once it has its settings.
-            let remote = match self.plan.is_tiered() {
-                true => process
+            let remote = if self.plan.is_tiered() {
+                process
                     .and_then(|it| it.store(at).remote_span(at))
-                    .map(|span| span.start.0),
-                false => Some(0),
+                    .map(|span| span.start.0)
+            } else {
+                Some(0)
             };
             let lacks_records = synced < committed;
             // The skipped voter may copy the batch in which the log starts.

@@ -126,9 +126,10 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.expect("no removed broker is awaited", |it| {
         it.control.controller().is_some_and(|it| it.unreconciled() == 0)
     })?;
-    match is_drained(cluster) {
-        true => Ok(()),
-        false => Err(Violation("a late copy undoes a drain".to_owned())),
+    if is_drained(cluster) {
+        Ok(())
+    } else {
+        Err(Violation("a late copy undoes a drain".to_owned()))
     }
 }
 

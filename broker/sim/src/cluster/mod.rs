@@ -435,7 +435,7 @@ impl Cluster {
         };
         let Some(mut disk) = host.disk.take() else { return };
         let mut other_disks = std::mem::take(&mut host.other_disks);
-        let mut disks = Vec::from_iter(std::iter::once(&mut disk).chain(&mut other_disks));
+        let mut disks: Vec<_> = std::iter::once(&mut disk).chain(&mut other_disks).collect();
         for disk in &mut disks {
             disk.clear_faults();
             disk.set_capacity(None);
@@ -465,11 +465,7 @@ impl Cluster {
             // It would find nothing without bit rot, and take most of the run's time.
             scrub_bytes_per_second: if self.rotting.is_some() { 16 << 20 } else { 0 },
             scrub_interval_ms: 400,
-            mark_ns: if self.plan.has_large_hosts() {
-                100 * MS
-            } else {
-                2 * MS
-            },
+            mark_ns: if self.plan.has_large_hosts() { 100 * MS } else { 2 * MS },
             retention_check_ms: if self.plan.compaction.is_some()
                 || self.plan.transactions.is_some()
                 || self.plan.has_load()
@@ -573,8 +569,11 @@ impl Cluster {
             }
             let (closes, generation) = (kind == Crash::Kill || process.is_stopped(), host.generation);
             host.disk = Some(process.disk.crash(kind, seed));
-            host.other_disks =
-                Vec::from_iter(process.other_disks.into_iter().map(|disk| disk.crash(kind, seed)));
+            host.other_disks = process
+                .other_disks
+                .into_iter()
+                .map(|disk| disk.crash(kind, seed))
+                .collect::<Vec<_>>();
             self.network.host_died(self.now, node);
             // Sometimes the controller learns of the crash only from the session timeout. That is always so while a
             // wiped node is in the ISR, which must not shrink to that node alone.
@@ -714,11 +713,7 @@ impl Cluster {
                     write,
                     transaction,
                 } => self.schedule(
-                    if self.plan.has_exact_control() {
-                        self.control.write_ns
-                    } else {
-                        delay
-                    },
+                    if self.plan.has_exact_control() { self.control.write_ns } else { delay },
                     SimEvent::Commit {
                         term,
                         write,
@@ -850,11 +845,7 @@ impl Cluster {
 
     /// Allocates the id of a new connection to a running node, on a random shard as the kernel would.
     fn incoming_conn(&mut self, node: NodeId, speaks_kafka: bool) -> ConnId {
-        let shards = if speaks_kafka {
-            self.all_shards(node).len()
-        } else {
-            self.shards(node).len()
-        };
+        let shards = if speaks_kafka { self.all_shards(node).len() } else { self.shards(node).len() };
         let shard = ShardId(self.jitter.index(shards) as u16);
         self.process(node)
             .expect("the caller knows that it is up")
@@ -1010,11 +1001,7 @@ impl Cluster {
             }
         }
         // With many shards, each partition has connections of its own.
-        let copies = if self.plan.has_mirror {
-            mirror::PARTITIONS
-        } else {
-            0
-        };
+        let copies = if self.plan.has_mirror { mirror::PARTITIONS } else { 0 };
         let partitions = self.partitions().len() as u64 + u64::from(copies);
         let allowed = MAX_IDLE_MESSAGES.max(MAX_IDLE_MESSAGES_PER_PARTITION * partitions);
         let shards = self

@@ -260,11 +260,7 @@ impl Network {
         };
         let direction = (wire.ends[from].node, wire.ends[1 - from].node);
         let is_down = self.failed_links.contains(&direction);
-        let bytes = if let Packet::Bytes(data) = &packet {
-            data.len()
-        } else {
-            0
-        };
+        let bytes = if let Packet::Bytes(data) = &packet { data.len() } else { 0 };
         let delay = self
             .topology
             .as_mut()
@@ -413,7 +409,7 @@ impl Cluster {
                 let Some((id, side)) = find(&self.network, conn) else {
                     return;
                 };
-                let data = Vec::from_iter(bufs.iter().map(|buf| &buf[..])).concat();
+                let data = bufs.iter().map(|buf| &buf[..]).collect::<Vec<_>>().concat();
                 let bytes = data.len();
                 self.network.send(now, id, side, Packet::Bytes(data));
                 self.step_net(node, conn, NetEvent::Sent { conn, bytes });

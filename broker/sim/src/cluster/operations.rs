@@ -181,10 +181,11 @@ impl Operation {
     }
 
     fn allowance_ns(self) -> u64 {
-        match self.has_backlog {
+        if self.has_backlog {
             // A write may meet another that is in flight.
-            true => 2 * (SLOW_SYNC_NS + SYNC_NS),
-            false => 3 * SYNC_NS + ETCD_WRITE_NS,
+            2 * (SLOW_SYNC_NS + SYNC_NS)
+        } else {
+            3 * SYNC_NS + ETCD_WRITE_NS
         }
     }
 }
@@ -226,10 +227,8 @@ pub(super) fn evicts_slow_brokers(plan: &Plan) -> bool {
 
 /// How long a message between a node and the controller takes. `None` in other scenarios, which draw it.
 pub(super) fn control_delay(plan: &Plan, node: NodeId) -> Option<u64> {
-    (plan.scenario == Some(Scenario::Operations)).then(|| match plan.has(CONTROLLERS[node.0 as usize - 1]) {
-        true => LOCAL_NS,
-        false => ROUND_TRIP_NS / 2,
-    })
+    (plan.scenario == Some(Scenario::Operations))
+        .then(|| if plan.has(CONTROLLERS[node.0 as usize - 1]) { LOCAL_NS } else { ROUND_TRIP_NS / 2 })
 }
 
 /// A cluster with two steady producers, of which the second uses `acks=1`.
@@ -245,7 +244,7 @@ struct Run<'a> {
 pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     let (operation, plan) = (Operation::of(&cluster.plan), cluster.plan);
     let variants = [&OWNERS[..], &RULES, &CONTROLLERS].concat();
-    let variants = Vec::from_iter(variants.into_iter().filter(|it| plan.has(it)));
+    let variants: Vec<_> = variants.into_iter().filter(|it| plan.has(it)).collect();
     let name = format!("{}, {}", operation.name, variants.join(", "));
     let report = measure(cluster, operation).map_err(|it| Violation(format!("{name}: {it}")))?;
     cluster.summary.round_trips = Some(format!("{name}: {report}"));
@@ -332,11 +331,7 @@ impl<'a> Run<'a> {
                 .chain((0..backlog).map(|_| PLACES[0]))
                 .map(|nodes| nodes.map(NodeId).to_vec())
         };
-        let backlog = if operation.has_backlog {
-            BACKLOG_PARTITIONS
-        } else {
-            0
-        };
+        let backlog = if operation.has_backlog { BACKLOG_PARTITIONS } else { 0 };
         let producers = [
             Producer::new(cluster, topic(&plan, "timed", places(backlog)), -1)?,
             Producer::new(cluster, topic(&plan, "unreplicated", places(0)), 1)?,

@@ -208,7 +208,7 @@ fn elect_abandoned(cluster: &mut Cluster) {
             partitions,
         })
     };
-    for request in Vec::from_iter(cluster.client_topics().filter_map(request)) {
+    for request in cluster.client_topics().filter_map(request).collect::<Vec<_>>() {
         cluster.control.administer(
             cluster.now_at(NodeId(0)),
             Request::Elect(request),
@@ -253,8 +253,9 @@ fn start_clone(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
         session.next_heartbeat(cluster.now, own, &mut NodeClock::new(own, None, true), &mut admin);
     let (from, heartbeat) = heartbeat.expect("the first heartbeat is due at once");
     cluster.control.on_heartbeat(now, from, heartbeat);
-    match cluster.control.is_live(&original) {
-        true => Ok(()),
-        false => Err(Violation(format!("a clone displaced node {node}"))),
+    if cluster.control.is_live(&original) {
+        Ok(())
+    } else {
+        Err(Violation(format!("a clone displaced node {node}")))
     }
 }

@@ -41,8 +41,9 @@ pub(super) fn run(cluster: &mut Cluster, is_detectable: bool) -> Result<(), Viol
     cluster.run_for(8 * SECOND)?;
     cluster.wait_for_all(&epochs)?;
     let mut processes = cluster.hosts.values().filter_map(|host| host.process.as_ref());
-    match is_detectable && processes.any(|process| process.total(|stats| stats.replicas_stopped.get()) > 0) {
-        true => Err(Violation(format!("node {leader} led with restored logs"))),
-        false => Ok(()),
+    if is_detectable && processes.any(|process| process.total(|stats| stats.replicas_stopped.get()) > 0) {
+        Err(Violation(format!("node {leader} led with restored logs")))
+    } else {
+        Ok(())
     }
 }

@@ -88,7 +88,7 @@ pub(super) fn prepare(store: &mut Store, plan: Plan, keyed: Option<&Keyed>) {
 /// The server samples the free space, and can be out of date. So here it counts as ample even while a disk is full. Runs
 /// without this stand for a disk with little space, where first writes wait for their files.
 pub(super) fn share_drives(stores: &mut [Option<&mut Store>], drives: u16, seed: u64) {
-    let queues = Vec::from_iter((0..drives).map(|_| DeviceQueue::default()));
+    let queues: Vec<_> = (0..drives).map(|_| DeviceQueue::default()).collect();
     let budget = [200, 5_000][seed as usize / 17 % 2] * stores.len() as u64;
     for (store, queue) in stores.iter_mut().zip(queues.iter().cycle()) {
         queue.set_small_writes_per_second(budget);

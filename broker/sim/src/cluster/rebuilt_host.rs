@@ -31,11 +31,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
         restart(
             cluster,
             node,
-            if node == holder {
-                file(None, 1)
-            } else {
-                plain.clone()
-            },
+            if node == holder { file(None, 1) } else { plain.clone() },
         )?;
     }
     leave_to_defaults(cluster, &["retention.ms", MIN_ISR])?;
@@ -161,10 +157,11 @@ fn check_commits_wait_for(cluster: &mut Cluster, node: NodeId) -> Result<(), Vio
     };
     let before = cluster.high_watermark(at);
     cluster.run_for(2 * SECOND)?;
-    match cluster.high_watermark(at) > before {
-        true => Err(Violation(
+    if cluster.high_watermark(at) > before {
+        Err(Violation(
             "two replicas commit records, though the default min.insync.replicas is 3".to_owned(),
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }

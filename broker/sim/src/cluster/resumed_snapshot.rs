@@ -72,14 +72,15 @@ enum Ending {
 
 impl Ending {
     fn of(plan: Plan) -> Ending {
-        match plan.has_quorum() {
-            true => plan.choose([
+        if plan.has_quorum() {
+            plan.choose([
                 ("all return", Ending::AllReturn),
                 ("both sides commit", Ending::IntactIsDown(LONG_FORK)),
                 ("others go on idle", Ending::IntactIsDown(0)),
                 ("two voters are left", Ending::TwoVoters),
-            ]),
-            false => Ending::AllReturn,
+            ])
+        } else {
+            Ending::AllReturn
         }
     }
 }
@@ -168,10 +169,7 @@ fn return_with_fork(
         cluster.plan.has("leader crashes"),
         !cluster.plan.has("reads work"),
     );
-    let count = match cluster.plan.has("long fork") {
-        true => LONG_FORK,
-        false => *cluster.rng.pick(&[1, 2, 4, 100]),
-    };
+    let count = if cluster.plan.has("long fork") { LONG_FORK } else { *cluster.rng.pick(&[1, 2, 4, 100]) };
     write_fork(cluster, leader, count)?;
     let (id, nodes) = (cluster.partitions()[0], cluster.nodes());
     if fails_reads {
@@ -195,11 +193,7 @@ fn return_with_fork(
     if fails_reads {
         let node = *cluster.rng.pick(&nodes);
         // The longer outage outlasts the retries of a fork check.
-        let seconds = if cluster.plan.has("short read outage") {
-            4
-        } else {
-            45
-        };
+        let seconds = if cluster.plan.has("short read outage") { 4 } else { 45 };
         cluster.interrupt_reads(&[node], id, seconds)?;
     }
     // A slow witness can also leave the ISR just before the fork is found.

@@ -254,9 +254,10 @@ impl Cluster {
             let fault = fault.class(FileClass::Segment).kind(OpKind::Write);
             self.inject_fault(NodeId(1), fault.path(&id.dir_name()));
         }
-        match self.wait(CONVERGENCE_NS, |cluster| cluster.summary.renewed >= resyncs)? {
-            true => Ok(()),
-            false => Err(Violation("node 1 is never resynced".to_owned())),
+        if self.wait(CONVERGENCE_NS, |cluster| cluster.summary.renewed >= resyncs)? {
+            Ok(())
+        } else {
+            Err(Violation("node 1 is never resynced".to_owned()))
         }
     }
 

@@ -202,10 +202,7 @@ pub(super) fn topic(rng: &mut Rng, plan: Plan) -> CreateTopic {
         [("min.insync.replicas", min_isr), ("durability", "sync")],
         Scenario::topic,
     );
-    let kept = match plan.retains() {
-        true => RETENTION_BYTES,
-        false => "-1",
-    };
+    let kept = if plan.retains() { RETENTION_BYTES } else { "-1" };
     let pairs = own.into_iter().chain([
         ("segment.bytes", "60000"),
         ("retention.ms", "-1"),

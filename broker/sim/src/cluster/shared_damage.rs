@@ -108,12 +108,13 @@ fn give_up(cluster: &mut Cluster, at: PartitionId, round: u32) -> Result<(), Vio
         Disruption::PowerCut,
         Disruption::ControllerCrash,
     ];
-    let (fault, failing) = match round == 0 && cluster.plan.has("outage of all followers") {
-        true => (Some(Disruption::DiskOutage), cluster.nodes()),
-        false => (
+    let (fault, failing) = if round == 0 && cluster.plan.has("outage of all followers") {
+        (Some(Disruption::DiskOutage), cluster.nodes())
+    } else {
+        (
             (round < FAULTY_ROUNDS).then(|| *cluster.rng.pick(&faults)),
             vec![node],
-        ),
+        )
     };
     if fault == Some(Disruption::DiskOutage) {
         failing.iter().for_each(|node| begin_outage(cluster, *node));

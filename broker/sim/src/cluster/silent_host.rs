@@ -86,10 +86,8 @@ pub(super) fn owners(plan: &Plan) -> Option<u16> {
 
 /// How long a message between a node and the controller takes. `None` in other scenarios.
 pub(super) fn control_delay(cluster: &Cluster, node: NodeId) -> Option<u64> {
-    (cluster.plan.scenario == Some(Scenario::SilentHost)).then(|| match node == cluster.control.host() {
-        true => LOCAL_NS,
-        false => round_trip_ns(&cluster.plan) / 2,
-    })
+    (cluster.plan.scenario == Some(Scenario::SilentHost))
+        .then(|| if node == cluster.control.host() { LOCAL_NS } else { round_trip_ns(&cluster.plan) / 2 })
 }
 
 /// How long it takes to replace a controller, with etcd in another zone. `None` in other scenarios.
@@ -102,7 +100,11 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     let plan = cluster.plan;
     let incident = plan.choose(INCIDENTS.iter().map(|it| (it.name, it)));
     let variants = [&Incident::NAMES[..], &OWNERS, &RULES, &DISTANCES].concat();
-    let name = Vec::from_iter(variants.into_iter().filter(|it| plan.has(it))).join(", ");
+    let name = variants
+        .into_iter()
+        .filter(|it| plan.has(it))
+        .collect::<Vec<_>>()
+        .join(", ");
     (cluster.healed, cluster.restarts_nodes) = (true, false);
     cluster.clients.only_retry();
     cluster.expect("all brokers are in session", |it| it.control.live() == 3)?;
@@ -181,7 +183,7 @@ fn write(cluster: &mut Cluster, nodes: &[NodeId], limit: u64) -> Result<u64, Vio
 
 fn silence(cluster: &mut Cluster, node: NodeId, limit: u64) -> Result<u64, Violation> {
     pause(cluster, node, OUTAGE_NS);
-    let others = Vec::from_iter(cluster.nodes().into_iter().filter(|it| *it != node));
+    let others: Vec<_> = cluster.nodes().into_iter().filter(|it| *it != node).collect();
     write(cluster, &others, limit)
 }
 

@@ -82,11 +82,7 @@ pub(super) fn act(workload: &mut impl Workload) -> Result<(), Violation> {
 /// Replaces the store, and waits until no partition's record is from the backup.
 pub(super) fn restore(workload: &mut impl Workload, backup: Backup) -> Result<(), Violation> {
     let cluster = workload.cluster();
-    cluster.count(if backup.revision == 0 {
-        "lost store"
-    } else {
-        "restored store"
-    });
+    cluster.count(if backup.revision == 0 { "lost store" } else { "restored store" });
     let floor = cluster
         .partition_epochs()
         .map(|epoch| (epoch / EPOCH_STEP + 1) * EPOCH_STEP)

@@ -49,8 +49,9 @@ fn expect_no_commit(cluster: &mut Cluster, at: PartitionId) -> Result<(), Violat
     // A new leader first learns what its predecessor has committed.
     cluster.run_for(SECOND)?;
     let before = cluster.high_watermark(at);
-    match cluster.wait(2 * SECOND, |it| it.high_watermark(at) > before)? {
-        true => Err(Violation(format!("{at} commits with one of its two replicas"))),
-        false => Ok(()),
+    if cluster.wait(2 * SECOND, |it| it.high_watermark(at) > before)? {
+        Err(Violation(format!("{at} commits with one of its two replicas")))
+    } else {
+        Ok(())
     }
 }

@@ -74,12 +74,11 @@ pub(super) fn overlap_fork_checks(cluster: &mut Cluster) -> Result<(), Violation
         cluster.network.fail_link(other, node);
     }
     cluster.run_for(50 * MS)?;
-    let sizes = Vec::from_iter(
-        cluster
-            .topics()
-            .iter()
-            .map(|it| (it.id, it.partitions.len() as u32)),
-    );
+    let sizes: Vec<_> = cluster
+        .topics()
+        .iter()
+        .map(|it| (it.id, it.partitions.len() as u32))
+        .collect();
     if let Some(process) = cluster.process(node) {
         for (topic, count) in sizes {
             (0..count).for_each(|index| process.roll_and_checkpoint(PartitionId { topic, index }));

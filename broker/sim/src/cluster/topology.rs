@@ -85,18 +85,9 @@ impl Topology {
             .carry(now, bytes)
             .max(self.port(to).carry(now, bytes))
             - now;
-        let distance = if self.port(from).zone == self.port(to).zone {
-            0
-        } else {
-            self.distance_ns
-        };
+        let distance = if self.port(from).zone == self.port(to).zone { 0 } else { self.distance_ns };
         if self.is_exact {
-            return queued
-                + if from == CLIENTS || to == CLIENTS {
-                    NEARBY_NS
-                } else {
-                    distance
-                };
+            return queued + if from == CLIENTS || to == CLIENTS { NEARBY_NS } else { distance };
         }
         let loss = self.port(from).loss_percent;
         let retransmissions = (0..3)

@@ -140,7 +140,11 @@ fn configure(cluster: &mut Cluster, values: &[&str]) -> Result<(), Violation> {
         let sources = values
             .iter()
             .map(|it| vec![(RETENTION.to_owned(), (*it).to_owned())]);
-        let layers = Vec::from_iter([others.collect()].into_iter().chain(sources).map(Layer::flags));
+        let layers: Vec<_> = [others.collect()]
+            .into_iter()
+            .chain(sources)
+            .map(Layer::flags)
+            .collect();
         *config = Config::from_layers(&layers).expect("good settings");
         restart(cluster, &[node])?;
     }

@@ -66,11 +66,7 @@ fn spoil_committed(
     seal(cluster, follower, at)?;
     cluster.crash(follower, Crash::Kill);
     cluster.await_isr(1)?;
-    let damaged = if cluster.plan.has("on the leader") {
-        leader
-    } else {
-        follower
-    };
+    let damaged = if cluster.plan.has("on the leader") { leader } else { follower };
     if !cluster.plan.has("on an eligible follower") {
         cluster.set_minimum(1);
         cluster.run_for(SECOND)?;

@@ -306,7 +306,7 @@ impl Plan {
         let Some(name) = self.variants.iter().find(|it| !takes_effect(it)) else {
             return Ok(());
         };
-        let lists = Vec::from_iter(choices.iter().map(|it| it.variants));
+        let lists: Vec<_> = choices.iter().map(|it| it.variants).collect();
         Err(format!(
             "'{name}' is unknown or contradicts another variant; name any of {FEATURES:?}, and at most one from each list in {lists:?}"
         ))

@@ -93,10 +93,7 @@ impl Controller {
             .chain(&self.record.eligible)
             .copied()
             .collect();
-        match candidates.is_empty() {
-            true => vec![NodeId(0)],
-            false => candidates,
-        }
+        if candidates.is_empty() { vec![NodeId(0)] } else { candidates }
     }
 
     fn change(&mut self, change: impl FnOnce(&mut PartitionRecord)) {

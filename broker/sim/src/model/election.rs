@@ -368,10 +368,7 @@ impl Election {
 
     fn replication(&self, state: &State, leader: usize, actions: &mut Vec<Action>) {
         let log = &state.logs[leader];
-        let committed = match state.relies_on_one_disk() {
-            true => log.end(),
-            false => state.promised.end(),
-        };
+        let committed = if state.relies_on_one_disk() { log.end() } else { state.promised.end() };
         actions.extend((log.end() < self.bounds.records).then_some(Action::Write));
         actions.extend((log.start < committed.min(self.bounds.deletions)).then_some(Action::Delete));
         for node in members(ALL & !(1 << leader)) {

@@ -421,10 +421,7 @@ impl Replication {
         for node in NODES {
             let record = &state.controller.record;
             let is_over = record.leader.is_none_or(|leader| leader == node);
-            let candidates = match is_over {
-                true => state.controller.candidates(),
-                false => vec![node],
-            };
+            let candidates = if is_over { state.controller.candidates() } else { vec![node] };
             for next in candidates {
                 if restarts < self.bounds.restarts {
                     actions.push(Action::Restart(node, next));
@@ -455,9 +452,10 @@ impl Replication {
             }
             return;
         }
-        let paces: &[Pace] = match state.messages.len() < self.bounds.words {
-            true => &[Pace::Prompt, Pace::Late],
-            false => &[Pace::Prompt],
+        let paces: &[Pace] = if state.messages.len() < self.bounds.words {
+            &[Pace::Prompt, Pace::Late]
+        } else {
+            &[Pace::Prompt]
         };
         match &replica.role {
             Role::Idle(_) => {}

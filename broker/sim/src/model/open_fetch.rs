@@ -224,11 +224,7 @@ impl State {
             .cluster
             .replica_mut(node)
             .continue_fetch(identity, fetch.epoch, fetch.next);
-        let kind = if may_stream && body.is_some() {
-            PartKind::Further
-        } else {
-            PartKind::Last
-        };
+        let kind = if may_stream && body.is_some() { PartKind::Further } else { PartKind::Last };
         let body = body
             .unwrap_or_else(|| FetchResponse::failed(PartitionId::default(), WireError::NotLeaderOrFollower));
         let has_news = !body.records.is_empty() || body.high_watermark != fetch.sent_high_watermark;
@@ -286,11 +282,7 @@ impl OpenFetch {
                     next: request.offset,
                     sent_high_watermark: None,
                 };
-                let kind = if stays_open {
-                    PartKind::First
-                } else {
-                    PartKind::Response
-                };
+                let kind = if stays_open { PartKind::First } else { PartKind::Response };
                 state.links[index(node)].send(fetch, kind, body);
             }
             Request::Synced(epoch, end) => {
@@ -318,16 +310,9 @@ impl OpenFetch {
             is_last: part.kind == PartKind::Last,
             ..PartHeader::default()
         };
-        let registration = if self.has(Flaw::ReplacedPartIsAppended) {
-            part.registration
-        } else {
-            state.fetches
-        };
-        let log_end = if self.has(Flaw::GapIsAccepted) {
-            part.first
-        } else {
-            state.log_end()
-        };
+        let registration =
+            if self.has(Flaw::ReplacedPartIsAppended) { part.registration } else { state.fetches };
+        let log_end = if self.has(Flaw::GapIsAccepted) { part.first } else { state.log_end() };
         ringfence_core::replica::parts::continues(&header, Registration(registration), log_end)
     }
 

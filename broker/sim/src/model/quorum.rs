@@ -131,11 +131,7 @@ impl Record {
 
     fn set_isr(&mut self, isr: Nodes) {
         let stays_eligible = self.has_voters || isr.count_ones() < MIN_ISR;
-        self.eligible = if stays_eligible {
-            self.candidates() & !isr
-        } else {
-            0
-        };
+        self.eligible = if stays_eligible { self.candidates() & !isr } else { 0 };
         self.isr = isr;
         self.leader = self.leader.filter(|node| isr & (1 << node) != 0);
     }
@@ -205,11 +201,7 @@ impl State {
     /// A follower's end, as far as the leader may rely on it.
     fn counted(&self, node: usize, leadership: Leadership) -> u8 {
         let log = self.logs[node];
-        if log.accepted == leadership.record.epoch {
-            log.end()
-        } else {
-            0
-        }
+        if log.accepted == leadership.record.epoch { log.end() } else { 0 }
     }
 
     /// Whether a follower has accepted the epoch and reached the high watermark.
@@ -338,11 +330,7 @@ impl QuorumCommit {
             Some(_) => (0, self.has(Flaw::SkipsWhileEnding)),
             None => (0, true),
         };
-        let needed = if record.has_voters {
-            record.candidates()
-        } else {
-            record.isr
-        } | proposed;
+        let needed = if record.has_voters { record.candidates() } else { record.isr } | proposed;
         let end = |node: usize| state.counted(node, leadership);
         let may_skip =
             record.has_voters && is_steady && record.eligible == 0 && record.isr.count_ones() > MIN_ISR;
@@ -378,14 +366,17 @@ impl QuorumCommit {
 
     fn requests(&self, state: &State, leadership: Leadership) -> impl Iterator<Item = Request> {
         let record = leadership.record;
-        let may_end = |node: usize| match self.has(Flaw::EndsBelowEpochStart) {
-            true => state.counted(node, leadership) >= leadership.high_watermark,
-            false => state.is_caught_up(node, leadership),
+        let may_end = |node: usize| {
+            if self.has(Flaw::EndsBelowEpochStart) {
+                state.counted(node, leadership) >= leadership.high_watermark
+            } else {
+                state.is_caught_up(node, leadership)
+            }
         };
-        let change = match record.has_voters {
-            true => (record.isr.count_ones() >= MIN_ISR && members(record.isr).all(may_end))
-                .then_some(Request::End),
-            false => (record.isr.count_ones() > MIN_ISR).then_some(Request::Begin),
+        let change = if record.has_voters {
+            (record.isr.count_ones() >= MIN_ISR && members(record.isr).all(may_end)).then_some(Request::End)
+        } else {
+            (record.isr.count_ones() > MIN_ISR).then_some(Request::Begin)
         };
         let joining =
             members(self.all() & !record.isr).filter(move |node| state.is_caught_up(*node, leadership));
@@ -401,9 +392,10 @@ impl QuorumCommit {
     }
 
     fn electable(&self, state: &State, node: usize) -> bool {
-        match state.record.has_voters {
-            true => self.is_enough(state) && state.reports.iter().all(|it| *it <= state.reports[node]),
-            false => state.record.candidates() & (1 << node) != 0 && state.is_verified(node),
+        if state.record.has_voters {
+            self.is_enough(state) && state.reports.iter().all(|it| *it <= state.reports[node])
+        } else {
+            state.record.candidates() & (1 << node) != 0 && state.is_verified(node)
         }
     }
 

@@ -177,14 +177,13 @@ impl Replica {
             _ => {}
         }
         let known = self.high_watermark();
-        self.role = match record.leader == Some(me) {
-            true => Role::Leading(self.lead(record, known, settings, flaw)),
-            false => {
-                if flaw == Some(Flaw::CutToWatermark) {
-                    self.log.truncate(known);
-                }
-                Role::Following(Follower::new(me, record, known, false))
+        self.role = if record.leader == Some(me) {
+            Role::Leading(self.lead(record, known, settings, flaw))
+        } else {
+            if flaw == Some(Flaw::CutToWatermark) {
+                self.log.truncate(known);
             }
+            Role::Following(Follower::new(me, record, known, false))
         };
     }
 

@@ -138,9 +138,10 @@ pub(super) struct Drain {
 impl Drain {
     pub(super) async fn run(self) -> Result<(), CliError> {
         let Drain { node, force, .. } = self;
-        let (request, state) = match self.cancel {
-            true => (BalanceRequest::CancelDrain { node }, "back in service"),
-            false => (BalanceRequest::Drain { node, force }, "drained"),
+        let (request, state) = if self.cancel {
+            (BalanceRequest::CancelDrain { node }, "back in service")
+        } else {
+            (BalanceRequest::Drain { node, force }, "drained")
         };
         let status = self.remote.connect().await?.balance(request).await?;
         let leaders = status.broker(node).map_or(0, |broker| broker.leaders);
@@ -202,11 +203,7 @@ async fn measured(client: &Client, status: BalanceStatus) -> BalanceStatus {
 }
 
 pub(super) fn report(remote: &Remote, status: &BalanceStatus, text: &str) -> Result<(), CliError> {
-    if remote.json {
-        output::json(status)
-    } else {
-        line(text)
-    }
+    if remote.json { output::json(status) } else { line(text) }
 }
 
 fn progress(status: &BalanceStatus) -> String {
@@ -244,11 +241,7 @@ pub(super) fn notes(status: &BalanceStatus) -> String {
     let notes: String = brokers
         .chain(is_busy.then(|| format!("balancer: {}\n", progress(status))))
         .collect();
-    if notes.is_empty() {
-        notes
-    } else {
-        format!("\n{notes}")
-    }
+    if notes.is_empty() { notes } else { format!("\n{notes}") }
 }
 
 /// Reports the progress on standard error until `is_done`.

@@ -28,9 +28,10 @@ impl Forget {
     pub(super) async fn run(self) -> Result<(), CliError> {
         let client = self.remote.connect().await?;
         client.forget_broker(NodeId(self.node)).await?;
-        match self.remote.json {
-            true => output::json(&json!({"node": self.node, "forgotten": true})),
-            false => line(&format!("broker {} is forgotten", self.node)),
+        if self.remote.json {
+            output::json(&json!({"node": self.node, "forgotten": true}))
+        } else {
+            line(&format!("broker {} is forgotten", self.node))
         }
     }
 }

@@ -97,9 +97,10 @@ impl Cluster {
             return output::print(&shown);
         }
         loop {
-            match !self.remote.json && std::io::stdout().is_terminal() {
-                true => redraw(&shown)?,
-                false => output::print(&shown)?,
+            if !self.remote.json && std::io::stdout().is_terminal() {
+                redraw(&shown)?;
+            } else {
+                output::print(&shown)?;
             }
             tokio::time::sleep(Duration::from_secs(self.interval)).await;
             shown = match self.render(&client).await {

@@ -29,12 +29,7 @@ pub(super) fn cluster(view: &ClusterView, damage: &str, folds: bool) -> String {
     if !folds || !followers::behind(&view.info).is_empty() {
         shown += &followers::text(&view.info);
     }
-    shown
-        + &if folds {
-            folded(rows)
-        } else {
-            text::partitions(rows)
-        }
+    shown + &if folds { folded(rows) } else { text::partitions(rows) }
 }
 
 fn problems(view: &ClusterView, rows: &[Row<'_>]) -> String {
@@ -51,7 +46,10 @@ fn problems(view: &ClusterView, rows: &[Row<'_>]) -> String {
             lines += &format!("broker {node}: behind its leaders\n");
         }
     }
-    let mut states = Vec::from_iter(rows.iter().flat_map(|row| conditions(row.0.clone(), row.2)));
+    let mut states: Vec<_> = rows
+        .iter()
+        .flat_map(|row| conditions(row.0.clone(), row.2))
+        .collect();
     states.sort_by_key(State::rank);
     for alike in states.chunk_by(|a, b| a.rank() == b.rank()) {
         let what = match alike[0] {
@@ -108,11 +106,7 @@ fn healthy_topics(rows: &[Row<'_>], max_rows: usize) -> String {
             joined(&Vec::from_iter(leaders)),
         ]);
     }
-    let shown = if table.is_empty() {
-        String::new()
-    } else {
-        table.text()
-    };
+    let shown = if table.is_empty() { String::new() } else { table.text() };
     match topics.flatten().count() {
         0 => shown,
         more => format!("{shown}... {more} more partition(s) are ok\n"),

@@ -69,17 +69,18 @@ impl Rebalance {
                 throttle: self.moving.throttle,
             })
             .await?;
-        match self.moving.wait {
-            true => report(
+        if self.moving.wait {
+            report(
                 &self.remote,
                 &wait(&client, |status| !status.rebalancing).await?,
                 "the rebalance has ended",
-            ),
-            false => report(
+            )
+        } else {
+            report(
                 &self.remote,
                 &status,
                 "rebalancing; `ringfence cluster status` shows the progress",
-            ),
+            )
         }
     }
 
@@ -96,11 +97,7 @@ impl Rebalance {
             );
         }
         let preview = Preview::new(client.cluster_view(VIEW_TIMEOUT).await?, &status);
-        if self.remote.json {
-            preview.print_json()
-        } else {
-            preview.print()
-        }
+        if self.remote.json { preview.print_json() } else { preview.print() }
     }
 }
 
@@ -231,7 +228,7 @@ fn layout(cluster: &ClusterView, status: &BalanceStatus) -> Layout {
         let live = cluster.info.brokers.iter().find(|it| it.node == broker.node);
         planner::Broker::of_status(broker, live.map_or(1, |it| it.shards))
     };
-    let brokers = Vec::from_iter(status.brokers.iter().map(broker));
+    let brokers: Vec<_> = status.brokers.iter().map(broker).collect();
     let partition = |status: &PartitionStatus| {
         let replicas = target(status);
         let is_leaving =
@@ -246,7 +243,7 @@ fn layout(cluster: &ClusterView, status: &BalanceStatus) -> Layout {
             factor: replicas.len(),
             bytes: cluster.bytes(
                 status.partition,
-                &Vec::from_iter(replicas.iter().copied().map(|it| it.0)),
+                &replicas.iter().copied().map(|it| it.0).collect::<Vec<_>>(),
             ),
             replicas,
             is_movable: status.leader.is_some() && is_movable,

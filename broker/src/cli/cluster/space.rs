@@ -67,10 +67,13 @@ pub(super) async fn check(client: &Client, status: &BalanceStatus, node: u32) ->
         let bytes = cluster.bytes(held.partition, held.leader.map(|it| it.0).as_slice());
         *needs.entry(places(&cluster, &others, held)).or_default() += bytes;
     }
-    let everywhere = Vec::from_iter(others.iter().map(|it| Place {
-        node: it.node,
-        drive: None,
-    }));
+    let everywhere: Vec<_> = others
+        .iter()
+        .map(|it| Place {
+            node: it.node,
+            drive: None,
+        })
+        .collect();
     let total: u64 = needs.values().sum();
     for (places, needed) in [(everywhere, total)].into_iter().chain(needs) {
         let free: Option<u64> = places.iter().map(|it| it.free_bytes(&cluster, &traffic)).sum();

@@ -57,9 +57,10 @@ impl Wait {
             )));
         };
         result?;
-        match self.remote.json {
-            true => output::json(&json!({"node": self.broker, "in_sync": true})),
-            false => line(&format!("{subject} is in sync")),
+        if self.remote.json {
+            output::json(&json!({"node": self.broker, "in_sync": true}))
+        } else {
+            line(&format!("{subject} is in sync"))
         }
     }
 

@@ -96,16 +96,17 @@ impl<'a> Member<'a> {
                 return Ok(());
             }
             tokio::select! {
-                biased;
-                () = sleep_until(self.heartbeat_at) => match self.heartbeat().await? {
-                    true => (reader, is_read, quiet_heartbeats) = (self.open(from, scope).await?, false, 0),
-                    false => quiet_heartbeats += 1,
-                },
-                next = reader.next(), if !is_read => match next? {
-                    Some((fetched, end)) => self.advance(fetched.partition.index, printer.print(&fetched, end)?),
-                    None => is_read = true,
-                },
-            }
+                            biased;
+                            () = sleep_until(self.heartbeat_at) => if self.heartbeat().await? {
+            (reader, is_read, quiet_heartbeats) = (self.open(from, scope).await?, false, 0);
+            } else {
+            quiet_heartbeats += 1;
+            },
+                            next = reader.next(), if !is_read => match next? {
+                                Some((fetched, end)) => self.advance(fetched.partition.index, printer.print(&fetched, end)?),
+                                None => is_read = true,
+                            },
+                        }
         }
     }
 

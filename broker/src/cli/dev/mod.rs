@@ -115,16 +115,17 @@ impl Dev {
         let entry = bootstrap::start(&addresses, &self.network)
             .await
             .map_err(failed("listen; check --bind, --port and --admin-port"))?;
-        match self.json {
-            true => output::json(&json!({
+        if self.json {
+            output::json(&json!({
                 "kafka": self.network.shown(entry.kafka),
                 "native": entry.native,
                 "admin": self.network.shown(entry.admin),
                 "directory": directory.to_string_lossy(),
                 "io_driver": settings[settings::IO_DRIVER],
-                "brokers": Vec::from_iter((1..).zip(brokers.iter().zip(&addresses)).map(describe)),
-            }))?,
-            false => self.announce(entry, directory)?,
+                "brokers": (1..).zip(brokers.iter().zip(&addresses)).map(describe).collect::<Vec<_>>(),
+            }))?;
+        } else {
+            self.announce(entry, directory)?;
         }
         while !brokers.iter_mut().all(Broker::has_ended) {
             exits.recv().await;

@@ -38,9 +38,10 @@ const FIXED: [&str; 8] = [
 ];
 
 pub(super) fn parse(text: &str) -> Result<(String, String), String> {
-    match FIXED.iter().any(|prefix| text.trim_start().starts_with(prefix)) {
-        true => Err("these brokers are disposable; see --port and --bind, or use `ringfence serve` to choose listeners, directories or a metadata store".to_owned()),
-        false => crate::cli::key_value(text),
+    if FIXED.iter().any(|prefix| text.trim_start().starts_with(prefix)) {
+        Err("these brokers are disposable; see --port and --bind, or use `ringfence serve` to choose listeners, directories or a metadata store".to_owned())
+    } else {
+        crate::cli::key_value(text)
     }
 }
 

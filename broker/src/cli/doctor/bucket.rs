@@ -84,13 +84,14 @@ impl Recorded {
             lacking.len(),
             self.topics.len()
         );
-        Ok(match self.may_be_stale && !self.identities.is_empty() {
-            true => report(
+        Ok(if self.may_be_stale && !self.identities.is_empty() {
+            report(
                 Verdict::Warn,
                 found,
                 &format!("unless they were deleted while this broker was down, {CHECK_URL}"),
-            ),
-            false => report(Verdict::Fail, found, CHECK_URL),
+            )
+        } else {
+            report(Verdict::Fail, found, CHECK_URL)
         })
     }
 

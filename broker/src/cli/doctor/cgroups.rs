@@ -108,11 +108,8 @@ fn lift(check: Check, found: &str, file: &Path, value: &str, properties: Option<
 
 fn quota(host: &Host, group: &Path, cpus: usize, shards: Option<usize>) -> Option<Finding> {
     let (v2, v1) = (group.join("cpu.max"), group.join("cpu.cfs_quota_us"));
-    let (file, unlimited) = if host.exists(&v2) {
-        (v2, "max")
-    } else {
-        (host.exists(&v1).then_some(v1)?, "-1")
-    };
+    let (file, unlimited) =
+        if host.exists(&v2) { (v2, "max") } else { (host.exists(&v1).then_some(v1)?, "-1") };
     let text = host.read(&file).unwrap_or_default();
     let mut words = text.split(' ');
     let quota = words.next().filter(|quota| *quota != unlimited)?;

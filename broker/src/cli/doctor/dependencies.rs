@@ -84,7 +84,12 @@ fn lost_defaults(config: &Config) -> Option<Finding> {
         Ok(stored) => stored.limits(config),
         Err(error) => return Some(Finding::warn(name, error, "")),
     };
-    let kept = Vec::from_iter(limits.kept().iter().map(|(key, value)| format!("{key}={value}"))).join(", ");
+    let kept = limits
+        .kept()
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect::<Vec<_>>()
+        .join(", ");
     limits.held(config).map(|_| {
         Finding::warn(
             name,
@@ -107,7 +112,9 @@ fn clock(config: &Config) -> Option<Finding> {
 
 fn token_keys(config: &Config) -> Vec<Finding> {
     let policies = config.policies().into_iter();
-    let mut endpoints = Vec::from_iter(policies.filter_map(|(it, _)| Some(it.tokens()?.ok()?.keys)));
+    let mut endpoints: Vec<_> = policies
+        .filter_map(|(it, _)| Some(it.tokens()?.ok()?.keys))
+        .collect();
     endpoints.dedup();
     let check = |endpoint| match oauth::probe(endpoint) {
         Ok(()) => Finding::ok(

@@ -35,12 +35,11 @@ pub(super) fn examine_durability(config: &Config, dirs: &[PathBuf]) -> Vec<Findi
         in_memory.err().map(|it| it.to_string()),
         unmounted.err().map(|it| it.to_string()),
     ];
-    Vec::from_iter(
-        errors
-            .into_iter()
-            .flatten()
-            .map(|error| Finding::fail("drives", error, "")),
-    )
+    errors
+        .into_iter()
+        .flatten()
+        .map(|error| Finding::fail("drives", error, ""))
+        .collect::<Vec<_>>()
 }
 
 /// For a broker with this command's user and environment.

@@ -134,13 +134,9 @@ impl Doctor {
         named: Vec<PathBuf>,
     ) -> Vec<Finding> {
         let (settings, mut findings) = (config.cloned().unwrap_or_default(), Vec::new());
-        let dirs = if named.is_empty() {
-            settings.data_dirs
-        } else {
-            named
-        };
+        let dirs = if named.is_empty() { settings.data_dirs } else { named };
         let mut locate = |key, dir: &PathBuf| checked(&mut findings, || existing(key, dir));
-        let probed = Vec::from_iter(dirs.iter().filter_map(|dir| locate("log.dirs", dir)));
+        let probed: Vec<_> = dirs.iter().filter_map(|dir| locate("log.dirs", dir)).collect();
         let journal =
             (self.journal_dir.clone()).or_else(|| locate("log.journal.dir", settings.journal_dir.as_ref()?));
         let metadata = settings
@@ -192,7 +188,7 @@ impl Doctor {
         let own = config.filter(|_| process.is_own());
         findings.extend(own.and_then(|it| drives::examine_state_directory(it, &dirs)));
         let tuned = probed.iter().flat_map(|dir| file_systems(dir)).chain(journal);
-        let tuned = Vec::from_iter(tuned.filter_map(|dir| Directory::at(&dir)));
+        let tuned: Vec<_> = tuned.filter_map(|dir| Directory::at(&dir)).collect();
         findings.extend(tuning::examine(host, &tuned, &chosen));
         findings
     }
@@ -231,9 +227,10 @@ impl Doctor {
 
 /// With its own `max.connections`, a broker needs only what its start asks for.
 fn descriptors(config: &Config) -> u64 {
-    match config.given.contains_key("max.connections") {
-        true => needed_descriptors(config),
-        false => DESCRIPTORS.max(needed_descriptors(config)),
+    if config.given.contains_key("max.connections") {
+        needed_descriptors(config)
+    } else {
+        DESCRIPTORS.max(needed_descriptors(config))
     }
 }
 

@@ -69,16 +69,20 @@ fn slow_start(host: &Host) -> Finding {
 fn buffer(host: &Host, name: &str) -> Finding {
     let file = format!("/proc/sys/net/ipv4/{name}");
     let text = host.read(&file).unwrap_or_default();
-    let sizes = Vec::from_iter(text.split_whitespace().filter_map(|it| it.parse::<u64>().ok()));
+    let sizes: Vec<_> = text
+        .split_whitespace()
+        .filter_map(|it| it.parse::<u64>().ok())
+        .collect();
     let [least, first, most] = sizes[..] else {
         return TCP.unreadable(file);
     };
     let found = format!("{name} allows {} KiB per connection", most >> 10);
-    match most < WINDOW_BYTES {
-        true => TCP.warn(
+    if most < WINDOW_BYTES {
+        TCP.warn(
             format!("{found}, so a distant client or follower gets no more than that in a round trip"),
             set(file, &format!("{least} {first} {WINDOW_BYTES}")),
-        ),
-        false => TCP.ok(found),
+        )
+    } else {
+        TCP.ok(found)
     }
 }

@@ -91,12 +91,13 @@ impl User {
         Finding::fail(
             CHECK,
             found,
-            match closed == dir {
-                true => format!(
+            if closed == dir {
+                format!(
                     "let it own the directory: sudo chown {uid}:{} {path}",
                     self.groups[0]
-                ),
-                false => format!("let it pass through: sudo chmod o+x {path}"),
+                )
+            } else {
+                format!("let it pass through: sudo chmod o+x {path}")
             },
         )
     }

@@ -196,11 +196,10 @@ impl Dump {
 }
 
 fn nothing_to_dump(path: &Path) -> String {
-    let cause = match path.is_dir() {
-        true => {
-            "is a directory without any of a broker's files; name one of log.dirs, or a directory below it"
-        }
-        false => "is not a file type that dump knows; `ringfence dump --help` lists them",
+    let cause = if path.is_dir() {
+        "is a directory without any of a broker's files; name one of log.dirs, or a directory below it"
+    } else {
+        "is not a file type that dump knows; `ringfence dump --help` lists them"
     };
     format!("{} {cause}", path.display())
 }
@@ -399,10 +398,7 @@ impl Report {
             writeln!(self.out, "{}", Value::Object(object))?;
             return Ok(());
         }
-        let lead = match self.verify {
-            true => format!("{}: {what}", self.path.display()),
-            false => format!("  {what}"),
-        };
+        let lead = if self.verify { format!("{}: {what}", self.path.display()) } else { format!("  {what}") };
         write!(self.out, "{lead}")?;
         for (name, value) in fields {
             match value {

@@ -110,14 +110,15 @@ impl Walk<'_> {
             return Ok(0);
         }
         // A broker leaves a hole. Zeros that take space are damage, or come from a copy that has filled the hole.
-        match seek(self.file, SeekFrom::Data(0)).is_ok_and(|data| data > 0) {
-            true => report.item(
+        if seek(self.file, SeekFrom::Data(0)).is_ok_and(|data| data > 0) {
+            report.item(
                 "discarded",
                 vec![("base_offset", json!(from.0)), ("next_offset", json!(base.0))],
-            )?,
-            false => report.problem(format!(
+            )?;
+        } else {
+            report.problem(format!(
                 "at 0: zeros are in the place of offsets {from}..{base}, unless those were deleted"
-            ))?,
+            ))?;
         }
         Ok(pos.0)
     }

@@ -21,7 +21,7 @@ impl SegmentEnds {
     /// The offsets that are missing after the dump of `named`, with the directories of their partitions.
     pub(super) fn left_out(&self, named: &Path, journal: &mut Discarded) -> Vec<(PathBuf, Range<u64>)> {
         let named = std::path::absolute(named).unwrap_or_default();
-        let mut data_dirs = Vec::from_iter(self.0.keys().filter_map(|path| path.ancestors().nth(3)));
+        let mut data_dirs: Vec<_> = self.0.keys().filter_map(|path| path.ancestors().nth(3)).collect();
         data_dirs.extend(named.ancestors().take(3));
         data_dirs.sort();
         data_dirs.dedup();

@@ -42,11 +42,7 @@ impl Start {
         let scenario = ringfence_core::faults::scenario::complete(self.scenario)
             .map_err(|error| CliError::Usage(error.to_string()))?;
         let report = call(&self.remote, ScenarioRequest::Start(scenario.into())).await?;
-        if self.remote.json {
-            output::json(&report)
-        } else {
-            print(&report)
-        }
+        if self.remote.json { output::json(&report) } else { print(&report) }
     }
 }
 
@@ -72,11 +68,7 @@ impl Await {
     pub(super) async fn run(self) -> Result<(), CliError> {
         let list = async || Ok::<_, CliError>(request(&self.remote, &ScenarioRequest::List).await?);
         let report = self.wait.run(list).await?;
-        if self.remote.json {
-            output::json(&report)
-        } else {
-            print(&report)
-        }
+        if self.remote.json { output::json(&report) } else { print(&report) }
     }
 }
 
@@ -117,10 +109,7 @@ pub(super) async fn connect_unless_down(remote: &Remote) -> Result<Option<Client
     let own = request(remote, &ScenarioRequest::Local(LocalRequest::List))
         .await
         .unwrap_or_default();
-    match own.has_crashed() {
-        true => Ok(None),
-        false => Ok(Some(remote.connect().await?)),
-    }
+    if own.has_crashed() { Ok(None) } else { Ok(Some(remote.connect().await?)) }
 }
 
 /// Says how far the scenarios have come that have only skipped requests.
@@ -151,9 +140,10 @@ pub(super) fn print(report: &ScenarioReport) -> Result<(), CliError> {
         .scenarios
         .iter()
         .filter(|it| it.scenario.kind.is_crash() && !it.ended);
-    let until = match crashes.any(|it| it.scenario.duration_ms.is_some()) {
-        true => "its scenario ends",
-        false => "`ringfence fault clear`",
+    let until = if crashes.any(|it| it.scenario.duration_ms.is_some()) {
+        "its scenario ends"
+    } else {
+        "`ringfence fault clear`"
     };
     report
         .down

@@ -37,19 +37,20 @@ impl Config {
             set: self.set.clone(),
             unset: self.unset.clone(),
         };
-        let keys = Vec::from_iter(edit.keys());
+        let keys: Vec<_> = edit.keys().collect();
         if keys.is_empty() {
             let mut described = endpoint.describe(&[Resource::Group(group)], None).await?;
             return self.print(described.pop().unwrap_or_default());
         }
         endpoint.alter(Resource::Group(group), &edit).await?;
-        match self.named.remote.json {
-            true => output::json(&json!({"group": group, "changed": keys})),
-            false => output::line(&format!(
+        if self.named.remote.json {
+            output::json(&json!({"group": group, "changed": keys}))
+        } else {
+            output::line(&format!(
                 "changed {} for group {}",
                 keys.join(", "),
                 printable(group)
-            )),
+            ))
         }
     }
 

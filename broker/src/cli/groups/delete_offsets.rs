@@ -34,14 +34,15 @@ impl DeleteOffsets {
             ));
         }
         let chosen = choose_partitions(&client.topic(topic).await?, &self.partition)?;
-        let mut old: Positions = match is_share {
-            true => groups
+        let mut old: Positions = if is_share {
+            groups
                 .queues(group)
                 .await?
                 .iter()
                 .filter_map(|it| Some((it.at(), it.offset?)))
-                .collect(),
-            false => groups.committed(group).await?,
+                .collect()
+        } else {
+            groups.committed(group).await?
         };
         old.retain(|at, _| at.0 == *topic && chosen.iter().any(|it| it.index.cast_signed() == at.1));
         if old.is_empty() {
@@ -71,9 +72,10 @@ impl DeleteOffsets {
             table.row(vec![at.0.clone(), at.1.to_string(), offset.to_string()]);
         }
         table.print()?;
-        match self.execute {
-            true => eprintln!("Deleted {} offset(s).", old.len()),
-            false => eprintln!("Nothing was changed; add --execute to delete these offsets."),
+        if self.execute {
+            eprintln!("Deleted {} offset(s).", old.len());
+        } else {
+            eprintln!("Nothing was changed; add --execute to delete these offsets.");
         }
         Ok(())
     }

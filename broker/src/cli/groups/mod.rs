@@ -95,13 +95,11 @@ pub(super) fn connect(client: &Client) -> GroupClient {
 /// Escapes control characters, because clients choose these names.
 pub(super) fn printable(text: &str) -> String {
     text.chars()
-        .map(|c| {
-            if output::controls_terminal(c) {
-                c.escape_default().to_string()
-            } else {
-                c.to_string()
-            }
-        })
+        .map(
+            |c| {
+                if output::controls_terminal(c) { c.escape_default().to_string() } else { c.to_string() }
+            },
+        )
         .collect()
 }
 
@@ -169,12 +167,13 @@ async fn list(groups: &mut GroupClient, as_json: bool) -> Result<(), CliError> {
     } else {
         table.print()?;
     }
-    match all.errors.is_empty() {
-        true => Ok(()),
-        false => Err(CliError::failed(format!(
+    if all.errors.is_empty() {
+        Ok(())
+    } else {
+        Err(CliError::failed(format!(
             "the list may be incomplete: {}",
             all.errors.join("; ")
-        ))),
+        )))
     }
 }
 

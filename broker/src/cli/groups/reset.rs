@@ -71,7 +71,7 @@ impl Reset {
             ));
         }
         let is_share = self.group_type(groups, !old.is_empty()).await? == GroupType::Share;
-        let mut known = Vec::from_iter(old.keys().cloned());
+        let mut known: Vec<_> = old.keys().cloned().collect();
         if is_share {
             let queues = groups.queues(&self.named.group).await?;
             known.extend(queues.iter().map(QueueState::at));
@@ -123,7 +123,7 @@ impl Reset {
 
     /// Leaves out the partitions with no offset to shift, unless the user named them or there are no others.
     fn keep_committed(&self, partitions: &mut Vec<TopicPartition>, old: &Positions) -> Result<(), CliError> {
-        let missing = Vec::from_iter(partitions.extract_if(.., |at| !old.contains_key(at)));
+        let missing: Vec<_> = partitions.extract_if(.., |at| !old.contains_key(at)).collect();
         let Some((topic, index)) = missing.first() else {
             return Ok(());
         };

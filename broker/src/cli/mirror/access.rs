@@ -323,11 +323,7 @@ pub(super) struct Differences {
 impl Differences {
     /// With the remedy that works as long as there are copies.
     pub(super) fn of_acls(&self) -> impl Iterator<Item = String> {
-        let joint = if self.obstacle.is_some() {
-            ", and then"
-        } else {
-            ";"
-        };
+        let joint = if self.obstacle.is_some() { ", and then" } else { ";" };
         self.acls
             .iter()
             .map(move |it| format!("{it}{joint} run the mirror with --access"))
@@ -335,11 +331,7 @@ impl Differences {
 
     /// The others. `--access` ends with the last promotion, so it is no remedy afterwards.
     pub(super) fn notes(&self, has_copies: bool) -> impl Iterator<Item = String> {
-        let remedy = if has_copies {
-            "run the mirror with --access"
-        } else {
-            "see `ringfence quotas`"
-        };
+        let remedy = if has_copies { "run the mirror with --access" } else { "see `ringfence quotas`" };
         let quotas =
             (self.quotas > 0).then(|| format!("{} quota(s) differ from the source's; {remedy}", self.quotas));
         self.notes.iter().cloned().chain(quotas)

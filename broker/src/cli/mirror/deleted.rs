@@ -73,11 +73,7 @@ impl Deleted {
     /// Deletes those that have expired, as the mirror would, or else all.
     pub(super) async fn delete(&self, client: &Client, takes_all: bool) -> Result<(), ClientError> {
         let deletions = self.0.iter().filter_map(|part| {
-            let before = if takes_all {
-                part.deleted_below
-            } else {
-                part.retained
-            };
+            let before = if takes_all { part.deleted_below } else { part.retained };
             (before > part.start).then(|| client.delete_records(part.at, before))
         });
         stream::iter(deletions)

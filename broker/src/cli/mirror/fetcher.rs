@@ -168,11 +168,8 @@ impl Fetcher {
         self.first %= ready.len();
         ready.rotate_left(self.first);
         let parts = ready.iter().map(|Ready { partition, at, epoch }| {
-            let max_bytes = if partition.copier.borrow().is_in_trouble() {
-                MIN_BYTES
-            } else {
-                self.max_bytes
-            };
+            let max_bytes =
+                if partition.copier.borrow().is_in_trouble() { MIN_BYTES } else { self.max_bytes };
             wanted(
                 partition.source_id,
                 partition.copy.index,
@@ -180,11 +177,7 @@ impl Fetcher {
                 max_bytes,
             )
         });
-        let max_wait_ms = if others_wait {
-            PAUSE.as_millis() as i32
-        } else {
-            LONG_POLL_MS
-        };
+        let max_wait_ms = if others_wait { PAUSE.as_millis() as i32 } else { LONG_POLL_MS };
         let (began, asked_ms) = (Instant::now(), wall_clock_ms());
         let response = fetch(
             &self.shared.source,
@@ -194,9 +187,10 @@ impl Fetcher {
         )
         .await?;
         let bytes = self.deliver(asked_ms, &ready, &response);
-        self.max_bytes = match began.elapsed() < QUICK {
-            true => self.max_bytes.max(4 * bytes).min(MAX_BYTES),
-            false => (self.max_bytes / 2).max(MIN_BYTES),
+        self.max_bytes = if began.elapsed() < QUICK {
+            self.max_bytes.max(4 * bytes).min(MAX_BYTES)
+        } else {
+            (self.max_bytes / 2).max(MIN_BYTES)
         };
         let linger = LINGER_PER_PARTITION * if bytes < MIN_BYTES { ready.len() as u32 } else { 0 };
         match linger.max(Duration::from_millis(

@@ -71,7 +71,10 @@ fn page(shared: &Shared) -> String {
         Registry::with_prefix("ringfence_mirror"),
         shared.partitions.borrow(),
     );
-    let figures = Vec::from_iter(partitions.iter().map(|(name, it)| (name, Figures::of(it.iter()))));
+    let figures: Vec<_> = partitions
+        .iter()
+        .map(|(name, it)| (name, Figures::of(it.iter())))
+        .collect();
     for (name, help, value) in TOPIC_GAUGES {
         let family = Family::<[(&str, String); 1], Gauge>::default();
         for (topic, value) in figures

@@ -126,9 +126,11 @@ pub(super) struct Committer(Vec<GroupClient>);
 
 impl Committer {
     pub(super) fn new(target: &Site) -> Committer {
-        Committer(Vec::from_iter(
-            (0..COMMITS_AT_ONCE).map(|_| target.group_client()),
-        ))
+        Committer(
+            (0..COMMITS_AT_ONCE)
+                .map(|_| target.group_client())
+                .collect::<Vec<_>>(),
+        )
     }
 
     /// `kind` is `COPIED_OFFSET` or `FINAL_OFFSET`. A group that fails does not hold up the others.

@@ -221,10 +221,7 @@ async fn load(client: &Client, copy: PartitionId) -> Result<Outcome, ClientError
             .map(Option::unwrap_or_default)
     };
     let (end, start) = (bound(TIMESTAMP_LATEST).await?, bound(TIMESTAMP_EARLIEST).await?);
-    let last = match start < end {
-        true => Some(client.header_at(copy, Offset(end.0 - 1)).await?),
-        false => None,
-    };
+    let last = if start < end { Some(client.header_at(copy, Offset(end.0 - 1)).await?) } else { None };
     let start = start.min(end);
     Ok(Outcome::Loaded { start, end, last })
 }

@@ -47,13 +47,12 @@ impl Preview<'_> {
         .await;
         notes.extend(access.of_acls().filter(|_| !self.with_access));
         notes.extend(access.notes(true));
-        let groups = Vec::from_iter(offsets.groups.into_keys());
-        match as_json {
-            true => {
-                let topics = Vec::from_iter(rows.iter().map(Row::object));
-                output::json(&json!({"topics": topics, "groups": groups, "notes": notes}))?;
-            }
-            false => output::line(&text(&rows, groups.len(), notes))?,
+        let groups: Vec<_> = offsets.groups.into_keys().collect();
+        if as_json {
+            let topics: Vec<_> = rows.iter().map(Row::object).collect();
+            output::json(&json!({"topics": topics, "groups": groups, "notes": notes}))?;
+        } else {
+            output::line(&text(&rows, groups.len(), notes))?;
         }
         match rows.iter().filter(|it| it.verdict.is_err()).count() {
             0 => access
@@ -68,7 +67,7 @@ impl Preview<'_> {
 
     fn selected(&self) -> Result<Vec<&String>, CliError> {
         let all = &self.layout.topics;
-        let names = Vec::from_iter(all.keys().filter(|it| self.choices.selection.has(it)));
+        let names: Vec<_> = all.keys().filter(|it| self.choices.selection.has(it)).collect();
         if names.is_empty() {
             return Err(CliError::failed(format!(
                 "none of the source's {} topic(s) is selected; check --topics, and that its user may describe them",

@@ -150,11 +150,11 @@ impl Reading {
                 None => all.push(format!("the lag of '{name}' is unknown, because a leader does not answer or the copy is longer than its source")),
             }
         }
-        let open = Vec::from_iter(
-            self.stable
-                .iter()
-                .filter(|(at, stable)| self.ends.get(*at).is_some_and(|end| end > stable)),
-        );
+        let open: Vec<_> = self
+            .stable
+            .iter()
+            .filter(|(at, stable)| self.ends.get(*at).is_some_and(|end| end > stable))
+            .collect();
         if !open.is_empty() {
             let places = open
                 .iter()
@@ -167,13 +167,13 @@ impl Reading {
         let is_ahead = |(at, (offset, _)): (_, &(i64, String))| {
             here.get(at).is_some_and(|end| offset > end) && here.get(at) < self.ends.get(at)
         };
-        let ahead = Vec::from_iter(
-            self.groups
-                .groups
-                .iter()
-                .filter(|(_, it)| it.iter().any(is_ahead))
-                .map(|(group, _)| group),
-        );
+        let ahead: Vec<_> = self
+            .groups
+            .groups
+            .iter()
+            .filter(|(_, it)| it.iter().any(is_ahead))
+            .map(|(group, _)| group)
+            .collect();
         all.extend((!ahead.is_empty()).then(|| {
             format!(
                 "these groups have read beyond the copies, and would resume at their ends: {}",
@@ -285,18 +285,19 @@ impl Promote {
         let target = Target::connect(&self.remote).await?;
         let inventory = Inventory::read(&target.client, |it| self.selection.has(it)).await?;
         if inventory.copies.is_empty() {
-            return match inventory.writable.is_empty() {
-                true => Err(CliError::failed(
+            return if inventory.writable.is_empty() {
+                Err(CliError::failed(
                     "no topic here is selected; `ringfence mirror status` lists the copies",
-                )),
-                false => self.report(
+                ))
+            } else {
+                self.report(
                     false,
                     &Positions::new(),
                     &[format!(
                         "already writable: {}",
                         some_of(inventory.writable.keys())
                     )],
-                ),
+                )
             };
         }
         let (source, layout, copies) = (
@@ -319,12 +320,13 @@ impl Promote {
         let (ends, late) = self.carry_out(&promotion, &source, found, &mut notes).await?;
         notes.extend(late.iter().filter(|_| self.force).cloned());
         self.report(true, &ends, &notes)?;
-        match late.is_empty() || self.force {
-            true => Ok(()),
-            false => Err(CliError::failed(format!(
+        if late.is_empty() || self.force {
+            Ok(())
+        } else {
+            Err(CliError::failed(format!(
                 "the topics are promoted, and what follows was not copied: {}",
                 late.join("; ")
-            ))),
+            )))
         }
     }
 
@@ -458,11 +460,7 @@ impl Promote {
         let trimmed = found.deleted.delete(&promotion.target.client, takes_all).await;
         trimmed.map_err(|error| CliError::failed(format!("nothing was promoted: {error}")))?;
         promotion.remove_marks().await?;
-        let ends = if is_complete {
-            ends
-        } else {
-            promotion.settled_ends().await
-        };
+        let ends = if is_complete { ends } else { promotion.settled_ends().await };
         let Some(reading) = reading else {
             return Ok((ends, Vec::new()));
         };

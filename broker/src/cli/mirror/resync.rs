@@ -196,9 +196,11 @@ impl Resync {
         (here, there): (&Spans, &Spans),
     ) -> Result<(), CliError> {
         let missed = here.0.iter().filter(|(index, _)| self.is_selected(**index));
-        let missed = Vec::from_iter(missed.filter_map(|(index, span)| {
-            Some((*index, *span, there.0.get(index)?.0)).filter(|it| it.2 > span.1)
-        }));
+        let missed: Vec<_> = missed
+            .filter_map(|(index, span)| {
+                Some((*index, *span, there.0.get(index)?.0)).filter(|it| it.2 > span.1)
+            })
+            .collect();
         if missed.is_empty() {
             return self.done();
         }

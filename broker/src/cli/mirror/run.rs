@@ -263,9 +263,10 @@ async fn copy_offsets(shared: &Shared, committer: &mut Option<Committer>, renews
                 .get(name)
                 .is_some_and(|topic| topic.id == it.source_id)
     });
-    let present = match renews {
-        true => GroupOffsets::default(),
-        false => GroupOffsets::read(target, &here, &names).await,
+    let present = if renews {
+        GroupOffsets::default()
+    } else {
+        GroupOffsets::read(target, &here, &names).await
     };
     let committer = committer.get_or_insert_with(|| Committer::new(target));
     committer

@@ -115,10 +115,7 @@ impl Site {
 
     fn transport(&self) -> Transport {
         let transport = Transport::new(self.credentials.clone()).with_timeout(self.timeout);
-        match self.is_source {
-            true => transport.to_kafka_listeners(),
-            false => transport,
-        }
+        if self.is_source { transport.to_kafka_listeners() } else { transport }
     }
 
     pub(super) fn group_client(&self) -> GroupClient {
@@ -127,11 +124,7 @@ impl Site {
 
     /// Fails unless the code of a response about `what` is 0.
     pub(super) fn check(&self, code: i16, what: &str) -> Result<()> {
-        let side = if self.is_source {
-            "the source"
-        } else {
-            "this cluster"
-        };
+        let side = if self.is_source { "the source" } else { "this cluster" };
         match code {
             0 => Ok(()),
             _ => Err(SiteError(format!(
@@ -196,15 +189,16 @@ impl Site {
         let response: ApiVersionsResponse = self
             .call_any((Api::ApiVersions, 0), &ApiVersionsRequest::default())
             .await?;
-        match response
+        if response
             .apis
             .iter()
             .any(|it| it.api == FETCH.0.key() && it.last >= FETCH.1)
         {
-            true => Ok(()),
-            false => Err(SiteError(
+            Ok(())
+        } else {
+            Err(SiteError(
                 "the source is older than Kafka 3.1; upgrade it, or copy with MirrorMaker 2".to_owned(),
-            )),
+            ))
         }
     }
 
@@ -255,13 +249,14 @@ impl Site {
         }
         let addresses = &mut self.known.borrow_mut().addresses;
         addresses.retain(|it| self.bootstrap.contains(it) || layout.brokers.values().any(|live| live == it));
-        addresses.extend(Vec::from_iter(
+        addresses.extend(
             layout
                 .brokers
                 .values()
                 .filter(|it| !addresses.contains(it))
-                .cloned(),
-        ));
+                .cloned()
+                .collect::<Vec<_>>(),
+        );
         Ok(layout)
     }
 
@@ -297,11 +292,7 @@ impl Site {
         let time = |index: &i32| PartitionTime {
             index: *index,
             current_epoch: -1,
-            timestamp: if matches!(bound, Bound::Start) {
-                TIMESTAMP_EARLIEST
-            } else {
-                TIMESTAMP_LATEST
-            },
+            timestamp: if matches!(bound, Bound::Start) { TIMESTAMP_EARLIEST } else { TIMESTAMP_LATEST },
         };
         let topics = topics.iter().map(|(name, indexes)| TopicTimes {
             name: (*name).to_owned(),

@@ -32,11 +32,7 @@ pub(super) struct Status {
 pub(super) fn lag(copy: &TopicCopy, source: &Layout, there: &Positions, here: &Positions) -> Option<u64> {
     let behind = |index: i32| {
         let at = (copy.name.clone(), index);
-        let copied = if index.cast_unsigned() < copy.partitions {
-            *here.get(&at)?
-        } else {
-            0
-        };
+        let copied = if index.cast_unsigned() < copy.partitions { *here.get(&at)? } else { 0 };
         u64::try_from(there.get(&at)? - copied).ok()
     };
     copy.original(source)
@@ -110,7 +106,7 @@ impl Row<'_> {
             "lag": self.lag,
             "lacking": self.lacking,
             "lag_seconds": self.lag_seconds(),
-            "stopped": Vec::from_iter(self.stopped.iter().map(stop)),
+            "stopped": self.stopped.iter().map(stop).collect::<Vec<_>>(),
         })
     }
 }
@@ -171,14 +167,16 @@ impl Status {
         let mut table = Table::new(&["TOPIC", "PARTITIONS", "STATE", "LAG", "BEHIND"]);
         rows.iter().for_each(|it| table.row(it.cells()));
         if self.remote.json {
-            output::json(&json!({"copies": Vec::from_iter(rows.iter().map(Row::value)), "notes": notes}))?;
+            output::json(
+                &json!({"copies": rows.iter().map(Row::value).collect::<Vec<_>>(), "notes": notes}),
+            )?;
         } else if !rows.is_empty() {
             output::print(&(table.text() + &String::from_iter(notes.iter().map(|it| format!("{it}\n")))))?;
         }
-        let troubled = Vec::from_iter(
-            rows.iter()
-                .filter(|it| matches!(it.state(), "stopped" | "stale" | "lacks records" | "unknown")),
-        );
+        let troubled: Vec<_> = rows
+            .iter()
+            .filter(|it| matches!(it.state(), "stopped" | "stale" | "lacks records" | "unknown"))
+            .collect();
         match (rows.is_empty(), troubled.is_empty()) {
             (true, _) => Err(CliError::failed(
                 "no selected topic is a copy; `ringfence mirror run` makes copies",

@@ -108,7 +108,7 @@ impl Topics {
             ));
         }
         shared.layout.replace(Rc::clone(&layout));
-        let selected = Vec::from_iter(layout.topics.keys().filter(|it| selection.has(it)));
+        let selected: Vec<_> = layout.topics.keys().filter(|it| selection.has(it)).collect();
         self.read_settings(&selected).await?;
 
         for name in selected
@@ -346,7 +346,10 @@ impl Topics {
     /// What the copy shall say of itself. That is the same as before until it is worth a write.
     fn progress(&self, copy: &TopicCopy, report_ms: i64) -> Progress {
         let (all, old) = (self.shared.partitions.borrow(), &copy.mark.progress);
-        let copiers = Vec::from_iter(all[&copy.name].iter().map(|it| it.partition.copier.borrow()));
+        let copiers: Vec<_> = all[&copy.name]
+            .iter()
+            .map(|it| it.partition.copier.borrow())
+            .collect();
         let stop_of = |(index, copier): (u32, &std::cell::Ref<'_, Copier>)| {
             // An earlier report stands until this process knows better.
             let is_open = |it: &&Stopped| it.stop.is_final() || !copier.has_advanced();

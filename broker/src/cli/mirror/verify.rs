@@ -252,16 +252,18 @@ impl Verify {
             );
         }
         bar.finish_and_clear();
-        match self.remote.json {
-            true => output::json(&json!({"topics": rows}))?,
-            false => table.print()?,
+        if self.remote.json {
+            output::json(&json!({"topics": rows}))?;
+        } else {
+            table.print()?;
         }
-        match failures.is_empty() {
-            true => Ok(()),
-            false => Err(CliError::failed(format!(
+        if failures.is_empty() {
+            Ok(())
+        } else {
+            Err(CliError::failed(format!(
                 "these differ or could not be compared; see `ringfence mirror status`:\n- {}",
                 failures.join("\n- ")
-            ))),
+            )))
         }
     }
 }

@@ -170,13 +170,16 @@ impl Endpoint {
         let any = self.client.any_connection().await?;
         let first = any.hello().node.0;
         let others = Vec::from_iter(self.client.topology().nodes().filter(|(node, _)| *node != first));
-        let tasks = Vec::from_iter(others.into_iter().map(|(node, address)| {
-            let other = Endpoint {
-                client: self.client.clone(),
-                address,
-            };
-            spawn_local(async move { tokio::time::timeout(BROKER_TIMEOUT, other.layers(node)).await })
-        }));
+        let tasks: Vec<_> = others
+            .into_iter()
+            .map(|(node, address)| {
+                let other = Endpoint {
+                    client: self.client.clone(),
+                    address,
+                };
+                spawn_local(async move { tokio::time::timeout(BROKER_TIMEOUT, other.layers(node)).await })
+            })
+            .collect();
         let mut brokers = vec![Endpoint::any(&self.client).await?.layers(first).await?];
         for task in tasks {
             if let Ok(Ok(Ok(layers))) = task.await {
@@ -216,7 +219,7 @@ impl Endpoint {
             .map(str::to_owned)
             .chain(deleting_keys().map(str::to_owned))
             .collect();
-        let resources = Vec::from_iter(topics.iter().map(|topic| Resource::Topic(&topic.name)));
+        let resources: Vec<_> = topics.iter().map(|topic| Resource::Topic(&topic.name)).collect();
         let described = self.describe(&resources, Some(keys)).await?;
         for (topic, settings) in topics.iter_mut().zip(described) {
             for setting in settings {

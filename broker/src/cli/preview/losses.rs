@@ -63,7 +63,7 @@ impl Log {
             .filter(|it| it.leader == status.leader)?;
         let bytes = view.bytes(
             status.partition,
-            &Vec::from_iter(status.replicas.iter().map(|node| node.0)),
+            &status.replicas.iter().map(|node| node.0).collect::<Vec<_>>(),
         );
         let start = leader.log_start?.0;
         Some(Log {
@@ -172,11 +172,7 @@ impl Loss {
         self.records += records;
         self.at_most += at_most;
         let beyond = |end| {
-            if change.is_tiered {
-                at_most.saturating_sub(known.records_below(Some(end)))
-            } else {
-                0
-            }
+            if change.is_tiered { at_most.saturating_sub(known.records_below(Some(end))) } else { 0 }
         };
         self.not_uploaded += beyond(found.uploaded_end);
         self.unrestorable += beyond(found.uploaded_end.max(found.restorable_end));
@@ -196,7 +192,7 @@ pub(super) async fn estimate(
         return Ok(Vec::new());
     }
     client
-        .refresh_topology(0, &Vec::from_iter(changes.keys().cloned()))
+        .refresh_topology(0, &changes.keys().cloned().collect::<Vec<_>>())
         .await?;
     let view = client.cluster_view(REQUEST_TIMEOUT).await?;
     let names = BTreeMap::from_iter(view.info.topics.iter().map(|it| (it.id, &it.name)));
@@ -235,10 +231,8 @@ pub(super) async fn estimate(
             ..Loss::default()
         };
         let uploads = change.uploads_first && usage.is_some_and(|it| it.failing_partitions == 0);
-        let stable_ends = match uploads {
-            true => stable_ends(client, name, partitions.len()).await,
-            false => Positions::new(),
-        };
+        let stable_ends =
+            if uploads { stable_ends(client, name, partitions.len()).await } else { Positions::new() };
         for (status, log) in partitions {
             let log = log.map(|log| usage.map_or(log, |usage| log.with_bucket(usage, records)));
             let stable_end = stable_ends.get(&(name.clone(), status.partition.index.cast_signed()));
@@ -262,7 +256,9 @@ pub(super) async fn estimate(
 
 /// Where the first open transaction of each partition begins.
 async fn stable_ends(client: &Client, topic: &str, partitions: usize) -> Positions {
-    let all = Vec::from_iter((0..partitions as i32).map(|index| (topic.to_owned(), index)));
+    let all: Vec<_> = (0..partitions as i32)
+        .map(|index| (topic.to_owned(), index))
+        .collect();
     let found = crate::cli::groups::connect(client)
         .stable_offsets(all.iter())
         .await;

@@ -198,11 +198,7 @@ async fn forecast(endpoint: &Endpoint, resource: Resource<'_>, edit: &Edit) -> R
         Resource::Topic(name) => {
             let mut topic = [view(name.to_owned(), 0)];
             endpoint.read_values(&mut topic, edit).await?;
-            let brokers = if edit.unset.is_empty() {
-                Vec::new()
-            } else {
-                endpoint.brokers().await?
-            };
+            let brokers = if edit.unset.is_empty() { Vec::new() } else { endpoint.brokers().await? };
             Forecast::of_topic(edit, &brokers, &topic[0])
         }
         Resource::Group(_) => Ok(Forecast::default()),
@@ -306,7 +302,7 @@ impl Report {
                 (_, 0) => "unknown".to_owned(),
                 _ => format!("{count} + unknown"),
             });
-            let causes = Vec::from_iter(loss.causes.iter().copied()).join(", ");
+            let causes = loss.causes.iter().copied().collect::<Vec<_>>().join(", ");
             table.row(vec![loss.topic.clone(), records, all, size, causes]);
         }
         let grace = self.losses.iter().filter_map(|it| it.grace_ms).min();

@@ -58,12 +58,11 @@ impl<'a> Job<'a> {
     ) -> Job<'a> {
         Job {
             options,
-            headers: Vec::from_iter(
-                options
-                    .header
-                    .iter()
-                    .map(|(name, value)| (name.as_bytes(), options.unless_null(value.as_bytes()))),
-            ),
+            headers: options
+                .header
+                .iter()
+                .map(|(name, value)| (name.as_bytes(), options.unless_null(value.as_bytes())))
+                .collect(),
             marks: Marks::new(options.strip || options.input == Input::Json),
             separator: None,
             timestamps: TimestampWarnings::default(),
@@ -158,12 +157,11 @@ impl<'a> Job<'a> {
 
     async fn send_json(&mut self, line: &[u8]) -> Result<(), String> {
         let parsed = JsonRecord::parse(line).map_err(|why| format!("is not a record: {why}"))?;
-        let headers = Vec::from_iter(
-            parsed
-                .headers
-                .iter()
-                .map(|(name, value)| (name.as_slice(), value.as_deref())),
-        );
+        let headers: Vec<_> = parsed
+            .headers
+            .iter()
+            .map(|(name, value)| (name.as_slice(), value.as_deref()))
+            .collect();
         let now_ms = wall_clock_ms();
         let record = NewRecord {
             timestamp: parsed.timestamp.unwrap_or(now_ms),

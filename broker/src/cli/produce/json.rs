@@ -55,9 +55,10 @@ impl JsonRecord {
             headers: fields.take("headers").map_or(Ok(Vec::new()), headers)?,
         };
         fields.finish(RECORD_FORM)?;
-        match has_value {
-            true => Ok(record),
-            false => Err(r#"`value` is missing (a tombstone has "value":null)"#.to_owned()),
+        if has_value {
+            Ok(record)
+        } else {
+            Err(r#"`value` is missing (a tombstone has "value":null)"#.to_owned())
         }
     }
 }
@@ -68,9 +69,10 @@ fn object(line: &[u8]) -> Result<Raw<'_>, String> {
     }
     Raw::parse(line).map_err(|error| {
         let cause = error.to_string().replace(" at line 1 column ", " at column ");
-        match error.is_eof() {
-            true => format!("{cause}; expected one object per line, as `jq -c` prints them"),
-            false => cause,
+        if error.is_eof() {
+            format!("{cause}; expected one object per line, as `jq -c` prints them")
+        } else {
+            cause
         }
     })
 }

@@ -91,9 +91,10 @@ impl Produce {
     }
 
     fn tell(&self, level: &str, notice: &str) {
-        match self.remote.json {
-            true => eprintln!("{}", json!({ "notice": notice })),
-            false => eprintln!("{level}: {notice}"),
+        if self.remote.json {
+            eprintln!("{}", json!({ "notice": notice }));
+        } else {
+            eprintln!("{level}: {notice}");
         }
     }
 
@@ -107,9 +108,10 @@ impl Produce {
             };
             let obstacle = obstacle.to_string();
             if obstacle != reported {
-                match self.remote.json {
-                    true => eprintln!("{}", json!({ "trying_again": obstacle })),
-                    false => eprintln!("trying again: {obstacle}"),
+                if self.remote.json {
+                    eprintln!("{}", json!({ "trying_again": obstacle }));
+                } else {
+                    eprintln!("trying again: {obstacle}");
                 }
                 reported = obstacle;
             }

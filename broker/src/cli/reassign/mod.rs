@@ -108,9 +108,10 @@ impl Reassign {
 
     async fn change_throttle(&self, client: &Client, throttle: u64) -> Result<(), CliError> {
         client.throttle(throttle).await?;
-        match self.remote.json {
-            true => output::json(&json!({"throttle": throttle})),
-            false => line(&throttled(throttle)),
+        if self.remote.json {
+            output::json(&json!({"throttle": throttle}))
+        } else {
+            line(&throttled(throttle))
         }
     }
 
@@ -118,11 +119,12 @@ impl Reassign {
         let view = cluster::view(client).await?;
         let mut brokers = self.chosen_brokers(&view)?;
         let status = client.balance_status(&view).await.unwrap_or_default();
-        let mut limits = Vec::from_iter(status.brokers.iter().map(|it| Broker::of_status(it, 1)));
-        match self.brokers.is_empty() {
-            true => leave_out_unavailable(&mut brokers, &status),
+        let mut limits: Vec<_> = status.brokers.iter().map(|it| Broker::of_status(it, 1)).collect();
+        if self.brokers.is_empty() {
+            leave_out_unavailable(&mut brokers, &status);
+        } else {
             // Naming a broker does not repair its drives.
-            false => limits.retain(|it| matches!(it.availability, Availability::Impaired(_))),
+            limits.retain(|it| matches!(it.availability, Availability::Impaired(_)));
         }
         let (mut names, mut partitions, mut current) = (Vec::new(), Vec::new(), Vec::new());
         let all = view

@@ -236,7 +236,7 @@ mod tests {
             let assignments = spread(&all(&current, factor), &brokers);
             let (mut load, mut leads) = (zero(&brokers), zero(&brokers));
             let racks_of = |nodes: &[u32]| nodes.iter().map(|node| &brokers[&NodeId(*node)]).collect::<BTreeSet<_>>().len();
-            let most = racks_of(&Vec::from_iter((brokers.keys().copied().collect::<Vec<_>>()).iter().copied().map(|it| it.0))).min(factor);
+            let most = racks_of(&(brokers.keys().copied().collect::<Vec<_>>()).iter().copied().map(|it| it.0).collect::<Vec<_>>()).min(factor);
             for assignment in &assignments {
                 let mut distinct = assignment.clone();
                 distinct.sort_unstable();

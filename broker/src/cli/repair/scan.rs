@@ -126,14 +126,15 @@ impl<'a> Scan<'a> {
 }
 
 fn summarize(header: &batch::BatchHeader, bytes: &[u8]) -> Option<Batch> {
-    let content = match header.is_marker() {
-        true => Content::Marker {
+    let content = if header.is_marker() {
+        Content::Marker {
             is_commit: Marker::parse(bytes)?.is_commit,
-        },
-        false => Content::Records {
+        }
+    } else {
+        Content::Records {
             first_sequence: header.base_sequence,
             last_sequence: header.last_sequence(),
-        },
+        }
     };
     Some(Batch {
         producer_id: header.producer_id,

@@ -21,11 +21,7 @@ pub(super) fn print(survey: &Survey) -> Result<(), CliError> {
     ]);
     for (lost, crossing) in &survey.crossings {
         table.row(vec![
-            if lost.is_empty() {
-                format!("{}..", lost.start)
-            } else {
-                offsets(Some(lost))
-            },
+            if lost.is_empty() { format!("{}..", lost.start) } else { offsets(Some(lost)) },
             crossing.producer_id.to_string(),
             or_dash(
                 survey
@@ -65,11 +61,7 @@ fn describe(outcome: Outcome) -> String {
             marker,
             is_certain,
         } => {
-            let doubt = if is_certain {
-                ""
-            } else {
-                ", unless an earlier marker is lost"
-            };
+            let doubt = if is_certain { "" } else { ", unless an earlier marker is lost" };
             format!("{} at {marker}{doubt}", decision(is_commit))
         }
         Outcome::Open { since } => format!("open since {since}"),
@@ -87,11 +79,7 @@ pub(super) fn object(survey: &Survey) -> Value {
                 marker,
                 is_certain,
             } => (
-                if is_certain {
-                    decision(is_commit)
-                } else {
-                    "unknown"
-                },
+                if is_certain { decision(is_commit) } else { "unknown" },
                 json!({"offset": marker, "commit": is_commit}),
             ),
             Outcome::Open { .. } => ("open", Value::Null),

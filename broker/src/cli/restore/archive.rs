@@ -102,7 +102,7 @@ impl ArchivedTopic {
 /// The numbers of the directories in one, in order.
 async fn numbered(requests: &Requests, directory: String) -> Result<Vec<u32>, TierError> {
     let names = requests.names(Op::Directories(directory)).await?;
-    let mut numbers = Vec::from_iter(names.iter().filter_map(|it| it.parse::<u32>().ok()));
+    let mut numbers: Vec<_> = names.iter().filter_map(|it| it.parse::<u32>().ok()).collect();
     numbers.sort_by(Ord::cmp);
     Ok(numbers)
 }
@@ -154,7 +154,7 @@ impl Archive {
     /// With the deleted ones that still have objects, in the order of their names.
     pub(super) async fn all(&self, problems: &mut Vec<String>) -> Result<Vec<ArchivedTopic>, TierError> {
         let directories = self.requests.names(Op::Directories(String::new())).await?;
-        let ids = Vec::from_iter(directories.iter().filter_map(|it| TopicId::parse(it)));
+        let ids: Vec<_> = directories.iter().filter_map(|it| TopicId::parse(it)).collect();
         let mut topics = Vec::new();
         for some in ids.chunks(TOPICS_AT_ONCE) {
             for (id, found) in some
@@ -207,7 +207,7 @@ impl Archive {
         }
         topics.retain(|it| names.is_empty() || names.iter().any(|name| it.is_named(name)));
         let is_live = |name: &&String| topics.iter().any(|it| it.is_named(name) && !it.is_deleted());
-        let of_deleted = Vec::from_iter(names.iter().filter(|name| !is_live(name)));
+        let of_deleted: Vec<_> = names.iter().filter(|name| !is_live(name)).collect();
         topics.retain(|topic| {
             let is_wanted = !topic.is_deleted() || of_deleted.iter().any(|name| topic.is_named(name));
             report.warnings.extend((!is_wanted).then(|| {
@@ -244,9 +244,10 @@ impl Archive {
     pub(super) async fn check_unchanged(&self, topic: &ArchivedTopic) -> Result<(), TierError> {
         let mut register = Register::<Descriptor>::new(topic.prefix.descriptors());
         let state = |it: &Descriptor| (it.restores, it.deleted_ms);
-        match self.requests.load(&mut register).await?.as_ref().map(state) == Some(state(&topic.descriptor)) {
-            true => Ok(()),
-            false => Err(TierError::Conflict),
+        if self.requests.load(&mut register).await?.as_ref().map(state) == Some(state(&topic.descriptor)) {
+            Ok(())
+        } else {
+            Err(TierError::Conflict)
         }
     }
 

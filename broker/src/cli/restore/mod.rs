@@ -106,11 +106,7 @@ impl Restore {
         }
         let topics = archive.select(&self.source.names, &mut report).await?;
         let mismatch = target.mismatch(archive).await?;
-        let taken = if self.copy_name.is_some() {
-            &[]
-        } else {
-            &topics[..]
-        };
+        let taken = if self.copy_name.is_some() { &[] } else { &topics[..] };
         let holders = Holders::of(archive, Some(target.id()), taken).await?;
         if let Some(refusal) = self.refusal(mismatch.as_deref(), &holders) {
             report.refuse(refusal, self.execute);
@@ -159,7 +155,7 @@ impl Restore {
             return Err(CliError::Usage("with --as, name exactly one topic".to_owned()));
         }
         let is_new = |it: &&ArchivedTopic| self.copy_name.is_some() || target.name_of(it).is_none();
-        let new = Vec::from_iter(topics.iter().filter(is_new));
+        let new: Vec<_> = topics.iter().filter(is_new).collect();
         let clashes = |pair: &&[&ArchivedTopic]| self.name(pair[0]) == self.name(pair[1]);
         match new.windows(2).find(clashes) {
             Some([a, b]) if self.execute => Err(CliError::failed(format!(
@@ -216,9 +212,10 @@ impl Restore {
             leaders: &cx.target.remembered(topic).await?,
             ..task
         };
-        match cx.target.owns(topic) {
-            true => Ok(("present", cx.partitions.run(task).await?)),
-            false => self.take_back(cx, task).await,
+        if cx.target.owns(topic) {
+            Ok(("present", cx.partitions.run(task).await?))
+        } else {
+            self.take_back(cx, task).await
         }
     }
 

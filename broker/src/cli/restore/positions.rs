@@ -10,7 +10,9 @@ use crate::cli::groups;
 pub(super) async fn limit_to_ends(client: &Client, topic: &str, partitions: &[PartitionReport]) {
     let mut groups = groups::connect(client);
     // Its leaders respond once the brokers know the topic, and only then do coordinators show its offsets.
-    let all = Vec::from_iter((0..partitions.len() as i32).map(|index| (topic.to_owned(), index)));
+    let all: Vec<_> = (0..partitions.len() as i32)
+        .map(|index| (topic.to_owned(), index))
+        .collect();
     let _ = groups.stable_offsets(all.iter()).await;
     let advice = "check them with `ringfence groups describe`, and use `ringfence groups reset-offsets`";
     let committed = match groups.all_committed().await {

@@ -292,18 +292,15 @@ impl Report {
             self.warnings.push(format!("{name}: the manifest does not match the objects, which end at offset {end}; `ringfence topics rebuild --execute` replaces it, as does a restore into a new cluster"));
         }
         for missing in &found.missing {
-            let advice = match found.has_leader || (start..end).contains(&missing.start) {
-                true => format!(
+            let advice = if found.has_leader || (start..end).contains(&missing.start) {
+                format!(
                     "put their objects back and run `ringfence topics rebuild`, or give up these and all earlier records with `ringfence topics trim --before {}`",
                     missing.end
-                ),
-                false => format!("without them, the partition starts at offset {start} and ends at {end}"),
-            };
-            let list = if found.is_problem(missing) {
-                &mut self.problems
+                )
             } else {
-                &mut self.warnings
+                format!("without them, the partition starts at offset {start} and ends at {end}")
             };
+            let list = if found.is_problem(missing) { &mut self.problems } else { &mut self.warnings };
             list.push(format!("{name}: the bucket lacks {}; {advice}", offsets(missing)));
         }
         self.warnings.extend(
@@ -354,9 +351,10 @@ impl Report {
             footer.iter().try_for_each(|it| line(it))?;
         }
         self.print_warnings();
-        match self.problems.is_empty() {
-            true => Ok(()),
-            false => Err(CliError::failed(self.problems.join("\n"))),
+        if self.problems.is_empty() {
+            Ok(())
+        } else {
+            Err(CliError::failed(self.problems.join("\n")))
         }
     }
 

@@ -57,9 +57,10 @@ impl TakeOver {
             &Target::of(self.remote.connect().await?).await?,
         );
         let Some(claim) = self.foreign_claim(archive, target).await? else {
-            return match self.remote.json {
-                true => Report::of(target).finish(true, &[]),
-                false => line("This cluster holds the bucket already."),
+            return if self.remote.json {
+                Report::of(target).finish(true, &[])
+            } else {
+                line("This cluster holds the bucket already.")
             };
         };
         let topics = own_topics(archive, target).await?;
@@ -193,9 +194,10 @@ impl TakeOver {
         topic: &ArchivedTopic,
         revoked: Option<&Claim>,
     ) -> Outcome {
-        let (own, leaders) = match self.keep_uploads {
-            true => Default::default(),
-            false => (target.places(), target.remembered(topic).await?),
+        let (own, leaders) = if self.keep_uploads {
+            Default::default()
+        } else {
+            (target.places(), target.remembered(topic).await?)
         };
         let rewind = |saved| Action::Rewind {
             may_discard: self.discard_uploads || revoked.is_none(),
@@ -206,11 +208,7 @@ impl TakeOver {
             leaders: &leaders,
             ..Task::new(
                 topic,
-                if self.keep_uploads {
-                    Action::Inspect
-                } else {
-                    rewind(None)
-                },
+                if self.keep_uploads { Action::Inspect } else { rewind(None) },
             )
         };
         let mut found = partitions.run(task).await?;

@@ -227,13 +227,13 @@ impl Target {
         &self,
         topic: &ArchivedTopic,
     ) -> Result<BTreeMap<u32, Remembered>, CliError> {
-        let partitions = Vec::from_iter(
-            self.view
-                .info
-                .partitions
-                .iter()
-                .filter(|it| it.partition.topic == topic.prefix.topic),
-        );
+        let partitions: Vec<_> = self
+            .view
+            .info
+            .partitions
+            .iter()
+            .filter(|it| it.partition.topic == topic.prefix.topic)
+            .collect();
         let mut all = BTreeMap::from_iter(partitions.iter().map(|it| {
             (
                 it.partition.index,
@@ -245,12 +245,11 @@ impl Target {
         }));
         let mut transport = self.client.transport();
         for (node, address) in self.brokers() {
-            let led = Vec::from_iter(
-                partitions
-                    .iter()
-                    .filter(|it| it.leader == Some(node))
-                    .map(|it| it.partition.index),
-            );
+            let led: Vec<_> = partitions
+                .iter()
+                .filter(|it| it.leader == Some(node))
+                .map(|it| it.partition.index)
+                .collect();
             if led.is_empty() {
                 continue;
             }

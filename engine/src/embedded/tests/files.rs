@@ -1,5 +1,7 @@
 //! What the library does with its segment files: reads of single records, and the reuse of trimmed files.
 
+use std::assert_matches;
+
 use super::simulated::Node;
 use super::small;
 use crate::canary::Canary;
@@ -86,10 +88,7 @@ fn a_damaged_piece_or_table_is_never_served_and_the_canary_is() {
     let (in_record, in_base_timestamp) = (50 * (RECORD_BYTES + 10) + 500, batch(0..100).size() - 36);
     for pos in [in_record, in_base_timestamp] {
         let result = read_after_flip(pos);
-        assert!(
-            matches!(result, Err(EngineError::Read(ReadError::Damaged { .. }))),
-            "{result:?}"
-        );
+        assert_matches!(result, Err(EngineError::Read(ReadError::Damaged { .. })));
     }
     Canary::set(Some(Canary::PieceTableIsTrusted));
     assert!(!read_after_flip(in_base_timestamp).unwrap());

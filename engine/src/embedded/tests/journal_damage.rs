@@ -1,5 +1,7 @@
 //! A drive loses adjacent blocks anywhere in the journal. Every log is then as its calls left it, or the engine does not open.
 
+use std::assert_matches;
+
 use super::model::{Found, State, Step, batch_of, bytes_of};
 use super::simulated::Node;
 use super::small;
@@ -106,10 +108,8 @@ fn adjacent_lost_frames_are_refused_until_the_program_accepts_that() {
         // Another size replays the journal into a new one.
         for options in [small(), small(), small().journal_bytes(16 << 20)] {
             let (error, refused) = *Node::try_open(disk, options).err().expect("it is refused");
-            assert!(
-                matches!(&error, EngineError::Recover(RecoverError::Damaged { what, .. }) if what.contains("accept_loss")),
-                "{hole:?}: {error}"
-            );
+            assert_matches!(&error, EngineError::Recover(RecoverError::Damaged { what, .. }) if what.contains("accept_loss"),
+                "{hole:?}: {error}");
             disk = refused.crash(Crash::Kill, 1);
         }
         let mut node = Node::open(disk, small().accept_loss(true));

@@ -14,7 +14,7 @@ pub(super) fn bytes_of(id: Id, len: usize) -> Vec<u8> {
 }
 
 pub(super) fn batch_of(ids: &[Id], len: usize) -> Batch {
-    let values = Vec::from_iter(ids.iter().map(|id| bytes_of(*id, len)));
+    let values: Vec<_> = ids.iter().map(|id| bytes_of(*id, len)).collect();
     Batch::of_values(values.iter().map(Vec::as_slice)).unwrap()
 }
 

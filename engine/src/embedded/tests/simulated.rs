@@ -1,5 +1,6 @@
 //! The library on a simulated disk, behind its public handles.
 
+use std::assert_matches;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
@@ -385,7 +386,7 @@ fn has_gap_on_a_full_disk() -> bool {
         log.append_at(Offset(number), Batch::of_values([&value[..]]).unwrap())
     };
     // The large records of each window have to wait for their space.
-    let windows = (0..40).map(|window| Vec::from_iter((32 * window..32 * (window + 1)).map(submit)));
+    let windows = (0..40).map(|window| (32 * window..32 * (window + 1)).map(submit).collect::<Vec<_>>());
     let mut results = Vec::new();
     for window in windows {
         results.extend(window.into_iter().map(|it| node.result(it)));
@@ -395,10 +396,7 @@ fn has_gap_on_a_full_disk() -> bool {
         }
     }
     let first = results.iter().find_map(|it| it.as_ref().err());
-    assert!(
-        matches!(first, Some(EngineError::Append(AppendError::NoSpace))),
-        "{first:?}"
-    );
+    assert_matches!(first, Some(EngineError::Append(AppendError::NoSpace)));
     (0..)
         .zip(results)
         .any(|(number, result)| result.is_ok_and(|it| it.0 != number))
@@ -429,7 +427,7 @@ fn a_full_disk_takes_a_truncation_inside_a_batch() {
 #[test]
 fn a_writer_that_awaits_room_queues_little() {
     let mut node = Node::new(1, small());
-    let logs = Vec::from_iter((0..100).map(|number| node.log(number)));
+    let logs: Vec<_> = (0..100).map(|number| node.log(number)).collect();
     for log in logs.iter().cycle().take(300) {
         // The engine runs only while the writer waits.
         let mut ready = log.ready();
@@ -445,9 +443,9 @@ fn a_writer_that_awaits_room_queues_little() {
 fn take_turns(seed: u64) {
     let mut node = Node::new(seed, small().open_files(32));
     for round in 0..4 {
-        let logs = Vec::from_iter((0..100).map(|number| node.log(number)));
+        let logs: Vec<_> = (0..100).map(|number| node.log(number)).collect();
         let value = vec![0; [100, 5_000, 70_000][(seed + round) as usize % 3]];
-        let appends = Vec::from_iter(logs.iter().map(|log| log.append(&value)));
+        let appends: Vec<_> = logs.iter().map(|log| log.append(&value)).collect();
         for (log, append) in logs.iter().zip(appends) {
             assert_eq!(node.wait(append), Offset(round));
             assert!(!node.wait(log.read_one(Offset(0))).is_empty());
@@ -486,7 +484,7 @@ fn a_trim_frees_the_files_of_an_earlier_run() {
 /// A checkpoint captures one log before a write and one after it, while slow journal writes keep the write from its frame.
 fn is_write_atomic_in_snapshot(seed: u64) -> bool {
     let mut node = Node::new(seed, small());
-    let logs = Vec::from_iter((0..100).map(|number| node.log(number)));
+    let logs: Vec<_> = (0..100).map(|number| node.log(number)).collect();
     node.run_for(100);
     let stall =
         |ms: u64| Fault::new(FaultKind::Stall(ms * 1_000_000), When::From(0)).class(FileClass::Journal);

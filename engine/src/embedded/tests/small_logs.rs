@@ -18,11 +18,11 @@ fn open_all(node: &mut Node) -> Vec<LogHandle> {
 
 /// Each record is its offset and its log's number.
 fn append_to_all(node: &mut Node, logs: &[LogHandle], offset: u64) {
-    let appends = Vec::from_iter(
-        logs.iter()
-            .zip(0..)
-            .map(|(log, n)| log.append(bytes_of(offset << 32 | n, 300))),
-    );
+    let appends: Vec<_> = logs
+        .iter()
+        .zip(0..)
+        .map(|(log, n)| log.append(bytes_of(offset << 32 | n, 300)))
+        .collect();
     appends
         .into_iter()
         .for_each(|it| assert_eq!(node.wait(it), Offset(offset)));
@@ -82,7 +82,7 @@ fn logs_that_are_trimmed_or_reset_stay_small() {
     let log = node.log(0);
     assert_eq!(
         Found::read(&mut node, &log).records,
-        Vec::from_iter((139..150).map(|it| Some(it << 32)))
+        (139..150).map(|it| Some(it << 32)).collect::<Vec<_>>()
     );
 }
 
@@ -230,7 +230,7 @@ fn a_close_erases_what_an_unfinished_checkpoint_has_packed() {
         node.step();
     }
     let mut node = node.crash(Crash::Kill, 1);
-    let deletions = Vec::from_iter(open_all(&mut node).iter().map(LogHandle::delete));
+    let deletions: Vec<_> = open_all(&mut node).iter().map(LogHandle::delete).collect();
     deletions.into_iter().for_each(|it| node.wait(it));
     node.close();
     assert_eq!(found(&node), [""; 0]);
@@ -248,7 +248,7 @@ fn a_full_disk_takes_no_more_logs_and_values_than_its_snapshots_hold() {
     for round in 1..100 {
         let mut write = WriteBatch::new();
         for log in &logs[round * 2..][..2] {
-            write.set_value(log, Vec::from_iter((0..50_000).map(|_| rng.below(256) as u8)));
+            write.set_value(log, (0..50_000).map(|_| rng.below(256) as u8).collect::<Vec<_>>());
         }
         let pending = node.write(write);
         drop(node.result(pending));

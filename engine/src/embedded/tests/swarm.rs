@@ -238,7 +238,10 @@ impl Run {
         let touched = BTreeSet::from_iter(steps.iter().map(|(log, _)| *log));
         let is_open = matches!(steps[0].1, Step::Open);
         let is_cancelled = !is_open && touched.iter().any(|log| logs[*log].has_failed);
-        let mut after = Vec::from_iter(touched.iter().map(|log| (*log, logs[*log].last().clone())));
+        let mut after: Vec<_> = touched
+            .iter()
+            .map(|log| (*log, logs[*log].last().clone()))
+            .collect();
         let (mut offsets, mut is_valid) = (Vec::new(), true);
         for (log, step) in steps {
             let (_, state) = after.iter_mut().find(|it| it.0 == *log).unwrap();
@@ -298,7 +301,7 @@ impl Run {
             acknowledged: 0,
             has_failed: false,
         };
-        let mut logs = Vec::from_iter(self.settled.iter().map(begin));
+        let mut logs: Vec<_> = self.settled.iter().map(begin).collect();
         for ((call, outcome), number) in std::mem::take(&mut self.calls).into_iter().zip(1..) {
             match (outcome(waits.then_some(&mut self.node)), &call) {
                 (answer, Call::Change(steps)) => self.check_change(number, steps, answer, &mut logs),
@@ -322,9 +325,9 @@ impl Run {
                 self.has_lost_writes || !is_damaged,
                 "log {at} is damaged: {found:?}"
             );
-            let possible = Vec::from_iter(
-                (log.acknowledged..log.states.len()).filter(|it| log.states[*it].1.matches(found.as_ref())),
-            );
+            let possible: Vec<_> = (log.acknowledged..log.states.len())
+                .filter(|it| log.states[*it].1.matches(found.as_ref()))
+                .collect();
             let (Some(&first), Some(&last)) = (possible.first(), possible.last()) else {
                 panic!(
                     "log {at} is {found:?}, and not one of {:?}",
@@ -409,11 +412,7 @@ impl Run {
         if closes {
             self.node.close();
         }
-        for _ in 0..if crashes {
-            self.rng.between(1, 2)
-        } else {
-            closes.into()
-        } {
+        for _ in 0..if crashes { self.rng.between(1, 2) } else { closes.into() } {
             let kind = *self.rng.pick(&[Crash::Power, Crash::Kill]);
             self.node = self.node.crash(kind, self.rng.bits());
             (0..self.rng.below(30)).for_each(|_| self.node.step());
@@ -438,7 +437,9 @@ fn passes(seed: u64) -> bool {
 fn every_log_is_a_prefix_of_its_calls() {
     let seeds = std::env::var("LIBRARY_SEEDS").unwrap_or_else(|_| "0..24".to_owned());
     let (first, end) = seeds.split_once("..").expect("LIBRARY_SEEDS is FIRST..END");
-    let failed = Vec::from_iter((first.parse().unwrap()..end.parse().unwrap()).filter(|seed| !passes(*seed)));
+    let failed: Vec<_> = (first.parse().unwrap()..end.parse().unwrap())
+        .filter(|seed| !passes(*seed))
+        .collect();
     assert!(failed.is_empty(), "{failed:?}");
 }
 

@@ -1,5 +1,7 @@
 //! The choice of path, on devices that are given by their costs.
 
+use std::assert_matches;
+
 use super::{K, MS};
 use crate::config::StoreConfig;
 use crate::extents::policy::{Arrival, Route, Slack, WritePolicy};
@@ -146,7 +148,7 @@ fn a_drive_with_few_operations_gets_only_long_runs_and_is_rarely_tried_again() {
     let (changes, is_gathered) = Shard::on(drive).run(40 * K, 150);
     assert!(!is_gathered && changes.len() == 6, "{changes:?}");
     assert!(changes.chunks(2).all(|it| it[1] - it[0] <= 3), "{changes:?}");
-    assert!(matches!(Shard::on(drive).run(150 * K, 150), (changes, true) if changes.len() == 1));
+    assert_matches!(Shard::on(drive).run(150 * K, 150), (changes, true) if changes.len() == 1);
 }
 
 #[test]
@@ -167,7 +169,7 @@ fn gathering_ends_with_the_load() {
     shard.now += 2 * SECOND;
     assert_eq!(shard.route(LogNo(0), K), Route::Journal);
     shard.run(40 * K, 10);
-    assert!(matches!(shard.run(K, 10), (changes, false) if changes.iter().all(|it| *it <= 2)));
+    assert_matches!(shard.run(K, 10), (changes, false) if changes.iter().all(|it| *it <= 2));
 }
 
 /// The drive keeps up with 0.7 of its rate only by extents, and then has short queues.

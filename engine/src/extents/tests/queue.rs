@@ -1,5 +1,6 @@
 //! Merging, waves, and the order of a log's records.
 
+use std::assert_matches;
 use std::iter::from_fn;
 
 use super::{K, MS};
@@ -69,7 +70,10 @@ fn finish(queue: &mut RunQueue, writes: &[RunWrite]) {
 }
 
 fn places(writes: &[RunWrite]) -> Vec<(u32, u64, u64)> {
-    Vec::from_iter(writes.iter().map(|it| (it.log.0, it.from.0 / K, it.to.0 / K)))
+    writes
+        .iter()
+        .map(|it| (it.log.0, it.from.0 / K, it.to.0 / K))
+        .collect()
 }
 
 #[test]
@@ -177,7 +181,7 @@ fn a_short_run_lingers_and_one_that_stays_small_takes_the_journal() {
         (None, Some(10 * MS))
     );
     assert_eq!(queue.next_step(10 * MS, PACE), Some(Step::Release(LogNo(0))));
-    assert!(matches!(queue.pop_ready(LogNo(0)), Some(Held::Run(run)) if !run.is_written()));
+    assert_matches!(queue.pop_ready(LogNo(0)), Some(Held::Run(run)) if !run.is_written());
     assert_eq!(places(&issue(&mut queue, 10 * MS)), [(1, 0, 12)]);
 }
 

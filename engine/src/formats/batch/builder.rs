@@ -82,10 +82,7 @@ impl Summary {
             .saturating_add(body)
             .saturating_add(varint_size(body as i64) as u64);
         let size = usize::try_from(size).unwrap_or(usize::MAX);
-        match size <= MAX_BATCH_BYTES {
-            true => Ok(size),
-            false => Err(BatchError::TooLarge { size }),
-        }
+        if size <= MAX_BATCH_BYTES { Ok(size) } else { Err(BatchError::TooLarge { size }) }
     }
 
     #[inline]

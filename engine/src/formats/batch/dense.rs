@@ -60,9 +60,10 @@ impl Densifier {
     pub fn advance(&mut self, budget: &mut usize) -> Poll<Result<Vec<u8>, BatchError>> {
         let (output, mut left) = (&mut self.output, WorkBytes(*budget));
         let walked = self.walker.advance(&mut left, |record, bytes| {
-            match output.push(record, bytes).is_ok() && output.bytes.len() < self.max_bytes {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
+            if output.push(record, bytes).is_ok() && output.bytes.len() < self.max_bytes {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
             }
         });
         *budget = left.0;
@@ -168,6 +169,8 @@ impl Output {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::super::{BatchBuilder, NewRecord, batches, compress, records, verify_crc};
     use super::*;
 
@@ -272,12 +275,9 @@ mod tests {
     fn damage_gets_no_new_checksum() {
         let mut batch = sparse(0);
         batch[500] ^= 1;
-        assert!(matches!(densify(&batch, 0, 1), Err(BatchError::Crc { .. })));
+        assert_matches!(densify(&batch, 0, 1), Err(BatchError::Crc { .. }));
         batch.truncate(500);
         seal(&mut batch, 0);
-        assert!(matches!(
-            densify(&batch, 0, 1 << 20),
-            Err(BatchError::Record { .. })
-        ));
+        assert_matches!(densify(&batch, 0, 1 << 20), Err(BatchError::Record { .. }));
     }
 }

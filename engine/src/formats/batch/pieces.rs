@@ -66,15 +66,8 @@ pub(crate) fn encode<'a>(
         summary.add(&record);
         records.push(record);
     }
-    let ends = match has_table(&records, size) {
-        true => piece_ends(&records, size)?,
-        false => Vec::new(),
-    };
-    let table_bytes = if ends.is_empty() {
-        0
-    } else {
-        ends.len() * ENTRY_BYTES + FOOT_BYTES
-    };
+    let ends = if has_table(&records, size) { piece_ends(&records, size)? } else { Vec::new() };
+    let table_bytes = if ends.is_empty() { 0 } else { ends.len() * ENTRY_BYTES + FOOT_BYTES };
     let Some(header) = summary.header(size + table_bytes) else {
         return Ok(None);
     };
@@ -84,10 +77,7 @@ pub(crate) fn encode<'a>(
         records
             .iter()
             .for_each(|record| encoded.encode(record, &mut body));
-        let crc = match ends.is_empty() {
-            true => batch_crc(batch),
-            false => put_table(batch, &ends),
-        };
+        let crc = if ends.is_empty() { batch_crc(batch) } else { put_table(batch, &ends) };
         put(batch, field::CRC, crc.to_be_bytes());
     };
     Ok(Some(Encoded {
@@ -98,7 +88,10 @@ pub(crate) fn encode<'a>(
 
 /// Encodes copies of `records` as one batch. `None` without records.
 pub(crate) fn encode_copies(records: &[Record<'_>]) -> Result<Option<Encoded>, BatchError> {
-    let headers = Vec::from_iter(records.iter().map(|it| Vec::from_iter(it.headers.clone())));
+    let headers: Vec<_> = records
+        .iter()
+        .map(|it| Vec::from_iter(it.headers.clone()))
+        .collect();
     encode(records.iter().zip(&headers).map(|(it, headers)| NewRecord {
         timestamp: it.timestamp,
         key: it.key,
@@ -266,11 +259,13 @@ mod tests {
     use crate::formats::batch::{self, BatchBuilder};
 
     fn stored(count: usize, value: &[u8]) -> (Vec<u8>, Vec<u8>) {
-        let records = Vec::from_iter((0..count as i64).map(|n| NewRecord {
-            timestamp: 1000 - n,
-            value: Some(value),
-            ..NewRecord::default()
-        }));
+        let records: Vec<_> = (0..count as i64)
+            .map(|n| NewRecord {
+                timestamp: 1000 - n,
+                value: Some(value),
+                ..NewRecord::default()
+            })
+            .collect();
         let mut builder = BatchBuilder::new();
         records.iter().for_each(|it| builder.push(*it).unwrap());
         let encoded = encode(records).unwrap().unwrap();

@@ -369,11 +369,7 @@ fn headers(mut input: &[u8]) -> Result<Headers<'_>, RecordFault> {
     for _ in 0..count {
         next_header(&mut input)?;
     }
-    if input.is_empty() {
-        Ok(checked)
-    } else {
-        Err(RecordFault::Trailing)
-    }
+    if input.is_empty() { Ok(checked) } else { Err(RecordFault::Trailing) }
 }
 
 #[inline(always)]

@@ -1,5 +1,7 @@
 //! Batches: what is built is read back, and every broken one is refused.
 
+use std::assert_matches;
+
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
@@ -358,7 +360,7 @@ fn builder_refuses_what_does_not_fit() {
         value: Some(&value),
         ..NewRecord::default()
     };
-    assert!(matches!(builder.push(record), Err(BatchError::TooLarge { .. })));
+    assert_matches!(builder.push(record), Err(BatchError::TooLarge { .. }));
     assert_eq!((builder.count(), builder.size()), (0, HEADER_BYTES));
 }
 

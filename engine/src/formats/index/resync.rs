@@ -71,11 +71,7 @@ impl Stretch<'_> {
         loop {
             if at as u64 == self.len {
                 let skip = self.len;
-                return if next == self.next {
-                    Resync::At { skip, next }
-                } else {
-                    Resync::Nothing
-                };
+                return if next == self.next { Resync::At { skip, next } } else { Resync::Nothing };
             }
             if at + HEADER_BYTES > bytes.len() {
                 return self.request_more(at + HEADER_BYTES, bytes);
@@ -135,11 +131,7 @@ impl Stretch<'_> {
     fn run(&self, bytes: &[u8], mut at: usize, mut next: Offset) -> Run {
         loop {
             if at as u64 == self.len {
-                return if next == self.next {
-                    Run::Whole
-                } else {
-                    Run::Broken { at }
-                };
+                return if next == self.next { Run::Whole } else { Run::Broken { at } };
             }
             let needed = at + HEADER_BYTES;
             if needed > bytes.len() {
@@ -180,10 +172,6 @@ impl Stretch<'_> {
     /// Asks for a larger window, if there can be one.
     fn request_more(&self, bytes: usize, have: &[u8]) -> Resync {
         let needed = (bytes as u64).min(self.len).min(MAX_WINDOW);
-        if needed > have.len() as u64 {
-            Resync::More { needed }
-        } else {
-            Resync::Nothing
-        }
+        if needed > have.len() as u64 { Resync::More { needed } } else { Resync::Nothing }
     }
 }

@@ -1,5 +1,7 @@
 //! Indexes against the batches they describe, whole, damaged and rebuilt.
 
+use std::assert_matches;
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -385,10 +387,7 @@ fn walk_stops_exactly_where_the_log_does() {
     let mut builder = IndexBuilder::new(key());
     let rotten = edited(&|bytes| bytes[third + size - 1] ^= 1);
     let stop = walk(&mut builder, &rotten, None);
-    assert!(matches!(
-        stop,
-        WalkStop::Fault(WalkFault::Batch(BatchError::Crc { .. }))
-    ));
+    assert_matches!(stop, WalkStop::Fault(WalkFault::Batch(BatchError::Crc { .. })));
 
     let mut table = EpochTable::default();
     table.assign(first, Offset(0)).unwrap();

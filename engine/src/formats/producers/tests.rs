@@ -1,5 +1,7 @@
 //! Producer state: what is new, what is a retry, what is refused, across its two encodings.
 
+use std::assert_matches;
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -146,7 +148,7 @@ fn a_transactional_producer_expires_only_after_its_marker() {
     table.record(&batch, Offset(0), 0);
     table.transactions.record(&batch, None, 0);
     assert_eq!(table.expire(5_000, 1_000), 0);
-    assert!(matches!(table.check(&batch), Verdict::Duplicate { .. }));
+    assert_matches!(table.check(&batch), Verdict::Duplicate { .. });
 
     let marker = Marker {
         producer_id: 7,

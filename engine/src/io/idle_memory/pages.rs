@@ -256,9 +256,10 @@ impl Filler {
         // SAFETY: zeros are a valid parameter, which is read only during the call.
         unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &std::mem::zeroed::<libc::sched_param>()) };
         loop {
-            let next = match self.unmarked.is_empty() {
-                true => jobs.recv().map_err(RecvTimeoutError::from),
-                false => jobs.recv_timeout(MARK_PAUSE),
+            let next = if self.unmarked.is_empty() {
+                jobs.recv().map_err(RecvTimeoutError::from)
+            } else {
+                jobs.recv_timeout(MARK_PAUSE)
             };
             match next {
                 Ok(job) => self.write(job)?,

@@ -41,11 +41,7 @@ pub(super) fn findings(data_dir: &Path, needs: Needs, shards: u16) -> Vec<Findin
     ];
     // The directory is checked separately. If it is unusable, the ring is tested on `/`.
     let fallback = Path::new("/");
-    let dir = if super::block_sizes(data_dir).is_ok() {
-        data_dir
-    } else {
-        fallback
-    };
+    let dir = if super::block_sizes(data_dir).is_ok() { data_dir } else { fallback };
     match Reactor::new(&RingConfig::new(dir)) {
         Ok(reactor) => {
             findings.extend(ring(reactor));
@@ -158,9 +154,10 @@ fn features(features: RingFeatures) -> Finding {
         let found = format!("works, slower without {}", missing.join(", "));
         return Finding::warn("io_uring", found, "use a newer kernel");
     }
-    let found = match features.ftruncate {
-        true => "all required and optional features are available",
-        false => "works; before Linux 6.9, a helper thread truncates files",
+    let found = if features.ftruncate {
+        "all required and optional features are available"
+    } else {
+        "works; before Linux 6.9, a helper thread truncates files"
     };
     Finding::ok("io_uring", found)
 }

@@ -92,11 +92,7 @@ fn block_sizes_of(file: &File) -> io::Result<BlockSizes> {
     let has_dio_align = stat.stx_mask & libc::STATX_DIOALIGN != 0;
     Ok(BlockSizes {
         direct_memory: if has_dio_align { stat.stx_dio_mem_align } else { 0 },
-        direct_offset: if has_dio_align {
-            stat.stx_dio_offset_align
-        } else {
-            0
-        },
+        direct_offset: if has_dio_align { stat.stx_dio_offset_align } else { 0 },
         physical: physical_block(stat.stx_dev_major, stat.stx_dev_minor),
         file_system: file_system_block(file)?,
     })

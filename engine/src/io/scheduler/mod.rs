@@ -173,10 +173,7 @@ impl IoScheduler {
     }
 
     fn weight(&self, class: usize) -> f64 {
-        match class == IoClass::WriteBack as usize {
-            true => self.write_back_weight,
-            false => WEIGHTS[class],
-        }
+        if class == IoClass::WriteBack as usize { self.write_back_weight } else { WEIGHTS[class] }
     }
 
     pub(crate) fn set_time(&mut self, now: u64) {
@@ -269,9 +266,10 @@ impl IoScheduler {
 
     /// The next step by which to shrink a deleted file. Deletion hurries if space `is_short`.
     pub(crate) fn shrink_bytes(&self, is_short: bool) -> u64 {
-        match self.is_contended() && !is_short {
-            true => self.shrink.bytes().next_multiple_of(BLOCK as u64),
-            false => shrink::MAX_BYTES,
+        if self.is_contended() && !is_short {
+            self.shrink.bytes().next_multiple_of(BLOCK as u64)
+        } else {
+            shrink::MAX_BYTES
         }
     }
 
@@ -286,15 +284,12 @@ impl IoScheduler {
         if self.is_queued(IoClass::WriteBack) {
             return None;
         }
-        let due = match self.journal.is_empty() && self.write_back_weight <= 1.0 {
-            true => self.journal_done_at + QUIET_NS,
-            false => self.earliest_start(IoClass::WriteBack)?,
-        };
-        Some(due.max(if self.is_write_back_paced() {
-            self.pacer.due()
+        let due = if self.journal.is_empty() && self.write_back_weight <= 1.0 {
+            self.journal_done_at + QUIET_NS
         } else {
-            0
-        }))
+            self.earliest_start(IoClass::WriteBack)?
+        };
+        Some(due.max(if self.is_write_back_paced() { self.pacer.due() } else { 0 }))
     }
 
     /// Whether write-back follows the producers in small pieces.
@@ -307,13 +302,14 @@ impl IoScheduler {
         let sync = self.journal.is_empty() && self.write_back_weight <= 1.0;
         // At least two pieces fit the limit, so the device always has the next one queued.
         let piece = 1 << (self.limit(self.is_in_window(IoClass::WriteBack)) / 2).ilog2();
-        let (piece, depth, sync) = match self.is_write_back_paced() {
-            true => (calm_bytes, 1, sync && self.pacer.wants_sync()),
-            false => (
+        let (piece, depth, sync) = if self.is_write_back_paced() {
+            (calm_bytes, 1, sync && self.pacer.wants_sync())
+        } else {
+            (
                 MAX_WRITE.min(piece),
                 if sync { depth.min(4) } else { depth },
                 sync,
-            ),
+            )
         };
         Some(Pace { piece, depth, sync })
     }

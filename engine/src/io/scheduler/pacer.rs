@@ -46,11 +46,7 @@ impl Pacer {
 
     /// The earliest time of the next write-back, unless a journal write completes before.
     pub(super) fn due(&self) -> u64 {
-        if self.credit > 0.0 {
-            0
-        } else {
-            self.earned_at + SILENCE_NS
-        }
+        if self.credit > 0.0 { 0 } else { self.earned_at + SILENCE_NS }
     }
 
     /// Whether the next piece needs a sync of its own. Under load, flushing one piece costs the next journal write less

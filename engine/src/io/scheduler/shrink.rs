@@ -23,9 +23,10 @@ impl ShrinkStep {
         if self.bytes <= MIN_BYTES || took < self.least_ns {
             self.least_ns = took;
         }
-        self.bytes = match took > (self.least_ns + self.least_ns / 2).max(2 * allowance_ns) {
-            true => self.bytes / 5 * 4,
-            false => (self.bytes.max(MIN_BYTES) / 4 * 5).min(MAX_BYTES),
+        self.bytes = if took > (self.least_ns + self.least_ns / 2).max(2 * allowance_ns) {
+            self.bytes / 5 * 4
+        } else {
+            (self.bytes.max(MIN_BYTES) / 4 * 5).min(MAX_BYTES)
         };
     }
 }

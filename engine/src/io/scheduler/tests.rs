@@ -1,5 +1,7 @@
 //! Tests of the I/O scheduler.
 
+use std::assert_matches;
+
 use super::window::Sample;
 use super::*;
 use crate::io::buf::BufSlice;
@@ -69,13 +71,11 @@ impl Rig {
         }
         self.device
             .iter()
-            .map(|(.., op)| {
-                if let DiskOp::Read { len, .. } = op {
-                    *len
-                } else {
-                    0
-                }
-            })
+            .map(
+                |(.., op)| {
+                    if let DiskOp::Read { len, .. } = op { *len } else { 0 }
+                },
+            )
             .sum()
     }
 
@@ -113,7 +113,7 @@ fn beside_a_journal_that_never_rests_the_bound_holds_and_nobody_starves() {
         match rig.complete() {
             Some(done) if done.op == journal => journal = rig.submit(0, IoClass::Journal),
             Some(done) => {
-                assert!(matches!(done.result, Ok(Done::Read(bytes)) if bytes[..] == rig.file[..]));
+                assert_matches!(done.result, Ok(Done::Read(bytes)) if bytes[..] == rig.file[..]);
                 let (shard, class, count) = running.remove(&done.op).unwrap();
                 running.insert(rig.submit(shard, class), (shard, class, count + 1));
             }

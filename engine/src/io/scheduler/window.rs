@@ -86,9 +86,10 @@ impl Window {
             return;
         }
         let length = (PROBE_NS + 2 * (sample.operation_ns + took)).min(5 * RESPONSE_NS);
-        match now < self.measured_at.load(Relaxed).max(self.probes_until()) + PROBE_PARTS * length {
-            true => self.steer(sample),
-            false => self.probes_until.store(now + length, Relaxed),
+        if now < self.measured_at.load(Relaxed).max(self.probes_until()) + PROBE_PARTS * length {
+            self.steer(sample);
+        } else {
+            self.probes_until.store(now + length, Relaxed);
         }
     }
 

@@ -34,9 +34,10 @@ enum Slot {
 
 impl Slot {
     fn of(block: &[u8]) -> Slot {
-        match block == ZEROS.as_slice() {
-            true => Slot::Zeros,
-            false => Slot::Data(Arc::<[u8]>::from(block).try_into().expect("a whole block")),
+        if block == ZEROS.as_slice() {
+            Slot::Zeros
+        } else {
+            Slot::Data(Arc::<[u8]>::from(block).try_into().expect("a whole block"))
         }
     }
 
@@ -445,10 +446,7 @@ fn blend(base: &mut Slot, versions: &[Version], keep: u64, rng: &mut Rng) {
             continue;
         }
         // The newest version is the likeliest, but the device may have written only an earlier one.
-        let version = match rng.odds(3, 4) {
-            true => &versions[versions.len() - 1],
-            false => rng.pick(versions),
-        };
+        let version = if rng.odds(3, 4) { &versions[versions.len() - 1] } else { rng.pick(versions) };
         let torn = version.in_flight && rng.odds(1, 16);
         let end = start + if torn { rng.index(SECTOR) } else { SECTOR };
         next[start..end].copy_from_slice(&version.slot.bytes()[start..end]);

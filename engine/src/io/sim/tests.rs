@@ -80,13 +80,7 @@ fn with_file(class: FileClass) -> SimDisk {
 fn sectors(content: &[u8]) -> String {
     content
         .chunks(SECTOR)
-        .map(|s| {
-            if s.iter().all(|b| *b == s[0]) {
-                s[0] as char
-            } else {
-                '?'
-            }
-        })
+        .map(|s| if s.iter().all(|b| *b == s[0]) { s[0] as char } else { '?' })
         .collect()
 }
 

@@ -187,10 +187,7 @@ impl Tree {
         // Only a creation is sure to leave every inode reachable.
         self.is_all_named &= visible && change.from.is_none();
         // Without hard links an inode has one name, so a later change applies even if earlier ones were lost.
-        let old = match visible {
-            true => change.from.clone(),
-            false => self.durable_names.remove(&change.inode),
-        };
+        let old = if visible { change.from.clone() } else { self.durable_names.remove(&change.inode) };
         if let Some(location) = old
             && let Some(directory) = self.directory_mut(location.dir)
         {
@@ -433,16 +430,10 @@ impl Tree {
 
 impl Directory {
     fn names(&self, visible: bool) -> &BTreeMap<String, Inode> {
-        match visible {
-            true => &self.visible,
-            false => &self.durable,
-        }
+        if visible { &self.visible } else { &self.durable }
     }
 
     fn names_mut(&mut self, visible: bool) -> &mut BTreeMap<String, Inode> {
-        match visible {
-            true => &mut self.visible,
-            false => &mut self.durable,
-        }
+        if visible { &mut self.visible } else { &mut self.durable }
     }
 }

@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn a_request_starts_on_the_shard_only_while_the_queue_has_room() {
         let queue = Arc::new(BlockQueue::new(32, 256 << 10));
-        let held = Vec::from_iter((0..7).map(|_| queue.occupy(1, 1000 * KIB)));
+        let held: Vec<_> = (0..7).map(|_| queue.occupy(1, 1000 * KIB)).collect();
         assert_eq!(held.iter().position(|it| it.may_block), Some(6));
         drop(held);
         assert!(!queue.occupy(1, 1000 * KIB).may_block);

@@ -38,11 +38,7 @@ fn describe(directory: &Dir, raw_name: &CStr) -> Result<Option<DirEntry>, Errno>
     let name = raw_name.to_string_lossy().into_owned();
     let is_ours =
         names::is_partition_file(&name) || names::is_shard_file(&name) || names::is_directory(&name);
-    let flags = if is_ours {
-        AtFlags::empty()
-    } else {
-        AtFlags::SYMLINK_NOFOLLOW
-    };
+    let flags = if is_ours { AtFlags::empty() } else { AtFlags::SYMLINK_NOFOLLOW };
     let stat = match statat(directory.fd()?, raw_name, flags) {
         Ok(stat) => stat,
         Err(Errno::NOENT | Errno::LOOP | Errno::NOTDIR) => return Ok(None),
@@ -50,11 +46,7 @@ fn describe(directory: &Dir, raw_name: &CStr) -> Result<Option<DirEntry>, Errno>
         Err(_) => return Ok(None),
     };
     let is_dir = FileType::from_raw_mode(stat.st_mode).is_dir();
-    let len = if is_dir {
-        0
-    } else {
-        u64::try_from(stat.st_size).unwrap_or(0)
-    };
+    let len = if is_dir { 0 } else { u64::try_from(stat.st_size).unwrap_or(0) };
     Ok(Some(DirEntry { name, is_dir, len }))
 }
 

@@ -101,9 +101,10 @@ struct OpenFile {
 impl OpenFile {
     /// A hard link may have been made since the file was opened.
     fn check_unshared(&self) -> Result<(), DiskError> {
-        match self.is_link || fstat(&*self.fd).map_err(io_error)?.st_nlink > 1 {
-            true => Err(DiskError::LINKED),
-            false => Ok(()),
+        if self.is_link || fstat(&*self.fd).map_err(io_error)?.st_nlink > 1 {
+            Err(DiskError::LINKED)
+        } else {
+            Ok(())
         }
     }
 }
@@ -614,11 +615,7 @@ impl DiskDriver {
             ring.stats.stale += 1;
             return None;
         };
-        let result = if result < 0 {
-            Err(-result)
-        } else {
-            Ok(result as usize)
-        };
+        let result = if result < 0 { Err(-result) } else { Ok(result as usize) };
         if result.is_ok() {
             flight.retries = 0;
         }
@@ -1061,6 +1058,7 @@ fn directory_path(path: &str) -> Result<CString, DiskError> {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]

@@ -253,14 +253,7 @@ impl Reactor {
     /// When the kernel or its limits refuse ([`RingError`] says what to change), or the data directory is missing.
     pub fn new(cfg: &RingConfig) -> Result<Reactor, RingError> {
         let is_portable = cfg!(test) && std::env::var_os("RINGFENCE_PORTABLE_RING").is_some();
-        Reactor::with_driver(
-            cfg,
-            if is_portable {
-                Driver::Portable
-            } else {
-                Driver::IoUring
-            },
-        )
+        Reactor::with_driver(cfg, if is_portable { Driver::Portable } else { Driver::IoUring })
     }
 
     /// The same with a choice of driver.
@@ -452,11 +445,7 @@ impl Reactor {
     ) -> Result<(), RingError> {
         self.send_wakes();
         self.net.arm_deferred_receives(&mut self.ring);
-        let send_bytes = if self.short_turns.was_last() {
-            0
-        } else {
-            self.turn_bytes.div_ceil(2)
-        };
+        let send_bytes = if self.short_turns.was_last() { 0 } else { self.turn_bytes.div_ceil(2) };
         self.net.start_sends(&mut self.ring, send_bytes);
         let mut wait = self.wait_timeout(wait_until);
         let mut mail = std::mem::take(&mut self.mail_pending);

@@ -18,11 +18,7 @@ fn check(result: i32) -> io::Result<i32> {
 
 /// A listening TCP socket on `addr` that shares its port with those of the other shards.
 pub(super) fn listen(addr: SocketAddr, prepare: &dyn Fn(&OwnedFd)) -> io::Result<OwnedFd> {
-    let family = if addr.is_ipv4() {
-        libc::AF_INET
-    } else {
-        libc::AF_INET6
-    };
+    let family = if addr.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
     // SAFETY: the call touches no memory, and its result is a descriptor of our own.
     let fd = unsafe {
         let fd = check(libc::socket(family, libc::SOCK_STREAM | libc::SOCK_CLOEXEC, 0))?;

@@ -149,9 +149,10 @@ impl SharedSyncs {
 
     /// The result of a sync that the kernel reported as successful.
     pub(super) fn check(&self) -> Result<Done, DiskError> {
-        match self.failed.load(Ordering::SeqCst) {
-            true => Err(DiskError::Io(libc::EIO)),
-            false => Ok(Done::Ok),
+        if self.failed.load(Ordering::SeqCst) {
+            Err(DiskError::Io(libc::EIO))
+        } else {
+            Ok(Done::Ok)
         }
     }
 

@@ -201,11 +201,7 @@ impl Group {
             .find(|it| it.end > end)
             .filter(|it| it.start < end)
         {
-            let end = if split.start > self.consumed {
-                split.start
-            } else {
-                split.end
-            };
+            let end = if split.start > self.consumed { split.start } else { split.end };
             layout = self.select((end - self.consumed) as usize, Limits::NONE);
         }
         self.place(&mut layout, prev_dir, grain);

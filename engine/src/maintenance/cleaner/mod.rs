@@ -43,15 +43,16 @@ struct Pace {
 
 impl Pace {
     fn of(cx: &Context<'_>) -> Pace {
-        match cx.store.is_contended {
-            true => Pace {
+        if cx.store.is_contended {
+            Pace {
                 slice_bytes: 32 << 10,
                 read_bytes: 256 << 10,
-            },
-            false => Pace {
+            }
+        } else {
+            Pace {
                 slice_bytes: 1 << 20,
                 read_bytes: 2 << 20,
-            },
+            }
         }
     }
 }
@@ -210,11 +211,7 @@ impl Cleaner {
             !history.is_queued && !is_splicing && history.retry_at <= now.mono && !cx.store.is_halted;
         let compacted = CompactedLog::of(log, cx.store.time).filter(|_| is_idle && !history.is_damaged)?;
         let (revision, purged) = history.purged;
-        let purged = if revision == log.compaction.revision {
-            purged
-        } else {
-            Offset(0)
-        };
+        let purged = if revision == log.compaction.revision { purged } else { Offset(0) };
         let (needs_roll, plan) = (compacted.needs_roll(), compacted.plan(purged, history.is_behind));
         match plan {
             Err(Missing::Listing) => return Some(Missing::Listing),

@@ -298,9 +298,10 @@ impl Pass {
 
     /// Segments from here on have nothing to remove.
     fn end(&self) -> Offset {
-        match self.judge.keys.is_empty() && !self.judge.has_transactions {
-            true => self.judge.plan.purge_below,
-            false => self.judge.mapped_to,
+        if self.judge.keys.is_empty() && !self.judge.has_transactions {
+            self.judge.plan.purge_below
+        } else {
+            self.judge.mapped_to
         }
     }
 

@@ -131,9 +131,10 @@ impl<'a> CompactedLog<'a> {
     }
 
     fn limit(&self, dirty_from: Offset) -> Result<Offset, Missing> {
-        let committed = match Canary::CleansUncommitted.is_on() {
-            true => self.log.log_end(),
-            false => (self.log.stable_offset(self.log.high_watermark)).unwrap_or_default(),
+        let committed = if Canary::CleansUncommitted.is_on() {
+            self.log.log_end()
+        } else {
+            (self.log.stable_offset(self.log.high_watermark)).unwrap_or_default()
         };
         let mut limit = Offset(0);
         for segment in &self.log.segments {

@@ -283,10 +283,7 @@ impl Splice {
         if let Some(state) = cx.compaction(self.log).filter(|_| self.copies_all) {
             state.recopy_to = Offset(0);
         }
-        match self.input.is_idle() {
-            true => self.swap.discard(cx),
-            false => Poll::Pending,
-        }
+        if self.input.is_idle() { self.swap.discard(cx) } else { Poll::Pending }
     }
 
     fn holds_for(&self, log: &Log) -> bool {

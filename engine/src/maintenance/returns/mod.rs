@@ -259,7 +259,10 @@ impl Search<'_> {
             return None;
         }
         let listing = vetting.accepted();
-        self.findings.accepted = Vec::from_iter(segment_files(&listing).into_iter().map(|(name, _)| name));
+        self.findings.accepted = segment_files(&listing)
+            .into_iter()
+            .map(|(name, _)| name)
+            .collect::<Vec<_>>();
         self.tasks = self.log.adopt_returned(&listing);
         Some(Step::Choose {
             from: Offset(0),
@@ -343,7 +346,13 @@ impl Search<'_> {
     /// Takes the blocks of one file; `None` if it could not be read.
     fn on_bytes(&mut self, mut window: Window, blocks: Option<&[u8]>) -> Step {
         let (base, skip) = (window.lost.segment, (window.lost.bytes.start % B) as usize);
-        let bytes = blocks.map(|it| Vec::from_iter(it.iter().copied().skip(skip).take(window.len as usize)));
+        let bytes = blocks.map(|it| {
+            it.iter()
+                .copied()
+                .skip(skip)
+                .take(window.len as usize)
+                .collect::<Vec<_>>()
+        });
         match (&mut window.returned, bytes) {
             (Some(returned), bytes) => *returned = bytes.unwrap_or_default(),
             (None, Some(bytes)) if self.log.has_stand_in(base) => {
@@ -366,11 +375,7 @@ impl Search<'_> {
         let (mut bytes, found) = window.split(segment);
         let served = log.intact_front(lost, &bytes);
         fill_in(&mut bytes, found);
-        let len = if served > 0 {
-            served
-        } else {
-            log.intact_front(lost, &bytes)
-        };
+        let len = if served > 0 { served } else { log.intact_front(lost, &bytes) };
         if len == 0 {
             return self.pass_corruption(window, &bytes, found.len() == bytes.len());
         }

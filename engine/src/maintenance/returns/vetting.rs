@@ -42,7 +42,10 @@ impl Vetting {
         let known = files.iter().filter(|(name, _)| log.knows_first_batch(*name));
         let directory = (!files.is_empty()).then_some(Subject::Directory);
         Vetting {
-            left: Vec::from_iter(known.map(|(name, _)| Subject::File(*name)).chain(directory)),
+            left: known
+                .map(|(name, _)| Subject::File(*name))
+                .chain(directory)
+                .collect(),
             listing,
             step: Step::Next,
             foreign: Vec::new(),

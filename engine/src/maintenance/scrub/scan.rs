@@ -119,10 +119,11 @@ fn action_in_segment(log: &Log, segment: &Segment, scan: &Scan) -> Option<Action
         return None;
     }
     let IndexState::Ready(builder) = &segment.index else {
-        return match segment.is_loading() {
-            true => Some(Action::Wait),
+        return if segment.is_loading() {
+            Some(Action::Wait)
+        } else {
             // After two failed loads, skip the segment; readers will get the error.
-            false => (scan.loads < 2).then_some(Action::Load),
+            (scan.loads < 2).then_some(Action::Load)
         };
     };
     let wanted = first_wanted(log, segment, builder.index());
@@ -174,11 +175,7 @@ fn next_damage(log: &Log, scan: &Scan, end: Pos) -> Option<Pos> {
 /// Returns the next whole intervals that are in the file. An interval with known damage is read alone.
 fn next_intervals(log: &Log, index: &SegmentIndex, scan: &Scan, end: Pos) -> Option<(Pos, Pos)> {
     let from = index.covering(scan.pos)?.pos;
-    let most = if scan.failures == Failures::Nothing {
-        usize::MAX
-    } else {
-        1
-    };
+    let most = if scan.failures == Failures::Nothing { usize::MAX } else { 1 };
     let mut to = None;
     for interval in index.covering_range(from, from.plus(READ)).take(most) {
         let in_it = |d: &Damage| d.bytes.start < interval.end.0 && interval.pos.0 < d.bytes.end;

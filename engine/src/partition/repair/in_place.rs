@@ -203,11 +203,7 @@ impl Log {
         let in_order = min_epoch.is_none_or(|epoch| first.leader_epoch >= Some(epoch))
             && max_epoch.is_none_or(|epoch| last.leader_epoch <= Some(epoch));
         let is_match = fits && in_order && batches_are_good(self, bytes, first.base_offset, Some(next));
-        let from = if is_front {
-            damage.bytes.start
-        } else {
-            damage.bytes.end.checked_sub(len)?
-        };
+        let from = if is_front { damage.bytes.start } else { damage.bytes.end.checked_sub(len)? };
         is_match.then_some(VerifiedCopy {
             segment: damage.segment,
             first: first.base_offset,
@@ -285,9 +281,10 @@ impl Repair<'_> {
             from: Pos(lost.bytes.start),
             to: Pos(lost.bytes.start + batches.len() as u64),
         };
-        match is_in_place {
-            true => self.end_in_place(now, None, &copy, batches, Ok(())),
-            false => _ = self.write_in_place(now, None, copy, batches),
+        if is_in_place {
+            self.end_in_place(now, None, &copy, batches, Ok(()));
+        } else {
+            _ = self.write_in_place(now, None, copy, batches);
         }
     }
 

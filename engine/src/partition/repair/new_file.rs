@@ -292,11 +292,7 @@ impl Log {
 /// Splits `rest` followed by `more` into whole blocks and a remainder. The last piece is padded with zeros instead.
 fn whole_blocks(rest: &[u8], more: &[u8], is_last: bool) -> (BufSlice, Vec<u8>) {
     let len = rest.len() + more.len();
-    let whole = if is_last {
-        len.next_multiple_of(B)
-    } else {
-        len - len % B
-    };
+    let whole = if is_last { len.next_multiple_of(B) } else { len - len % B };
     let mut blocks = AppendBuf::with_capacity(whole.max(B));
     let in_blocks = whole.min(len);
     let from_rest = rest.len().min(in_blocks);
@@ -475,11 +471,7 @@ impl Repair<'_> {
         };
         // The file was deleted or shortened since the last piece.
         let is_short = matches!(&result, Ok(Done::Opened { len }) if Pos(*len) < end.floor(B as u64));
-        let result = if is_short {
-            Err(DiskError::NotFound)
-        } else {
-            result.map(drop)
-        };
+        let result = if is_short { Err(DiskError::NotFound) } else { result.map(drop) };
         // A directory that is not found was set aside meanwhile.
         if matches!(piece.step, Step::Sync | Step::SyncDir)
             && result.is_err_and(|error| error != DiskError::NotFound)

@@ -159,7 +159,7 @@ impl Spill {
             let Some(outcome) = self.outcomes.get(&log.id).filter(|it| it.is_writable) else {
                 continue;
             };
-            let paths = Vec::from_iter(log.segments.iter().map(|it| log.path(it.base, "log")));
+            let paths: Vec<_> = log.segments.iter().map(|it| log.path(it.base, "log")).collect();
             for (segment, path) in log.segments.iter_mut().zip(paths) {
                 let end = self.surviving_end(log.id, segment).min(segment.end().floor(B));
                 if segment.tail.start() < end {

@@ -31,7 +31,7 @@ pub(super) fn write(
     let mut failures = Failures::new();
     for group in targets.chunks_mut(OPEN_FILES) {
         let open = open_all(files, node, group, &mut failures)?;
-        let ids = Vec::from_iter(open.iter().map(|(file, _)| *file));
+        let ids: Vec<_> = open.iter().map(|(file, _)| *file).collect();
         write_all(files, open, &mut failures)?;
         files.all(
             "a segment",

@@ -107,6 +107,6 @@ impl CachedReads {
 }
 
 fn is_damaged(log: &Log, segment: &Segment, from: Pos, views: &[BufSlice]) -> bool {
-    let bytes = Vec::from_iter(views.iter().map(|it| &**it)).concat();
+    let bytes = views.iter().map(|it| &**it).collect::<Vec<_>>().concat();
     matches!(check_bytes(log, segment.base, from, &bytes), Checked::Bad(_))
 }

@@ -144,18 +144,10 @@ pub(super) fn range_end(
     };
     let closed = builder.index().end();
     if about >= closed {
-        return if about.0 - closed.0.min(about.0) > 0 || from >= closed {
-            builder.end()
-        } else {
-            closed
-        };
+        return if about.0 - closed.0.min(about.0) > 0 || from >= closed { builder.end() } else { closed };
     }
     builder.index().covering(about).map_or(segment.end(), |interval| {
-        if interval.pos > from {
-            interval.pos
-        } else {
-            interval.end
-        }
+        if interval.pos > from { interval.pos } else { interval.end }
     })
 }
 

@@ -1,5 +1,7 @@
 //! Unreadable sectors in a segment whose index has to be rebuilt, without another replica.
 
+use std::assert_matches;
+
 use super::scrub::position_of;
 use super::*;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
@@ -30,7 +32,7 @@ fn with_bad_sectors(count: u64) -> Rig {
 
 fn assert_reads_all_except(mut rig: Rig, lost: std::ops::Range<u64>) {
     assert_eq!(rig.give_up(lost.clone()), Ok(()));
-    let expected = Vec::from_iter((0..RECORDS).filter(|offset| !lost.contains(offset)));
+    let expected: Vec<_> = (0..RECORDS).filter(|offset| !lost.contains(offset)).collect();
     for touch in [|_: &mut SimDisk| (), lose_index, |_: &mut SimDisk| ()] {
         assert_eq!(rig.consume(0), Ok(expected.clone()));
         assert_eq!(rig.damaged(), [(lost.start, lost.end, Cause::GivenUp)]);
@@ -79,7 +81,7 @@ fn a_long_outage_leaves_no_damage() {
     rig.disk
         .add_fault(outage.class(FileClass::Segment).kind(OpKind::Read));
     for _ in 0..2 {
-        assert!(matches!(rig.consume(0), Err(ReadError::Disk(_))));
+        assert_matches!(rig.consume(0), Err(ReadError::Disk(_)));
         rig.pass(30_000);
     }
     rig.disk.clear_faults();

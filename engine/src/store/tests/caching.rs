@@ -14,7 +14,7 @@ fn cached(reclaims_one_in: u64) -> (Rig, Vec<Vec<u8>>) {
     let mut rig = Rig::with(SimDisk::new(1, SimConfig::default()), 1, cfg, settings()).expect("recovery");
     rig.store
         .use_idle_memory(Box::new(SimIdleMemory::new(12 << 20, 1, reclaims_one_in)));
-    let values = Vec::from_iter((0..COUNT).map(value));
+    let values: Vec<_> = (0..COUNT).map(value).collect();
     write(&mut rig, &values);
     (rig, values)
 }

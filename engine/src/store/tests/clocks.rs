@@ -45,11 +45,7 @@ impl Timer {
         let is_retention = matches!(self, Timer::UntimedRetention | Timer::AppendTimeRetention);
         let settings = LogSettings {
             retention_ms: is_retention.then_some(limit_ms),
-            segment_ms: if self == Timer::SegmentRoll {
-                limit_ms
-            } else {
-                u64::MAX
-            },
+            segment_ms: if self == Timer::SegmentRoll { limit_ms } else { u64::MAX },
             timestamp_type: match self {
                 Timer::AppendTimeRetention => TimestampType::LogAppendTime,
                 _ => TimestampType::CreateTime,

@@ -1,5 +1,7 @@
 //! Damage in the journal and in snapshots: what is discarded, fenced or kept (`docs/internals/storage.md`).
 
+use std::assert_matches;
+
 use super::lifecycle::zero;
 use super::scrub::flip;
 use super::*;
@@ -481,7 +483,7 @@ fn all_snapshots_lost_after_recycling_is_an_error_and_never_a_truncation() {
     let lost = rig.try_restart(Crash::Power, |disk| {
         SNAPSHOT_FILES.iter().for_each(|name| flip_snapshot(disk, name));
     });
-    assert!(matches!(lost.err(), Some(RecoverError::Damaged { shard: 0, .. })));
+    assert_matches!(lost.err(), Some(RecoverError::Damaged { shard: 0, .. }));
 }
 
 #[test]

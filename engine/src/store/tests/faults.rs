@@ -1,5 +1,7 @@
 //! A failing or full disk: what is fenced, what is rejected and what continues.
 
+use std::assert_matches;
+
 use super::*;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
 use crate::io::{DiskError, FileClass};
@@ -35,7 +37,7 @@ fn a_failed_segment_write_fences_only_its_partition_and_checkpoints_go_on() {
         assert!(accepted > 3 && rig.view(P).log_end.0 as usize == accepted);
         rig.events.clear();
         rig.append(&small(31));
-        assert!(matches!(rig.appended(), Err(AppendError::Fenced(_))));
+        assert_matches!(rig.appended(), Err(AppendError::Fenced(_)));
         for i in 0..700 {
             rig.append_to(Q, &value(i));
             rig.settle();
@@ -101,10 +103,10 @@ fn a_failed_journal_write_fences_the_shard_and_acknowledges_nothing_more() {
     assert_eq!(rig.view(P).durable_end, Offset(1));
     rig.events.clear();
     rig.append(&small(2));
-    assert!(matches!(
+    assert_matches!(
         rig.appended(),
         Err(AppendError::Fenced(FenceReason::JournalFailed))
-    ));
+    );
     rig.disk.clear_faults();
     let mut rig = rig.restart(Crash::Kill);
     let found = rig.read_all();
@@ -226,10 +228,10 @@ fn a_missing_directory_fences_and_is_never_recreated() {
     let mut rig = rig.try_restart(Crash::Power, gone).expect("recovery");
     rig.events.clear();
     rig.append(&small(1));
-    assert!(matches!(
+    assert_matches!(
         rig.appended(),
         Err(AppendError::Fenced(FenceReason::FilesMissing))
-    ));
+    );
     rig.append_to(Q, &small(1));
     assert!(rig.appended().is_ok());
 }

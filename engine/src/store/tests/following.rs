@@ -1,5 +1,7 @@
 //! A follower's log: exact copies of the leader's batches, the epochs learned from them, and full resyncs.
 
+use std::assert_matches;
+
 use super::lifecycle::zero;
 use super::*;
 use crate::formats::batch::TimestampType;
@@ -95,26 +97,20 @@ fn what_does_not_continue_the_log_is_refused() {
     let mut follower = Rig::new();
     follower.copy(&log[0]).expect("it continues the log");
     let again = follower.copy(&log[0]);
-    assert!(
-        matches!(
-            again,
-            Err(AppendError::NotNext {
-                log_end: Offset(1),
-                ..
-            })
-        ),
-        "{again:?}"
+    assert_matches!(
+        again,
+        Err(AppendError::NotNext {
+            log_end: Offset(1),
+            ..
+        })
     );
-    assert!(matches!(follower.copy(&log[2]), Err(AppendError::NotNext { .. })));
+    assert_matches!(follower.copy(&log[2]), Err(AppendError::NotNext { .. }));
     let mut rotten = log[1].clone();
     rotten[80] ^= 1;
-    assert!(matches!(
-        follower.copy(&rotten),
-        Err(AppendError::InvalidBatch(_))
-    ));
+    assert_matches!(follower.copy(&rotten), Err(AppendError::InvalidBatch(_)));
     follower.copy(&log[1]).expect("it continues the log");
     let mut newer = Rig::start(SimDisk::new(3, SimConfig::default()), 8);
-    assert!(matches!(newer.copy(&log[0]), Err(AppendError::WrongEpoch { .. })));
+    assert_matches!(newer.copy(&log[0]), Err(AppendError::WrongEpoch { .. }));
 }
 
 #[test]
@@ -127,7 +123,7 @@ fn a_log_restarts_far_beyond_its_end() {
         follower.call(|store, now, out| store.truncate(now, 60, P, Offset(3), out));
         assert_eq!(follower.done(60), Ok(()));
         follower.call(|store, now, out| store.start_at(now, 61, P, Offset(3), out));
-        assert!(matches!(follower.done(61), Err(CommandError::OutOfRange { .. })));
+        assert_matches!(follower.done(61), Err(CommandError::OutOfRange { .. }));
         // Resync beyond the log end; then before the log start, because another leader has more.
         follower.call(|store, now, out| store.start_at(now, 62, P, Offset(12), out));
         assert_eq!(follower.done(62), Ok(()));

@@ -1,5 +1,7 @@
 //! Files of another partition, or of another time, in the place of a segment's own.
 
+use std::assert_matches;
+
 use super::following::batches;
 use super::returning::{SEARCH_MS, copy, dir, record, segment, take};
 use super::*;
@@ -197,18 +199,20 @@ fn a_cleaned_segment_is_replaced_neither_by_a_neighbours_nor_by_its_input() {
     for (is_input, while_running) in [(false, false), (false, true), (true, false), (true, true)] {
         let (rig, path, input) = cleaned(1);
         let (rig, own) = rig.restart_without(&path);
-        let mut rig = match is_input {
-            true => rig.put_back(&segment(0), &input, while_running),
-            false => rig.put_back(
+        let mut rig = if is_input {
+            rig.put_back(&segment(0), &input, while_running)
+        } else {
+            rig.put_back(
                 &path,
                 &other.disk.peek(&others_path).expect("a file"),
                 while_running,
-            ),
+            )
         };
         rig.pass(SEARCH_MS);
         let read = rig.read(P, Offset(4));
-        assert!(
-            matches!(read, Err(ReadError::Damaged { .. })),
+        assert_matches!(
+            read,
+            Err(ReadError::Damaged { .. }),
             "{is_input}, {while_running}: {read:?}"
         );
         let mut rig = rig.put_back(&path, &own, false);

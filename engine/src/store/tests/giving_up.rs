@@ -1,5 +1,7 @@
 //! Operator decisions about losses: giving up damaged offsets, and accepting losses of unknown extent.
 
+use std::assert_matches;
+
 use super::*;
 use crate::canary::Canary;
 use crate::io::FileClass;
@@ -75,14 +77,11 @@ fn only_whole_damaged_ranges_are_given_up() {
             other => panic!("{wrong:?}: {other:?}"),
         }
     }
-    assert!(matches!(rig.consume(0), Err(ReadError::Damaged { .. })));
+    assert_matches!(rig.consume(0), Err(ReadError::Damaged { .. }));
     assert_eq!(rig.give_up(2..5), Ok(()));
-    assert!(matches!(
-        rig.consume(0),
-        Err(ReadError::Damaged { from: Offset(7), .. })
-    ));
+    assert_matches!(rig.consume(0), Err(ReadError::Damaged { from: Offset(7), .. }));
     let again = rig.give_up(2..5);
-    assert!(matches!(again, Err(CommandError::NotDamaged { .. })), "{again:?}");
+    assert_matches!(again, Err(CommandError::NotDamaged { .. }));
 }
 
 #[test]
@@ -120,10 +119,7 @@ fn readers_are_led_past_what_was_given_up_for_ever() {
                 let done = rig.done(42);
                 if cut == 4 || cut == 3 {
                     // The position of a lost record is unknown.
-                    assert!(
-                        matches!(done, Err(CommandError::Unreadable(_))),
-                        "{case}: {done:?}"
-                    );
+                    assert_matches!(done, Err(CommandError::Unreadable(_)), "{case}: {done:?}");
                 } else {
                     assert_eq!(done, Ok(()), "{case}");
                     expect.retain(|offset| *offset < cut);
@@ -144,7 +140,7 @@ fn an_order_counts_when_it_is_durable() {
     rig.call(|store, now, out| store.turn_end(now, out));
     rig.call(|store, now, out| store.give_up(now, 78, P, 7..8, out));
     assert_eq!(rig.done(78), Err(CommandError::Busy));
-    assert!(matches!(rig.read(P, Offset(7)), Err(ReadError::Damaged { .. })));
+    assert_matches!(rig.read(P, Offset(7)), Err(ReadError::Damaged { .. }));
     assert!(rig.store.losses(P).iter().all(|d| d.cause != Cause::GivenUp));
     assert_eq!(rig.done(77), Ok(()));
     assert_eq!(rig.consume(7), Ok(vec![8, 9]));
@@ -187,7 +183,7 @@ fn a_lookup_by_time_passes_over_what_was_given_up() {
     rig.store.set_high_watermark(P, Offset(10));
     rig.call(|store, now, out| store.set_log_start(now, 41, P, Offset(3), out));
     assert_eq!(rig.done(41), Ok(()));
-    assert!(matches!(seek(&mut rig), Err(ReadError::Damaged { .. })));
+    assert_matches!(seek(&mut rig), Err(ReadError::Damaged { .. }));
     assert_eq!(rig.give_up(3..5), Ok(()));
     assert_eq!(seek(&mut rig), Ok(Some((Offset(5), 5))));
 }
@@ -201,7 +197,7 @@ fn a_lookup_by_time_ends_at_damage_whose_beginning_was_given_up() {
     rig.call(|store, now, out| store.give_up_part(now, 6, P, 0..1, out));
     assert_eq!(rig.done(6), Ok(()));
     let found = super::reading::lookup(&mut rig, 0);
-    assert!(matches!(found, Err(ReadError::Damaged { .. })), "{found:?}");
+    assert_matches!(found, Err(ReadError::Damaged { .. }));
 }
 
 #[test]
@@ -213,10 +209,7 @@ fn a_loss_that_nobody_can_name_is_accepted_by_an_order() {
         let kept = rig.consume(0).expect("what is there is served");
         rig.events.clear();
         rig.append(&small(50));
-        assert!(matches!(
-            rig.appended(),
-            Err(AppendError::Fenced(FenceReason::Damaged))
-        ));
+        assert_matches!(rig.appended(), Err(AppendError::Fenced(FenceReason::Damaged)));
         rig.call(|store, now, out| store.accept_loss(now, 78, P, out));
         assert_eq!(rig.done(78), Ok(()));
         assert_eq!((rig.view(P).fenced, rig.store.unnamed_loss(P)), (None, 0));
@@ -280,7 +273,7 @@ fn retry(rig: &mut Rig, sequence: i32) -> Result<(u64, bool), AppendError> {
 fn the_retry_of_a_batch_that_was_given_up_is_stored_once() {
     for first in [0, 3] {
         let mut rig = with_batches_given_up(first..5);
-        let offsets = Vec::from_iter((0..first).chain(5..10 - first));
+        let offsets: Vec<_> = (0..first).chain(5..10 - first).collect();
         for is_repeated in [false, true] {
             for (sequence, offset) in (0..).zip(&offsets) {
                 assert_eq!(
@@ -298,10 +291,10 @@ fn the_retry_of_a_batch_that_was_given_up_is_stored_once() {
 #[test]
 fn the_retry_of_a_batch_that_was_given_up_does_not_follow_a_later_one() {
     let mut rig = with_batches_given_up(2..3);
-    assert!(matches!(
+    assert_matches!(
         retry(&mut rig, 2),
         Err(AppendError::OutOfOrderSequence { expected: 5, .. })
-    ));
+    );
     assert_eq!(retry(&mut rig, 3), Ok((3, true)));
 }
 

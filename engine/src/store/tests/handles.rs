@@ -1,5 +1,6 @@
 //! Appends by handle.
 
+use std::assert_matches;
 use std::task::Poll;
 
 use super::*;
@@ -63,21 +64,19 @@ fn a_frame_reports_each_log_once_and_before_a_later_command() {
     rig.call(|store, now, out| store.begin_epoch(now, 2, P, LeaderEpoch(2), out));
     rig.events.clear();
     rig.settle();
-    assert!(
-        matches!(
-            rig.events[..],
-            [
-                StoreEvent::Durable {
-                    partition: P,
-                    end: Offset(4)
-                },
-                StoreEvent::Durable {
-                    partition: Q,
-                    end: Offset(3)
-                },
-                StoreEvent::Done { token: 2, .. },
-            ]
-        ),
+    assert_matches!(
+        rig.events[..],
+        [
+            StoreEvent::Durable {
+                partition: P,
+                end: Offset(4)
+            },
+            StoreEvent::Durable {
+                partition: Q,
+                end: Offset(3)
+            },
+            StoreEvent::Done { token: 2, .. },
+        ],
         "{:?}",
         rig.events
     );

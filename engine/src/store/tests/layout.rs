@@ -1,5 +1,7 @@
 //! Directories that are not as the store left them: missing segments, foreign files, unfinished or moved journals.
 
+use std::assert_matches;
+
 use super::*;
 use crate::io::{Disk, DiskGone, FileClass, OpenHow};
 use crate::names::segment_base;
@@ -173,13 +175,13 @@ fn a_first_start_without_space_does_not_block_a_smaller_one() {
             },
             shards,
         );
-        assert!(matches!(
+        assert_matches!(
             failed,
             Err(RecoverError::Disk {
                 error: DiskError::NoSpace,
                 ..
             })
-        ));
+        );
         // Also when power is cut during the start that discards it.
         for after in (1..200).step_by(7) {
             let mut disk = disk.clone();

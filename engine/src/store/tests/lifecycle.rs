@@ -1,5 +1,7 @@
 //! Rolling, retention, log start, drops, and what happens to their files.
 
+use std::assert_matches;
+
 use super::*;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
 use crate::io::{Disk, DiskError, DiskOp, FileClass, OpenHow};
@@ -160,14 +162,14 @@ fn the_largest_retention_keeps_everything() {
 fn the_log_start_moves_up_to_the_high_watermark_and_survives() {
     let mut rig = fill(settings(), 25);
     rig.call(|store, now, out| store.set_log_start(now, 50, P, Offset(13), out));
-    assert!(matches!(rig.done(50), Err(CommandError::OutOfRange { .. })));
+    assert_matches!(rig.done(50), Err(CommandError::OutOfRange { .. }));
     rig.store.set_high_watermark(P, Offset(25));
     rig.call(|store, now, out| store.set_log_start(now, 51, P, Offset(13), out));
     assert_eq!(rig.done(51), Ok(()));
     rig.settle();
     assert_eq!(files(&rig.disk, P, ".log"), 2, "the first segment is set aside");
     let early = rig.read(P, Offset(12));
-    assert!(matches!(early, Err(ReadError::OutOfRange { .. })));
+    assert_matches!(early, Err(ReadError::OutOfRange { .. }));
     let mut rig = rig.restart(Crash::Power);
     assert_eq!(rig.view(P).log_start, Offset(13));
     assert_eq!(rig.read_all().len(), 12);
@@ -322,10 +324,10 @@ fn retries_of_idempotent_producers_are_known_after_a_restart() {
             assert_eq!(response.base, Offset(sequence as u64));
         }
         rig.append_batch(P, &batch_of(&small(9), 5, Some((77, 9))));
-        assert!(matches!(
+        assert_matches!(
             rig.appended(),
             Err(AppendError::OutOfOrderSequence { expected: 8, .. })
-        ));
+        );
     }
     assert_eq!(rig.read_all(), (0..8).map(small).collect::<Vec<_>>());
 }
@@ -336,10 +338,10 @@ fn a_producer_that_began_anywhere_is_known() {
     let mut rig = Rig::new();
     let batch = |sequence: usize| batch_of(&small(sequence), 5, Some((77, sequence as i32)));
     rig.append_batch(P, &batch(283));
-    assert!(matches!(
+    assert_matches!(
         rig.appended(),
         Err(AppendError::UnknownProducer { full: false, .. })
-    ));
+    );
     let request = AppendRequest {
         token: 9,
         partition: P,
@@ -361,7 +363,7 @@ fn a_producer_that_began_anywhere_is_known() {
             match rig.appended() {
                 Ok(appended) => assert_eq!((appended.duplicate, sequence >= 283), (repeated, true)),
                 Err(error) => {
-                    assert!(matches!(error, AppendError::OutOfOrderSequence { .. }), "{error}");
+                    assert_matches!(error, AppendError::OutOfOrderSequence { .. }, "{error}");
                     assert_eq!(sequence, 282);
                 }
             }
@@ -460,7 +462,7 @@ fn a_lost_journal_is_refused_while_there_are_partitions() {
         crate::io::Disk::run(disk, vec![DiskOp::Rename { from, to }]).expect("the disk runs");
     };
     let lost = rig.try_restart(Crash::Kill, lose);
-    assert!(matches!(lost.err(), Some(RecoverError::Damaged { shard: 0, .. })));
+    assert_matches!(lost.err(), Some(RecoverError::Damaged { shard: 0, .. }));
 }
 
 /// Partitions with an open file continue. Those that need one are rejected until descriptors are available, and are not
@@ -527,7 +529,7 @@ fn a_journal_of_zeros_is_refused_while_there_are_partitions() {
         });
         let lost = lost.map(|rig| rig.report).expect_err("a refusal");
         let case = format!("{checkpoint}, {with_headers}: {lost}");
-        assert!(matches!(lost, RecoverError::Damaged { shard: 0, .. }), "{case}");
+        assert_matches!(lost, RecoverError::Damaged { shard: 0, .. }, "{case}");
     }
 }
 

@@ -1,5 +1,7 @@
 //! Nothing waits for ever behind a truncation or on a full disk.
 
+use std::assert_matches;
+
 use super::*;
 use crate::io::FileClass;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
@@ -22,7 +24,7 @@ fn a_checkpoint_goes_on_after_a_refused_truncation() {
     rig.call(|store, now, out| store.truncate(now, 40, P, Offset(1), out));
     rig.store.request_checkpoint();
     (0..2).for_each(|_| rig.call(|store, now, out| store.turn_end(now, out)));
-    assert!(matches!(rig.done(40), Err(CommandError::Unreadable(_))));
+    assert_matches!(rig.done(40), Err(CommandError::Unreadable(_)));
     rig.checkpoint();
 }
 

@@ -1,5 +1,7 @@
 //! Batches that are larger than the journal's frames, or than the whole journal.
 
+use std::assert_matches;
+
 use super::following::batches;
 use super::*;
 use crate::io::FileClass;
@@ -84,7 +86,7 @@ fn a_deletion_waits_for_the_batch() {
 fn a_leader_refuses_them_unless_its_limit_is_lifted() {
     let (mut rig, value) = (Rig::new(), vec![7; 2 << 20]);
     rig.append(&value);
-    assert!(matches!(rig.appended(), Err(AppendError::TooLarge { .. })));
+    assert_matches!(rig.appended(), Err(AppendError::TooLarge { .. }));
     rig.store.lift_batch_limit(P);
     rig.append_durably(&value);
     assert!(rig.restart(Crash::Power).read_all() == [value]);

@@ -121,7 +121,7 @@ fn a_retention_that_is_raised_during_a_load_applies() {
 
 #[test]
 fn the_active_segments_of_many_partitions_go_within_two_checks() {
-    let ids = Vec::from_iter((10..110).map(|index| PartitionId { index, ..P }));
+    let ids: Vec<_> = (10..110).map(|index| PartitionId { index, ..P }).collect();
     let mut rig = filled(1);
     for &id in &ids {
         rig.store.create(id, "topic", keeping(1 << 40));

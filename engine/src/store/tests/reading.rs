@@ -1,5 +1,7 @@
 //! Reads from segments: lost, damaged and stale indexes, damaged bytes, lookups by time, memory.
 
+use std::assert_matches;
+
 use super::*;
 use crate::io::FileClass;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
@@ -180,8 +182,9 @@ fn a_lookup_by_time_does_not_pass_over_a_segment_that_cannot_be_walked() {
     for life in 0..2 {
         for timestamp in [1000, 1020, 1590, 2000] {
             let found = lookup(&mut rig, timestamp);
-            assert!(
-                matches!(found, Err(ReadError::Damaged { .. })),
+            assert_matches!(
+                found,
+                Err(ReadError::Damaged { .. }),
                 "{timestamp} in life {life}: {found:?}"
             );
         }
@@ -285,7 +288,7 @@ fn a_read_that_fails_is_tried_with_one_interval() {
         let read = rig.read(P, Offset(0));
         assert_eq!(read.is_ok(), expect, "{read:?}");
         if !expect {
-            assert!(matches!(read, Err(ReadError::Disk(DiskError::Io(5)))), "{read:?}");
+            assert_matches!(read, Err(ReadError::Disk(DiskError::Io(5))));
         }
         rig.disk.clear_faults();
         assert_eq!(rig.read_all(), values);

@@ -155,14 +155,8 @@ fn retention_deletes_a_part_of_a_segment_only_while_space_is_scarce() {
     };
     for is_by_size in [true, false] {
         let mut rig = Rig::with_one_segment();
-        rig.store.alter(
-            P,
-            if is_by_size {
-                by_size.clone()
-            } else {
-                by_time(&rig)
-            },
-        );
+        rig.store
+            .alter(P, if is_by_size { by_size.clone() } else { by_time(&rig) });
         rig.pass(FREEING_MS);
         assert_eq!((rig.view(P).log_start, rig.stored()), (Offset(0), RECORDS));
         rig.store.reclaim_space(true);

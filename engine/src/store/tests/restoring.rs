@@ -762,7 +762,7 @@ fn a_partial_repair_survives_a_power_cut_whatever_becomes_of_the_rest() {
         let mut rig = rig.restart(Crash::Power);
         let (kept, lost) = rig.survey(P);
         assert_eq!(lost, [0u64; 0]);
-        assert_eq!(Vec::from_iter(kept.iter().map(|(offset, _)| *offset)), [0, 1]);
+        assert_eq!(kept.iter().map(|(offset, _)| *offset).collect::<Vec<_>>(), [0, 1]);
     }
 }
 

@@ -1,5 +1,7 @@
 //! Files that were missing or incomplete at a start, and return.
 
+use std::assert_matches;
+
 use super::*;
 use crate::io::buf::AppendBuf;
 use crate::io::{Disk, FileClass, OpenHow};
@@ -137,7 +139,7 @@ impl Rig {
                 "{case}, life {life}"
             );
             assert!(
-                self.read_all() == Vec::from_iter((0..records + life).map(record)),
+                self.read_all() == (0..records + life).map(record).collect::<Vec<_>>(),
                 "{case}, life {life}"
             );
             self.append_records(1);
@@ -208,14 +210,13 @@ fn a_copy_that_is_still_being_made_is_only_read() {
 #[test]
 fn a_sealed_segment_is_served_again() {
     let bases = |rig: &Rig| {
-        Vec::from_iter(
-            rig.store
-                .find(P)
-                .expect("known")
-                .segments
-                .iter()
-                .map(|it| it.base.0),
-        )
+        rig.store
+            .find(P)
+            .expect("known")
+            .segments
+            .iter()
+            .map(|it| it.base.0)
+            .collect::<Vec<_>>()
     };
     for index in 0..3 {
         for while_running in [false, true] {
@@ -322,9 +323,9 @@ fn a_refused_start_leaves_the_names_of_missing_snapshots_free() {
         },
         now_of(&disk),
     );
-    assert!(matches!(
+    assert_matches!(
         Store::recover(&mut disk, cfg, now).err(),
         Some(RecoverError::Damaged { .. })
-    ));
+    );
     assert_eq!(paths.map(|path| disk.peek(&path)), [None, None, None]);
 }

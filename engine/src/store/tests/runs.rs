@@ -127,7 +127,7 @@ fn a_power_cut_at_any_moment_after_such_a_truncation_loses_nothing() {
         (0..turns).for_each(|_| _ = rig.turn());
         let durable = rig.view(P).durable_end.0 as usize;
         let found = rig.restart(Crash::Power).restart(Crash::Power).read_all();
-        let expected = Vec::from_iter((0..60).chain(61..=COUNT).map(record));
+        let expected: Vec<_> = (0..60).chain(61..=COUNT).map(record).collect();
         assert!(
             found.len() >= durable && expected.starts_with(&found),
             "after {turns} turns"

@@ -1,5 +1,7 @@
 //! What must not grow with the stored bytes, the readers or the partitions.
 
+use std::assert_matches;
+
 use super::timestamps::found;
 use super::*;
 use crate::io::FileClass;
@@ -149,10 +151,7 @@ fn a_partition_in_use_keeps_its_descriptor_and_its_segment() {
         rig.append_durably(b"again");
         rig.checkpoint();
         rig.pass(30_000);
-        assert!(matches!(
-            rig.store.find(P).unwrap().active().file,
-            FileState::Open(_)
-        ));
+        assert_matches!(rig.store.find(P).unwrap().active().file, FileState::Open(_));
     }
     assert_eq!(rig.store.find(P).unwrap().segments.len(), 1);
 }

@@ -118,9 +118,10 @@ fn rot_below_the_log_start_is_no_damage() {
         rig.store.set_high_watermark(P, Offset(30));
         rig.call(|store, now, out| store.set_log_start(now, 41, P, Offset(6), out));
         assert_eq!(rig.done(41), Ok(()));
-        match in_memory {
-            true => flip(&mut rig.disk, 0),
-            false => rig = rig.reopen(|disk| flip(disk, 0)),
+        if in_memory {
+            flip(&mut rig.disk, 0);
+        } else {
+            rig = rig.reopen(|disk| flip(disk, 0));
         }
         rig.scrub_round();
         let stats = *rig.store.stats();

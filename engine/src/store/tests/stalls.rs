@@ -1,5 +1,7 @@
 //! A hanging disk: which appends wait, which fail, and how the stall ends.
 
+use std::assert_matches;
+
 use super::*;
 use crate::canary::Canary;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
@@ -173,7 +175,7 @@ fn an_allocation_that_times_out_refuses_the_appends_that_wait_for_it() {
         rig.append_to(Q, &small(2));
         rig.append(&small(1));
         let responses = rig.responses();
-        assert!(matches!(responses[..], [Ok(_)]), "{kind:?}: {responses:?}");
+        assert_matches!(responses[..], [Ok(_)], "{kind:?}: {responses:?}");
         rig.run_for(2 * SECOND);
         assert_eq!(
             rig.responses(),
@@ -183,10 +185,7 @@ fn an_allocation_that_times_out_refuses_the_appends_that_wait_for_it() {
         rig.run_for(LONG);
         rig.append_to(Q, &small(3));
         rig.run_for(SECOND);
-        assert!(matches!(
-            rig.responses()[..],
-            [Ok(Appended { base: Offset(0), .. })]
-        ));
+        assert_matches!(rig.responses()[..], [Ok(Appended { base: Offset(0), .. })]);
     }
 }
 
@@ -350,11 +349,7 @@ fn producers_that_outrun_a_slow_disk_are_slowed_evenly() {
             let responses = rig.responses();
             assert!(responses.iter().all(Result::is_ok));
             waiting = 100 - responses.len();
-            taken_at = if responses.is_empty() {
-                taken_at
-            } else {
-                rig.disk.now()
-            };
+            taken_at = if responses.is_empty() { taken_at } else { rig.disk.now() };
             pause = pause.max(rig.disk.now() - taken_at);
             assert!(rig.store.write_path.backlog(&rig.store.commit) < rig.cfg.dirty_bytes / 3);
         }

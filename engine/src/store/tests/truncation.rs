@@ -1,6 +1,8 @@
 //! Truncation in memory, on disk and across segments, followed by appends, and by crashes before and after it is
 //! durable.
 
+use std::assert_matches;
+
 use super::*;
 use crate::io::FileClass;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
@@ -456,14 +458,14 @@ fn a_producer_resumes_whose_batches_were_truncated_or_deleted() {
     rig.settle();
     rig.call(|store, now, out| store.truncate(now, 41, P, Offset(375), out));
     assert_eq!(rig.done(41), Ok(()));
-    assert!(matches!(
+    assert_matches!(
         append(&mut rig, 0, true),
         Err(AppendError::OutOfOrderSequence { .. })
-    ));
-    assert!(matches!(
+    );
+    assert_matches!(
         append(&mut rig, 375, false),
         Err(AppendError::UnknownProducer { full: false, .. })
-    ));
+    );
     assert_eq!(append(&mut rig, 375, true), Ok((Offset(375), false)));
     assert_eq!(append(&mut rig, 375, false), Ok((Offset(375), true)));
 }

@@ -1,5 +1,7 @@
 //! The budget of small journal writes.
 
+use std::assert_matches;
+
 use super::*;
 use crate::io::scheduler::DeviceQueue;
 
@@ -43,11 +45,7 @@ fn frames(pause_ms: u64, bytes: usize) -> (u64, u64) {
 
 #[test]
 fn only_frequent_small_writes_wait() {
-    assert!(matches!(frames(1, 100), (90..=100, 1..)), "{:?}", frames(1, 100));
+    assert_matches!(frames(1, 100), (90..=100, 1..), "{:?}", frames(1, 100));
     assert_eq!(frames(20, 100), (50, 0));
-    assert!(
-        matches!(frames(5, 140_000), (101.., 0)),
-        "{:?}",
-        frames(5, 140_000)
-    );
+    assert_matches!(frames(5, 140_000), (101.., 0), "{:?}", frames(5, 140_000));
 }

@@ -89,9 +89,10 @@ impl<'a> Checked<'a> {
     /// The leader epoch that the batch will be stored with.
     #[inline]
     pub(crate) fn epoch(&self) -> LeaderEpoch {
-        match self.is_copy {
-            true => self.header.leader_epoch.unwrap_or(self.request.epoch),
-            false => self.request.epoch,
+        if self.is_copy {
+            self.header.leader_epoch.unwrap_or(self.request.epoch)
+        } else {
+            self.request.epoch
         }
     }
 

@@ -1,5 +1,7 @@
 //! Tests of batch validation.
 
+use std::assert_matches;
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -203,8 +205,9 @@ fn a_wrong_count_is_refused() {
                 &count.to_be_bytes(),
             );
             let batch = patch(batch, field::LAST_OFFSET_DELTA, &(count - 1).to_be_bytes());
-            assert!(
-                matches!(max_timestamp(&batch), Err(Rejection::Invalid(_))),
+            assert_matches!(
+                max_timestamp(&batch),
+                Err(Rejection::Invalid(_)),
                 "codec {codec}, count {count}"
             );
         }
@@ -399,7 +402,7 @@ proptest! {
         let mut builder = BatchBuilder::new();
         for (seed, len) in values {
             let mut rng = crate::io::rng::Rng::new(seed);
-            let value = Vec::from_iter((0..len).map(|_| rng.below(1 + seed % 256) as u8));
+            let value: Vec<_> = (0..len).map(|_| rng.below(1 + seed % 256) as u8).collect();
             builder.push(NewRecord { timestamp: len as i64, value: Some(&value), ..NewRecord::default() }).unwrap();
         }
         // With producer id 7, epoch 1 and sequence 9.
@@ -436,7 +439,7 @@ fn long_recompressions_take_turns_and_keep_their_partitions_order() {
     let batches = [(0, &slow[..]), (1, &slow), (0, &ready), (2, &small)];
     let (outcomes, turns) = run_all(&batches, &recompressing(GZIP));
     assert_eq!(
-        Vec::from_iter(outcomes.iter().map(|outcome| outcome.token)),
+        outcomes.iter().map(|outcome| outcome.token).collect::<Vec<_>>(),
         [3, 0, 2, 1]
     );
     for (outcome, uncompressed) in outcomes.iter().zip([&small, &large, &small, &large]) {
@@ -474,10 +477,7 @@ fn a_batch_that_is_recompressed_is_never_trusted() {
         ..recompressing(codec)
     };
     assert!(validate(&miscounted, &trusting(GZIP)).is_ok());
-    assert!(matches!(
-        validate(&miscounted, &trusting(LZ4)),
-        Err(Rejection::Invalid(_))
-    ));
+    assert_matches!(validate(&miscounted, &trusting(LZ4)), Err(Rejection::Invalid(_)));
 }
 
 /// Each record is whether it has a key, and its timestamp. Keys are required, and timestamps up to 100 allowed.
@@ -512,10 +512,7 @@ fn a_rejection_names_its_records() {
         assert_eq!(keys.result.err(), Some(Rejection::NullKey));
         let both = outcome_of_records(codec, [(false, 1), (true, 1), (true, 101)]);
         assert_eq!(listed(&both), [(0, NullKey), (2, Timestamp)]);
-        assert!(matches!(
-            both.result,
-            Err(Rejection::Timestamp { found: 101, .. })
-        ));
+        assert_matches!(both.result, Err(Rejection::Timestamp { found: 101, .. }));
         let many = outcome_of_records(codec, std::iter::repeat_n((false, 1), 10_001));
         assert_eq!(many.invalid_records.len(), 10_000);
     }

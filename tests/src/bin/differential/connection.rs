@@ -149,11 +149,7 @@ impl<'a> Connection<'a> {
                     "{} does not respond to {request}",
                     self.address
                 );
-                *self = if self.is_logged_in {
-                    self.another().logged_in()
-                } else {
-                    self.another()
-                };
+                *self = if self.is_logged_in { self.another().logged_in() } else { self.another() };
                 json!({"ErrorCode": "disconnected"})
             }
         }

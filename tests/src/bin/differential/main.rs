@@ -189,11 +189,7 @@ fn served_versions(schemas: &Schemas, ringfence: SocketAddr) -> Versions {
             .api_name(&api["ApiKey"])
             .expect("Kafka has every served API");
         // Both advertise Produce 0 to 2 and refuse them; `intended` has the examples.
-        let first = if name == "Produce" {
-            3
-        } else {
-            int(&api["MinVersion"]) as i16
-        };
+        let first = if name == "Produce" { 3 } else { int(&api["MinVersion"]) as i16 };
         (name.to_owned(), first..=int(&api["MaxVersion"]) as i16)
     });
     served.collect()

@@ -92,10 +92,8 @@ impl<'r, 'a> Replicated<'r, 'a> {
             }
             let broker = self.generator.broker(self.live);
             let request = self.generator.request(versions).sent_to(broker);
-            let (response, found) = match writes(&request) {
-                true => self.runner.compare(&request),
-                false => self.settle(&request),
-            };
+            let (response, found) =
+                if writes(&request) { self.runner.compare(&request) } else { self.settle(&request) };
             self.generator.observe(&request, &response);
             self.runner.report(&request, &found);
             if writes(&request) {

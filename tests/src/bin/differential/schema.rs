@@ -164,9 +164,10 @@ impl<'a> Codec<'a> {
 
     fn put_length(&self, out: &mut Vec<u8>, width: usize, length: Option<usize>) {
         let length = length.map_or(-1, |length| length as i64);
-        match self.flexible {
-            true => put_varint(out, (length + 1) as u64),
-            false => put_int(out, width, length),
+        if self.flexible {
+            put_varint(out, (length + 1) as u64);
+        } else {
+            put_int(out, width, length);
         }
     }
 
@@ -213,10 +214,7 @@ impl<'a> Codec<'a> {
     }
 
     fn take_length(&self, input: &mut &[u8], width: usize, field: &Value) -> io::Result<Option<usize>> {
-        let length = match self.flexible {
-            true => take_varint(input)? - 1,
-            false => take_int(input, width)?,
-        };
+        let length = if self.flexible { take_varint(input)? - 1 } else { take_int(input, width)? };
         if length < 0 && !covers(&field["nullableVersions"], self.version) {
             return Err(io::Error::other(format!("{} is null", field["name"])));
         }

@@ -65,7 +65,10 @@ fn keep_acquired(part: &mut Value) {
         (int(&it["FirstOffset"])..=int(&it["LastOffset"]))
             .map(|offset| (offset as u64, int(&it["DeliveryCount"])))
     }));
-    let bytes = Vec::from_iter(items(&part["Records"]).iter().map(|byte| int(byte) as u8));
+    let bytes: Vec<_> = items(&part["Records"])
+        .iter()
+        .map(|byte| int(byte) as u8)
+        .collect();
     let batches = batch::batches(&bytes).map_while(Result::ok);
     let acquired = batches.filter(|(it, _)| {
         counts

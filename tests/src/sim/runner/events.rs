@@ -63,9 +63,10 @@ impl Runner {
             StoreEvent::ShardFenced { reason } => {
                 self.summary.fences += 1;
                 self.shard_fenced = true;
-                match self.plan.profile.may_fence() {
-                    true => Ok(()),
-                    false => Err(Violation(format!("the shard was fenced: {reason}"))),
+                if self.plan.profile.may_fence() {
+                    Ok(())
+                } else {
+                    Err(Violation(format!("the shard was fenced: {reason}")))
                 }
             }
             StoreEvent::StallBegan(_) => {
@@ -200,10 +201,7 @@ impl Runner {
             }),
             AppendError::InvalidBatch(_) | AppendError::TooLarge { .. } => false,
         };
-        match allowed {
-            true => Ok(()),
-            false => partition.violation(format!("append was refused: {error}")),
-        }
+        if allowed { Ok(()) } else { partition.violation(format!("append was refused: {error}")) }
     }
 
     fn on_read(&mut self, waiting: Waiting, result: Result<ReadBytes, ReadError>) -> Result<(), Violation> {
@@ -226,11 +224,10 @@ impl Runner {
             }
             Err(ReadError::OutOfRange { log_start, log_end }) => {
                 // A truncation or a new log start may have overtaken the read.
-                match offset < log_start.0 || offset > log_end.0 {
-                    true => Ok(()),
-                    false => {
-                        partition.violation(format!("read at {offset} refused by {log_start}..{log_end}"))
-                    }
+                if offset < log_start.0 || offset > log_end.0 {
+                    Ok(())
+                } else {
+                    partition.violation(format!("read at {offset} refused by {log_start}..{log_end}"))
                 }
             }
             Err(ReadError::UnknownPartition(_)) if partition.is_dropping() => Ok(()),
@@ -248,11 +245,12 @@ impl Runner {
             .view(id)
             .is_some_and(|it| (it.log_start.0..it.log_end.0).contains(&offset));
         let losses = store.losses(id);
-        match is_in_log && !losses.iter().any(|loss| loss.offsets.contains(&offset)) {
-            true => Err(Violation(format!(
+        if is_in_log && !losses.iter().any(|loss| loss.offsets.contains(&offset)) {
+            Err(Violation(format!(
                 "{id}: offset {offset} is refused as damaged, but not listed in {losses:?}"
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 
@@ -301,14 +299,13 @@ impl Runner {
         let start = view.map_or(0, |view| view.log_start.0);
         let was_truncated = !partition.truncated_batches.is_empty();
         let starts = [start, partition.start_known, partition.start_requested];
-        match starts.into_iter().any(|start| expect(start) == found) || was_truncated {
-            true => Ok(()),
-            false => {
-                let expect = expect(start);
-                partition.violation(format!(
-                    "first record at {timestamp} below {limit}: {found:?} instead of {expect:?}"
-                ))
-            }
+        if starts.into_iter().any(|start| expect(start) == found) || was_truncated {
+            Ok(())
+        } else {
+            let expect = expect(start);
+            partition.violation(format!(
+                "first record at {timestamp} below {limit}: {found:?} instead of {expect:?}"
+            ))
         }
     }
 
@@ -386,7 +383,12 @@ impl Runner {
 }
 
 pub(super) fn join(bytes: &ReadBytes) -> Vec<u8> {
-    Vec::from_iter(bytes.batches.iter().map(|piece| &piece[..])).concat()
+    bytes
+        .batches
+        .iter()
+        .map(|piece| &piece[..])
+        .collect::<Vec<_>>()
+        .concat()
 }
 
 fn check_served(partition: &Partition, offset: u64, limit: u64, bytes: &ReadBytes) -> Result<(), Violation> {

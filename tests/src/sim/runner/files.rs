@@ -122,7 +122,7 @@ impl Runner {
     fn let_files_be_tended(&mut self) -> Result<(), Violation> {
         loop {
             let starts = self.summary.starts;
-            for id in Vec::from_iter(self.partitions.keys().copied()) {
+            for id in self.partitions.keys().copied().collect::<Vec<_>>() {
                 let end = Offset(self.end_of(id));
                 self.node()?
                     .call(id, |store, _, _| store.set_high_watermark(id, end));

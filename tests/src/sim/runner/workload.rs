@@ -271,9 +271,10 @@ impl Runner {
         }
         let batch = self.rng.pick(&own).clone();
         let newest = own[0].sequence.map(|s| s.epoch);
-        match batch.sequence.map(|s| s.epoch) == newest {
-            true => self.send_again(id, &batch),
-            false => Ok(()),
+        if batch.sequence.map(|s| s.epoch) == newest {
+            self.send_again(id, &batch)
+        } else {
+            Ok(())
         }
     }
 
@@ -346,10 +347,7 @@ impl Runner {
             1 => start.saturating_sub(self.rng.below(3)),
             _ => self.rng.between(start, end),
         };
-        let limit = match self.rng.odds(1, 3) {
-            true => end,
-            false => view.durable_end.0,
-        };
+        let limit = if self.rng.odds(1, 3) { end } else { view.durable_end.0 };
         let max_bytes = *self.rng.pick(&[1, 5_000, 70_000, 1 << 20]);
         self.issue_read(id, offset, limit, max_bytes)?;
         self.after_call()
@@ -418,9 +416,10 @@ impl Runner {
         let bases = partition.state.batches.iter().map(|batch| batch.base);
         let mut bases: Vec<u64> = bases.filter(|base| *base >= start).collect();
         bases.push(end);
-        let back = match self.rng.odds(3, 4) {
-            true => self.rng.index(bases.len().min(4)),
-            false => self.rng.index(bases.len()),
+        let back = if self.rng.odds(3, 4) {
+            self.rng.index(bases.len().min(4))
+        } else {
+            self.rng.index(bases.len())
         };
         let offset = bases[bases.len() - 1 - back];
         self.truncate_to(id, offset)?;

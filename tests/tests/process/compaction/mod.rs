@@ -75,7 +75,7 @@ fn let_the_cleaner_work(broker: &Broker, name: &str) {
 
 #[track_caller]
 fn run(broker: &Broker, command: &str, input: &str, code: i32) -> String {
-    let output = broker.cli(&Vec::from_iter(command.split(' ')), input.as_bytes());
+    let output = broker.cli(&command.split(' ').collect::<Vec<_>>(), input.as_bytes());
     text(output, code)
 }
 

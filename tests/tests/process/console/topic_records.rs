@@ -52,14 +52,17 @@ fn pages_hold_every_record_once_in_the_order_of_time() {
     }
     let keys = |query: &str| read_all(&f.broker, query).0;
     assert_eq!(keys("order=oldest&limit=7"), Vec::from_iter(0..90));
-    assert_eq!(keys("limit=7"), Vec::from_iter((0..90).rev()));
+    assert_eq!(keys("limit=7"), (0..90).rev().collect::<Vec<_>>());
     assert_eq!(keys("search=9&limit=2"), [89, 79, 69, 59, 49, 39, 29, 19, 9]);
     let time = &get(&f.broker, "topic-records?topic=t&search=40")["records"][0]["timestamp_ms"];
     assert_eq!(
         keys(&format!("order=oldest&time_ms={time}")),
         Vec::from_iter(40..90)
     );
-    assert_eq!(keys(&format!("time_ms={time}")), Vec::from_iter((0..40).rev()));
+    assert_eq!(
+        keys(&format!("time_ms={time}")),
+        (0..40).rev().collect::<Vec<_>>()
+    );
     assert!(keys(&format!("order=oldest&time_ms={}", u64::MAX)).is_empty());
     assert_eq!(keys("partition=1&search=9&limit=2"), [79, 49, 19]);
     let page = get(&f.broker, &format!("records?topic=t&partition=1&time_ms={time}"));

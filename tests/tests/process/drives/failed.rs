@@ -119,11 +119,7 @@ fn a_single_node_works_around_a_drive_however_it_fails() {
                 .text("group.lag.interval.ms", 200)
                 .text(
                     "log.stall.limit.ms",
-                    if matches!(failure, Failure::Hang) {
-                        3_000
-                    } else {
-                        0
-                    },
+                    if matches!(failure, Failure::Hang) { 3_000 } else { 0 },
                 )
                 .args(&["--enable-fault-injection"])
         });

@@ -115,13 +115,12 @@ fn a_clone_that_nothing_refutes_deletes_only_what_an_operator_confirms() {
         json!({"retention.ms": "86400000"}),
         "{report}"
     );
-    let deleted = Vec::from_iter(
-        report["deletes"]
-            .as_array()
-            .expect("a list")
-            .iter()
-            .map(|it| &it["records"]),
-    );
+    let deleted: Vec<_> = report["deletes"]
+        .as_array()
+        .expect("a list")
+        .iter()
+        .map(|it| &it["records"])
+        .collect();
     assert_eq!(deleted, [1, 1, 1], "{report}");
 
     production.run("recovery inheriting --discard", "");

@@ -45,7 +45,11 @@ fn metadata(broker: &Broker) -> Option<Vec<Value>> {
     for name in ["t", "idle"] {
         show(&["topics", "describe", name])?;
         let topic = native.topic(name);
-        let replicas = Vec::from_iter(topic.partitions.iter().map(|partition| &partition.replicas));
+        let replicas: Vec<_> = topic
+            .partitions
+            .iter()
+            .map(|partition| &partition.replicas)
+            .collect();
         all.push(json!(format!("{:?}", (topic.id, &topic.settings, replicas))));
     }
     Some(all)

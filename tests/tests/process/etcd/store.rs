@@ -1,5 +1,6 @@
 //! The metadata store on its own.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use ringfence_core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Version};
@@ -21,7 +22,7 @@ fn three_times_the_records_take_no_more_pages() {
         for hundred in hundreds.clone() {
             let mut transaction = Transaction::default();
             (0..100).for_each(|key| transaction.put(format!("{hundred}/{key}"), vec![7; 1000]));
-            assert!(matches!(store.commit(transaction), Ok(Commit::Applied(_))));
+            assert_matches!(store.commit(transaction), Ok(Commit::Applied(_)));
         }
         let before = etcd.responses("Range", "OK");
         assert_eq!(store.list("").unwrap().len(), 100 * hundreds.end);

@@ -154,7 +154,11 @@ fn a_native_request_is_served_in_part() {
         panic!("Produce was refused")
     };
     assert_eq!(
-        Vec::from_iter(response.partitions.iter().map(|item| item.error)),
+        response
+            .partitions
+            .iter()
+            .map(|item| item.error)
+            .collect::<Vec<_>>(),
         [None, denied, None]
     );
     assert_eq!(ends(&f), [2, 1, 2]);
@@ -226,7 +230,7 @@ fn describe_neither_creates_topics_nor_shows_settings_or_other_offsets() {
         .expect("OffsetFetch")
         .topics;
     assert_eq!(
-        Vec::from_iter(topics.iter().map(|topic| topic.name.as_str())),
+        topics.iter().map(|topic| topic.name.as_str()).collect::<Vec<_>>(),
         ["shop-a"]
     );
 }

@@ -1,5 +1,7 @@
 //! Only the holder of a broker's certificate acts as that broker.
 
+use std::assert_matches;
+
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::PartitionId;
 use ringfence_harness::certificates::{Authority, Subject};
@@ -128,8 +130,9 @@ fn no_other_certificate_or_login_acts_as_a_broker() {
             let response = greet(3, &broker_identity(&ca, 3))
                 .expect("broker 3 is accepted")
                 .call(&request);
-            assert!(
-                matches!(response, Ok(Response::Refused(_))),
+            assert_matches!(
+                response,
+                Ok(Response::Refused(_)),
                 "{request:?} at {address}: {response:?}"
             );
         }

@@ -82,7 +82,7 @@ fn served(broker: &Broker) -> [Vec<u8>; 3] {
 /// Whether the metric exists, and has `value` for every listener.
 fn shows(broker: &Broker, metric: &str, value: &str) -> bool {
     let page = broker.admin("/metrics");
-    let lines = Vec::from_iter(page.lines().filter(|line| line.starts_with(metric)));
+    let lines: Vec<_> = page.lines().filter(|line| line.starts_with(metric)).collect();
     !lines.is_empty() && lines.iter().all(|line| line.ends_with(&format!(" {value}")))
 }
 

@@ -56,11 +56,10 @@ impl Pki {
         ));
         // OpenSSL 3.2 and later make version 1 only on request, and only with this command.
         let has_flag = self.openssl("list -options req").contains("x509v1");
-        self.openssl(&match version == VERSION_1 && has_flag {
-            true => {
-                format!("req -config /dev/null -x509v1 -in csr -CA {ca}.crt -CAkey {ca}.key -out {name}.crt")
-            }
-            false => format!("x509 -req -in csr -CA {ca}.crt -CAkey {ca}.key -out {name}.crt {version}"),
+        self.openssl(&if version == VERSION_1 && has_flag {
+            format!("req -config /dev/null -x509v1 -in csr -CA {ca}.crt -CAkey {ca}.key -out {name}.crt")
+        } else {
+            format!("x509 -req -in csr -CA {ca}.crt -CAkey {ca}.key -out {name}.crt {version}")
         });
         let text = self.openssl(&format!("x509 -noout -text -in {name}.crt"));
         assert_eq!(text.contains("Version: 1"), version == VERSION_1);
@@ -101,11 +100,10 @@ impl Pki {
         let text = format!("security.protocol=SSL\nssl.truststore.location=@/ca.crt\n{properties}");
         let file = self.path("client.properties");
         fs::write(&file, utf16(text.replace('@', &self.0.path().to_string_lossy()))).expect("a scratch file");
-        let args = Vec::from_iter(
-            command
-                .split(' ')
-                .chain(["--command-config", file.to_str().expect("UTF-8")]),
-        );
+        let args: Vec<_> = command
+            .split(' ')
+            .chain(["--command-config", file.to_str().expect("UTF-8")])
+            .collect();
         broker.cli(&args, b"")
     }
 

@@ -1,5 +1,6 @@
 //! One address cannot use up what the others need.
 
+use std::assert_matches;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
@@ -41,7 +42,7 @@ fn served(f: &Fixture, from: [u8; 4]) -> io::Result<Client> {
 #[track_caller]
 fn wait_closed(mut socket: &TcpStream) {
     let end = socket.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
-    assert!(matches!(end, Ok(_) | Err(ErrorKind::ConnectionReset)), "{end:?}");
+    assert_matches!(end, Ok(_) | Err(ErrorKind::ConnectionReset));
 }
 
 #[test]
@@ -78,7 +79,7 @@ fn connections_are_limited_across_shards_and_ports() {
 #[test]
 fn idle_connections_leave_the_admin_port_to_others() {
     let f = Fixture::with(|setup| setup.small());
-    let _held = Vec::from_iter((0..80).map(|_| connect(GREEDY, f.broker.setup.admin)));
+    let _held: Vec<_> = (0..80).map(|_| connect(GREEDY, f.broker.setup.admin)).collect();
     let (mut socket, mut response) = (connect(MODEST, f.broker.setup.admin), String::new());
     socket
         .write_all(b"GET /livez HTTP/1.0\r\n\r\n")
@@ -98,14 +99,16 @@ fn unfinished_requests_leave_memory_to_others() {
     });
     let batch = plain(&[&vec![7; 1_000_000]]);
     let frame = encode(1, 12, &produce_request("t", 0, &batch)).expect("a request");
-    let held = Vec::from_iter((0..16).map(|_| {
-        let client = served(&f, GREEDY).expect("a connection");
-        client
-            .stream()
-            .set_write_timeout(Some(Duration::from_millis(20)))
-            .expect("a socket");
-        client
-    }));
+    let held: Vec<_> = (0..16)
+        .map(|_| {
+            let client = served(&f, GREEDY).expect("a connection");
+            client
+                .stream()
+                .set_write_timeout(Some(Duration::from_millis(20)))
+                .expect("a socket");
+            client
+        })
+        .collect();
     for client in &held {
         // Times out once the broker has stopped reading from this address.
         let _ = client.stream().write_all(&frame[..frame.len() - 1]);

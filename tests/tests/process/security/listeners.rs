@@ -126,7 +126,7 @@ fn large_batches_cross_shards_under_tls() {
         .create_topic("t", 8, &[])
         .expect("a valid topic");
     let sent = [1_000_000, 1, 16_384, 700_001, 999_999]
-        .map(|size| Vec::from_iter((0..size).map(|at| (at % 251) as u8)));
+        .map(|size| (0..size).map(|at| (at % 251) as u8).collect::<Vec<_>>());
     // Twice each, so that some connections are handed over, whichever shard accepts them.
     for (index, shard) in (0..).zip([0, 0, 1, 1]) {
         let mut native = Native::connect_as(setup.native, Some(shard), setup.identity()).expect("a login");

@@ -50,7 +50,7 @@ fn superuser(broker: &Broker) -> Client {
 /// The output of a command that must succeed. Its input is one line, `value`.
 #[track_caller]
 fn succeeds(broker: &Broker, identity: &Identity, command: &str) -> String {
-    let output = broker.cli_as(identity, &Vec::from_iter(command.split(' ')), b"value\n");
+    let output = broker.cli_as(identity, &command.split(' ').collect::<Vec<_>>(), b"value\n");
     assert_eq!(output.code, 0, "{command}: {}", output.stderr);
     String::from_utf8(output.stdout).expect("text")
 }
@@ -63,7 +63,7 @@ fn run(broker: &Broker, command: &str) -> String {
 
 #[track_caller]
 fn fails(broker: &Broker, identity: &Identity, command: &str, cause: &str) {
-    let output = broker.cli_as(identity, &Vec::from_iter(command.split(' ')), b"value\n");
+    let output = broker.cli_as(identity, &command.split(' ').collect::<Vec<_>>(), b"value\n");
     assert!(
         output.code == 1 && output.stderr.contains(cause),
         "{command}: expected {cause:?} in {output:?}"

@@ -33,7 +33,7 @@ fn a_new_password_or_a_deletion_closes_that_users_connections_on_every_broker() 
         return;
     };
     let first = &cluster.brokers[0];
-    let mut others = Vec::from_iter(cluster.brokers.iter().map(superuser));
+    let mut others: Vec<_> = cluster.brokers.iter().map(superuser).collect();
     for command in ["users set alice", "users delete alice"] {
         first.add_user(ALICE);
         let mut connections = Vec::new();

@@ -126,7 +126,7 @@ fn native_and_control_ports() {
     let first = partition(cluster.create(TOPIC, 1, &[]), 0);
     cluster.wait_in_sync(first.topic, 1);
     let (rows, reserved) = (native_rows::all(first), broker_requests(2, first));
-    let requests = Vec::from_iter(rows.iter().map(|row| &row.request).chain(&reserved));
+    let requests: Vec<_> = rows.iter().map(|row| &row.request).chain(&reserved).collect();
     // Every connection begins with Hello.
     for api in Api::LAYOUTS.iter().filter(|api| **api != Api::Hello) {
         assert!(
@@ -201,12 +201,12 @@ fn check_served_to_broker(ca: &Authority, address: SocketAddr, request: &NativeR
     let socket = open(address).expect("the broker listens");
     let mut peer =
         Native::over(socket, &broker_hello(2), &broker_identity(ca, 2)).expect("a broker is accepted");
-    let response = match responds {
-        true => peer.call(request),
+    let response = if responds {
+        peer.call(request)
+    } else {
         // A refusal would arrive first, and fail the call.
-        false => peer
-            .send(request)
-            .and_then(|_| peer.call(&Request::ListDeletions)),
+        peer.send(request)
+            .and_then(|_| peer.call(&Request::ListDeletions))
     };
     let response = response.expect("a response");
     assert!(
@@ -255,7 +255,10 @@ fn admin_port() {
         ("/readyz/in-sync", [200; 4]),
     ];
     let (_, index) = get("/unknown", f.broker.setup.identity());
-    let pages = Vec::from_iter(index.split_whitespace().filter(|word| word.starts_with('/')));
+    let pages: Vec<_> = index
+        .split_whitespace()
+        .filter(|word| word.starts_with('/'))
+        .collect();
     // The console's tests authorize the other routes of its API.
     let covered = rows.map(|(path, _)| path.trim_end_matches("health"));
     assert_eq!(pages, covered, "every page needs a row");

@@ -40,7 +40,7 @@ fn drain(own: &mut ShareConsumer, fails: impl Fn(&Acquired) -> bool) -> String {
     let range = |(offsets, count): (RangeInclusive<i64>, i16)| {
         format!("{}-{}:{count}", offsets.start(), offsets.end())
     };
-    Vec::from_iter(fetches.map(|it| Vec::from_iter(it.into_iter().map(range)).join("+"))).join(" ")
+    Vec::from_iter(fetches.map(|it| it.into_iter().map(range).collect::<Vec<_>>().join("+"))).join(" ")
 }
 
 fn has(bad: i64) -> impl Fn(&Acquired) -> bool {

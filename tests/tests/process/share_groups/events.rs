@@ -146,7 +146,10 @@ fn members_divide_the_partitions_and_keep_them_across_a_restart() {
     let mut f = three_partitions();
     let members = ["g", "c", "e", "a", "f", "b", "d"];
     let assigned = |broker: &Broker, count: usize| {
-        Vec::from_iter(members[..count].iter().map(|it| join(broker, it, "t")))
+        members[..count]
+            .iter()
+            .map(|it| join(broker, it, "t"))
+            .collect::<Vec<_>>()
     };
     f.broker.run("topics create other --partitions 2", "");
     assert_eq!(join(&f.broker, "apart", "other").len(), 2);

@@ -85,7 +85,7 @@ fn a_restore_of_etcd_to_before_the_tiering_hides_no_record() {
     wait_until("the change", || {
         cluster.brokers[0]
             .cli(
-                &Vec::from_iter(format!("topics alter t {TIERED}").split(' ')),
+                &format!("topics alter t {TIERED}").split(' ').collect::<Vec<_>>(),
                 b"",
             )
             .code
@@ -180,7 +180,7 @@ fn a_restored_topic_survives_a_restore_of_etcd() {
     cluster.brokers[0].run("topics delete t", "");
     let restore = super::restore::command("restore t --execute", bucket.path());
     wait_until("the restore", || {
-        let words = Vec::from_iter(restore.split(' '));
+        let words: Vec<_> = restore.split(' ').collect();
         cluster.brokers[0].cli(&words, b"").code == 0 && cluster.topic("t") == Some(at.topic)
     });
     assert_reads(&mut leader_client(&cluster, at), 0..20);

@@ -133,9 +133,12 @@ fn the_bucket_of_the_original_is_taken_only_on_purpose_and_its_records_return() 
     (0..2).for_each(|_| assert_eq!(produce_other(&staging), 0));
     await_local_start(&mut kafka(&staging), 25);
     // The discarded objects may have been swept up by now.
-    remove(&Vec::from_iter(
-        before.into_iter().filter(|it| is_object_from(it, 10)),
-    ));
+    remove(
+        &before
+            .into_iter()
+            .filter(|it| is_object_from(it, 10))
+            .collect::<Vec<_>>(),
+    );
     f.broker = f.broker.setup.start();
     await_problem(&f.broker, DISPLACED);
     assert!(
@@ -151,7 +154,7 @@ fn the_bucket_of_the_original_is_taken_only_on_purpose_and_its_records_return() 
         "take-over --holder-is-gone --discard-uploads --execute",
         bucket.path(),
     );
-    let output = f.broker.cli(&Vec::from_iter(back.split(' ')), b"");
+    let output = f.broker.cli(&back.split(' ').collect::<Vec<_>>(), b"");
     assert_eq!(output.code, 0, "{output:?}");
     await_healthy(&f.broker);
     assert_continues(&f.broker, 0, 19);

@@ -50,7 +50,10 @@ fn commit(broker: &Broker, offset: i64) {
 /// The offsets of the records that the group is yet to read.
 fn unread(broker: &Broker) -> Vec<i64> {
     let lines = broker.run("consume t --group g --from beginning", "");
-    Vec::from_iter(lines.lines().map(|it| it[..8].parse().expect("an offset")))
+    lines
+        .lines()
+        .map(|it| it[..8].parse().expect("an offset"))
+        .collect()
 }
 
 /// Writes from this offset on until the topic is closed, and returns its end.

@@ -113,13 +113,12 @@ struct Request {
 
 impl Request {
     fn read(source: &mut BufReader<&TcpStream>) -> Option<Request> {
-        let head = Vec::from_iter(
-            source
-                .by_ref()
-                .lines()
-                .map_while(Result::ok)
-                .take_while(|it| !it.is_empty()),
-        );
+        let head: Vec<_> = source
+            .by_ref()
+            .lines()
+            .map_while(Result::ok)
+            .take_while(|it| !it.is_empty())
+            .collect();
         let mut words = head.first()?.split(' ');
         let (method, target) = (words.next()?, words.next()?.replace("%2F", "/"));
         let (path, query) = target.split_once('?').unwrap_or((&target, ""));

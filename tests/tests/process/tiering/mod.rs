@@ -115,7 +115,9 @@ fn files(directory: &Path, part: &str) -> Vec<PathBuf> {
         .flatten()
         .flatten()
         .map(|it| it.path());
-    let mut all = Vec::from_iter(paths.flat_map(|it| if it.is_file() { vec![it] } else { files(&it, part) }));
+    let mut all: Vec<_> = paths
+        .flat_map(|it| if it.is_file() { vec![it] } else { files(&it, part) })
+        .collect();
     all.retain(|it| {
         it.to_str()
             .is_some_and(|path| path.contains(part) && !path.contains('#'))
@@ -377,10 +379,12 @@ fn many_readers_of_many_objects_stay_within_the_budget() {
         setup.text("remote.storage.memory.bytes", budget)
     });
     std::thread::scope(|scope| {
-        let readers = Vec::from_iter((0..20).map(|it| {
-            let mut client = kafka(&f.broker);
-            scope.spawn(move || assert_reads(&mut client, it * 35..it * 35 + 35))
-        }));
+        let readers: Vec<_> = (0..20)
+            .map(|it| {
+                let mut client = kafka(&f.broker);
+                scope.spawn(move || assert_reads(&mut client, it * 35..it * 35 + 35))
+            })
+            .collect();
         wait_until("the readers", || {
             let used = f.broker.metric("ringfence_remote_memory_bytes");
             assert!(used <= budget, "{used}");

@@ -41,11 +41,7 @@ fn fill(client: &mut Client, topic: &str, rng: &mut Rng) {
     let (old, small) = (rng.between(14, 20) as i64, rng.between(0, 8) as i64);
     for offset in 0..RECORDS {
         let days = if offset < old { 10 } else { *rng.pick(&[0, 1, 10]) };
-        let bytes = if offset < small {
-            10
-        } else {
-            rng.between(2_000, 3_000)
-        };
+        let bytes = if offset < small { 10 } else { rng.between(2_000, 3_000) };
         let batch = batch::build(
             &[&vec![b'x'; bytes as usize]],
             now - days * DAY_MS,
@@ -62,13 +58,12 @@ fn no_change_deletes_more_than_its_preview_says() {
         in_directory(setup, bucket.path()).config("log.retention.check.interval.ms", "20")
     });
     let (broker, mut client) = (&f.broker, kafka(&f.broker));
-    let cases = Vec::from_iter(
-        CHANGES
-            .repeat(2)
-            .into_iter()
-            .enumerate()
-            .map(|(at, case)| (format!("t{at}"), case)),
-    );
+    let cases: Vec<_> = CHANGES
+        .repeat(2)
+        .into_iter()
+        .enumerate()
+        .map(|(at, case)| (format!("t{at}"), case))
+        .collect();
     for (topic, (is_tiered, ..)) in &cases {
         let mut settings = vec![("retention.ms", "-1"), ("segment.bytes", "8192")];
         if *is_tiered {

@@ -49,7 +49,7 @@ fn list_describe_and_abort() {
     let rows = listed
         .lines()
         .skip(1)
-        .map(|row| Vec::from_iter(row.split_whitespace().step_by(2)).join(" "));
+        .map(|row| row.split_whitespace().step_by(2).collect::<Vec<_>>().join(" "));
     assert_eq!(
         Vec::from_iter(rows),
         [
@@ -133,7 +133,10 @@ fn dump_shows_markers() {
     };
     dump("--verify");
     assert!(dump("--records").contains("transactional=true marker=abort coordinator_epoch="));
-    let items = Vec::from_iter(dump("--json").lines().map(|line| line.parse::<Value>().unwrap()));
+    let items: Vec<_> = dump("--json")
+        .lines()
+        .map(|line| line.parse::<Value>().unwrap())
+        .collect();
     let batches = items
         .iter()
         .filter(|it| it["transactional"] == true && it["file"].to_string().contains(&log));

@@ -93,7 +93,10 @@ fn assert_largest_transaction(names: &[String], partitions: i32) {
         .with_timeout_ms(300_000);
     let created = kafka(&f.broker).call(7, &request).expect("a response");
     assert_eq!(created.topics.iter().find(|it| it.error_code != 0), None);
-    let all = Vec::from_iter(names.iter().map(|name| (&**name, Vec::from_iter(0..partitions))));
+    let all: Vec<_> = names
+        .iter()
+        .map(|name| (&**name, Vec::from_iter(0..partitions)))
+        .collect();
     for protocol in PROTOCOLS {
         let mut producer = begin(&f.broker, &format!("{protocol:?}"), protocol);
         assert_eq!(producer.add_partitions(&all), Ok(()));
@@ -110,7 +113,7 @@ fn the_partitions_of_a_transaction() {
 #[test]
 fn the_topic_names_of_a_transaction() {
     let bytes = (256 << 10) - TOPIC.len();
-    let mut names = Vec::from_iter((0..bytes / 249).map(|number| format!("{number:0249}")));
+    let mut names: Vec<_> = (0..bytes / 249).map(|number| format!("{number:0249}")).collect();
     names.push("x".repeat(bytes % 249));
     assert_largest_transaction(&names, 1);
 }
@@ -125,8 +128,12 @@ fn the_ids_of_a_coordinator() {
     const LIMIT: usize = 100_000;
     let f = start(|setup| setup);
     let mut known = producer(&f.broker, &colliding_id(0), Protocol::V2);
-    let mut clients = Vec::from_iter((0..200).map(|_| kafka(&f.broker)));
-    for ids in Vec::from_iter((1..LIMIT).map(colliding_id)).chunks(clients.len()) {
+    let mut clients: Vec<_> = (0..200).map(|_| kafka(&f.broker)).collect();
+    for ids in (1..LIMIT)
+        .map(colliding_id)
+        .collect::<Vec<_>>()
+        .chunks(clients.len())
+    {
         for (client, id) in clients.iter_mut().zip(ids) {
             client.send(4, &init_request(id)).unwrap();
         }

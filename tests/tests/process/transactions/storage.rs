@@ -15,9 +15,10 @@ fn a_changed_shard_count_keeps_open_and_aborted_transactions() {
         for producer in &mut to_abort {
             send_to_both(producer, "more");
         }
-        match is_clean {
-            true => assert!(f.broker.stop().success()),
-            false => f.broker.kill(),
+        if is_clean {
+            assert!(f.broker.stop().success());
+        } else {
+            f.broker.kill();
         }
         f.broker = f.broker.setup.clone().cores(cores).start();
         for partition in 0..2 {

@@ -3,6 +3,8 @@
 mod rules;
 mod tools;
 
+use std::assert_matches;
+
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer,
     CrlDistributionPoint, CrlIssuingDistributionPoint, DnType, ExtendedKeyUsagePurpose, IsCa, KeyIdMethod,
@@ -236,16 +238,13 @@ fn expired_entries_and_lists_have_passed_their_deadlines() {
     let deadlines = material(&[&old, &new], &[crl(&new, 2020, 1, &[])])
         .deadlines()
         .unwrap();
-    let passed = Vec::from_iter(
-        deadlines
-            .iter()
-            .filter(|it| it.has_passed())
-            .map(|it| &it.warning),
-    );
-    assert!(
-        matches!(passed[..], [entry, list] if entry.contains("CN=old has expired") && list.contains("list of CN=new")),
-        "{passed:?}"
-    );
+    let passed: Vec<_> = deadlines
+        .iter()
+        .filter(|it| it.has_passed())
+        .map(|it| &it.warning)
+        .collect();
+    assert_matches!(passed[..], [entry, list] if entry.contains("CN=old has expired") && list.contains("list of CN=new"),
+        "{passed:?}");
 }
 
 #[test]
@@ -256,6 +255,11 @@ fn a_client_offers_only_the_cipher_suites_that_it_names() {
         ..material(&[&ca], &[])
     };
     let config = material.client().unwrap();
-    let offered = Vec::from_iter(config.crypto_provider().cipher_suites.iter().map(|it| it.suite()));
+    let offered: Vec<_> = config
+        .crypto_provider()
+        .cipher_suites
+        .iter()
+        .map(|it| it.suite())
+        .collect();
     assert_eq!(offered, [rustls::CipherSuite::TLS13_AES_256_GCM_SHA384]);
 }

@@ -84,7 +84,7 @@ fn verdicts(material: &Material, chain: &[&Der]) -> [String; 2] {
         Err(error) => return [error.to_string(), error.to_string()],
     };
     let (rest, now) = (
-        Vec::from_iter(chain[1..].iter().copied().cloned()),
+        chain[1..].iter().copied().cloned().collect::<Vec<_>>(),
         UnixTime::now(),
     );
     let name = "localhost".try_into().unwrap();

@@ -798,12 +798,13 @@ impl<S: MetadataStore> AdminService<S> {
                         tracing::error!(%topic, %error, "cannot remove the tombstone of a completed deletion");
                     }
                 }
-                let response = match open.failed.is_empty() {
-                    true => Response::DeleteTopic,
-                    false => Response::Refused(Refusal::because(
+                let response = if open.failed.is_empty() {
+                    Response::DeleteTopic
+                } else {
+                    Response::Refused(Refusal::because(
                         WireError::StorageError,
                         "the name is free; some partitions' files stay until the broker restarts",
-                    )),
+                    ))
                 };
                 if let Some(origin) = origin {
                     respond(origin, response, commands);

@@ -146,11 +146,7 @@ impl<S: MetadataStore> AdminService<S> {
         let topic = self.catalog.create(creation, fresh, &self.capacity(), now_ms)?;
         let (id, partitions, replication_factor) = (topic.id, topic.partitions.len() as u32, 1);
         let created = TopicCreated {
-            id: if request.validate_only {
-                TopicId::default()
-            } else {
-                id
-            },
+            id: if request.validate_only { TopicId::default() } else { id },
             partitions,
             replication_factor,
         };
@@ -230,7 +226,10 @@ impl<S: MetadataStore> AdminService<S> {
         if let Ok(topic) = self.catalog.topic(name) {
             self.closings.on_report(&topic, report, now_ms.unsigned_abs());
         }
-        let waiting = Vec::from_iter(self.waiting_deletions.extract_if(.., |(_, it)| it.name == name));
+        let waiting: Vec<_> = self
+            .waiting_deletions
+            .extract_if(.., |(_, it)| it.name == name)
+            .collect();
         for (origin, request) in waiting {
             if let Err(error) = self.delete(origin, &request, now_ms, commands) {
                 respond(origin, refused(&error), commands);

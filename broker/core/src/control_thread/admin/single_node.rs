@@ -72,7 +72,7 @@ impl<S: MetadataStore> AdminService<S> {
         }
         self.named(
             &request.topic,
-            &Vec::from_iter(request.moves.iter().map(|it| it.partition)),
+            &request.moves.iter().map(|it| it.partition).collect::<Vec<_>>(),
         )?;
         for wanted in &request.moves {
             if wanted.replicas.is_empty() {
@@ -84,12 +84,13 @@ impl<S: MetadataStore> AdminService<S> {
     }
 
     pub(super) fn forget(&self, node: NodeId) -> Refusal {
-        match node == self.node.node {
-            true => Refusal::because(
+        if node == self.node.node {
+            Refusal::because(
                 WireError::InvalidRequest,
                 format!("broker {node} is a single node; there is no cluster to remove it from"),
-            ),
-            false => RefusalCause::UnknownBroker.refusal(node),
+            )
+        } else {
+            RefusalCause::UnknownBroker.refusal(node)
         }
     }
 }

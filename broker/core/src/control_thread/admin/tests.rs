@@ -1,5 +1,7 @@
 //! Admin requests on a metadata store in memory, with shards that only acknowledge commands.
 
+use std::assert_matches;
+
 use ringfence_protocol::native::{
     AddPartitions, AlterTopic, ClusterId, ControllerEpoch, CreateTopic, DeleteTopic, DescribeTopic,
     ElectRequest, ElectionKind, ElectionResult, Move, PartitionState, ReassignRequest, Request,
@@ -153,12 +155,9 @@ fn a_creation_completes_when_every_shard_serves_the_topic() {
     let mut bench = bench();
     let commands = bench.create();
     let response = response_of(bench.done(&commands));
-    assert!(
-        matches!(
-            response,
-            Response::CreateTopic(TopicCreated { id: TopicId(ID), .. })
-        ),
-        "{response:?}"
+    assert_matches!(
+        response,
+        Response::CreateTopic(TopicCreated { id: TopicId(ID), .. })
     );
     let name = "a".to_owned();
     match response_of(bench.call(Request::DescribeTopic(DescribeTopic { name }))) {
@@ -187,14 +186,9 @@ fn a_deletion_completes_and_is_forgotten_when_every_shard_dropped_the_topic() {
         })
     };
     let commands = bench.call(delete());
-    assert!(
-        matches!(&commands[0].1, ControlCommand::Drop { partitions, forget: true, .. } if partitions.len() == 3)
-    );
+    assert_matches!(&commands[0].1, ControlCommand::Drop { partitions, forget: true, .. } if partitions.len() == 3);
     assert_eq!(bench.service.catalog.tombstones().unwrap().len(), 1);
-    assert!(matches!(
-        response_of(bench.done(&commands)),
-        Response::DeleteTopic
-    ));
+    assert_matches!(response_of(bench.done(&commands)), Response::DeleteTopic);
     assert_eq!(bench.service.catalog.tombstones().unwrap(), []);
     assert_eq!(
         refusal(response_of(bench.call(delete()))),
@@ -287,10 +281,7 @@ fn a_member_applies_the_controllers_metadata_before_it_responds() {
         .on_metadata_update(NodeId(1), response.into(), &mut commands)
         .unwrap();
     let topics: Commands = commands.drain(4..).collect();
-    assert!(
-        matches!(commands[2].1, ControlCommand::Throttle(7)),
-        "{commands:?}"
-    );
+    assert_matches!(commands[2].1, ControlCommand::Throttle(7), "{commands:?}");
     assert!(matches!(commands[0].1, ControlCommand::Brokers { .. }) && !bench.service.has_joined());
     let response = response_of(bench.done(&topics));
     assert!(matches!(response, Response::CreateTopic(_)) && bench.service.has_joined());
@@ -391,9 +382,10 @@ fn a_response_that_overtakes_its_change_waits_for_it_but_not_for_ever() {
                 .on_controller_response(origin, response, change_of(&request), &mut commands);
             commands.extend(bench.update(1, Vec::new()));
             assert!(commands.is_empty(), "{request:?}");
-            match arrives {
-                true => commands = bench.update(count, vec![setting.clone()]),
-                false => bench.service.on_change_overdue(origin, &mut commands),
+            if arrives {
+                commands = bench.update(count, vec![setting.clone()]);
+            } else {
+                bench.service.on_change_overdue(origin, &mut commands);
             }
             assert_eq!(std::mem::discriminant(&response_of(commands)), kind);
         }

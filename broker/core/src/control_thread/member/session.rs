@@ -185,9 +185,10 @@ impl Session {
     /// The session counts from when the heartbeat was sent, so it expires here no later than at the controller.
     fn extend(&mut self, sent_at: MonoTime) -> Option<MonoTime> {
         // A controller that is cut off still responds to its own broker, for which its successor waits only this long.
-        let session_ns = match self.is_controller_local && !Canary::ControllersBrokerHasFullSession.is_on() {
-            true => self.timing.session_ns.min(SHORT_SESSION_NS),
-            false => self.timing.session_ns,
+        let session_ns = if self.is_controller_local && !Canary::ControllersBrokerHasFullSession.is_on() {
+            self.timing.session_ns.min(SHORT_SESSION_NS)
+        } else {
+            self.timing.session_ns
         };
         let until = sent_at + session_ns;
         (until >= self.deadline + session_ns / self.timing.renewals).then(|| {

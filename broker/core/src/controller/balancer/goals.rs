@@ -112,7 +112,11 @@ impl Goals {
         }
         let count_racks =
             |nodes: &[NodeId]| BTreeSet::from_iter(nodes.iter().filter_map(|it| racks.get(it))).len();
-        let impaired = Vec::from_iter(open.iter().copied().filter(|it| !cluster.brokers.can_write(*it)));
+        let impaired: Vec<_> = open
+            .iter()
+            .copied()
+            .filter(|it| !cluster.brokers.can_write(*it))
+            .collect();
         let mut checked = BTreeSet::new();
         for partition in cluster
             .partitions()
@@ -124,12 +128,11 @@ impl Goals {
                 ));
             }
             let replicas = partition.target();
-            let lacks_drive = Vec::from_iter(
-                impaired
-                    .iter()
-                    .copied()
-                    .filter(|it| !cluster.takes(*it, partition.at)),
-            );
+            let lacks_drive: Vec<_> = impaired
+                .iter()
+                .copied()
+                .filter(|it| !cluster.takes(*it, partition.at))
+                .collect();
             if !checked.insert((replicas.clone(), lacks_drive.clone())) {
                 continue;
             }

@@ -94,9 +94,10 @@ impl Balancer {
     pub(super) fn throttle(&self) -> u64 {
         // Brokers hear from a new controller before it has looked for its predecessor's moves.
         let may_inherit = self.liveness.is_empty() && self.was_working();
-        match self.running.is_empty() && self.waiting.is_empty() && !may_inherit {
-            true => 0,
-            false => self.goals.throttle.unwrap_or(self.config.throttle),
+        if self.running.is_empty() && self.waiting.is_empty() && !may_inherit {
+            0
+        } else {
+            self.goals.throttle.unwrap_or(self.config.throttle)
         }
     }
 

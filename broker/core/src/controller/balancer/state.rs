@@ -118,11 +118,12 @@ impl<'a> ClusterState<'a> {
     }
 
     pub(super) fn check_registered(self, node: NodeId) -> Result<(), String> {
-        match self.brokers.is_registered(node) {
-            true => Ok(()),
-            false => Err(format!(
+        if self.brokers.is_registered(node) {
+            Ok(())
+        } else {
+            Err(format!(
                 "broker {node} is not in the cluster; `ringfence cluster status` lists those that are"
-            )),
+            ))
         }
     }
 
@@ -157,9 +158,10 @@ impl<'a> ClusterState<'a> {
             node,
             rack: self.rack(node).to_owned(),
             shards: self.brokers.get(node).map_or(1, |broker| broker.info.shards),
-            availability: match leaving.contains(&node) {
-                true => Availability::Leaving,
-                false => self.brokers.availability(node),
+            availability: if leaving.contains(&node) {
+                Availability::Leaving
+            } else {
+                self.brokers.availability(node)
             },
             outage: outage(node),
         };

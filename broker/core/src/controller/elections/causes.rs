@@ -57,9 +57,10 @@ pub(super) fn explain(
     } else if causes.is_empty() || after.unclean || after.leader.is_none() {
         causes.push(election(before, after).to_owned());
     }
-    match causes.is_empty() {
-        true => "a replica could no longer be counted on".to_owned(),
-        false => causes.join("; "),
+    if causes.is_empty() {
+        "a replica could no longer be counted on".to_owned()
+    } else {
+        causes.join("; ")
     }
 }
 

@@ -23,9 +23,10 @@ pub(super) struct CoordinatorHandover {
 impl CoordinatorHandover {
     pub(super) fn of(cx: &Context<'_>, at: PartitionId, leader: NodeId) -> Option<CoordinatorHandover> {
         // Clients gain little from a leader that is being evicted. Any other needs part of the controller's patience for its hold.
-        let loading_ns = match cx.brokers.is_slow(leader, at) {
-            true => 0,
-            false => MAX_LOADING_NS.min(cx.settings.handover_ms * MS / 2),
+        let loading_ns = if cx.brokers.is_slow(leader, at) {
+            0
+        } else {
+            MAX_LOADING_NS.min(cx.settings.handover_ms * MS / 2)
         };
         is_internal_topic(&cx.topics.get(&at.topic)?.topic.name).then(|| CoordinatorHandover {
             loads_until: cx.now + loading_ns,

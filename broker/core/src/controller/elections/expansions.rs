@@ -49,7 +49,7 @@ impl Expansions {
             .since
             .iter()
             .filter_map(|(chunk, since)| (since + MAX_WAIT_NS <= cx.now).then_some(*chunk));
-        let due = Vec::from_iter(unseen.chain(overdue));
+        let due: Vec<_> = unseen.chain(overdue).collect();
         due.iter().for_each(|chunk| self.on_decided(*chunk));
         due
     }

@@ -408,7 +408,7 @@ pub(in crate::controller) fn elect_any(
     able: impl Fn(NodeId) -> bool,
     min_isr: u32,
 ) -> bool {
-    let able = Vec::from_iter(record.isr.iter().copied().filter(|node| able(*node)));
+    let able: Vec<_> = record.isr.iter().copied().filter(|node| able(*node)).collect();
     if !able.is_empty() {
         // Not the first, which is often the same broker for all of a leader's partitions.
         let successor =
@@ -578,11 +578,7 @@ fn choose_leader(
                 elect(
                     record,
                     |node| {
-                        if has_choice {
-                            is_reached(node)
-                        } else {
-                            is_electable(node)
-                        }
+                        if has_choice { is_reached(node) } else { is_electable(node) }
                     },
                     min_isr,
                 );

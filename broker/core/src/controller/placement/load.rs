@@ -204,7 +204,7 @@ impl Load {
         let live = || self.brokers.iter().filter(|it| is_live(it.shape.node));
         let first = live().min_by_key(|it| it.leaders.total)?;
         let alike = live().filter(|it| it.shape.shards == first.shape.shards);
-        let tallies = Vec::from_iter(alike.flat_map(|it| [&it.leaders, &it.replicas]));
+        let tallies: Vec<_> = alike.flat_map(|it| [&it.leaders, &it.replicas]).collect();
         let shards = first.leaders.by_shard.len();
         let on_all = |shard| {
             tallies

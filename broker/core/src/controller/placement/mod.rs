@@ -106,7 +106,7 @@ impl<'a> Placement<'a> {
                 self.homes(at, factor, cluster, &surplus),
             )
         };
-        let mut drafts = Vec::from_iter(late.iter().map(draft));
+        let mut drafts: Vec<_> = late.iter().map(draft).collect();
         // The leaders are settled first, because the racks of the followers depend on them.
         for length in [1, factor] {
             revision.extend(&mut drafts, |replicas, index| {
@@ -323,7 +323,7 @@ mod tests {
             shards: it.shards,
             drives: 1,
         };
-        let mut shapes = Vec::from_iter(brokers.iter().map(shape));
+        let mut shapes: Vec<_> = brokers.iter().map(shape).collect();
         shapes.sort_by_key(|it| it.node);
         Load::new(&shapes)
     }
@@ -518,7 +518,11 @@ mod tests {
                     .assign(&load, &[], &[0], 1)
                     .remove(0);
                 load.replace(PartitionId { topic, index: 0 }, &[], &place);
-                leaders.add(&Vec::from_iter(place.iter().copied().map(|it| it.0)), topic, 0);
+                leaders.add(
+                    &place.iter().copied().map(|it| it.0).collect::<Vec<_>>(),
+                    topic,
+                    0,
+                );
                 assert!(leaders.spread() <= 1, "{brokers} x {shards}: {:?}", leaders.0);
             }
         }

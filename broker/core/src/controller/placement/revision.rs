@@ -92,9 +92,10 @@ impl<'a> Replica<'a> {
     fn home_of(&self, other: &Replica<'_>, drafts: &[Draft<'a>]) -> Option<Home<'a>> {
         let draft = &drafts[self.draft];
         let home = draft.home(other.home.node)?;
-        let is_allowed = match self.draft == other.draft {
-            true => self.home.is_offline == home.is_offline,
-            false => draft.may_replace(self.home, home),
+        let is_allowed = if self.draft == other.draft {
+            self.home.is_offline == home.is_offline
+        } else {
+            draft.may_replace(self.home, home)
         };
         is_allowed.then_some(home)
     }
@@ -302,9 +303,10 @@ impl Revision {
         let broker = led.broker + handicap;
         let rest = own.drive + 2 * (led.shard + led.drive) + held.shard + held.drive;
         // The shards of added partitions may suit the same brokers in every topic.
-        match self.is_new_topic {
-            true => Price([own.broker, own.shard, broker, rest]),
-            false => Price([own.broker, 3 * own.shard + broker, own.shard, rest]),
+        if self.is_new_topic {
+            Price([own.broker, own.shard, broker, rest])
+        } else {
+            Price([own.broker, 3 * own.shard + broker, own.shard, rest])
         }
     }
 

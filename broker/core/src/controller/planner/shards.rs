@@ -65,11 +65,7 @@ impl Leaders {
 /// Half of what the sum of a broker's squared counts falls by, if it leads `new` instead of a partition on shard `from`.
 fn gain((counts, from): (&[isize], usize), new: &Planned) -> isize {
     let to = usize::from(new.partition.shard(counts.len() as u16).0);
-    if from == to {
-        0
-    } else {
-        counts[from] - counts[to] - 1
-    }
+    if from == to { 0 } else { counts[from] - counts[to] - 1 }
 }
 
 /// The replicas of two partitions after they exchange leaders: by reordering if that is possible, else with all replicas.
@@ -90,11 +86,7 @@ fn cost(a: &Planned, b: &Planned) -> usize {
         return 0;
     }
     let planned = |it: &Planned| {
-        if it.replicas == it.current {
-            0
-        } else {
-            it.copies(&it.replicas)
-        }
+        if it.replicas == it.current { 0 } else { it.copies(&it.replicas) }
     };
     (a.copies(&b.replicas) + b.copies(&a.replicas)).saturating_sub(planned(a) + planned(b))
 }

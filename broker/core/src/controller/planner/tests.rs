@@ -235,12 +235,11 @@ fn a_dead_drive_is_emptied_and_its_neighbour_keeps_its_share() {
     assert_eq!(execute(&mut cluster), 20);
     cluster.scope = Scope::Rebalance;
     execute(&mut cluster);
-    let kept = Vec::from_iter(
-        cluster
-            .partitions
-            .iter()
-            .filter(|it| it.replicas.contains(&NodeId(0))),
-    );
+    let kept: Vec<_> = cluster
+        .partitions
+        .iter()
+        .filter(|it| it.replicas.contains(&NodeId(0)))
+        .collect();
     assert!(kept.iter().all(|it| !dead.holds(it.id)));
     // It has one of five working drives.
     assert!(kept.len() <= 120 / 5, "{}", kept.len());

@@ -1,5 +1,7 @@
 //! Forgotten brokers, duplicate node ids and the replication throttle.
 
+use std::assert_matches;
+
 use ringfence_protocol::native::balance::BalanceRequest;
 use ringfence_protocol::native::{ForgetBroker, Refusal, Request, Response, ThrottleRequest};
 
@@ -71,10 +73,7 @@ fn a_broker_that_is_gone_for_good_is_forgotten_with_all_that_it_had_to_do() {
     assert_eq!(refused(&mut rig, 3), Some(WireError::NotController));
     rig.brokers.get_mut(&3).unwrap().up = false;
     rig.run(3);
-    assert!(matches!(
-        rig.responses.remove(&call),
-        Some(Response::ForgetBroker)
-    ));
+    assert_matches!(rig.responses.remove(&call), Some(Response::ForgetBroker));
     assert_eq!(rig.controller.metrics().deletions_pending, 0);
     assert!(rig.record(stays, 0).dropping.is_empty());
     let keys: Vec<String> = rig.store.snapshot().into_iter().map(|(key, _)| key).collect();
@@ -103,7 +102,7 @@ fn a_deletion_that_waits_for_others_too_waits_for_no_forgotten_broker() {
     rig.run(1);
     rig.response(delete("t"));
     rig.run(3);
-    assert!(matches!(rig.response(forget(3)), Response::ForgetBroker));
+    assert_matches!(rig.response(forget(3)), Response::ForgetBroker);
     assert_eq!(rig.controller.metrics().deletions_pending, 1);
     rig.take_over();
     rig.start(4, 4);
@@ -156,7 +155,7 @@ fn a_throttle_outlives_its_controller_until_it_is_taken_away() {
     let mut rig = Rig::new(2);
     for (bytes_per_second, records) in [(5_000, 1), (7_000, 1), (0, 0)] {
         let request = Request::Throttle(ThrottleRequest { bytes_per_second });
-        assert!(matches!(rig.response(request), Response::Throttle));
+        assert_matches!(rig.response(request), Response::Throttle);
         rig.take_over();
         rig.run(3);
         assert_eq!(rig.controller.throttle, bytes_per_second);

@@ -1,5 +1,7 @@
 //! A completed deletion leaves no state behind.
 
+use std::assert_matches;
+
 use super::*;
 use crate::NodeId;
 
@@ -18,7 +20,7 @@ fn a_deletion_that_is_over_is_forgotten() {
     let mut rig = Rig::new(3);
     for _ in 0..3 {
         rig.create("t", 130, &[]);
-        assert!(matches!(rig.response(delete("t")), Response::DeleteTopic));
+        assert_matches!(rig.response(delete("t")), Response::DeleteTopic);
     }
     rig.run(4);
     assert_eq!(left(&rig), (0, false));
@@ -38,7 +40,7 @@ fn a_broker_that_missed_a_deletion_drops_the_topic_later() {
     let id = rig.create_on("t", &[&[1, 2, 3]]);
     rig.run(2);
     rig.brokers.get_mut(&4).unwrap().up = false;
-    assert!(matches!(rig.response(delete("t")), Response::DeleteTopic));
+    assert_matches!(rig.response(delete("t")), Response::DeleteTopic);
     rig.create_on("t", &[&[1, 2, 3]]);
     rig.run(5);
     assert_eq!(left(&rig), (0, false));
@@ -48,7 +50,7 @@ fn a_broker_that_missed_a_deletion_drops_the_topic_later() {
     rig.run(2);
     rig.check_metadata_propagated();
     rig.brokers.get_mut(&4).unwrap().up = false;
-    assert!(matches!(rig.response(delete("t")), Response::DeleteTopic));
+    assert_matches!(rig.response(delete("t")), Response::DeleteTopic);
     rig.run(70);
     rig.brokers.get_mut(&4).unwrap().up = true;
     rig.run(3);
@@ -60,7 +62,7 @@ fn a_broker_that_missed_a_deletion_drops_the_topic_later() {
 fn a_tombstone_that_a_full_store_keeps_goes_when_there_is_room() {
     let mut rig = Rig::new(3);
     rig.create("t", 1, &[]);
-    assert!(matches!(rig.response(delete("t")), Response::DeleteTopic));
+    assert_matches!(rig.response(delete("t")), Response::DeleteTopic);
     rig.full = true;
     rig.run(5);
     assert_eq!(left(&rig), (1, true));
@@ -81,10 +83,7 @@ fn a_deletion_knows_of_replicas_that_were_just_added() {
     // The broker dies before it has reported anything.
     rig.brokers.get_mut(&4).unwrap().up = false;
     rig.run(3);
-    assert!(matches!(
-        rig.responses.remove(&deleted),
-        Some(Response::DeleteTopic)
-    ));
+    assert_matches!(rig.responses.remove(&deleted), Some(Response::DeleteTopic));
     for call in [moved, late] {
         let unknown = Some(WireError::UnknownTopicOrPartition);
         let response = rig.responses.remove(&call);
@@ -125,8 +124,8 @@ fn where_nothing_is_deleted_a_topic_stays() {
     let mut rig = Rig::new(1);
     rig.controller.settings.limits.deletion = false;
     let id = rig.create("t", 1, &[]);
-    assert!(matches!(rig.response(delete("t")), Response::Refused(refusal)
-        if refusal.error == Some(WireError::TopicDeletionDisabled)));
+    assert_matches!(rig.response(delete("t")), Response::Refused(refusal)
+        if refusal.error == Some(WireError::TopicDeletionDisabled));
     assert_eq!(rig.record(id, 0).leader, Some(NodeId(1)));
 }
 

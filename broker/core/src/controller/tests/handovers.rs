@@ -1,5 +1,7 @@
 //! Elections that wait for a planned handover, and moves that need no election.
 
+use std::assert_matches;
+
 use ringfence_protocol::native::{ElectRequest, ElectionKind, Move, ReassignRequest, Request, Response};
 use ringfence_protocol::topic_name::OFFSETS_TOPIC;
 
@@ -14,7 +16,7 @@ fn reassign(rig: &mut Rig, replicas: &[u32]) {
     }];
     let topic = "orders".to_owned();
     let response = rig.response(Request::Reassign(ReassignRequest { topic, moves }));
-    assert!(matches!(response, Response::Reassign), "{response:?}");
+    assert_matches!(response, Response::Reassign);
 }
 
 fn elect() -> Request<BufSlice> {
@@ -53,7 +55,7 @@ fn an_election_waits_until_the_leader_is_ready() {
     rig.run(2);
     assert_eq!(rig.record(topic, 0).leader, Some(NodeId(2)));
     assert_eq!(rig.brokers[&2].handovers[0].phase, Phase::Ready);
-    assert!(matches!(rig.await_response(call), Response::Elect(results) if results[0].error.is_none()));
+    assert_matches!(rig.await_response(call), Response::Elect(results) if results[0].error.is_none());
 }
 
 #[test]
@@ -74,7 +76,7 @@ fn a_leader_that_is_never_ready_stays_and_the_election_is_refused() {
         (rig.record(topic, 0).leader, announced(&rig)),
         (Some(NodeId(1)), [0; 4])
     );
-    assert!(matches!(rig.await_response(call), Response::Elect(results) if results[0].error.is_some()));
+    assert_matches!(rig.await_response(call), Response::Elect(results) if results[0].error.is_some());
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! What topics inherit from the brokers' defaults, while defaults, brokers and replicas change.
 
+use std::assert_matches;
+
 use ringfence_protocol::native::ForgetBroker;
 use ringfence_protocol::native::balance::BalanceRequest;
 
@@ -83,7 +85,7 @@ fn forget(rig: &mut Rig) {
     rig.kill(3);
     rig.run(3);
     let response = rig.response(Request::ForgetBroker(ForgetBroker { node: NodeId(3) }));
-    assert!(matches!(response, Response::ForgetBroker), "{response:?}");
+    assert_matches!(response, Response::ForgetBroker);
     rig.run(3);
 }
 
@@ -204,8 +206,8 @@ fn one_broker_that_forbids_the_deletion_of_topics_is_enough() {
     let mut rig = brokers("");
     rig.create_on("t", &[&[1]]);
     start(&mut rig, 3, 3, "delete.topic.enable=false");
-    assert!(matches!(rig.response(delete("t")), Response::Refused(refusal)
-        if refusal.error == Some(WireError::TopicDeletionDisabled)));
+    assert_matches!(rig.response(delete("t")), Response::Refused(refusal)
+        if refusal.error == Some(WireError::TopicDeletionDisabled));
     start(&mut rig, 3, 3, "");
     assert!(!matches!(rig.response(delete("t")), Response::Refused(_)));
 }
@@ -256,7 +258,7 @@ fn the_minimum_isr_follows_factor_and_default_until_it_is_chosen() {
     assert_eq!(shown(&rig, MIN_ISR), "2, replication factor");
     store(&mut rig, &[(None, "min.insync.replicas=1000")]);
     assert_eq!(shown(&rig, MIN_ISR), "3, replication factor");
-    assert!(matches!(rig.response(reassign(0, &[1, 2])), Response::Reassign));
+    assert_matches!(rig.response(reassign(0, &[1, 2])), Response::Reassign);
     rig.run(5);
     assert_eq!(shown(&rig, MIN_ISR), "2, replication factor");
     rig.response(moves::set_minimum(1));
@@ -268,8 +270,8 @@ fn the_minimum_isr_follows_factor_and_default_until_it_is_chosen() {
 fn one_partition_does_not_lower_the_minimum_of_the_others() {
     let mut rig = brokers("");
     rig.create("t", 2, &[]);
-    assert!(matches!(rig.response(reassign(0, &[1])), Response::Refused(_)));
-    assert!(matches!(rig.response(reassign(0, &[1, 2])), Response::Reassign));
+    assert_matches!(rig.response(reassign(0, &[1])), Response::Refused(_));
+    assert_matches!(rig.response(reassign(0, &[1, 2])), Response::Reassign);
     rig.run(5);
     assert_eq!(shown(&rig, MIN_ISR), "2, replication factor");
 }
@@ -277,7 +279,9 @@ fn one_partition_does_not_lower_the_minimum_of_the_others() {
 #[test]
 fn a_lowered_default_clears_the_eligible_replicas_of_all_topics() {
     let mut rig = brokers("");
-    let ids = Vec::from_iter((0..100).map(|number| rig.create_on(&format!("t{number}"), &[&[1, 2]])));
+    let ids: Vec<_> = (0..100)
+        .map(|number| rig.create_on(&format!("t{number}"), &[&[1, 2]]))
+        .collect();
     reload(&mut rig, 1, "min.insync.replicas=2");
     rig.kill(2);
     rig.run(5);
@@ -296,7 +300,7 @@ fn earlier_releases_read_the_minimum_and_what_they_store_stays() {
     record.as_object_mut().unwrap().remove("inherited").unwrap();
     let mut transaction = Transaction::default();
     transaction.put(topic_key("t"), record.to_string().into_bytes());
-    assert!(matches!(rig.store.commit(transaction), Ok(Commit::Applied(_))));
+    assert_matches!(rig.store.commit(transaction), Ok(Commit::Applied(_)));
     rig.take_over();
     reload(&mut rig, 3, "min.insync.replicas=3");
     assert_eq!(shown(&rig, MIN_ISR), "2, Topic");
@@ -326,11 +330,7 @@ fn kept_defaults_that_no_topic_uses_outlast_the_store() {
     for is_lost in [false, true] {
         let low = "default.replication.factor=1 offsets.topic.replication.factor=1";
         let mut rig = brokers(low);
-        let backup = if is_lost {
-            Memory::default()
-        } else {
-            rig.store.clone()
-        };
+        let backup = if is_lost { Memory::default() } else { rig.store.clone() };
         reload(&mut rig, 3, &format!("{} {STRONG}", low.replace('1', "3")));
         forget(&mut rig);
         restore(&mut rig, backup);
@@ -369,9 +369,10 @@ fn one_command_lowers_the_default_factors() {
     for is_forgotten in [false, true] {
         let mut rig = brokers(&high.replace('5', "1"));
         reload(&mut rig, 3, high);
-        match is_forgotten {
-            true => forget(&mut rig),
-            false => rig.settings.replication_factor = 5,
+        if is_forgotten {
+            forget(&mut rig);
+        } else {
+            rig.settings.replication_factor = 5;
         }
         rig.take_over();
         rig.run(80);

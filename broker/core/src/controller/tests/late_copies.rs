@@ -1,5 +1,7 @@
 //! Changes of replicas and members that are made before the newest copy of the metadata arrives.
 
+use std::assert_matches;
+
 use ringfence_protocol::native::ForgetBroker;
 use ringfence_protocol::native::balance::BalanceRequest;
 
@@ -10,7 +12,7 @@ use crate::metadata::memory::Memory;
 
 fn move_to(rig: &mut Rig, replicas: &[u32]) {
     let response = rig.response(reassign(0, replicas));
-    assert!(matches!(response, Response::Reassign), "{response:?}");
+    assert_matches!(response, Response::Reassign);
 }
 
 fn touch(rig: &mut Rig, _: TopicId) {
@@ -24,11 +26,7 @@ fn without_newest_copies(replicas: &[u32], is_lost: bool, change: fn(&mut Rig, T
     rig.run(3);
     (1..=2).for_each(|node| rig.kill(node));
     rig.run(3);
-    let backup = if is_lost {
-        Memory::default()
-    } else {
-        rig.store.clone()
-    };
+    let backup = if is_lost { Memory::default() } else { rig.store.clone() };
     change(&mut rig, id);
     rig.run(3);
     (3..=4).for_each(|node| rig.kill(node));

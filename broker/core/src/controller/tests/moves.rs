@@ -1,5 +1,7 @@
 //! Reassignments: the replication factor, and requests that a full store rejects.
 
+use std::assert_matches;
+
 use ringfence_protocol::native::{AlterTopic, Setting};
 
 use super::*;
@@ -147,8 +149,8 @@ fn a_removed_replica_is_not_elected() {
     let elected = rig.call(elect(ElectionKind::Unclean));
     let back = rig.call(reassign(0, &[]));
     rig.run(5);
-    assert!(matches!(rig.responses.remove(&back), Some(Response::Reassign)));
-    assert!(matches!(rig.responses.remove(&elected), Some(Response::Elect(_))));
+    assert_matches!(rig.responses.remove(&back), Some(Response::Reassign));
+    assert_matches!(rig.responses.remove(&elected), Some(Response::Elect(_)));
     let record = rig.record(id, 0);
     assert_eq!(
         (record.leader, &record.replicas[..]),
@@ -238,7 +240,7 @@ fn a_topic_that_the_store_refuses_leaves_no_load() {
     assert_ne!(pending, before);
     rig.controller.refresh_load();
     assert_eq!(rig.controller.load, pending);
-    assert!(matches!(rig.await_response(call), Response::Refused(_)));
+    assert_matches!(rig.await_response(call), Response::Refused(_));
     assert_eq!(rig.controller.load, before);
 }
 

@@ -1,5 +1,7 @@
 //! Settings, users, ACLs and quotas on their way through the controller to the brokers.
 
+use std::assert_matches;
+
 use ringfence_protocol::acl::ANY;
 use ringfence_protocol::kafka::security::{
     AclFilter, AlterUsersRequest, CredentialDeletion, DeleteAclsRequest,
@@ -91,7 +93,7 @@ fn a_change_costs_the_same_beside_few_entries_and_many() {
     let entries = std::env::var("REGISTRY_ENTRIES").map_or(10_000, |count| count.parse().unwrap());
     let [small, large] = [100, entries].map(|count| {
         let mut rig = cluster(1);
-        bypass(&mut rig, &Vec::from_iter((10..10 + count).map(numbered)));
+        bypass(&mut rig, &(10..10 + count).map(numbered).collect::<Vec<_>>());
         let listing = Listing::of(PREFIX, &rig.store.snapshot()).unwrap();
         rig.mirrors.get_mut(&1).unwrap().0 =
             Mirror::load(&Memory::default(), &ListenersRecord::default()).unwrap();
@@ -345,7 +347,7 @@ fn users_and_acls_that_only_a_late_copy_has_can_be_revoked() {
         if rig.resigned.is_some() {
             rig.take_over();
         }
-        assert!(matches!(present(&rig, 1), [false, _, false, true, _]));
+        assert_matches!(present(&rig, 1), [false, _, false, true, _]);
     }
     assert_eq!(
         [1, 2].map(|node| present(&rig, node)),

@@ -1,5 +1,7 @@
 //! Metadata that goes back in time, and brokers that have copies of it.
 
+use std::assert_matches;
+
 use ringfence_protocol::native::{AddPartitions, AlterTopic, DeleteTopic, Setting};
 
 use super::rig::Keeper;
@@ -45,10 +47,10 @@ pub(super) fn alter(name: &str, key: &str, value: Option<&str>) -> Request<BufSl
 }
 
 fn set_retention(rig: &mut Rig, name: &str, ms: &str) {
-    assert!(matches!(
+    assert_matches!(
         rig.response(alter(name, "retention.ms", Some(ms))),
         Response::AlterTopic
-    ));
+    );
 }
 
 /// Name, id, retention and replicas.
@@ -80,11 +82,7 @@ fn what_changed_since_the_backup_comes_back_from_the_brokers() {
         let mut rig = cluster(3);
         rig.create("grown", 100, &[("retention.ms", "5")]);
         let id = rig.create("replaced", 1, &[]);
-        let backup = if is_lost {
-            Memory::default()
-        } else {
-            rig.store.clone()
-        };
+        let backup = if is_lost { Memory::default() } else { rig.store.clone() };
         set_retention(&mut rig, "grown", "-1");
         rig.response(Request::AddPartitions(AddPartitions {
             name: "grown".into(),
@@ -260,7 +258,7 @@ fn a_deletion_waits_for_a_broker_whose_record_was_lost_with_the_store() {
         assert_eq!((left.len(), &left[0].away[..]), (1, &[NodeId(3)][..]));
         if is_forgotten {
             let forget = Request::ForgetBroker(ringfence_protocol::native::ForgetBroker { node: NodeId(3) });
-            assert!(matches!(rig.response(forget), Response::ForgetBroker));
+            assert_matches!(rig.response(forget), Response::ForgetBroker);
         } else {
             rig.start(3, 3);
         }
@@ -277,7 +275,7 @@ fn a_late_copy_yields_to_a_removed_setting_whatever_the_clock_says() {
     rig.now.wall_ms -= 3_600_000;
     rig.take_over();
     let response = rig.response(alter("topic", "retention.ms", None));
-    assert!(matches!(response, Response::AlterTopic), "{response:?}");
+    assert_matches!(response, Response::AlterTopic);
     rig.take_over();
     rig.start(3, 3);
     run_terms(&mut rig);
@@ -296,12 +294,12 @@ fn refused_changes_do_not_outrank_a_late_copy() {
             id,
         }),
     ] {
-        assert!(matches!(rig.response(request), Response::Refused(_)));
+        assert_matches!(rig.response(request), Response::Refused(_));
     }
     assert!(!rig.controller.restore.is_deleted(id));
     rig.full = false;
     let response = rig.response(alter("topic", "segment.ms", Some("900")));
-    assert!(matches!(response, Response::AlterTopic), "{response:?}");
+    assert_matches!(response, Response::AlterTopic);
     rig.start(3, 3);
     run_terms(&mut rig);
     let settings = &rig.controller.topics[&id].topic.settings;
@@ -319,10 +317,10 @@ fn no_partition_is_added_that_a_late_copy_may_have() {
             validate_only: false,
         })
     };
-    assert!(matches!(rig.response(grow()), Response::Refused(it) if it.message.contains("broker 3")));
+    assert_matches!(rig.response(grow()), Response::Refused(it) if it.message.contains("broker 3"));
     rig.start(3, 3);
     run_terms(&mut rig);
-    assert!(matches!(rig.response(grow()), Response::AddPartitions));
+    assert_matches!(rig.response(grow()), Response::AddPartitions);
 }
 
 #[test]
@@ -338,7 +336,7 @@ fn a_disputed_copy_takes_no_replica_away() {
             validate_only: false,
         });
         let response = rig.response(request);
-        assert!(matches!(response, Response::AddPartitions), "{response:?}");
+        assert_matches!(response, Response::AddPartitions);
         rig.run(3);
         rig.kill(node);
     };

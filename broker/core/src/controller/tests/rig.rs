@@ -1,5 +1,6 @@
 //! A test cluster for the controller: an in-memory store, and brokers that only send heartbeats.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use ringfence_protocol::native::{CreateTopic, DiskId, FailedReplica, PartitionsDropped, Setting};
@@ -231,7 +232,7 @@ impl Rig {
     pub(super) fn edit(&mut self, edits: Vec<Edit>) {
         let call = self.propose(None, edits);
         let response = self.await_response(call);
-        assert!(matches!(response, Response::AlterTopic), "{response:?}");
+        assert_matches!(response, Response::AlterTopic);
     }
 
     pub(super) fn await_response(&mut self, call: u64) -> Response<BufSlice> {
@@ -382,9 +383,12 @@ impl Rig {
             ready_handovers: fake
                 .handovers
                 .iter()
-                .filter(|it| match it.successor == NodeId(node) {
-                    true => it.phase == Phase::Announced && !fake.is_loading,
-                    false => it.phase == Phase::Holding && !fake.holds_handovers,
+                .filter(|it| {
+                    if it.successor == NodeId(node) {
+                        it.phase == Phase::Announced && !fake.is_loading
+                    } else {
+                        it.phase == Phase::Holding && !fake.holds_handovers
+                    }
                 })
                 .map(|it| it.id)
                 .collect(),
@@ -438,15 +442,13 @@ impl Rig {
                     // The controller has died and never sees the result.
                     if std::mem::take(&mut self.last_is_lost) {
                         let commit = self.store.commit(transaction).unwrap();
-                        assert!(matches!(commit, Commit::Applied(_)));
+                        assert_matches!(commit, Commit::Applied(_));
                     }
                     continue;
                 }
                 self.commits_left -= 1;
-                let result = match self.full {
-                    true => Err(MetadataError::Full),
-                    false => self.store.commit(transaction),
-                };
+                let result =
+                    if self.full { Err(MetadataError::Full) } else { self.store.commit(transaction) };
                 self.step(Event::Committed { write, result });
             }
         }

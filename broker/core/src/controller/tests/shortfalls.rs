@@ -1,5 +1,7 @@
 //! Topics that are created while there are too few brokers for their default factor.
 
+use std::assert_matches;
+
 use ringfence_protocol::native::CreateTopic;
 use ringfence_protocol::topic_name::OFFSETS_TOPIC as OFFSETS;
 
@@ -76,7 +78,7 @@ fn an_offsets_topic_of_an_earlier_release_grows_to_the_configured_factor() {
     record.state.goal = None;
     let mut transaction = Transaction::default();
     transaction.put(topic_key(OFFSETS), encode(record));
-    assert!(matches!(rig.store.commit(transaction), Ok(Commit::Applied(_))));
+    assert_matches!(rig.store.commit(transaction), Ok(Commit::Applied(_)));
     rig.settings.replication_factor = 4;
     rig.take_over();
     join(&mut rig, &[2, 3, 4, 5]);
@@ -97,10 +99,10 @@ fn replicas_that_an_operator_removes_do_not_return() {
             unreachable!()
         };
         let topic = topic.to_owned();
-        assert!(matches!(
+        assert_matches!(
             rig.response(Request::Reassign(ReassignRequest { topic, ..request })),
             Response::Reassign
-        ));
+        );
     }
     rig.take_over();
     join(&mut rig, &[3]);

@@ -1,5 +1,7 @@
 //! Data directories that went back in time, or exist twice.
 
+use std::assert_matches;
+
 use super::*;
 use crate::NodeId;
 
@@ -229,10 +231,7 @@ fn a_clone_does_not_displace_the_running_original() {
         clone.lives.push(crate::metadata::features::incarnation_id(99));
         rig.send_heartbeat(1);
         let response = rig.responses.pop_last();
-        assert!(
-            matches!(&response, Some((_, Response::Refused(refusal))) if refusal.error == Some(WireError::DuplicateBrokerRegistration)),
-            "{response:?}"
-        );
+        assert_matches!(&response, Some((_, Response::Refused(refusal))) if refusal.error == Some(WireError::DuplicateBrokerRegistration));
         rig.brokers.insert(1, original);
         rig.run(3);
         assert_eq!(rig.record(id, 0), before);

@@ -56,11 +56,12 @@ impl Handler<'_> {
     /// This broker's id, if a resource names it.
     fn own_node(&self, name: &str) -> Result<NodeId, Refusal> {
         let node = self.metadata.node().node;
-        match name.parse().is_ok_and(|id| self.view().is_this_node(id)) {
-            true => Ok(node),
-            false => Err(invalid(format!(
+        if name.parse().is_ok_and(|id| self.view().is_this_node(id)) {
+            Ok(node)
+        } else {
+            Err(invalid(format!(
                 "this is broker {node}; send the request to broker '{name}'"
-            ))),
+            )))
         }
     }
 
@@ -103,9 +104,10 @@ impl Handler<'_> {
     }
 
     fn initial_factor(&self, topic: &str) -> u16 {
-        match self.metadata.is_clustered() {
-            true => Factors::new(self.metadata.settings()).initial(topic, || self.cluster_size()),
-            false => 1,
+        if self.metadata.is_clustered() {
+            Factors::new(self.metadata.settings()).initial(topic, || self.cluster_size())
+        } else {
+            1
         }
     }
 

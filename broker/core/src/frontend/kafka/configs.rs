@@ -123,13 +123,15 @@ impl Handler<'_> {
                 BROKER | BROKER_LOGGER => brokers.next().is_some(),
                 _ => true,
             };
-            let described =
-                handler
-                    .authorize(right, wanted.kind, &wanted.name)
-                    .and_then(|()| match has_room {
-                        true => handler.settings(&wanted),
-                        false => Err(Refusal::because(WireError::InvalidRequest, TOO_MANY)),
-                    });
+            let described = handler
+                .authorize(right, wanted.kind, &wanted.name)
+                .and_then(|()| {
+                    if has_room {
+                        handler.settings(&wanted)
+                    } else {
+                        Err(Refusal::because(WireError::InvalidRequest, TOO_MANY))
+                    }
+                });
             let (error, message) = described.as_ref().err().map_or((0, None), code_and_message);
             let keys = wanted.keys.as_deref().unwrap_or_default();
             let settings = described
@@ -295,9 +297,10 @@ impl Handler<'_> {
         let (mut admin_items, mut resources) = (Vec::new(), Vec::new());
         for (kind, name, change) in changes {
             let resource = (kind, name);
-            let change = match twice.contains(&resource) {
-                true => Err(Refusal::because(WireError::InvalidRequest, RESOURCE_TWICE)),
-                false => self.authorize(right, kind, &resource.1).and(change),
+            let change = if twice.contains(&resource) {
+                Err(Refusal::because(WireError::InvalidRequest, RESOURCE_TWICE))
+            } else {
+                self.authorize(right, kind, &resource.1).and(change)
             };
             let before = admin_items.len();
             match change {

@@ -53,11 +53,7 @@ impl Kind {
 
 impl Handler<'_> {
     pub(super) fn find_coordinator(&self, right: AclOperation, request: FindCoordinatorRequest) -> Plan {
-        let keys = if self.version < BATCHED {
-            std::slice::from_ref(&request.key)
-        } else {
-            &request.keys
-        };
+        let keys = if self.version < BATCHED { std::slice::from_ref(&request.key) } else { &request.keys };
         if let Some(kind) = Kind::of(&request)
             && self.metadata.named(kind.topic).is_none()
             && keys
@@ -67,9 +63,10 @@ impl Handler<'_> {
             let deadline = self.now.after_ms(CREATION_TIMEOUT_MS);
             let respond: Finish = Box::new(move |handler, created| {
                 let created = outcome(created.first());
-                match created.error == WireError::TopicAlreadyExists.code() {
-                    true => handler.await_topic(kind, deadline, right, request),
-                    false => Body::Whole(Box::new(handler.coordinators(right, request, created.message))),
+                if created.error == WireError::TopicAlreadyExists.code() {
+                    handler.await_topic(kind, deadline, right, request)
+                } else {
+                    Body::Whole(Box::new(handler.coordinators(right, request, created.message)))
                 }
             });
             return Plan::Admin(
@@ -118,11 +115,7 @@ impl Handler<'_> {
         mut cause: Option<String>,
     ) -> FindCoordinatorResponse {
         let kind = Kind::of(&request);
-        let keys = if self.version < BATCHED {
-            vec![request.key]
-        } else {
-            request.keys
-        };
+        let keys = if self.version < BATCHED { vec![request.key] } else { request.keys };
         let (brokers, internal) = (
             self.view().brokers(),
             kind.and_then(|kind| self.metadata.named(kind.topic)),

@@ -61,7 +61,7 @@ mod tests {
                 let pieces = log(counts).chunks(size).map(BufSlice::copy_of).collect();
                 let kept = without_empty_batches(pieces);
                 assert_eq!(
-                    Vec::from_iter(kept.iter().flat_map(|piece| piece.to_vec())),
+                    kept.iter().flat_map(|piece| piece.to_vec()).collect::<Vec<_>>(),
                     log(expected)
                 );
             }

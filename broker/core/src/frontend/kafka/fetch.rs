@@ -112,11 +112,7 @@ impl Handler<'_> {
         }
         let fetch = Fetch {
             // Errors are reported without waiting.
-            max_wait_ms: if wanted.len() < count {
-                0
-            } else {
-                at_least_0(request.max_wait_ms)
-            },
+            max_wait_ms: if wanted.len() < count { 0 } else { at_least_0(request.max_wait_ms) },
             min_bytes: at_least_0(request.min_bytes),
             max_bytes: at_least_0(request.max_bytes),
             nearby: self.brokers_in(&request.rack),
@@ -125,9 +121,10 @@ impl Handler<'_> {
             partitions: wanted,
         };
         let committed_only = request.isolation != 0;
-        let rack_epochs = match request.rack.is_empty() {
-            true => Vec::new(),
-            false => fetch.partitions.iter().map(|it| it.epoch).collect(),
+        let rack_epochs = if request.rack.is_empty() {
+            Vec::new()
+        } else {
+            fetch.partitions.iter().map(|it| it.epoch).collect()
         };
         (
             Operation::Fetch(fetch),

@@ -9,9 +9,10 @@ use crate::settings::describe::{Described, Describer};
 
 fn check_group(group: &str) -> Result<(), Refusal> {
     let message = "groups have no default resource; name a group, or set group.consumer.* on the brokers";
-    match group.is_empty() {
-        true => Err(Refusal::because(WireError::InvalidRequest, message)),
-        false => Ok(()),
+    if group.is_empty() {
+        Err(Refusal::because(WireError::InvalidRequest, message))
+    } else {
+        Ok(())
     }
 }
 

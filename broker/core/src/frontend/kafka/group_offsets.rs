@@ -107,12 +107,12 @@ fn not_fetched(topic: TopicPartitions, error: i16) -> CommittedTopic {
 
 impl GroupHandler<'_> {
     fn topic(&self, name: &str, id: TopicId, is_by_id: bool) -> Result<&Topic, WireError> {
-        let topic = match is_by_id {
-            true => self.metadata.topic(id).ok_or(WireError::UnknownTopicId),
-            false => self
-                .metadata
+        let topic = if is_by_id {
+            self.metadata.topic(id).ok_or(WireError::UnknownTopicId)
+        } else {
+            self.metadata
                 .named(name)
-                .ok_or(WireError::UnknownTopicOrPartition),
+                .ok_or(WireError::UnknownTopicOrPartition)
         };
         let name = if is_by_id { &topic?.name } else { name };
         if self.access.topic(AclOperation::Read, name) {
@@ -250,9 +250,10 @@ impl GroupHandler<'_> {
                 )
             })
             .collect();
-        let fetch = match request.require_stable {
-            true => GroupRequest::FetchStableOffsets,
-            false => GroupRequest::FetchOffsets,
+        let fetch = if request.require_stable {
+            GroupRequest::FetchStableOffsets
+        } else {
+            GroupRequest::FetchOffsets
         };
         let calls = groups
             .into_iter()

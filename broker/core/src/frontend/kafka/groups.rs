@@ -147,11 +147,7 @@ impl<'a> GroupHandler<'a> {
     pub(super) fn operations(&self, is_wanted: bool) -> impl Fn(&str) -> i32 + use<> {
         let access = self.access.clone();
         move |group| {
-            if is_wanted {
-                access.operations(ResourceType::Group, group)
-            } else {
-                OPERATIONS_UNKNOWN
-            }
+            if is_wanted { access.operations(ResourceType::Group, group) } else { OPERATIONS_UNKNOWN }
         }
     }
 
@@ -301,16 +297,17 @@ impl<'a> GroupHandler<'a> {
                     state: if is_missing { "Dead" } else { "" }.to_owned(),
                     ..DescribedGroup::default()
                 };
-                match is_missing && !reports_missing {
-                    true => DescribedGroup {
+                if is_missing && !reports_missing {
+                    DescribedGroup {
                         operations: operations(&unknown.group),
                         ..unknown
-                    },
-                    false => DescribedGroup {
+                    }
+                } else {
+                    DescribedGroup {
                         error: code(&other),
                         message: message(&other),
                         ..unknown
-                    },
+                    }
                 }
             }
         };

@@ -33,15 +33,13 @@ impl<'a> Handler<'a> {
 
     /// Looks a topic up by its id if there is one, and otherwise by name.
     pub(super) fn resolve_topic(&self, name: &str, id: TopicId) -> Result<&Topic, WireError> {
-        let (topic, unknown) = match id == TopicId::default() {
-            true => (self.metadata.named(name), WireError::UnknownTopicOrPartition),
-            false => (self.metadata.topic(id), WireError::UnknownTopicId),
+        let (topic, unknown) = if id == TopicId::default() {
+            (self.metadata.named(name), WireError::UnknownTopicOrPartition)
+        } else {
+            (self.metadata.topic(id), WireError::UnknownTopicId)
         };
         // A broker without metadata cannot know that the topic is missing, so it redirects the client.
-        let unknown = match self.metadata.is_joining() {
-            true => WireError::NotLeaderOrFollower,
-            false => unknown,
-        };
+        let unknown = if self.metadata.is_joining() { WireError::NotLeaderOrFollower } else { unknown };
         topic.map(|topic| &**topic).ok_or(unknown)
     }
 
@@ -53,16 +51,8 @@ impl<'a> Handler<'a> {
         id: TopicId,
     ) -> Result<&Topic, WireError> {
         let topic = self.resolve_topic(name, id);
-        let name = if id == TopicId::default() {
-            name
-        } else {
-            &topic?.name
-        };
-        if self.access.topic(operation, name) {
-            topic
-        } else {
-            Err(DENIED)
-        }
+        let name = if id == TopicId::default() { name } else { &topic?.name };
+        if self.access.topic(operation, name) { topic } else { Err(DENIED) }
     }
 
     /// Passes on a topic, unless a scenario fails this partition of it.

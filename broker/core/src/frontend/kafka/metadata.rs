@@ -90,9 +90,10 @@ impl Handler<'_> {
             None => true,
             Some(topics) => topics.is_empty() && self.version == 0,
         };
-        let missing = match request.create_missing && self.metadata.node().creates_topics {
-            true => self.missing(request.topics.as_deref().unwrap_or_default()),
-            false => Vec::new(),
+        let missing = if request.create_missing && self.metadata.node().creates_topics {
+            self.missing(request.topics.as_deref().unwrap_or_default())
+        } else {
+            Vec::new()
         };
         let (mut missing, denied): (Vec<String>, Vec<String>) = missing
             .into_iter()
@@ -128,11 +129,7 @@ impl Handler<'_> {
                 });
                 (
                     name,
-                    if is_transient {
-                        WireError::LeaderNotAvailable.code()
-                    } else {
-                        error
-                    },
+                    if is_transient { WireError::LeaderNotAvailable.code() } else { error },
                 )
             });
             let mut refused: Vec<(String, i16)> = refused
@@ -349,9 +346,10 @@ impl Handler<'_> {
             cluster: self.metadata.node().cluster.to_string(),
             controller: self.view().controller(),
             brokers: brokers.collect(),
-            operations: match request.operations {
-                true => self.access.cluster_operations(),
-                false => OPERATIONS_UNKNOWN,
+            operations: if request.operations {
+                self.access.cluster_operations()
+            } else {
+                OPERATIONS_UNKNOWN
             },
             ..DescribeClusterResponse::default()
         };

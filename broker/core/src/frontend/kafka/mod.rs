@@ -296,11 +296,7 @@ impl KafkaApis {
         let plan = origin
             .handler(cx)
             .dispatch(&origin.header, body, &self.groups, &mut self.spares);
-        let response_bytes = if let Plan::Sliced(response) = &plan {
-            response.bytes()
-        } else {
-            0
-        };
+        let response_bytes = if let Plan::Sliced(response) = &plan { response.bytes() } else { 0 };
         self.run(cx, origin, plan, connection);
         Ok(items * ITEM_BYTES + response_bytes)
     }

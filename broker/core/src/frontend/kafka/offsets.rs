@@ -346,10 +346,7 @@ impl Handler<'_> {
                     ..InitProducerIdResponse::default()
                 },
                 Err(error) => InitProducerIdResponse {
-                    error: match error.retriable() {
-                        true => COORDINATOR_LOAD_IN_PROGRESS,
-                        false => code(Some(error)),
-                    },
+                    error: if error.retriable() { COORDINATOR_LOAD_IN_PROGRESS } else { code(Some(error)) },
                     ..InitProducerIdResponse::default()
                 },
             }) as _

@@ -70,9 +70,10 @@ fn refuse_all(request: ProduceRequest, error: GroupError) -> ProduceResponse {
 /// rest.
 #[inline]
 fn check_framing(records: &[u8], knows_zstd: bool) -> Result<(), WireError> {
-    match is_one_batch(records) && (knows_zstd || attributes(records) & attribute::CODEC != ZSTD) {
-        true => Ok(()),
-        false => check_header(records, knows_zstd),
+    if is_one_batch(records) && (knows_zstd || attributes(records) & attribute::CODEC != ZSTD) {
+        Ok(())
+    } else {
+        check_header(records, knows_zstd)
     }
 }
 
@@ -194,11 +195,7 @@ impl Handler<'_> {
         let produce = Produce {
             writer,
             acks: acks.unwrap_or(Acks::All),
-            timeout_ms: if is_timed {
-                at_least_0(request.timeout_ms)
-            } else {
-                u32::MAX
-            },
+            timeout_ms: if is_timed { at_least_0(request.timeout_ms) } else { u32::MAX },
             batches: admitted.batches,
         };
         if acks != Some(Acks::None) {
@@ -301,10 +298,8 @@ fn report_error(
         *listed += details.invalid_records.len();
         part.record_errors = details.invalid_records.into_iter().map(record_error).collect();
     }
-    part.message = Some(match details.message.is_empty() {
-        true => error.message().to_owned(),
-        false => details.message,
-    });
+    part.message =
+        Some(if details.message.is_empty() { error.message().to_owned() } else { details.message });
 }
 
 #[cfg(test)]

@@ -48,10 +48,13 @@ mod tests {
         marker.producer_id = 7;
         for (second, expected) in [(marker.encode(0), 5), (data(-1), 3)] {
             let log = [data(7), second, data(8), data(7), data(8)];
-            let mut pieces = Vec::from_iter((0u64..).zip(log).map(|(offset, mut batch)| {
-                batch[..8].copy_from_slice(&offset.to_be_bytes());
-                BufSlice::copy_of(&batch)
-            }));
+            let mut pieces: Vec<_> = (0u64..)
+                .zip(log)
+                .map(|(offset, mut batch)| {
+                    batch[..8].copy_from_slice(&offset.to_be_bytes());
+                    BufSlice::copy_of(&batch)
+                })
+                .collect();
             end_before_hidden(&mut pieces, [(7, Offset(1)), (8, Offset(9))].into_iter());
             assert_eq!(headers(&pieces).count(), expected, "batches in the response");
         }

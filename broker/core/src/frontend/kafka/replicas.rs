@@ -421,10 +421,7 @@ fn needs_election(record: &PartitionRecord, kind: ElectionKind) -> Result<(), Re
         }
         ElectionKind::Unclean => record.leader.is_some(),
     };
-    match settled {
-        true => Err(Refusal::of(WireError::ElectionNotNeeded)),
-        false => Ok(()),
-    }
+    if settled { Err(Refusal::of(WireError::ElectionNotNeeded)) } else { Ok(()) }
 }
 
 /// The election errors by partition, or why the whole request failed.

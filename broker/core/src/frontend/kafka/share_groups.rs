@@ -143,12 +143,11 @@ impl GroupHandler<'_> {
 
     pub(super) fn describe_share_offsets(&self, mut request: DescribeShareOffsetsRequest) -> Plan {
         dedup_by_name(&mut request.groups, |it| it.group.clone());
-        let asked = Vec::from_iter(
-            request
-                .groups
-                .iter()
-                .map(|it| (it.group.clone(), it.topics.is_some())),
-        );
+        let asked: Vec<_> = request
+            .groups
+            .iter()
+            .map(|it| (it.group.clone(), it.topics.is_some()))
+            .collect();
         let calls = request.groups.into_iter().map(|mut query| {
             let named = query
                 .topics
@@ -189,28 +188,32 @@ impl GroupHandler<'_> {
 
     pub(super) fn alter_share_offsets(&self, request: AlterShareOffsetsRequest) -> Plan {
         let mut starts = std::collections::BTreeMap::new();
-        let topics = Vec::from_iter(request.topics.into_iter().map(|named| {
-            let topic = self.readable_topic(&named.name);
-            let partitions = named.partitions.iter().map(|part| {
-                let at = topic.and_then(|topic| Ok(partition(topic, part.index)?));
-                starts.extend(at.map(|at| (at, part.start)));
-                AlteredSharePartition {
-                    index: part.index,
-                    error: at.err().map_or(0, |it| it.code),
-                    message: None,
+        let topics: Vec<_> = request
+            .topics
+            .into_iter()
+            .map(|named| {
+                let topic = self.readable_topic(&named.name);
+                let partitions = named.partitions.iter().map(|part| {
+                    let at = topic.and_then(|topic| Ok(partition(topic, part.index)?));
+                    starts.extend(at.map(|at| (at, part.start)));
+                    AlteredSharePartition {
+                        index: part.index,
+                        error: at.err().map_or(0, |it| it.code),
+                        message: None,
+                    }
+                });
+                AlteredShareTopic {
+                    partitions: partitions.collect(),
+                    id: self
+                        .metadata
+                        .named(&named.name)
+                        .filter(|it| self.access.sees(&it.name))
+                        .map(|it| it.id)
+                        .unwrap_or_default(),
+                    name: named.name,
                 }
-            });
-            AlteredShareTopic {
-                partitions: partitions.collect(),
-                id: self
-                    .metadata
-                    .named(&named.name)
-                    .filter(|it| self.access.sees(&it.name))
-                    .map(|it| it.id)
-                    .unwrap_or_default(),
-                name: named.name,
-            }
-        }));
+            })
+            .collect();
         let call = self.call_share(
             request.group,
             ShareGroupRequest::AlterOffsets(Vec::from_iter(starts)),
@@ -228,12 +231,11 @@ impl GroupHandler<'_> {
 
     pub(super) fn delete_share_offsets(&self, mut request: DeleteShareOffsetsRequest) -> Plan {
         dedup_by_name(&mut request.topics, |it| it.name.clone());
-        let ids = Vec::from_iter(
-            request
-                .topics
-                .iter()
-                .map(|it| Ok(self.readable_topic(&it.name)?.id)),
-        );
+        let ids: Vec<_> = request
+            .topics
+            .iter()
+            .map(|it| Ok(self.readable_topic(&it.name)?.id))
+            .collect();
         let known = ids.iter().flatten().copied().collect();
         call_one(
             self.call_share(request.group, ShareGroupRequest::DeleteOffsets(known)),

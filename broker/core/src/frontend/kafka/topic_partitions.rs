@@ -75,11 +75,7 @@ impl Handler<'_> {
                 continue;
             };
             let count = topic.partitions.len() as i32;
-            let first = if name == cursor.topic {
-                cursor.partition.min(count)
-            } else {
-                0
-            };
+            let first = if name == cursor.topic { cursor.partition.min(count) } else { 0 };
             let end = count.min(first + room);
             room -= end - first;
             response

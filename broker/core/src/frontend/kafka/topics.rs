@@ -202,9 +202,10 @@ impl Handler<'_> {
             let topics = topics.map(|((name, id), Outcome { error, message, .. })| TopicDeleted {
                 name,
                 id,
-                error: match error == WireError::TopicDeletionDisabled.code() && version < KNOWS_DISABLED {
-                    true => WireError::InvalidRequest.code(),
-                    false => error,
+                error: if error == WireError::TopicDeletionDisabled.code() && version < KNOWS_DISABLED {
+                    WireError::InvalidRequest.code()
+                } else {
+                    error
                 },
                 message,
             });
@@ -241,13 +242,13 @@ impl Handler<'_> {
         let timeout_ms = request.timeout_ms;
         let twice = dedup_by_name(&mut request.topics, |topic| topic.name.clone());
         let validate_only = request.validate_only;
-        let admin_items = request
-            .topics
-            .iter()
-            .map(|topic| match twice.contains(&topic.name) {
-                true => Err(Refusal::because(WireError::InvalidRequest, TWICE)),
-                false => self.add_partitions_request(right, topic, validate_only),
-            });
+        let admin_items = request.topics.iter().map(|topic| {
+            if twice.contains(&topic.name) {
+                Err(Refusal::because(WireError::InvalidRequest, TWICE))
+            } else {
+                self.add_partitions_request(right, topic, validate_only)
+            }
+        });
         let admin_items = admin_items.collect();
         let names: Vec<String> = request.topics.into_iter().map(|topic| topic.name).collect();
         let respond = move |_: &Handler<'_>, outcomes: Vec<_>| {

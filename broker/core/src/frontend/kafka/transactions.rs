@@ -178,9 +178,10 @@ impl Handler<'_> {
         let is_denied = coordinator == Err(GroupError::TRANSACTIONAL_ID_DENIED);
         let (mut errors, mut partitions) = (Vec::new(), BTreeSet::new());
         for topic in &topics {
-            let known = match is_internal_topic(&topic.name) {
-                true => Err(WireError::TopicAuthorizationFailed),
-                false => self.authorized_topic(right, &topic.name, TopicId::default()),
+            let known = if is_internal_topic(&topic.name) {
+                Err(WireError::TopicAuthorizationFailed)
+            } else {
+                self.authorized_topic(right, &topic.name, TopicId::default())
             };
             // A marker would take an offset of the source.
             let known = known.and_then(|it| {

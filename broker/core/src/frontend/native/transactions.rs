@@ -18,7 +18,12 @@ pub(super) fn hide(mut result: FetchResult) -> FetchedPartition<BufSlice> {
     if extra.is_for_repair || !headers(&native.records).any(|header| is_hidden(&header)) {
         return native;
     }
-    let stored = Vec::from_iter(native.records.iter().map(|piece| &piece[..])).concat();
+    let stored = native
+        .records
+        .iter()
+        .map(|piece| &piece[..])
+        .collect::<Vec<_>>()
+        .concat();
     let mut shown = Vec::with_capacity(stored.len());
     for (header, bytes) in batch::batches(&stored).map_while(Result::ok) {
         let emptied = BatchHeader {
@@ -26,10 +31,10 @@ pub(super) fn hide(mut result: FetchResult) -> FetchedPartition<BufSlice> {
             max_timestamp: 0,
             ..header
         };
-        match is_hidden(&header) {
-            true => shown
-                .extend(batch::clip(&emptied, header.base_offset, header.next_offset()).unwrap_or_default()),
-            false => shown.extend_from_slice(bytes),
+        if is_hidden(&header) {
+            shown.extend(batch::clip(&emptied, header.base_offset, header.next_offset()).unwrap_or_default());
+        } else {
+            shown.extend_from_slice(bytes);
         }
     }
     native.records = vec![BufSlice::copy_of(&shown)];

@@ -104,9 +104,5 @@ impl Account {
 }
 
 fn capped(resource: Resource, wait: u64) -> u64 {
-    if resource == Resource::RequestTime {
-        wait.min(MAX_REQUEST_WAIT_NS)
-    } else {
-        wait
-    }
+    if resource == Resource::RequestTime { wait.min(MAX_REQUEST_WAIT_NS) } else { wait }
 }

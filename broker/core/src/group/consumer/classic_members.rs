@@ -78,9 +78,10 @@ impl Member {
         protocols: Vec<JoinProtocol>,
         epoch: i32,
     ) -> Result<Member, GroupError> {
-        let assignment = match value.assignment.0.is_empty() {
-            true => MemberAssignment::default(),
-            false => value.assignment.decode_versioned().map_err(|_| NOT_CONSUMERS)?,
+        let assignment = if value.assignment.0.is_empty() {
+            MemberAssignment::default()
+        } else {
+            value.assignment.decode_versioned().map_err(|_| NOT_CONSUMERS)?
         };
         CUSTOM_ASSIGNOR.unless(assignment.user_data.0.is_empty())?;
         let subscription = subscription_of(&protocols).ok_or(NOT_CONSUMERS)?;
@@ -213,9 +214,10 @@ impl ConsumerGroup {
             .filter(|_| request.protocol_type == PROTOCOL_TYPE && self.classic.admits(&request.protocols))
             .ok_or(GroupError::INCONSISTENT_PROTOCOL)?;
         let known_as = self.admit_classic(cx.env, &request)?;
-        let id = match request.member.is_empty() {
-            true => cx.new_member_id(request.instance.as_ref().unwrap_or(&client.id)),
-            false => request.member.clone(),
+        let id = if request.member.is_empty() {
+            cx.new_member_id(request.instance.as_ref().unwrap_or(&client.id))
+        } else {
+            request.member.clone()
         };
         let mut response = JoinGroupResponse {
             member: id.clone(),

@@ -92,9 +92,10 @@ impl<'a> Translator<'a> {
     }
 
     fn literal(&mut self, letter: char) {
-        match letter.is_ascii_alphanumeric() {
-            true => self.out.push(letter),
-            false => self.out.push_str(&format!("\\x{{{:x}}}", u32::from(letter))),
+        if letter.is_ascii_alphanumeric() {
+            self.out.push(letter);
+        } else {
+            self.out.push_str(&format!("\\x{{{:x}}}", u32::from(letter)));
         }
     }
 
@@ -103,9 +104,10 @@ impl<'a> Translator<'a> {
         let counts = self
             .rest
             .trim_start_matches(|letter: char| letter.is_ascii_digit() || letter == ',');
-        match self.rest.starts_with(|letter: char| letter.is_ascii_digit()) && counts.starts_with('}') {
-            true => self.out.push('{'),
-            false => self.literal('{'),
+        if self.rest.starts_with(|letter: char| letter.is_ascii_digit()) && counts.starts_with('}') {
+            self.out.push('{');
+        } else {
+            self.literal('{');
         }
     }
 
@@ -185,10 +187,7 @@ impl<'a> Translator<'a> {
     }
 
     fn unicode_class(&mut self, is_negated: bool, is_nested: bool) -> Option<()> {
-        let name = match self.skip("{") {
-            true => self.until("}")?.to_owned(),
-            false => self.next()?.to_string(),
-        };
+        let name = if self.skip("{") { self.until("}")?.to_owned() } else { self.next()?.to_string() };
         let (name, is_negated) = name
             .strip_prefix('^')
             .map_or((&*name, is_negated), |name| (name, !is_negated));

@@ -1,5 +1,7 @@
 //! `group.memory.bytes`, held against the allocator's count.
 
+use std::assert_matches;
+
 use super::*;
 use crate::group::account::{NO_ROOM_FOR_MEMBER, NO_ROOM_FOR_OFFSETS};
 
@@ -102,10 +104,7 @@ fn fill(rig: &mut Rig, flood: Flood) -> usize {
         let call = rig.send(&group, 9, request);
         rig.run(0);
         let error = rig.responses.remove(&call).and_then(Result::err);
-        assert!(
-            matches!(error, None | Some(NO_ROOM_FOR_MEMBER | NO_ROOM_FOR_OFFSETS)),
-            "{error:?}"
-        );
+        assert_matches!(error, None | Some(NO_ROOM_FOR_MEMBER | NO_ROOM_FOR_OFFSETS));
         error.is_some()
     };
     (0..10_000).find(is_refused).expect("a refusal")

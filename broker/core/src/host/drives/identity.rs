@@ -238,12 +238,13 @@ impl DriveSet {
     /// Notes that the label of `dir` is durable. Until then, a drive that it replaces is still accepted.
     pub fn confirm(&mut self, dir: &Directory, label: Label) {
         let member = &mut self.drives[usize::from(label.drive)];
-        let replaced = match member.is_new || member.id == label.id {
-            true => member.replaced.take(),
-            false => Some(Replaced {
+        let replaced = if member.is_new || member.id == label.id {
+            member.replaced.take()
+        } else {
+            Some(Replaced {
                 id: member.id,
                 tokens: std::mem::take(&mut member.tokens),
-            }),
+            })
         };
         *member = Member {
             replaced,
@@ -269,7 +270,9 @@ impl DriveSet {
     /// The position of each drive among `dirs`: by its label, else by its last path, else any that is left.
     fn locate(&self, dirs: &[Directory]) -> Result<Vec<usize>, Mismatch> {
         let mut positions = self.locate_labelled(dirs)?;
-        let mut left = Vec::from_iter((0..dirs.len()).filter(|at| !positions.contains(&Some(*at))));
+        let mut left: Vec<_> = (0..dirs.len())
+            .filter(|at| !positions.contains(&Some(*at)))
+            .collect();
         for (position, member) in positions.iter_mut().zip(&self.drives).filter(|it| it.0.is_none()) {
             *position = left
                 .iter()

@@ -1,5 +1,7 @@
 //! Which directories count as which drives.
 
+use std::assert_matches;
+
 use ringfence_protocol::drives::Drives;
 
 use super::identity::{Assignment, Content, Directory, DriveSet, Mismatch, Outage};
@@ -116,35 +118,29 @@ fn wrong_directories_refuse_the_start() {
         assert_eq!(host.set, before);
         error
     };
-    assert!(matches!(
-        refusal(&|dirs| dirs.truncate(2)),
-        Mismatch::Count { .. }
-    ));
-    assert!(matches!(
-        refusal(&|dirs| dirs[1] = dirs[0].clone()),
-        Mismatch::Repeated(..)
-    ));
-    assert!(matches!(
+    assert_matches!(refusal(&|dirs| dirs.truncate(2)), Mismatch::Count { .. });
+    assert_matches!(refusal(&|dirs| dirs[1] = dirs[0].clone()), Mismatch::Repeated(..));
+    assert_matches!(
         refusal(&|dirs| dirs[1].content = Content::Whole),
         Mismatch::Whole(_)
-    ));
-    assert!(matches!(
+    );
+    assert_matches!(
         refusal(&|dirs| dirs[1] = Host::new(2).dirs.remove(1)),
         Mismatch::Foreign { .. }
-    ));
+    );
     let elsewhere = Directory {
         path: "x".into(),
         content: Content::Empty,
         replaces: true,
     };
-    assert!(matches!(
+    assert_matches!(
         refusal(&|dirs| dirs[1..].fill(elsewhere.clone())),
         Mismatch::Ambiguous(_)
-    ));
-    assert!(matches!(
+    );
+    assert_matches!(
         DriveSet::new(NodeId(1), &Host::new(1).dirs, 3),
         Err(Mismatch::NoRecord(_))
-    ));
+    );
 }
 
 #[test]

@@ -38,11 +38,7 @@ impl Resource {
     }
 
     fn per_second(self, limit: f64) -> f64 {
-        if self == Resource::RequestTime {
-            limit * 1e7
-        } else {
-            limit
-        }
+        if self == Resource::RequestTime { limit * 1e7 } else { limit }
     }
 }
 
@@ -61,11 +57,7 @@ pub enum Name {
 impl Name {
     /// Who shares a quota with `actual`.
     fn shared_by(&self, actual: &str) -> Name {
-        if *self == Name::Absent {
-            Name::Absent
-        } else {
-            Name::Exact(actual.to_owned())
-        }
+        if *self == Name::Absent { Name::Absent } else { Name::Exact(actual.to_owned()) }
     }
 }
 

@@ -57,7 +57,7 @@ impl Crowd {
     fn send(&mut self, slot: usize, bytes: usize) {
         let unsent = &mut self.unsent[slot];
         if !self.is_paused[slot] {
-            let data = Vec::from_iter(unsent.drain(..bytes.min(unsent.len())));
+            let data: Vec<_> = unsent.drain(..bytes.min(unsent.len())).collect();
             self.bench.receive(conn(slot), &data);
             self.settle();
         }
@@ -187,10 +187,14 @@ fn a_paused_connection_ends_with_its_peer_unless_a_whole_request_has_arrived() {
 #[test]
 fn clients_are_rationed_only_while_the_backlogs_are_large() {
     let rations = |bench: &mut Bench| {
-        Vec::from_iter(bench.net.drain(..).filter_map(|op| match op {
-            NetOp::Ration { conn, bytes } => Some((conn.slot, bytes.is_some())),
-            _ => None,
-        }))
+        bench
+            .net
+            .drain(..)
+            .filter_map(|op| match op {
+                NetOp::Ration { conn, bytes } => Some((conn.slot, bytes.is_some())),
+                _ => None,
+            })
+            .collect::<Vec<_>>()
     };
     let mut bench = behind(Api::Produce, 10_000);
     assert_eq!(rations(&mut bench), []);

@@ -173,7 +173,13 @@ mod tests {
             &Alteration::of([("retention.ms", "9"), ("segment.ms", "9")], &[]),
         );
         assert_eq!(
-            Vec::from_iter(held.state.held.as_ref().unwrap().settings.keys()),
+            held.state
+                .held
+                .as_ref()
+                .unwrap()
+                .settings
+                .keys()
+                .collect::<Vec<_>>(),
             ["retention.bytes"]
         );
         held = altered(&held, &Alteration::of([], &["retention.bytes"]));

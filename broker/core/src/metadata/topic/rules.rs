@@ -126,7 +126,7 @@ impl TopicRules<'_> {
             }
             Alteration::Settings(edit) => topic.edit(edit)?,
             Alteration::ReportTier(id, state) => {
-                report = Some(*state).filter(|_| *id == topic.id);
+                report = (*id == topic.id).then_some(*state);
                 vec![Aspect::Tier]
             }
             Alteration::EnableShareGroups => {

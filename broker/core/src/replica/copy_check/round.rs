@@ -226,9 +226,10 @@ impl Round {
         let is_ignored = matches!(kept, Some(Kept::Partial { .. })) && Canary::GivesUpPartialCopy.is_on();
         position.kept = position.kept.max(kept.filter(|_| !is_ignored));
         position.responses += 1;
-        self.position = match position.responses < self.findings.followers.len() {
-            true => Some(position),
-            false => self.advance(&position),
+        self.position = if position.responses < self.findings.followers.len() {
+            Some(position)
+        } else {
+            self.advance(&position)
         };
         self.findings.awaited = self.probe().map(|probe| probe.node);
     }

@@ -73,10 +73,7 @@ impl Leader {
     /// The end of the records that followers may fetch.
     #[inline]
     pub(crate) fn replicated_end(&self) -> Offset {
-        match self.withholds_tail() {
-            true => self.high_watermark,
-            false => self.accepted_end,
-        }
+        if self.withholds_tail() { self.high_watermark } else { self.accepted_end }
     }
 
     /// Ends the wait when each missing candidate has used up its `patience`, in nanoseconds. One that has stopped has told the

@@ -102,10 +102,8 @@ impl Leader {
     /// Like [`Leader::propose_isr`], with the lagging followers given in `late`.
     pub fn propose_isr_without(&mut self, now: MonoTime, late: &[NodeId]) -> Option<Vec<NodeId>> {
         for (node, progress) in &mut self.followers {
-            progress.within_lag_since = match late.contains(node) {
-                true => None,
-                false => progress.within_lag_since.or(Some(now)),
-            };
+            progress.within_lag_since =
+                if late.contains(node) { None } else { progress.within_lag_since.or(Some(now)) };
         }
         let new_isr: Vec<NodeId> = self
             .replicas
@@ -113,10 +111,7 @@ impl Leader {
             .copied()
             .filter(|node| {
                 *node == self.me
-                    || match self.isr.contains(node) {
-                        true => !late.contains(node),
-                        false => self.may_join(now, *node),
-                    }
+                    || if self.isr.contains(node) { !late.contains(node) } else { self.may_join(now, *node) }
             })
             .collect();
         let mut current_isr = self.isr.clone();
@@ -149,9 +144,10 @@ impl Leader {
     /// Whether a follower may join the ISR. It must have reached the high watermark, the epoch start and the log start,
     /// and be past any backoff.
     fn may_join(&self, now: MonoTime, node: NodeId) -> bool {
-        let min_end = match Canary::JoinsBelowEpochStart.is_on() {
-            true => self.high_watermark,
-            false => self.high_watermark.max(self.epoch_start),
+        let min_end = if Canary::JoinsBelowEpochStart.is_on() {
+            self.high_watermark
+        } else {
+            self.high_watermark.max(self.epoch_start)
         };
         self.may_join_at(now, node, min_end)
     }

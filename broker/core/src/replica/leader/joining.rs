@@ -44,11 +44,7 @@ impl Leader {
         let joiner = joiner.or_else(|| self.replicas.iter().copied().find(|it| keeps_up(*it)).map(new));
         let was_awaited = self.awaited_joiner().is_some();
         self.joiner = joiner.map(|it| {
-            let backlog_at = if self.has_unsent_backlog(it.node) {
-                now
-            } else {
-                it.backlog_at
-            };
+            let backlog_at = if self.has_unsent_backlog(it.node) { now } else { it.backlog_at };
             let due_at = (backlog_at + PATIENCE_NS).min(it.since + BACKLOG_PATIENCE_NS);
             Joiner {
                 backlog_at,

@@ -53,10 +53,7 @@ impl Progress {
 
     pub(super) fn counted(&self, durability: Durability) -> Offset {
         let own = self.reported_end(durability);
-        match Canary::UnmatchedAck.is_on() {
-            true => own,
-            false => own.min(self.matched),
-        }
+        if Canary::UnmatchedAck.is_on() { own } else { own.min(self.matched) }
     }
 
     /// Returns the last activity of the follower's session if the session is open and the follower has reached `end`,
@@ -67,19 +64,17 @@ impl Progress {
         durability: Durability,
         heard_at: impl Fn(FollowerIdentity) -> Option<MonoTime>,
     ) -> MonoTime {
-        match self.counted(durability) >= end {
-            true => heard_at(self.follower_id).unwrap_or(MonoTime::ZERO),
-            false => MonoTime::ZERO,
+        if self.counted(durability) >= end {
+            heard_at(self.follower_id).unwrap_or(MonoTime::ZERO)
+        } else {
+            MonoTime::ZERO
         }
     }
 
     /// Returns when the follower was last caught up. If it has reached the log end `end`, that is when it was last
     /// heard from.
     pub(super) fn last_caught_up_at(&self, end: Offset, durability: Durability) -> MonoTime {
-        match self.counted(durability) >= end {
-            true => self.seen_at,
-            false => self.caught_up_at,
-        }
+        if self.counted(durability) >= end { self.seen_at } else { self.caught_up_at }
     }
 }
 

@@ -39,7 +39,12 @@ impl QuorumState {
             None => self.next_request_at,
         };
         (self.mode, self.is_moving) = (record.quorum, record.is_moving());
-        self.absent = Vec::from_iter(record.eligible.iter().copied().filter(|_| record.has_voters()));
+        self.absent = record
+            .eligible
+            .iter()
+            .copied()
+            .filter(|_| record.has_voters())
+            .collect::<Vec<_>>();
     }
 
     #[inline]
@@ -111,9 +116,10 @@ impl Leader {
         let Some(progress) = self.followers.get(&node) else {
             return node == self.me;
         };
-        let has_records = match Canary::QuorumEndsBelowEpochStart.is_on() {
-            true => progress.counted(self.durability) >= self.high_watermark,
-            false => self.has_synced(node, self.high_watermark.max(self.epoch_start)),
+        let has_records = if Canary::QuorumEndsBelowEpochStart.is_on() {
+            progress.counted(self.durability) >= self.high_watermark
+        } else {
+            self.has_synced(node, self.high_watermark.max(self.epoch_start))
         };
         has_records && self.log_starts.may_join(node)
     }
@@ -130,9 +136,10 @@ impl Leader {
     }
 
     fn may_skip(&self, node: NodeId) -> bool {
-        let is_steady = match Canary::QuorumSkipsWhileEnding.is_on() {
-            true => true,
-            false => self.should_have_quorum() && self.quorum.requested.is_none(),
+        let is_steady = if Canary::QuorumSkipsWhileEnding.is_on() {
+            true
+        } else {
+            self.should_have_quorum() && self.quorum.requested.is_none()
         };
         self.has_confirmed(node) && is_steady
     }

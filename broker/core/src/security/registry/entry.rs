@@ -200,11 +200,12 @@ impl Entry {
             }
         }
         if fields != own {
-            merged.value = match fields == others {
-                true => other.value.clone(),
-                false => parse(self)
+            merged.value = if fields == others {
+                other.value.clone()
+            } else {
+                parse(self)
                     .or_else(|| parse(other))
-                    .and_then(|record| shape.assemble(record, fields)),
+                    .and_then(|record| shape.assemble(record, fields))
             };
         }
         merged

@@ -237,9 +237,10 @@ impl Mirror {
                 false => entry.merged(head.baseline, &key, (own, self.own.head.baseline)),
             };
             let merged = revocations.revoke(&key, &merged).unwrap_or(merged);
-            match merged == entry {
-                true => self.outdated.remove(&key),
-                false => self.outdated.insert(key.clone(), entry),
+            if merged == entry {
+                self.outdated.remove(&key)
+            } else {
+                self.outdated.insert(key.clone(), entry)
             };
             if merged != *own {
                 changes.put(key, merged);

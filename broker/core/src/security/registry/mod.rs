@@ -296,9 +296,10 @@ impl Registry {
         let mut batch = self.batch();
         for edit in edits {
             let old = self.get(&edit.key);
-            let serial = match edit.is_provisional {
-                true => old.latest().max(self.head.baseline).next(),
-                false => self.head.serial.next().max(now),
+            let serial = if edit.is_provisional {
+                old.latest().max(self.head.baseline).next()
+            } else {
+                self.head.serial.next().max(now)
             };
             batch.put(edit.key.clone(), old.edited(edit, serial));
         }
@@ -326,9 +327,10 @@ impl Registry {
         }
         for (key, offered) in offer.entries {
             let own = self.get(&key);
-            let merged = match key.starts_with(LISTENERS) {
-                true => offered,
-                false => own.merged(self.head.baseline, &key, (&offered, Serial(0))),
+            let merged = if key.starts_with(LISTENERS) {
+                offered
+            } else {
+                own.merged(self.head.baseline, &key, (&offered, Serial(0)))
             };
             if merged != *own && check(&key, merged.value()).is_ok() {
                 batch.put(key, merged);

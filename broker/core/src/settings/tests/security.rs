@@ -1,5 +1,6 @@
 //! A security setting takes effect or is refused, whichever source it comes from.
 
+use std::assert_matches;
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStringExt;
 
@@ -221,15 +222,14 @@ fn a_certificate_that_only_some_listeners_require_is_warned_of() {
     let found = |more: &str| {
         let file =
             format!("{TLS}{MAP}=KAFKA:SASL_SSL,NATIVE:SSL,ADMIN:SSL\nssl.client.auth=required\n{more}");
-        Vec::from_iter(
-            build(&file, "", "")
-                .unwrap()
-                .exposures()
-                .into_iter()
-                .map(|it| it.found),
-        )
+        build(&file, "", "")
+            .unwrap()
+            .exposures()
+            .into_iter()
+            .map(|it| it.found)
+            .collect::<Vec<_>>()
     };
-    assert!(matches!(&found("")[..], [only] if only.contains("SASL listeners KAFKA")));
+    assert_matches!(&found("")[..], [only] if only.contains("SASL listeners KAFKA"));
     assert!(found("listener.name.kafka.ssl.client.auth=required").is_empty());
 }
 

@@ -231,6 +231,8 @@ fn find(key: &str) -> Result<&'static TopicKey, TopicConfigError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -354,8 +356,9 @@ mod tests {
             ("local.retention.ms", "-3"),
             ("unclean.leader.election.enable", "perhaps"),
         ] {
-            assert!(
-                matches!(config.set(key, value), Err(TopicConfigError::BadValue { .. })),
+            assert_matches!(
+                config.set(key, value),
+                Err(TopicConfigError::BadValue { .. }),
                 "{key}={value}"
             );
         }
@@ -371,9 +374,9 @@ mod tests {
             Err(TopicConfigError::UnknownKey("nope".into()))
         );
         assert_eq!(config, TopicConfig::default());
-        assert!(matches!(
+        assert_matches!(
             TopicConfig::new([("segment.ms", "1"), ("segment.ms", "2")]),
             Err(TopicConfigError::Twice(_))
-        ));
+        );
     }
 }

@@ -98,13 +98,14 @@ impl FetchPart {
         {
             return 0;
         }
-        match used < MAX_PRODUCER_BYTES {
-            true => self.records.extend(
+        if used < MAX_PRODUCER_BYTES {
+            self.records.extend(
                 store
                     .producers_below_start(self.partition)
                     .map(|it| BufSlice::copy_of(&it)),
-            ),
-            false => self.error = Some(WireError::OffsetNotAvailable),
+            );
+        } else {
+            self.error = Some(WireError::OffsetNotAvailable);
         }
         length(&self.records)
     }
@@ -143,9 +144,10 @@ impl FetchPart {
     #[inline]
     pub(super) fn extend(&mut self, read: ReadBytes) {
         let batches = self.continued_by(read.batches);
-        match self.records.is_empty() {
-            true => self.records = batches,
-            false => self.records.extend(batches),
+        if self.records.is_empty() {
+            self.records = batches;
+        } else {
+            self.records.extend(batches);
         }
         self.next = read.next;
     }

@@ -288,10 +288,7 @@ impl Fetcher {
         let goes_deeper = is_unreadable && may_go_deeper;
         cx.out.messages.extend(withdrawal.filter(|_| is_unreadable));
         let bytes = cx.store.bytes_between(id, offset, view.log_end);
-        let cause = match offset < view.log_end {
-            true => TruncationKind::Diverged,
-            false => TruncationKind::EmptyEpoch,
-        };
+        let cause = if offset < view.log_end { TruncationKind::Diverged } else { TruncationKind::EmptyEpoch };
         tracing::info!(
             partition = %id, from = view.log_end.0, to = offset.0, bytes, own_epoch = view.epoch.0, common_epoch = common,
             epoch, leader = from.0, cause = cause.name(), "log diverges from the leader; truncating"
@@ -406,10 +403,11 @@ impl Fetcher {
             let mut at = 0;
             for (header, bytes) in batch::batches(piece).map_while(Result::ok) {
                 let end = at + bytes.len();
-                let batch = next.and_then(|next| match header.base_offset >= next {
-                    true => Some(piece.slice(at..end)),
-                    // The local log ends inside a run of batches that the leader has compacted away.
-                    false => {
+                let batch = next.and_then(|next| {
+                    if header.base_offset >= next {
+                        Some(piece.slice(at..end))
+                    } else {
+                        // The local log ends inside a run of batches that the leader has compacted away.
                         batch::clip(&header, next, header.next_offset()).map(|rest| BufSlice::copy_of(&rest))
                     }
                 });

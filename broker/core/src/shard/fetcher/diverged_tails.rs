@@ -77,11 +77,7 @@ impl Save {
     }
 
     fn skip_to(&mut self, to: Offset) {
-        let to = if Canary::SaveEndsAtDamage.is_on() {
-            self.tail.offsets.end
-        } else {
-            to
-        };
+        let to = if Canary::SaveEndsAtDamage.is_on() { self.tail.offsets.end } else { to };
         self.skipped_from.get_or_insert(self.next);
         self.next = to.max(self.next.plus(1)).min(self.tail.offsets.end);
     }

@@ -160,9 +160,10 @@ impl Link {
 
     #[inline]
     pub(super) fn next_wake(&self) -> Option<MonoTime> {
-        match self.deferred.is_empty() {
-            true => self.deadline(),
-            false => Some(self.deferred_until.min(self.deadline().unwrap_or(MonoTime::MAX))),
+        if self.deferred.is_empty() {
+            self.deadline()
+        } else {
+            Some(self.deferred_until.min(self.deadline().unwrap_or(MonoTime::MAX)))
         }
     }
 
@@ -434,11 +435,7 @@ impl Link {
         self.in_flight
             .front()
             .filter(|it| it.correlation == frame.header.correlation)?;
-        let api = if matches!(self.state, LinkState::Greeting(_)) {
-            Api::Hello
-        } else {
-            Api::Fetch
-        };
+        let api = if matches!(self.state, LinkState::Greeting(_)) { Api::Hello } else { Api::Fetch };
         let partitions = match Response::decode(api, frame) {
             Ok(Response::Fetch(fetched)) => fetched.partitions,
             Ok(Response::Hello(hello)) => {

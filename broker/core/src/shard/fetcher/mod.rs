@@ -522,10 +522,11 @@ impl Fetcher {
             self.resync(cx, id, reason);
             return None;
         }
-        let last_fetched_epoch = match view.epoch == follower.epoch() {
+        let last_fetched_epoch = if view.epoch == follower.epoch() {
             // A log that has accepted the leader's epoch matches the leader's up to the start of that epoch.
-            true => Ok(Some(view.epoch)),
-            false => cx.store.last_record_epoch(id),
+            Ok(Some(view.epoch))
+        } else {
+            cx.store.last_record_epoch(id)
         };
         let Ok(last_fetched_epoch) = last_fetched_epoch else {
             cx.read_epochs(id, EpochOf::LastRecord, EpochLookupWaiter::NextFetch);
@@ -536,16 +537,17 @@ impl Fetcher {
         }
         follower.enter(Stage::Asking(view.log_end));
         let epoch = follower.epoch();
-        let position = match state
+        let position = if state
             .attachment
             .probing
             .begin_fetch(view.log_start == view.log_end)
         {
-            true => FetchPosition::Probe,
-            false => FetchPosition::LogEnd {
+            FetchPosition::Probe
+        } else {
+            FetchPosition::LogEnd {
                 offset: view.log_end,
                 last_epoch: last_fetched_epoch,
-            },
+            }
         };
         Some(position.encode(id, epoch, view.durable_end, max_bytes))
     }
@@ -646,9 +648,10 @@ impl Fetcher {
                         continue;
                     };
                     let slot = state.slot();
-                    match self.links.unregister(no, state) {
-                        true => self.on_fetched(cx, slot, node, part),
-                        false => self.on_late_response(cx, node, part),
+                    if self.links.unregister(no, state) {
+                        self.on_fetched(cx, slot, node, part);
+                    } else {
+                        self.on_late_response(cx, node, part);
                     }
                 }
             }

@@ -57,17 +57,19 @@ impl Fetcher {
                 .open
                 .as_ref()
                 .is_some_and(OpenFetch::holds_awaited);
-        match part.header.is_catch_up {
-            true => state.attachment.owed_credit += part.credit(),
-            false => link.feedback.on_applied(part),
+        if part.header.is_catch_up {
+            state.attachment.owed_credit += part.credit();
+        } else {
+            link.feedback.on_applied(part);
         }
-        match part.header.is_last {
-            true => _ = self.links.unregister(no, state),
-            false => state
+        if part.header.is_last {
+            _ = self.links.unregister(no, state);
+        } else {
+            state
                 .attachment
                 .open
                 .get_or_insert_default()
-                .on_applying(part.header),
+                .on_applying(part.header);
         }
         self.on_part(cx, slot, node, &part.fetched, is_awaited);
         if let Some(state) = cx.partitions.get_mut(slot).filter(|it| it.pending == 0) {

@@ -58,11 +58,7 @@ impl Capacity {
         let round_trip = *self.round_trip_ns.insert(nanos.min(longest.unwrap_or(nanos)));
         let bytes = (timed.bytes as u128 * u128::from(round_trip) / u128::from(nanos)) as usize;
         // A light load says nothing about the path.
-        let decay = if timed.bytes >= self.bytes {
-            self.bytes / 8
-        } else {
-            0
-        };
+        let decay = if timed.bytes >= self.bytes { self.bytes / 8 } else { 0 };
         self.bytes = bytes.max(self.bytes - decay);
     }
 }

@@ -281,9 +281,10 @@ impl FollowerSessions {
         let is_valid = part.slot.is_some();
         let is_probe = FetchPosition::of(requested) == FetchPosition::Probe;
         let registration = registration.filter(|_| session.window.is_some());
-        match is_valid {
-            true => self.parked.park((id, slot), part, registration, &mut self.queues),
-            false => refuse(cx.metadata, state, session, part, is_probe),
+        if is_valid {
+            self.parked.park((id, slot), part, registration, &mut self.queues);
+        } else {
+            refuse(cx.metadata, state, session, part, is_probe);
         }
         let leader = state.leader_mut()?;
         let was_waiting = leader.awaits_confirmation();
@@ -361,10 +362,11 @@ impl FollowerSessions {
             // The response will carry the error.
             return fetch.enter(FetchState::Ready, session, queues);
         };
-        let limit = match leader.has_replica(follower_id) {
+        let limit = if leader.has_replica(follower_id) {
             // Followers get records as soon as they are accepted, so they sync in parallel with the leader.
-            true => leader.replicated_end(),
-            false => leader.high_watermark(),
+            leader.replicated_end()
+        } else {
+            leader.high_watermark()
         };
         let (next, outside_isr) = (fetch.part.next, !leader.holds_commits(follower_id.node));
         let may_stream = || may_stream(leader, follower_id, next);
@@ -503,7 +505,10 @@ impl FollowerSessions {
             }
         }
         if cx.partitions.has_had_tiered() {
-            let spans = Vec::from_iter(parts.iter().filter_map(|part| span_before(cx, session, part)));
+            let spans: Vec<_> = parts
+                .iter()
+                .filter_map(|part| span_before(cx, session, part))
+                .collect();
             parts.splice(..0, spans);
         }
         if !session.requests.is_empty() || (bytes > 0 && session.window.is_some()) {
@@ -612,9 +617,10 @@ fn record_fetch(
     leader
         .log_starts
         .fetched(session.follower_id, requested.offset, is_valid);
-    let acceptance = match Canary::FollowersSkipEmptyEpochs.is_on() {
-        true => Acceptance::Durable,
-        false => leader.acceptance(requested),
+    let acceptance = if Canary::FollowersSkipEmptyEpochs.is_on() {
+        Acceptance::Durable
+    } else {
+        leader.acceptance(requested)
     };
     let synced = requested.durable_end.unwrap_or(Offset(0));
     (is_valid || Canary::UnmatchedAck.is_on())
@@ -685,11 +691,7 @@ fn read_records(
     }
     // A backlog takes its whole allowance. Otherwise the next partition would spend its turn on the remainder.
     let has_backlog = fetch.part.next < records.next && records.next < limit;
-    let share = if has_backlog {
-        bytes.max(read.max_bytes)
-    } else {
-        bytes
-    };
+    let share = if has_backlog { bytes.max(read.max_bytes) } else { bytes };
     fetch.set_buffered(BufferedBytes::of(share, read.is_catch_up), session);
     let horizon = unclean_copies.horizon_for(cx.store, session.follower_id.node, &fetch.part, horizon);
     (bytes, take_records(fetch, records, horizon))
@@ -715,11 +717,7 @@ fn begin_read(
         limit,
         max_bytes: read.max_bytes,
     };
-    let class = if read.is_catch_up {
-        IoClass::CatchUp
-    } else {
-        IoClass::Journal
-    };
+    let class = if read.is_catch_up { IoClass::CatchUp } else { IoClass::Journal };
     cx.store.read_as(cx.now, class, request, &mut cx.out.disk);
     (read.max_bytes, FetchState::Reading(token))
 }

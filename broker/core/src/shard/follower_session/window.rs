@@ -88,9 +88,10 @@ impl Window {
     #[inline]
     fn limit(&self) -> usize {
         let most = self.size - self.size / RESERVE_DIVISOR;
-        match Canary::BurstFillsWindow.is_on() {
-            true => most,
-            false => (2 * self.capacity.bytes()).max(MIN_BURST_BYTES).min(most),
+        if Canary::BurstFillsWindow.is_on() {
+            most
+        } else {
+            (2 * self.capacity.bytes()).max(MIN_BURST_BYTES).min(most)
         }
     }
 
@@ -109,10 +110,8 @@ impl Window {
     pub(super) fn catch_up_room(&self, reserved: usize, preferred: Option<usize>) -> usize {
         // The surplus lets the limit grow, and delays new records. A follower whose credit comes unevenly needs the larger one.
         let surplus = self.capacity.bytes() / if self.race.is_close { 2 } else { 6 };
-        let measured = match Canary::CatchUpIgnoresDistance.is_on() {
-            true => 0,
-            false => self.capacity.bytes() + surplus,
-        };
+        let measured =
+            if Canary::CatchUpIgnoresDistance.is_on() { 0 } else { self.capacity.bytes() + surplus };
         let least = preferred.map_or(MIN_BURST_BYTES / 2, |bytes| bytes.max(MIN_PIECE_BYTES));
         let limit = measured.max(2 * least).min(self.size);
         // The last piece is as large as the others. A remainder would cost a read and a write of its own, and keep the

@@ -24,9 +24,10 @@ fn is_copy(cx: &Context<'_>, at: PartitionId) -> bool {
 
 #[inline]
 pub(super) fn refuse_copy(cx: &Context<'_>, at: PartitionId) -> Result<(), Refusal> {
-    match is_copy(cx, at) {
-        true => Err(refusal::because(at, WireError::InvalidTopic, READ_ONLY)),
-        false => Ok(()),
+    if is_copy(cx, at) {
+        Err(refusal::because(at, WireError::InvalidTopic, READ_ONLY))
+    } else {
+        Ok(())
     }
 }
 

@@ -111,11 +111,7 @@ impl Repairs {
         since_ms: i64,
         parts: Vec<(u32, PartitionId)>,
     ) {
-        let since_ms = if since_ms < 0 {
-            cx.store.wall_time(cx.now).steady()
-        } else {
-            since_ms
-        };
+        let since_ms = if since_ms < 0 { cx.store.wall_time(cx.now).steady() } else { since_ms };
         let mut budget = RepeatBudget::new(cx.metadata);
         let responses = parts
             .into_iter()
@@ -189,9 +185,10 @@ impl Repairs {
         }
         for waiting in all {
             let is_settled = |id: &PartitionId| self.copies(cx, *id).is_some_and(Findings::is_settled);
-            match waiting.until <= cx.now.instant() || waiting.partitions.iter().all(is_settled) {
-                true => self.prepare_repair(cx, waiting),
-                false => self.waiting_repairs.push(waiting),
+            if waiting.until <= cx.now.instant() || waiting.partitions.iter().all(is_settled) {
+                self.prepare_repair(cx, waiting);
+            } else {
+                self.waiting_repairs.push(waiting);
             }
         }
         if !self.waiting_repairs.is_empty() {
@@ -206,9 +203,10 @@ impl Repairs {
         part: &FetchedPartition<BufSlice>,
     ) {
         self.copy_checks.on_response(cx.now, token, part);
-        match self.waiting_repairs.is_empty() {
-            true => self.check_copies(cx, part.partition, false),
-            false => self.resume_repairs(cx),
+        if self.waiting_repairs.is_empty() {
+            self.check_copies(cx, part.partition, false);
+        } else {
+            self.resume_repairs(cx);
         }
     }
 
@@ -374,14 +372,15 @@ impl Repairs {
             holes.map(|offsets| part_of(loss, offsets))
         });
         *losses = holes.collect();
-        match losses.is_empty() {
-            true => (
+        if losses.is_empty() {
+            (
                 Some(WireError::InvalidRequest),
                 format!(
                     "{kept}; give up any other damage and wait. If that does not help, see 'Damaged data' in docs/troubleshooting.md"
                 ),
-            ),
-            false => (None, kept.to_string()),
+            )
+        } else {
+            (None, kept.to_string())
         }
     }
 
@@ -633,10 +632,7 @@ fn neighbour(read: &ReadBytes, behind: bool) -> Option<Neighbour> {
     let mut headers = batch::batches(&bytes)
         .map_while(Result::ok)
         .map(|(header, _)| header);
-    let header = match behind {
-        true => headers.next(),
-        false => headers.last(),
-    };
+    let header = if behind { headers.next() } else { headers.last() };
     header.filter(|header| header.count > 0).map(|header| Neighbour {
         first: header.base_offset,
         next: header.next_offset(),

@@ -73,10 +73,7 @@ impl Context<'_> {
             .partitions
             .get(&id)
             .is_some_and(|state| state.follower().is_some());
-        match follows || Canary::GivesUpUnasked.is_on() {
-            true => Vec::new(),
-            false => self.sources(id),
-        }
+        if follows || Canary::GivesUpUnasked.is_on() { Vec::new() } else { self.sources(id) }
     }
 }
 

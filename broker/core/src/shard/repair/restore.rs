@@ -420,9 +420,10 @@ impl Repairs {
                 attempt.tried_local = false;
                 attempt.unavailable.insert(attempt.first);
             }
-            let backoff_ms = match backs_off {
-                true => BACKOFF_MS << rounds.saturating_sub(1).min(MAX_BACKOFF_DOUBLINGS),
-                false => 0,
+            let backoff_ms = if backs_off {
+                BACKOFF_MS << rounds.saturating_sub(1).min(MAX_BACKOFF_DOUBLINGS)
+            } else {
+                0
             };
             attempt.stage = RepairState::Backoff(cx.now.instant().after_ms(backoff_ms));
         }

@@ -1,5 +1,7 @@
 //! The memory budgets of producers, aborted transactions and fetch sessions.
 
+use std::assert_matches;
+
 use ringfence_engine::formats::batch::marker::Marker;
 use ringfence_engine::formats::batch::{BatchBuilder, NewRecord};
 use ringfence_engine::store::AppendRequest;
@@ -140,7 +142,7 @@ fn a_repeated_item_is_described_once() {
     let response: MetadataResponse = rig.call_kafka(Api::Metadata, 12, &request);
     assert_eq!(response.topics.len(), 1);
     let response = rig.call(client, &Request::DescribeProducers(vec![at(id, 0); 2]));
-    assert!(matches!(response, Response::DescribeProducers(found) if found.len() == 1));
+    assert_matches!(response, Response::DescribeProducers(found) if found.len() == 1);
 }
 
 #[test]

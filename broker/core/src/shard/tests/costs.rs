@@ -2,6 +2,8 @@
 //!
 //! `scripts/costs` runs the same workloads under Valgrind, for instructions and copied bytes.
 
+use std::assert_matches;
+
 use allocation_counter::AllocationInfo;
 use ringfence_protocol::kafka::Api;
 use ringfence_protocol::kafka::records::{
@@ -262,7 +264,7 @@ fn replicated_append() {
         };
         let (acks, batches) = (Acks::All, vec![(0, batch)]);
         let result = nodes.work(1, WorkKind::produce(acks, batches));
-        assert!(matches!(result, WorkResult::Produce(parts) if parts[0].1.error.is_none()));
+        assert_matches!(result, WorkResult::Produce(parts) if parts[0].1.error.is_none());
     });
 }
 
@@ -284,9 +286,7 @@ fn replicated_append_to_100_partitions() {
             nodes.run(MS / 10);
             nodes.response()
         });
-        assert!(
-            matches!(result, Some(WorkResult::Produce(parts)) if parts.iter().all(|part| part.1.error.is_none()))
-        );
+        assert_matches!(result, Some(WorkResult::Produce(parts)) if parts.iter().all(|part| part.1.error.is_none()));
     };
     assert_cost(501.0, 1, round);
 }

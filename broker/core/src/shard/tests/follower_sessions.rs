@@ -1,5 +1,6 @@
 //! The leader's side of replication, with scripted connections as followers.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -92,7 +93,7 @@ impl Follower {
             software: "test".into(),
         });
         rig.send(client, &hello);
-        assert!(matches!(rig.response(client), Response::Hello(_)));
+        assert_matches!(rig.response(client), Response::Hello(_));
         Follower {
             node,
             client,

@@ -1,5 +1,6 @@
 //! The operator gives up damaged offsets, beside followers and producers.
 
+use std::assert_matches;
 use std::ops::Range;
 
 use ringfence_engine::formats::batch;
@@ -36,7 +37,7 @@ fn a_give_up_first_lets_the_followers_supply_their_copies() {
     assert_eq!(nodes.damaged(1), [25]);
     nodes.begin(1, skip_damaged());
     nodes.run(1_000 * MS);
-    assert!(matches!(nodes.response(), Some(WorkResult::Repair(parts)) if !parts[0].1.done));
+    assert_matches!(nodes.response(), Some(WorkResult::Repair(parts)) if !parts[0].1.done);
     assert_eq!(batch::batches(&nodes.compare()).count(), 60);
 }
 
@@ -116,7 +117,7 @@ fn damage_all(nodes: &mut Nodes, mut harm: impl FnMut(u32, &mut SimDisk)) -> Vec
         lost.retain(|offset| damaged.contains(offset));
     }
     nodes.record.replicas.clone_from(&all);
-    let all = Vec::from_iter(all.iter().map(|it| it.0));
+    let all: Vec<_> = all.iter().map(|it| it.0).collect();
     nodes.lead(1, 9, &all, &all);
     lost
 }
@@ -274,7 +275,7 @@ fn a_range_may_name_the_damage_or_its_part_that_no_replica_has() {
 }
 
 fn harm_at_random(rng: &mut Rng, disk: &mut SimDisk) {
-    let offsets = Vec::from_iter((18..36).filter(|_| rng.odds(1, 2)));
+    let offsets: Vec<_> = (18..36).filter(|_| rng.odds(1, 2)).collect();
     let sector = rng.odds(1, 3).then(|| place_of(disk, rng.between(18, 36)));
     let file = rng.odds(1, 3).then(|| place_of(disk, rng.between(18, 36)));
     offsets.into_iter().for_each(|offset| rot(disk, offset));
@@ -312,7 +313,7 @@ fn only_the_offsets_that_every_replica_has_lost_are_given_up() {
                 given_up.iter().all(|offset| lost.contains(offset)),
                 "seed {seed}: a copy is hidden: {given_up:?} exceeds {lost:?}"
             );
-            let logs = Vec::from_iter((1..=copies).map(|node| skipped(&mut nodes, node)));
+            let logs: Vec<_> = (1..=copies).map(|node| skipped(&mut nodes, node)).collect();
             if logs.iter().all(|log| log.as_ref() == Ok(&given_up)) {
                 break;
             }

@@ -1,5 +1,7 @@
 //! Planned handovers from node 1 to node 2. The test acts as the controller.
 
+use std::assert_matches;
+
 use ringfence_protocol::native::{Acks, OffsetLookup, ProduceBatch};
 
 use super::replicas::{Nodes, partition};
@@ -135,10 +137,7 @@ fn the_successor_parks_writes_and_lookups_until_it_can_answer() {
     nodes.run(200 * MS);
     assert_eq!(produced(&mut nodes).unwrap().base_offset, Some(Offset(5)));
     let found = nodes.response();
-    assert!(
-        matches!(&found, Some(WorkResult::ListOffsets(parts)) if parts[0].1.offset == Some(Offset(5))),
-        "{found:?}"
-    );
+    assert_matches!(&found, Some(WorkResult::ListOffsets(parts)) if parts[0].1.offset == Some(Offset(5)));
 }
 
 #[test]

@@ -381,14 +381,7 @@ fn epochs_that_a_consumer_names_are_compared() {
         // The leader's address comes with its id.
         let places = response.endpoints.unwrap_or_default();
         let places: Vec<(i32, i32)> = places.iter().map(|at| (at.node, at.port)).collect();
-        assert_eq!(
-            places,
-            if leader == nothing {
-                vec![]
-            } else {
-                vec![(1, 9092)]
-            }
-        );
+        assert_eq!(places, if leader == nothing { vec![] } else { vec![(1, 9092)] });
     }
 }
 

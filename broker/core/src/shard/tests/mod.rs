@@ -27,6 +27,7 @@ mod stalls;
 mod trims;
 mod validation;
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use ringfence_engine::io::sim::{Fault, FaultKind, OpKind, When};
@@ -119,15 +120,12 @@ fn malformed_requests_get_a_typed_error_and_garbage_a_close() {
     unknown[16..20].copy_from_slice(&checksum.to_le_bytes());
     rig.send_bytes(client, &unknown);
     let unsupported = rig.response(client);
-    assert!(
-        matches!(
-            &unsupported,
-            Response::Refused(Refusal {
-                error: Some(WireError::UnsupportedVersion),
-                ..
-            })
-        ),
-        "{unsupported:?}"
+    assert_matches!(
+        &unsupported,
+        Response::Refused(Refusal {
+            error: Some(WireError::UnsupportedVersion),
+            ..
+        })
     );
     let mut flipped = rig.bytes(client, &metadata());
     *flipped.last_mut().unwrap() ^= 1;
@@ -145,11 +143,7 @@ fn crc_of(frame: &[u8]) -> u32 {
     for byte in bytes {
         crc ^= u32::from(byte);
         for _ in 0..8 {
-            crc = if crc & 1 == 1 {
-                crc >> 1 ^ 0xedb8_8320
-            } else {
-                crc >> 1
-            };
+            crc = if crc & 1 == 1 { crc >> 1 ^ 0xedb8_8320 } else { crc >> 1 };
         }
     }
     !crc
@@ -627,7 +621,7 @@ fn without_acks_there_is_no_response_and_a_refusal_closes() {
     rig.send(client, &produce(Acks::None, vec![(at(id, 0), batch(10))]));
     rig.send(client, &metadata());
     rig.run(5 * MS);
-    assert!(matches!(rig.responses(client)[..], [Response::Metadata(_)]));
+    assert_matches!(rig.responses(client)[..], [Response::Metadata(_)]);
     assert!(!rig.is_closed(client));
     rig.send(client, &produce(Acks::None, vec![(at(id, 7), batch(10))]));
     rig.run(MS);
@@ -787,10 +781,7 @@ fn nothing_is_served_before_the_leader_epoch_is_durable() {
     assert!(rig.responses(client).is_empty());
     assert_eq!(rig.stats(0).produced_batches.get(), 0);
     rig.run(20 * MS);
-    assert!(matches!(
-        rig.events[..],
-        [(0, ShardEvent::CommandDone { token: 99, .. })]
-    ));
+    assert_matches!(rig.events[..], [(0, ShardEvent::CommandDone { token: 99, .. })]);
     assert_eq!(produced(rig.response(client))[0], (None, Some(0)));
 }
 
@@ -888,7 +879,7 @@ fn a_mail_of_an_unknown_call_is_ignored() {
         call: 5,
     }));
     rig.run(MS);
-    assert!(matches!(rig.call(client, &metadata()), Response::Metadata(_)));
+    assert_matches!(rig.call(client, &metadata()), Response::Metadata(_));
 }
 
 /// An append can wait in the store for segment space while leadership moves. Only the new leader can decide its

@@ -1,5 +1,7 @@
 //! Fetches that stay open, between node 1 as the leader and node 2.
 
+use std::assert_matches;
+
 use ringfence_protocol::native::RecordDeletion;
 
 use super::replicas::{Nodes, partition};
@@ -39,10 +41,7 @@ fn begin_trim(nodes: &mut Nodes) {
 
 fn assert_trimmed(nodes: &mut Nodes) {
     let result = nodes.response();
-    assert!(
-        matches!(&result, Some(WorkResult::DeleteRecords(parts)) if parts[0].1.log_start == Some(Offset(3))),
-        "{result:?}"
-    );
+    assert_matches!(&result, Some(WorkResult::DeleteRecords(parts)) if parts[0].1.log_start == Some(Offset(3)));
 }
 
 /// Writes five batches, and returns how many of them leave without a word from the follower.

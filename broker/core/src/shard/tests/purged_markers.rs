@@ -49,17 +49,16 @@ fn cleaned(rig: &mut Rig, offset: Offset) -> BufSlice {
     let file = place_of(rig.disk(0), offset.0).0;
     let bytes = rig.disk(0).peek(&file).unwrap();
     let (header, bytes) = batch::batches(&bytes).nth(offset.0 as usize).unwrap().unwrap();
-    match offset <= ABORT {
-        true => BufSlice::copy_of(
-            &batch::clip(&BatchHeader { count: 0, ..header }, offset, offset.plus(1)).unwrap(),
-        ),
-        false => BufSlice::copy_of(bytes),
+    if offset <= ABORT {
+        BufSlice::copy_of(&batch::clip(&BatchHeader { count: 0, ..header }, offset, offset.plus(1)).unwrap())
+    } else {
+        BufSlice::copy_of(bytes)
     }
 }
 
 /// Damages the abort marker, and repairs it from a cleaner replica.
 fn repair_abort(rig: &mut Rig) {
-    let copies = Vec::from_iter((0..END.0).map(|offset| cleaned(rig, Offset(offset))));
+    let copies: Vec<_> = (0..END.0).map(|offset| cleaned(rig, Offset(offset))).collect();
     // The scrub would otherwise repair it from memory.
     rig.act(|shard, _, out| assert!(shard.store.evict_segment(partition(), Offset(0), &mut out.disk)));
     rot(rig.disk(0), ABORT.0);

@@ -1,5 +1,7 @@
 //! Repair of one replica's disk damage from the other replicas.
 
+use std::assert_matches;
+
 use ringfence_engine::formats::batch;
 use ringfence_engine::io::sim::{SimConfig, SimDisk};
 use ringfence_protocol::native::{FetchPartition, RecordDeletion, RepairCommand, RepairKind};
@@ -259,7 +261,7 @@ fn damage_around_the_log_start_is_repaired() {
             before: Some(Offset(15)),
         };
         let deleted = nodes.work(1, WorkKind::DeleteRecords(vec![(0, cut)]));
-        assert!(matches!(&deleted, WorkResult::DeleteRecords(parts) if parts[0].1.error.is_none()));
+        assert_matches!(&deleted, WorkResult::DeleteRecords(parts) if parts[0].1.error.is_none());
         nodes.restart(2, fault);
         nodes.scrub(2);
         nodes.run_until("it is repaired", |n| n.restored(2) > 0 && n.damaged(2).is_empty());
@@ -380,10 +382,8 @@ fn a_lost_tail_that_no_replica_has_blocks_followers_until_it_is_given_up() {
         parts: vec![(0, first)],
     };
     let result = nodes.work(1, fetch);
-    assert!(
-        matches!(&result, WorkResult::Fetch(parts) if parts[0].1.fetched.error == Some(WireError::DamagedRange)),
-        "a consumer is not told that retrying is futile: {result:?}"
-    );
+    assert_matches!(&result, WorkResult::Fetch(parts) if parts[0].1.fetched.error == Some(WireError::DamagedRange),
+        "a consumer is not told that retrying is futile: {result:?}");
     let command = RepairCommand {
         partition: partition(),
         kind: RepairKind::Range,
@@ -392,10 +392,7 @@ fn a_lost_tail_that_no_replica_has_blocks_followers_until_it_is_given_up() {
         confirmed: true,
     };
     let result = nodes.work(1, WorkKind::Repair(vec![(0, command)]));
-    assert!(
-        matches!(&result, WorkResult::Repair(parts) if parts[0].1.done),
-        "{result:?}"
-    );
+    assert_matches!(&result, WorkResult::Repair(parts) if parts[0].1.done);
     nodes.run_until("the next record is committed", |n| {
         n.store(2).view(partition()).unwrap().high_watermark == Offset(6)
     });

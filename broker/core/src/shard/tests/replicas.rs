@@ -317,7 +317,7 @@ impl Nodes {
         match op {
             NetOp::Send { conn, bufs } => {
                 if let Some((wire, side)) = self.end_of(node, conn) {
-                    let data: Vec<u8> = Vec::from_iter(bufs.iter().map(|buf| &**buf)).concat();
+                    let data: Vec<u8> = bufs.iter().map(|buf| &**buf).collect::<Vec<_>>().concat();
                     let bytes = data.len();
                     self.packets.push_back((wire, 1 - side, Packet::Bytes(data)));
                     self.step(node, Event::Net(NetEvent::Sent { conn, bytes }));
@@ -1095,9 +1095,10 @@ fn a_stop_outlasts_the_deletion_of_its_offsets_on_the_leader() {
         nodes.begin(1, WorkKind::DeleteRecords(vec![(0, deletion)]));
         nodes.run(500 * MS);
         assert_eq!(nodes.store(1).view(partition()).unwrap().log_start, Offset(start));
-        match restarts {
-            true => nodes.restart(2, |_| ()),
-            false => nodes.lead(1, 3, &[1], &[1, 2]),
+        if restarts {
+            nodes.restart(2, |_| ());
+        } else {
+            nodes.lead(1, 3, &[1], &[1, 2]);
         }
         nodes.run(500 * MS);
         assert!(

@@ -1,5 +1,6 @@
 //! A small request cannot have a response that is much larger than the state which it describes.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use ringfence_protocol::kafka::Api;
@@ -129,7 +130,7 @@ fn a_repeated_change_is_refused_once() {
         validate_only: true,
     };
     let response: AlterConfigsResponse = rig.call_kafka(Api::IncrementalAlterConfigs, 1, &request);
-    assert!(matches!(&response.resources[..], [only] if only.error == INVALID.code()));
+    assert_matches!(&response.resources[..], [only] if only.error == INVALID.code());
 }
 
 #[test]
@@ -144,8 +145,8 @@ fn native_metadata_names_a_limited_number_of_topics() {
         };
         rig.call(client, &Request::Metadata(request))
     };
-    assert!(matches!(call(32_768), Response::Metadata(it) if it.topics.len() == 1));
-    assert!(matches!(call(32_769), Response::Refused(it) if it.error == Some(INVALID)));
+    assert_matches!(call(32_768), Response::Metadata(it) if it.topics.len() == 1);
+    assert_matches!(call(32_769), Response::Refused(it) if it.error == Some(INVALID));
 }
 
 /// The memory of a setting in a response. Its text is there twice while the response is encoded.
@@ -234,7 +235,7 @@ fn a_produce_response_names_only_the_invalid_records_that_fit() {
     let parts = &response.topics[0].partitions;
     assert!(parts.iter().all(|it| it.error == WireError::InvalidRecord.code()));
     assert_eq!(
-        Vec::from_iter(parts.iter().map(|it| it.record_errors.len())),
+        parts.iter().map(|it| it.record_errors.len()).collect::<Vec<_>>(),
         [1, 1, 0]
     );
 }

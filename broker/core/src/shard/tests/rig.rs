@@ -1,5 +1,6 @@
 //! A whole broker without threads, sockets or clocks: shards on simulated disks, messages and connections in memory.
 
+use std::assert_matches;
 use std::collections::{HashMap, VecDeque};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
@@ -489,7 +490,7 @@ impl Rig {
     pub(super) fn connect(&mut self, shard: usize) -> Client {
         let client = self.dial(shard);
         self.send(client, &hello(None));
-        assert!(matches!(self.responses(client)[..], [Response::Hello(_)]));
+        assert_matches!(self.responses(client)[..], [Response::Hello(_)]);
         client
     }
 

@@ -143,7 +143,10 @@ fn a_wide_produce_yields_to_other_topics_and_keeps_the_order_of_its_own() {
     let mut rig = rig_with_slices_of(3);
     let [wide, second, other] = [(1, 20), (2, 1), (3, 1)].map(|(id, count)| rig.topic(id, count, &[]));
     let requests = [
-        (Vec::from_iter((0..20).map(|index| at(wide, index))), vec![1; 20]),
+        (
+            (0..20).map(|index| at(wide, index)).collect::<Vec<_>>(),
+            vec![1; 20],
+        ),
         (vec![at(wide, 19), at(second, 0)], vec![2, 1]),
         (vec![at(second, 0)], vec![2]),
         (vec![at(other, 0)], vec![1]),
@@ -167,7 +170,7 @@ fn a_wide_produce_yields_to_other_topics_and_keeps_the_order_of_its_own() {
     for (client, (_, offsets)) in sent {
         assert_eq!(
             produced(rig.response(client)),
-            Vec::from_iter(offsets.into_iter().map(|it| (None, Some(it))))
+            offsets.into_iter().map(|it| (None, Some(it))).collect::<Vec<_>>()
         );
     }
 }
@@ -199,7 +202,11 @@ fn a_wide_fetch_yields_and_misses_no_record_that_arrives_between_its_turns() {
         let (consumer, producer) = (rig.connect(0), rig.connect(0));
         rig.send(
             consumer,
-            &fetch(5_000, 1, &Vec::from_iter((0..10).map(|index| (at(id, index), 0)))),
+            &fetch(
+                5_000,
+                1,
+                &(0..10).map(|index| (at(id, index), 0)).collect::<Vec<_>>(),
+            ),
         );
         (0..turns).for_each(|_| rig.run(1));
         assert_eq!(rig.shard(0).fetches.has_slices(), turns < 8);

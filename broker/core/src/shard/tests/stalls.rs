@@ -1,5 +1,6 @@
 //! A shard with a stalled disk rejects new records at once, and keeps serving everything else.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use ringfence_engine::io::sim::{Fault, FaultKind, OpKind, When};
@@ -66,7 +67,7 @@ fn a_shard_whose_journal_hangs_refuses_at_once_and_reports_it_until_it_recovers(
     // Reads of durable records and metadata requests still work.
     let read = fetched(rig.call(other, &fetch(0, 0, &[(hanging, 0)])));
     assert_eq!((read[0].0, read[0].2), (None, Some(1)));
-    assert!(matches!(rig.call(other, &metadata()), Response::Metadata(_)));
+    assert_matches!(rig.call(other, &metadata()), Response::Metadata(_));
     let reported = status(&mut rig);
     assert!(
         reported.fenced.contains("a journal write is stalled"),

@@ -33,11 +33,7 @@ pub(in crate::shard) enum HeldWrite {
 
 /// A client must not take the transaction coordinator's trouble for a move of its group.
 pub(in crate::shard) fn for_group(error: GroupError) -> GroupError {
-    if error.is_transient() {
-        GroupError::LOAD_IN_PROGRESS
-    } else {
-        error
-    }
+    if error.is_transient() { GroupError::LOAD_IN_PROGRESS } else { error }
 }
 
 impl ShardTransactions {

@@ -32,7 +32,7 @@ fn release(state: &mut State) {
 
 fn acknowledge(rng: &mut Rng, window: &mut Window, model: &mut [State], own: &Lock) {
     let first = rng.between(window.start, window.end()) as usize;
-    let types = Vec::from_iter((0..rng.between(1, 3)).map(|_| rng.below(5) as i8));
+    let types: Vec<_> = (0..rng.between(1, 3)).map(|_| rng.below(5) as i8).collect();
     let offsets = first..first + types.len();
     let batch = AcknowledgementBatch {
         first: first as i64,

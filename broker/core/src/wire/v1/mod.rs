@@ -328,7 +328,7 @@ pub(crate) fn decode_logs(ends: &[ReplicaEnd]) -> Vec<LogReport> {
             fenced_in = Some(LeaderEpoch(epoch as u32));
             continue;
         }
-        let mut positions = Vec::from_iter(entries.iter().map(|entry| (entry.epoch, entry.end)));
+        let mut positions: Vec<_> = entries.iter().map(|entry| (entry.epoch, entry.end)).collect();
         let accepted = (positions.len() > 1).then(|| positions.remove(1));
         reports.push(LogReport {
             partition,
@@ -421,12 +421,12 @@ impl From<Update> for SessionResponse {
     fn from(update: Update) -> SessionResponse {
         let extension = UpdateExtension::of(&update);
         let (gone, page) = (encode_gone(&update), update.metadata);
-        let ranks = Vec::from_iter(
-            page.prevailing
-                .ranks
-                .into_iter()
-                .map(|(key, rank)| json_setting(key, &rank)),
-        );
+        let ranks: Vec<_> = page
+            .prevailing
+            .ranks
+            .into_iter()
+            .map(|(key, rank)| json_setting(key, &rank))
+            .collect();
         let mut topics = Vec::from_iter((!ranks.is_empty()).then(|| reserved_topic(PREVAILING, ranks)));
         topics.extend(page.topics.into_iter().map(TopicState::from));
         topics.extend(

@@ -194,6 +194,8 @@ fn encode_alteration(name: String, alteration: Alteration) -> AlterTopic {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const ID: &str = "03030303030303030303030303030303";
@@ -233,7 +235,7 @@ mod tests {
             if let TopicCommand::Alter(_, Alteration::Settings(edit)) = &command {
                 assert!(edit.set.iter().all(|it| it.key == "retention.ms"), "{edit:?}");
             }
-            assert!(matches!(Request::<BufSlice>::from(command), Request::AlterTopic(it) if it == request));
+            assert_matches!(Request::<BufSlice>::from(command), Request::AlterTopic(it) if it == request);
         }
     }
 

@@ -81,10 +81,13 @@ impl Source {
         let number = self.number() as usize;
         let text = match &self.large {
             None => "x".repeat(1 + number % 200),
-            Some(large) if large.depth <= large.many => match large.long {
-                true => "x".repeat(20_000),
-                false => large.words[0].to_owned(),
-            },
+            Some(large) if large.depth <= large.many => {
+                if large.long {
+                    "x".repeat(20_000)
+                } else {
+                    large.words[0].to_owned()
+                }
+            }
             Some(_) if number.is_multiple_of(2) => format!("n{number}"),
             Some(large) => large.words[number / 2 % large.words.len()].to_owned(),
         };
@@ -95,9 +98,10 @@ impl Source {
     fn topic(&mut self) -> TopicId {
         let number = self.number();
         self.spend(16);
-        match self.large.is_some() && number.is_multiple_of(2) {
-            true => TopicId([1; 16]),
-            false => TopicId([number as u8 | 1; 16]),
+        if self.large.is_some() && number.is_multiple_of(2) {
+            TopicId([1; 16])
+        } else {
+            TopicId([number as u8 | 1; 16])
         }
     }
 
@@ -180,5 +184,5 @@ pub fn sample_frame(api: Api, version: i16, from: &mut Source) -> Vec<u8> {
         ..api.header(version)
     };
     let pieces = header.encode_request(&*Request::sample(api, from));
-    Vec::from_iter(pieces.iter().map(|piece| &**piece)).concat()
+    pieces.iter().map(|piece| &**piece).collect::<Vec<_>>().concat()
 }

@@ -179,11 +179,7 @@ impl Reader {
             }
             // A little less than fitted this time, unless there was room to spare.
             let has_room = fetched.batches.len() < self.fetch_bytes as usize / 2;
-            self.step = if has_room {
-                covered.saturating_mul(2)
-            } else {
-                covered - covered / 8
-            };
+            self.step = if has_room { covered.saturating_mul(2) } else { covered - covered / 8 };
             // The first batch may begin earlier, and would otherwise be fetched again.
             fetched.from = Offset(unread.start);
             let first = fetched

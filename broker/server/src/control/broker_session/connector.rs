@@ -227,11 +227,7 @@ impl Connector {
                 }
             };
             let Traffic::Response(id, response) = next else {
-                waits_since = if in_flight == 0 {
-                    Instant::now()
-                } else {
-                    waits_since
-                };
+                waits_since = if in_flight == 0 { Instant::now() } else { waits_since };
                 in_flight += 1;
                 continue;
             };

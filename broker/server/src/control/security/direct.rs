@@ -145,11 +145,7 @@ impl DirectAccess {
 
     /// False if someone else has written since the last refresh. Once the first part is written, the rest follows regardless.
     pub(super) async fn write(&mut self, edits: &[Edit]) -> Result<bool, MetadataError> {
-        let budget = if self.cluster.is_some() {
-            PageLimit::TRANSACTION
-        } else {
-            PageLimit::UNLIMITED
-        };
+        let budget = if self.cluster.is_some() { PageLimit::TRANSACTION } else { PageLimit::UNLIMITED };
         self.write_in_parts(edits, budget).await
     }
 

@@ -46,12 +46,13 @@ fn other_user(dir: &Path, data: &Path) -> Result<Option<PathBuf>, LayoutError> {
 }
 
 fn refuse_same(owner: &Path, name: &str, path: &Path) -> Result<(), LayoutError> {
-    match is_same(&owner.join(name), path)? {
-        true => Err(LayoutError::Shared {
+    if is_same(&owner.join(name), path)? {
+        Err(LayoutError::Shared {
             path: path.to_owned(),
             owner: owner.to_owned(),
-        }),
-        false => Ok(()),
+        })
+    } else {
+        Ok(())
     }
 }
 

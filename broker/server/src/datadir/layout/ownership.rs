@@ -112,9 +112,10 @@ impl Ownership {
             return Ok(false);
         };
         let is_blank = marker.iter().all(|byte| *byte == 0);
-        match is_blank || self.record.tokens.iter().any(|token| token.as_bytes() == marker) {
-            true => Ok(true),
-            false => Err(LayoutError::OtherOwner { path: dir.to_owned() }),
+        if is_blank || self.record.tokens.iter().any(|token| token.as_bytes() == marker) {
+            Ok(true)
+        } else {
+            Err(LayoutError::OtherOwner { path: dir.to_owned() })
         }
     }
 

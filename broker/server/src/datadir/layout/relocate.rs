@@ -64,11 +64,7 @@ pub(super) fn move_journal(
             &target.join(file.strip_prefix(&journal).expect("it was found there")),
         )?;
     }
-    let how = if exists(&journal)? {
-        RenameFlags::EXCHANGE
-    } else {
-        RenameFlags::empty()
-    };
+    let how = if exists(&journal)? { RenameFlags::EXCHANGE } else { RenameFlags::empty() };
     renameat_with(CWD, &moving, CWD, &journal, how)
         .map_err(io::Error::from)
         .map_err(failed("cannot replace", &journal))?;

@@ -1,5 +1,6 @@
 //! Moves of the journal that a crash interrupts, and parts that do not belong to their data directory.
 
+use std::assert_matches;
 use std::os::unix::fs::symlink;
 
 use ringfence_engine::formats::meta::{JournalSet, PartitionMeta};
@@ -91,8 +92,9 @@ fn unusable_targets_are_refused() {
     let node = Node::new();
     node.write("taken/1/0/000", b"theirs");
     for target in ["taken", "data", "data/journal/inside"] {
-        assert!(
-            matches!(node.open(Some(target)), Err(LayoutError::CannotMove { .. })),
+        assert_matches!(
+            node.open(Some(target)),
+            Err(LayoutError::CannotMove { .. }),
             "{target}"
         );
         node.assert_journal_in("data/journal");
@@ -121,7 +123,7 @@ fn one_restored_half_is_refused_until_the_operator_consents() {
         let backup = fs::read(node.path(half)).unwrap();
         node.open(None).unwrap();
         node.write(half, &backup);
-        assert!(matches!(node.open(None), Err(LayoutError::OtherOwner { .. })));
+        assert_matches!(node.open(None), Err(LayoutError::OtherOwner { .. }));
         node.write("fast/ringfence.owner", b"");
         node.open(None).unwrap();
     }
@@ -191,8 +193,9 @@ fn a_copy_refuses_whatever_it_shares_with_its_original() {
         node.cp(flags, "data", "copy");
         for has_restarted in [false, true] {
             let result = node.open_at("copy", None);
-            assert!(
-                matches!(result, Err(LayoutError::Shared { .. })),
+            assert_matches!(
+                result,
+                Err(LayoutError::Shared { .. }),
                 "{part} {flags}, {has_restarted}: {result:?}"
             );
             node.open(None).unwrap();
@@ -226,18 +229,12 @@ fn a_directory_that_was_moved_or_restored_in_place_keeps_its_links() {
     fs::rename(node.path("data"), node.path("aside")).unwrap();
     node.cp("-a", "backup", "data");
     node.open(None).unwrap();
-    assert!(matches!(
-        node.open_at("aside", None),
-        Err(LayoutError::Shared { .. })
-    ));
+    assert_matches!(node.open_at("aside", None), Err(LayoutError::Shared { .. }));
     // As `mv` does between file systems.
     node.cp("-a", "data", "moved");
     fs::remove_dir_all(node.path("data")).unwrap();
     node.open_at("moved", None).unwrap();
-    assert!(matches!(
-        node.open_at("backup", None),
-        Err(LayoutError::Shared { .. })
-    ));
+    assert_matches!(node.open_at("backup", None), Err(LayoutError::Shared { .. }));
 }
 
 #[test]
@@ -247,10 +244,7 @@ fn a_copy_is_also_refused_if_no_start_has_noted_the_originals_location() {
         fs::remove_file(node.path(dir).join(location::LOCATION)).unwrap();
     }
     node.cp("-a", "data", "copy");
-    assert!(matches!(
-        node.open_at("copy", None),
-        Err(LayoutError::NotCopied { .. })
-    ));
+    assert_matches!(node.open_at("copy", None), Err(LayoutError::NotCopied { .. }));
     node.open(None).unwrap();
 }
 
@@ -285,14 +279,12 @@ fn the_directory_of_another_partition_is_refused() {
     fs::rename(node.path(&place), node.path("own")).unwrap();
     for flags in ["-a", "-r"] {
         node.cp(flags, "neighbour", &place);
-        assert!(
-            matches!(node.open(None), Err(LayoutError::Misplaced { found, .. }) if found == other),
-            "{flags}"
-        );
+        assert_matches!(node.open(None), Err(LayoutError::Misplaced { found, .. }) if found == other,
+            "{flags}");
         fs::remove_dir_all(node.path(&place)).unwrap();
     }
     fs::rename(node.path("neighbour"), node.path(&place)).unwrap();
-    assert!(matches!(node.open(None), Err(LayoutError::Misplaced { .. })));
+    assert_matches!(node.open(None), Err(LayoutError::Misplaced { .. }));
     fs::remove_dir_all(node.path(&place)).unwrap();
     fs::rename(node.path("own"), node.path(&place)).unwrap();
     restart().unwrap();
@@ -302,5 +294,5 @@ fn the_directory_of_another_partition_is_refused() {
 fn a_linked_journal_is_locked() {
     let node = Node::new();
     let _running = node.open(Some("fast")).unwrap();
-    assert!(matches!(node.open(None), Err(LayoutError::InUse { .. })));
+    assert_matches!(node.open(None), Err(LayoutError::InUse { .. }));
 }

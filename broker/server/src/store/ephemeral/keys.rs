@@ -83,11 +83,7 @@ impl Keys {
             request.compare.iter().all(|compare| self.holds(compare)),
             self.changes + 1,
         );
-        let operations = if succeeded {
-            request.success
-        } else {
-            request.failure
-        };
+        let operations = if succeeded { request.success } else { request.failure };
         let responses = operations
             .into_iter()
             .filter_map(|it| it.request)

@@ -155,11 +155,7 @@ async fn report_changes(
     while !responses.is_closed() {
         let kv = keys.borrow_and_update().get(&request.key).cloned();
         if reported.replace(kv.clone()).as_ref() != Some(&kv) {
-            let kind = if kv.is_some() {
-                EventType::Put
-            } else {
-                EventType::Delete
-            };
+            let kind = if kv.is_some() { EventType::Put } else { EventType::Delete };
             let events = vec![PbEvent {
                 r#type: kind as i32,
                 kv,
@@ -180,6 +176,8 @@ async fn report_changes(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use ringfence_core::metadata::{Commit, MetadataError, Transaction, Version};
     use ringfence_core::settings::etcd::EtcdConfig;
 
@@ -194,14 +192,11 @@ mod tests {
             let mut create = Transaction::default();
             create.guard("a", Version(0));
             create.put("a", vec![1]);
-            assert!(matches!(
-                store.commit(create.clone(), None).await,
-                Ok(Commit::Applied(_))
-            ));
-            assert!(matches!(
+            assert_matches!(store.commit(create.clone(), None).await, Ok(Commit::Applied(_)));
+            assert_matches!(
                 store.commit(create.clone(), None).await,
                 Ok(Commit::Conflict { .. })
-            ));
+            );
             assert_eq!(store.snapshot().await.unwrap().records.len(), 1);
 
             let Campaign::Won(term) = store.campaign(Default::default(), b"first").await.unwrap() else {
@@ -210,10 +205,10 @@ mod tests {
             let mut changes = store.watch_controller();
             while changes.recv().await.unwrap().is_some() {}
             assert_eq!(store.renew(&term).await.unwrap(), Renewal::Gone);
-            assert!(matches!(
+            assert_matches!(
                 store.commit(create, Some(&term)).await,
                 Err(MetadataError::Deposed)
-            ));
+            );
         })
         .unwrap();
     }

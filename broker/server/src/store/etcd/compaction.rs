@@ -54,9 +54,10 @@ impl Compactor {
         let compacted = allowed && store.compact(revision).await?;
         (self.live_bytes, self.attempted_at) = (in_use.unwrap_or(0), revision);
         if !compacted && !std::mem::replace(&mut self.warned, true) {
-            let why = match allowed {
-                true => "our etcd user may not compact",
-                false => "etcd may hold keys of others; etcd.compaction=always discards their history too",
+            let why = if allowed {
+                "our etcd user may not compact"
+            } else {
+                "etcd may hold keys of others; etcd.compaction=always discards their history too"
             };
             tracing::warn!(
                 why,

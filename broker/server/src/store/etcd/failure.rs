@@ -49,9 +49,10 @@ impl Failure {
     }
 
     pub(super) fn timeout(endpoint: &str, limit: Duration) -> Failure {
-        let awaited = match ringfence_client::names::is_resolving(endpoint) {
-            true => "the DNS lookup for etcd",
-            false => "etcd",
+        let awaited = if ringfence_client::names::is_resolving(endpoint) {
+            "the DNS lookup for etcd"
+        } else {
+            "etcd"
         };
         Failure {
             kind: FailureKind::Unavailable,

@@ -139,9 +139,10 @@ pub(in crate::cluster) fn merge_late_settings(cluster: &mut Cluster) -> Result<(
         cluster,
         &[(Subject::Acl, Some(1)), (sha256, Some(5_000)), (fetched, Some(1))],
     )?;
-    let backup = match cluster.plan.has("restored store") {
-        true => cluster.back_up_store(),
-        false => store::Backup::default(),
+    let backup = if cluster.plan.has("restored store") {
+        cluster.back_up_store()
+    } else {
+        store::Backup::default()
     };
     insist(cluster, &retentions[0])?;
     cluster.run_for(SECOND)?;

@@ -177,8 +177,8 @@ fn alter_user(hash: Hash, iterations: Value) -> AdminRequest {
 
 fn alter_acl(exists: bool) -> AdminRequest {
     let (resource_type, name) = (ResourceType::Topic as i8, NAME.to_owned());
-    match exists {
-        true => AdminRequest::CreateAcls(CreateAclsRequest {
+    if exists {
+        AdminRequest::CreateAcls(CreateAclsRequest {
             acls: vec![AclBinding {
                 resource_type,
                 name,
@@ -189,8 +189,9 @@ fn alter_acl(exists: bool) -> AdminRequest {
                 permission: ALLOW,
             }],
             source: None,
-        }),
-        false => AdminRequest::DeleteAcls(DeleteAclsRequest {
+        })
+    } else {
+        AdminRequest::DeleteAcls(DeleteAclsRequest {
             filters: vec![AclFilter {
                 resource_type,
                 name: Some(name),
@@ -201,6 +202,6 @@ fn alter_acl(exists: bool) -> AdminRequest {
                 permission: ANY,
                 with_sources: None,
             }],
-        }),
+        })
     }
 }

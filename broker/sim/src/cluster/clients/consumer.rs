@@ -88,11 +88,7 @@ impl Consumer {
         let furthest = cx.judge.positions.entry(at).or_default();
         *furthest = progress.next.max(*furthest);
         if cx.judge.rewinds && cx.rng.odds(1, 10) {
-            progress.next = if cx.rng.odds(1, 3) {
-                *furthest
-            } else {
-                cx.rng.between(0, *furthest)
-            };
+            progress.next = if cx.rng.odds(1, 3) { *furthest } else { cx.rng.between(0, *furthest) };
         }
         if self.has_rack() {
             cx.judge.served(
@@ -180,11 +176,11 @@ impl Role for Consumer {
             })
         });
         let positions = Some(Vec::from_iter(positions)).filter(|it| !it.is_empty())?;
-        let (min_bytes, max_bytes) = match cx.plain {
-            true => (1, 200_000),
-            false => *cx
-                .rng
-                .pick(&[(1, 200_000), (1, 200_000), (1, 1_000), (10_000, 200_000)]),
+        let (min_bytes, max_bytes) = if cx.plain {
+            (1, 200_000)
+        } else {
+            *cx.rng
+                .pick(&[(1, 200_000), (1, 200_000), (1, 1_000), (10_000, 200_000)])
         };
         Some(Call::Fetch {
             positions,

@@ -45,9 +45,10 @@ pub(super) struct Kafka {
 
 /// Maps a Kafka error code. A code that [`WireError`] lacks keeps only whether it is retriable.
 fn error(code: i16) -> Option<WireError> {
-    let other = match ResponseError::try_from_code(code)?.is_retriable() {
-        true => WireError::RequestTimedOut,
-        false => WireError::UnknownServerError,
+    let other = if ResponseError::try_from_code(code)?.is_retriable() {
+        WireError::RequestTimedOut
+    } else {
+        WireError::UnknownServerError
     };
     Some(WireError::from_code(code).unwrap_or(other))
 }
@@ -191,10 +192,11 @@ impl Kafka {
             .with_rack_id(kafka::text(&self.rack))
             .with_topics(topics.collect());
         // From version 9 on, a response without an error proves the leader epoch.
-        let oldest = match self.rack.is_empty() {
-            true => 9 + u64::from(self.has_zstd),
+        let oldest = if self.rack.is_empty() {
+            9 + u64::from(self.has_zstd)
+        } else {
             // It reads no metadata, so only the id tells its topic from a deleted one.
-            false => 13,
+            13
         };
         self.send(oldest..=18, &request, move |response| {
             let parts = response.responses.iter().flat_map(|topic| &topic.partitions);
@@ -260,7 +262,11 @@ impl Codec for Kafka {
         match call {
             Call::Metadata => self.metadata(),
             Call::InitProducer => self.init_producer(),
-            Call::Produce(requests) => Vec::from_iter(requests.iter().map(|it| self.produce(it))).concat(),
+            Call::Produce(requests) => requests
+                .iter()
+                .map(|it| self.produce(it))
+                .collect::<Vec<_>>()
+                .concat(),
             Call::Fetch {
                 positions,
                 min_bytes,
@@ -284,9 +290,6 @@ impl Codec for Kafka {
             let decoder = self.decoders.pop_front().ok_or("a response without a request")?;
             self.replies.push(decoder(&inbox.drain(..end).as_slice()[4..])?);
         }
-        Ok(match self.decoders.is_empty() {
-            true => Reply::join(self.replies.drain(..)),
-            false => None,
-        })
+        Ok(if self.decoders.is_empty() { Reply::join(self.replies.drain(..)) } else { None })
     }
 }

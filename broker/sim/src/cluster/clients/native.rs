@@ -59,9 +59,10 @@ impl Codec for Native {
                     .insert(header.correlation, reply(&request, response)?);
             }
         }
-        Ok(match self.awaited.is_empty() {
-            true => Reply::join(std::mem::take(&mut self.replies).into_values()),
-            false => None,
+        Ok(if self.awaited.is_empty() {
+            Reply::join(std::mem::take(&mut self.replies).into_values())
+        } else {
+            None
         })
     }
 }

@@ -26,10 +26,7 @@ pub(in crate::cluster) fn number(found: &[u8]) -> Option<u64> {
 
 /// Whether a client of this protocol takes its batch as not stored.
 pub(super) fn is_refusal(cx: &Context<'_>, error: WireError) -> bool {
-    match cx.speaks_kafka {
-        true => refuses_batch(error.code()),
-        false => !error.may_follow_append(),
-    }
+    if cx.speaks_kafka { refuses_batch(error.code()) } else { !error.may_follow_append() }
 }
 
 /// Judges the error of a partition's oldest pending batch.

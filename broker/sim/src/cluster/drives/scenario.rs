@@ -158,7 +158,10 @@ fn spare_other_drives(cluster: &mut Cluster, target: Target, kind: u64) -> Resul
             it.leader.is_some() && !it.isr.contains(&target.node)
         })
     })?;
-    let ends = Vec::from_iter(others.iter().map(|at| cluster.judge.deletions.get(*at).end()));
+    let ends: Vec<_> = others
+        .iter()
+        .map(|at| cluster.judge.deletions.get(*at).end())
+        .collect();
     // The network alone can push a follower out of an ISR for a moment.
     let is_unharmed = cluster.wait(3 * SECOND, |cluster| {
         let commits = |(at, end): (&PartitionId, &u64)| cluster.judge.deletions.get(*at).end() >= end + 10;
@@ -289,7 +292,13 @@ fn replace_replicas(cluster: &mut Cluster) -> Result<(), Violation> {
     };
     let (nodes, partitions) = (cluster.nodes(), cluster.partitions());
     let in_turn = |at: PartitionId, count| {
-        Vec::from_iter(nodes.iter().copied().cycle().skip(at.index as usize).take(count))
+        nodes
+            .iter()
+            .copied()
+            .cycle()
+            .skip(at.index as usize)
+            .take(count)
+            .collect::<Vec<_>>()
     };
     assign(cluster, |at| in_turn(at, 2))?;
     cluster.control.configure_balancer(config);

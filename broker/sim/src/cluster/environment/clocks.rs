@@ -92,11 +92,7 @@ impl Cluster {
         clocks
             .slightly_wrong
             .extend((error_ms == -SMALL_STEP_MS).then_some(node));
-        self.count(if error_ms > 0 {
-            "clock stepped forward"
-        } else {
-            "clock stepped back"
-        });
+        self.count(if error_ms > 0 { "clock stepped forward" } else { "clock stepped back" });
     }
 
     /// Sets the clock of a node whose broker is about to start.

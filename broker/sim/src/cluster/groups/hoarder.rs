@@ -51,10 +51,7 @@ impl Hoarder {
     }
 
     pub(super) fn request(&mut self, rng: &mut Rng) -> Vec<u8> {
-        self.requested = match rng.odds(1, 3) {
-            true => rng.index(self.created + 1),
-            false => self.created,
-        };
+        self.requested = if rng.odds(1, 3) { rng.index(self.created + 1) } else { self.created };
         let mut ids = ('a'..='z').map(|last| format!("{:x<ID_BYTES$}{last}", self.requested));
         let id = ids.find(|id| index_of(id, self.partitions) == 0);
         let id = text(&id.expect("there are fewer partitions than letters"));
@@ -90,9 +87,10 @@ impl Hoarder {
             _ if error == refusal.code && is_new && self.created > 0 => self.refusals += 1,
             _ => return retry(error),
         }
-        match self.created <= MAX_CREATED {
-            true => Ok(Next::Served),
-            false => Err(Violation(format!("the memory budget does not stop {self:?}"))),
+        if self.created <= MAX_CREATED {
+            Ok(Next::Served)
+        } else {
+            Err(Violation(format!("the memory budget does not stop {self:?}")))
         }
     }
 }

@@ -86,11 +86,12 @@ impl Ledger {
     /// The coordinator has told the writer that its commit failed.
     pub(super) fn refuse(&mut self, id: TransactionId) -> Result<(), Violation> {
         self.outcomes.remove(&id);
-        match self.read.contains(&id) {
-            true => Err(Violation(format!(
+        if self.read.contains(&id) {
+            Err(Violation(format!(
                 "an aborted read: the commit of {id:?} was refused"
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 

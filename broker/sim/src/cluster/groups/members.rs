@@ -235,11 +235,7 @@ impl Committer {
             let error = decode::<OffsetCommitRequest>(8, frame)?.topics[0].partitions[0].error_code;
             *self.unrefused.entry(self.acknowledged + 1).or_default() -= u32::from(refuses_commit(error));
             self.acknowledged += i64::from(error == 0);
-            return if error == 0 {
-                Ok(Next::Committed)
-            } else {
-                retry(error)
-            };
+            return if error == 0 { Ok(Next::Committed) } else { retry(error) };
         }
         let response = decode::<OffsetFetchRequest>(5, frame)?;
         if response.error_code != 0 {
@@ -434,10 +430,6 @@ impl Consumer {
                 )));
             }
         }
-        Ok(if self.owned.is_empty() {
-            Next::Continue
-        } else {
-            Next::Served
-        })
+        Ok(if self.owned.is_empty() { Next::Continue } else { Next::Served })
     }
 }

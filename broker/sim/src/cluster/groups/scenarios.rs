@@ -213,11 +213,7 @@ impl GroupRun<'_> {
             0 => self.replace_scratch(),
             kind => {
                 self.cluster.count("partition moved");
-                let topic = if kind == 1 {
-                    ledger::TOPIC
-                } else {
-                    TRANSACTIONS_TOPIC
-                };
+                let topic = if kind == 1 { ledger::TOPIC } else { TRANSACTIONS_TOPIC };
                 self.cluster.move_partition_of(topic.to_owned(), 3);
             }
         }

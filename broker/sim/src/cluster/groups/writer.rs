@@ -420,9 +420,10 @@ impl Writer {
             (self.producer, self.sequences) = (producer, Default::default());
         }
         // Most transactions begin while the markers of the last one are on their way.
-        match self.fate.is_multiple_of(3) || ledger.is_closing {
-            true => Stage::ReadOffset,
-            false => self.begin(ledger),
+        if self.fate.is_multiple_of(3) || ledger.is_closing {
+            Stage::ReadOffset
+        } else {
+            self.begin(ledger)
         }
     }
 

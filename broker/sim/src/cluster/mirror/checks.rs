@@ -99,9 +99,10 @@ pub(super) fn check(
         }
     }
     let is_comparable = stops.iter().all(Option::is_none) && source.has_compacted && !source.has_truncated;
-    match is_comparable && table(numbers.into_iter()) != table(source.live()) {
-        true => Err("the copy has missed a tombstone".to_owned()),
-        false => Ok(()),
+    if is_comparable && table(numbers.into_iter()) != table(source.live()) {
+        Err("the copy has missed a tombstone".to_owned())
+    } else {
+        Ok(())
     }
 }
 

@@ -70,7 +70,7 @@ impl Partition {
             processes: Vec::new(),
         };
         (0..rng.below(100)).for_each(|_| partition.source.write(rng));
-        partition.processes = Vec::from_iter((0..MIRRORS).map(|_| partition.start(0)));
+        partition.processes = (0..MIRRORS).map(|_| partition.start(0)).collect::<Vec<_>>();
         partition
     }
 
@@ -107,11 +107,10 @@ impl Partition {
     }
 
     fn stops(&self) -> Vec<Option<Stop>> {
-        Vec::from_iter(
-            self.processes
-                .iter()
-                .map(|it| it.copier.stop().map(|(stop, _)| stop)),
-        )
+        self.processes
+            .iter()
+            .map(|it| it.copier.stop().map(|(stop, _)| stop))
+            .collect()
     }
 }
 
@@ -125,7 +124,9 @@ struct Run {
 
 pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     let mut rng = Rng::new(cluster.plan.seed ^ 0x0031_770b);
-    let partitions = Vec::from_iter((0..PARTITIONS).map(|index| Partition::new(index, &mut rng)));
+    let partitions: Vec<_> = (0..PARTITIONS)
+        .map(|index| Partition::new(index, &mut rng))
+        .collect();
     let mut run = Run {
         settings: Settings::new(&mut rng),
         rng,
@@ -185,11 +186,7 @@ impl Run {
     /// Restarts or freezes one mirror, or both.
     fn inject_fault(&mut self, cluster: &mut Cluster) {
         let (kind, first) = (self.rng.below(8), self.rng.index(MIRRORS));
-        let mirrors = if self.rng.odds(1, 3) {
-            0..MIRRORS
-        } else {
-            first..first + 1
-        };
+        let mirrors = if self.rng.odds(1, 3) { 0..MIRRORS } else { first..first + 1 };
         let until = cluster.now + self.rng.between(0, 4_000) * MS;
         for (partition, mirror) in
             (0..self.partitions.len()).flat_map(|it| mirrors.clone().map(move |mirror| (it, mirror)))
@@ -204,11 +201,7 @@ impl Run {
                 _ => return,
             }
         }
-        cluster.count(if kind == 0 {
-            "mirror killed"
-        } else {
-            "mirror frozen"
-        });
+        cluster.count(if kind == 0 { "mirror killed" } else { "mirror frozen" });
     }
 
     fn step(&mut self, cluster: &mut Cluster, is_source_active: bool) -> Result<(), Violation> {
@@ -289,13 +282,13 @@ impl Run {
                         .record(at)
                         .inspect(|record| cluster.log_replicas(at, record));
                 }
-                let copiers = Vec::from_iter(
-                    self.partitions
-                        .iter()
-                        .filter(|it| !is_settled(&it.processes))
-                        .flat_map(|it| &it.processes)
-                        .map(|it| &it.copier),
-                );
+                let copiers: Vec<_> = self
+                    .partitions
+                    .iter()
+                    .filter(|it| !is_settled(&it.processes))
+                    .flat_map(|it| &it.processes)
+                    .map(|it| &it.copier)
+                    .collect();
                 return Err(Violation(format!(
                     "a copy neither catches up nor stops: {copiers:?}"
                 )));
@@ -368,8 +361,9 @@ fn check_group(cluster: &mut Cluster, partition: &Partition) -> Result<(), Viola
     let Some(view) = leader.and_then(|it| cluster.process(it)?.view(partition.at)) else {
         return Ok(());
     };
-    match cap(partition.source.end.cast_signed(), view.high_watermark).cast_unsigned() > view.log_end.0 {
-        true => Err(Violation(format!("{}: a group passes the copy", partition.at))),
-        false => Ok(()),
+    if cap(partition.source.end.cast_signed(), view.high_watermark).cast_unsigned() > view.log_end.0 {
+        Err(Violation(format!("{}: a group passes the copy", partition.at)))
+    } else {
+        Ok(())
     }
 }

@@ -247,11 +247,12 @@ impl Process {
             _ => Ok(Outcome::Failed),
         };
         let outcome = outcome.or_else(|error| {
-            match (error.retriable() && error != WireError::CorruptMessage)
+            if (error.retriable() && error != WireError::CorruptMessage)
                 || error == WireError::OffsetOutOfRange
             {
-                true => Ok(Outcome::Failed),
-                false => Err(Violation(format!("{}: the mirror gets {error:?}", self.at))),
+                Ok(Outcome::Failed)
+            } else {
+                Err(Violation(format!("{}: the mirror gets {error:?}", self.at)))
             }
         });
         self.copier.on_step((cluster.now / MS).cast_signed(), outcome?);

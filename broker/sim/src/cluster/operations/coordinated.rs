@@ -130,7 +130,11 @@ impl Client {
             Some(node) => State::Asking(node),
             None if server == Server::Leader => State::Asking(load::leader(cluster, self.written)?),
             None => {
-                let up = Vec::from_iter(cluster.nodes().into_iter().filter(|it| cluster.is_up(*it)));
+                let up: Vec<_> = cluster
+                    .nodes()
+                    .into_iter()
+                    .filter(|it| cluster.is_up(*it))
+                    .collect();
                 State::Finding(*cluster.jitter.pick(&up))
             }
         };

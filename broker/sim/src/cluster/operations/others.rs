@@ -85,11 +85,10 @@ impl Others {
             self.topics.push((name, first.topic));
             self.clients = Client::all(first);
         }
-        match has_history {
-            true => {
-                coordinated::add_history(cluster, NodeId(PLACES[0][0]), HISTORY_PARTITIONS, HISTORY_BYTES)
-            }
-            false => Ok(()),
+        if has_history {
+            coordinated::add_history(cluster, NodeId(PLACES[0][0]), HISTORY_PARTITIONS, HISTORY_BYTES)
+        } else {
+            Ok(())
         }
     }
 

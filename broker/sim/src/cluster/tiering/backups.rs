@@ -62,12 +62,11 @@ pub(in crate::cluster) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     let id = await_tiering(cluster)?;
     let is_noticeable = !cluster.plan.has("volume snapshots");
     let outdated = Backup::take(cluster, if is_noticeable { Crash::Kill } else { Crash::Power })?;
-    let ends = Vec::from_iter(
-        cluster
-            .partitions()
-            .into_iter()
-            .map(|id| cluster.judge.deletions.get(id).end()),
-    );
+    let ends: Vec<_> = cluster
+        .partitions()
+        .into_iter()
+        .map(|id| cluster.judge.deletions.get(id).end())
+        .collect();
     cluster.heal();
     cluster.clients.resume();
     await_replicas(cluster, "the bucket has more than the backup", &|id, _, end| {
@@ -81,9 +80,10 @@ pub(in crate::cluster) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     let changes = cluster.tiering.bucket.partition_changes();
     outdated.put_back(cluster);
     produce(cluster, id, OTHER_RECORDS);
-    match is_noticeable {
-        true => refuse_writes(cluster, id)?,
-        false => keep_both_histories(cluster, id, ends[0])?,
+    if is_noticeable {
+        refuse_writes(cluster, id)?;
+    } else {
+        keep_both_histories(cluster, id, ends[0])?;
     }
     if cluster.tiering.bucket.partition_changes() != changes {
         return Err(Violation("an outdated cluster has changed the bucket".to_owned()));
@@ -120,11 +120,12 @@ fn refuse_writes(cluster: &mut Cluster, id: PartitionId) -> Result<(), Violation
 
 fn outlast_stall(cluster: &mut Cluster, id: PartitionId, who: &str) -> Result<(), Violation> {
     cluster.tiering.service.stall(cluster.now + 5 * SECOND);
-    match cluster.wait(8 * SECOND, |it| it.judge.has_promised_from(id, 0))? {
-        true => Err(Violation(format!(
+    if cluster.wait(8 * SECOND, |it| it.judge.has_promised_from(id, 0))? {
+        Err(Violation(format!(
             "{id}: {who} acknowledges offsets that the bucket holds"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 
@@ -148,10 +149,11 @@ fn keep_both_histories(cluster: &mut Cluster, id: PartitionId, fork: u64) -> Res
         let mut replicas = it.hosts.keys().filter_map(|node| replica(it, id, *node));
         replicas.any(|(view, _)| view.log_start.0 > fork)
     };
-    match cluster.wait(2 * SECOND, has_dropped)? {
-        true => Err(Violation(format!(
+    if cluster.wait(2 * SECOND, has_dropped)? {
+        Err(Violation(format!(
             "{id}: records from {fork} on are dropped, though the bucket has others"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }

@@ -37,7 +37,7 @@ enum Name {
 }
 
 fn parse(key: &str) -> Option<(PartitionId, Name)> {
-    let [topic, _, "partitions", index, _, name] = Vec::from_iter(key.split('/'))[..] else {
+    let [topic, _, "partitions", index, _, name] = key.split('/').collect::<Vec<_>>()[..] else {
         return None;
     };
     let name = match name.split_once('-') {
@@ -166,7 +166,7 @@ impl Bucket {
     /// Returns the descriptor that a restore leaves.
     pub(super) fn remove_deletion_mark(&mut self, topic: TopicId) -> Result<Descriptor, Violation> {
         let directory = TopicPrefix { topic, generation: 0 }.descriptors();
-        let keys = Vec::from_iter(self.objects.keys(&directory).cloned());
+        let keys: Vec<_> = self.objects.keys(&directory).cloned().collect();
         let found = keys
             .last()
             .and_then(|key| decode::<Descriptor>(key, self.objects.get(key).ok()?).ok());
@@ -232,13 +232,13 @@ impl Bucket {
     }
 
     pub(super) fn records(&self, id: PartitionId) -> Result<Vec<u8>, Violation> {
-        Ok(Vec::from_iter(
-            self.named(id, &|_| true)?
-                .into_iter()
-                .rev()
-                .map(|(_, records)| records),
-        )
-        .concat())
+        Ok(self
+            .named(id, &|_| true)?
+            .into_iter()
+            .rev()
+            .map(|(_, records)| records)
+            .collect::<Vec<_>>()
+            .concat())
     }
 
     /// Sweeps keep an object that a later manifest may add, or that may be all that is left of its records.
@@ -267,7 +267,7 @@ impl Bucket {
         keeps_below: &dyn Fn(PartitionId, u64) -> bool,
     ) -> Result<Option<String>, Violation> {
         let (own, mut named) = (
-            Vec::from_iter(topics.iter().map(TopicId::to_string)),
+            topics.iter().map(TopicId::to_string).collect::<Vec<_>>(),
             BTreeSet::new(),
         );
         for id in self.latest.keys().filter(|it| topics.contains(&it.topic)) {
@@ -277,9 +277,12 @@ impl Bucket {
                     .map(|(entry, _)| key_of(*id, entry)),
             );
         }
-        let is_orphan = |key: &&String| match own.iter().any(|topic| key.starts_with(topic)) {
-            true => key.contains("/objects/") && !named.contains(*key) && !self.is_kept(key, keeps_below),
-            false => key.contains("/partitions/") && !ignores_others,
+        let is_orphan = |key: &&String| {
+            if own.iter().any(|topic| key.starts_with(topic)) {
+                key.contains("/objects/") && !named.contains(*key) && !self.is_kept(key, keeps_below)
+            } else {
+                key.contains("/partitions/") && !ignores_others
+            }
         };
         Ok(self.objects.keys("").find(is_orphan).cloned())
     }

@@ -71,12 +71,13 @@ fn check_continuous(bucket: &Bucket, id: PartitionId, starts: Starts) -> Result<
 
 /// The first offset that a replica shows to clients, and the first that neither it nor the manifest has deleted.
 pub(in crate::cluster) fn visible_starts(cluster: &Cluster, id: PartitionId, starts: Starts) -> [u64; 2] {
-    match cluster.plan.is_tiered() {
-        true => [
+    if cluster.plan.is_tiered() {
+        [
             starts.remote.min(starts.local),
             starts.remote.max(cluster.tiering.bucket.start(id)),
-        ],
-        false => [starts.local; 2],
+        ]
+    } else {
+        [starts.local; 2]
     }
 }
 

@@ -99,11 +99,12 @@ pub(in crate::cluster) fn check_restorable(
     id: PartitionId,
     end: u64,
 ) -> Result<(), Violation> {
-    match end == 0 || cluster.tiering.bucket.has_record(id, end - 1) {
-        true => Ok(()),
-        false => Err(Violation(format!(
+    if end == 0 || cluster.tiering.bucket.has_record(id, end - 1) {
+        Ok(())
+    } else {
+        Err(Violation(format!(
             "{id}: records below {end} were deleted before their upload"
-        ))),
+        )))
     }
 }
 
@@ -137,13 +138,14 @@ fn fail_over_in_grace_period(cluster: &mut Cluster, id: PartitionId) -> Result<(
     let old = leader(cluster, id);
     cluster.crash(old, Crash::Power);
     cluster.start(old);
-    match cluster.wait(GRACE_NS - SECOND, |it| {
+    if cluster.wait(GRACE_NS - SECOND, |it| {
         !it.tiering.bucket.has_objects_below(id, start)
     })? {
-        true => Ok(()),
-        false => Err(Violation(format!(
+        Ok(())
+    } else {
+        Err(Violation(format!(
             "{id}: released objects outlast their grace period"
-        ))),
+        )))
     }
 }
 

@@ -44,11 +44,7 @@ pub(in crate::cluster) fn stale_bucket(cluster: &mut Cluster) -> Result<(), Viol
     lead_with(
         cluster,
         id,
-        if loses_manifests {
-            copy.without_manifests()
-        } else {
-            copy
-        },
+        if loses_manifests { copy.without_manifests() } else { copy },
     )?;
     cluster.run_for(SECOND)?;
     set(cluster, LOCAL_BYTES, "5000")?;

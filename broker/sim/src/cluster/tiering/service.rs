@@ -82,19 +82,16 @@ impl Service {
             );
             self.trouble_until = now + self.trouble_rng.between(100, 1_500) * MS;
         }
-        let fate = if !is_healed && self.rng.odds(1, self.trouble.1) {
-            self.trouble.0
-        } else {
-            Fate::Served
-        };
+        let fate = if !is_healed && self.rng.odds(1, self.trouble.1) { self.trouble.0 } else { Fate::Served };
         let longest = if matches!(fate, Fate::Slow | Fate::Late) {
             *self.rng.pick(&[100 * MS, 3 * SECOND])
         } else {
             10 * MS
         };
-        let stall = match self.stalled_node.is_none_or(|it| it == node) {
-            true => self.stalled_until.saturating_sub(now),
-            false => 0,
+        let stall = if self.stalled_node.is_none_or(|it| it == node) {
+            self.stalled_until.saturating_sub(now)
+        } else {
+            0
         };
         (fate, stall + self.rng.between(MS, longest))
     }

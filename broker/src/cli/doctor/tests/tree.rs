@@ -174,11 +174,7 @@ impl Tree {
         let findings = tuning::examine(&Host::new(&root, pid), &dirs, chosen);
         assert_eq!(snapshot(&root), before);
         for finding in &findings {
-            let expected = if finding.fix.is_empty() {
-                Verdict::Ok
-            } else {
-                Verdict::Warn
-            };
+            let expected = if finding.fix.is_empty() { Verdict::Ok } else { Verdict::Warn };
             assert_eq!(finding.verdict, expected, "{finding:?}");
         }
         findings

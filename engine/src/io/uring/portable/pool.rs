@@ -154,9 +154,6 @@ unsafe fn write(fd: RawFd, iovecs: *const [libc::iovec], pos: i64, flags: i32) -
             }
         }
         let written = libc::pwritev(fd, first, count, pos);
-        match written > 0 && flags != 0 && libc::fdatasync(fd) < 0 {
-            true => -1,
-            false => written,
-        }
+        if written > 0 && flags != 0 && libc::fdatasync(fd) < 0 { -1 } else { written }
     }
 }

@@ -1,5 +1,6 @@
 //! The reactor's disk operations on real files.
 
+use std::assert_matches;
 use std::path::Path;
 
 use tempfile::TempDir;
@@ -161,10 +162,10 @@ fn names_and_directories() {
     let mut disk = reactor(dir.path());
     let path = |path: &str| path.to_owned();
     ok(&mut disk, DiskOp::MakeDir { path: path("logs") });
-    assert!(matches!(
+    assert_matches!(
         run(&mut disk, DiskOp::MakeDir { path: path("logs") }),
         Err(DiskError::Exists)
-    ));
+    );
     opened(&mut disk, open("logs/a.tmp", FileClass::Meta));
     ok(&mut disk, write(0, vec![BufSlice::copy_of(b"hello")]));
     let (from, to) = (path("logs/a.tmp"), path("logs/a"));
@@ -179,17 +180,17 @@ fn names_and_directories() {
     };
     assert_eq!(names(&mut disk, ""), [entry("logs", true, 0)]);
     assert_eq!(names(&mut disk, "logs"), [entry("a", false, 5)]);
-    assert!(matches!(
+    assert_matches!(
         run(&mut disk, DiskOp::RemoveDir { path: path("logs") }),
         Err(DiskError::Exists)
-    ));
+    );
     ok(&mut disk, DiskOp::Unlink { path: path("logs/a") });
     for gone in [
         DiskOp::Unlink { path: path("logs/a") },
         DiskOp::List { path: path("none") },
         DiskOp::SyncDir { path: path("none") },
     ] {
-        assert!(matches!(run(&mut disk, gone), Err(DiskError::NotFound)));
+        assert_matches!(run(&mut disk, gone), Err(DiskError::NotFound));
     }
     ok(&mut disk, DiskOp::RemoveDir { path: path("logs") });
     assert_eq!(names(&mut disk, ""), []);
@@ -255,7 +256,7 @@ fn a_missing_directory_is_named() {
     let dir = TempDir::new().unwrap();
     let missing = dir.path().join("missing");
     let error = Reactor::new(&RingConfig::new(&missing)).err().unwrap();
-    assert!(matches!(error, RingError::DataDir { .. }));
+    assert_matches!(error, RingError::DataDir { .. });
     assert!(error.to_string().contains("missing"), "{error}");
 }
 

@@ -1,5 +1,6 @@
 //! Injected faults on real files: the result that the caller gets, and the bytes on disk.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
@@ -165,7 +166,7 @@ fn a_stall_delays_its_operation_and_no_other() {
             let IoEvent::Disk(completion) = event else {
                 panic!("{event:?}")
             };
-            assert!(matches!(completion.result, Ok(Done::Ok)), "{completion:?}");
+            assert_matches!(completion.result, Ok(Done::Ok), "{completion:?}");
             ends.push((completion.op, start.elapsed()));
         })
         .unwrap();
@@ -188,9 +189,9 @@ fn stalls_keep_to_the_depth_and_lose_nothing_that_waits() {
     // The first names a file that is not open: it fails as soon as the stall is over.
     let ops = vec![read(0, 4096), DiskOp::SyncAll, open("a", FileClass::Segment)];
     let results = disk.run(ops).unwrap();
-    assert!(matches!(results[0], Err(DiskError::Io(libc::EBADF))));
-    assert!(matches!(results[1], Ok(Done::Ok)));
-    assert!(matches!(results[2], Ok(Done::Opened { len: 0 })));
+    assert_matches!(results[0], Err(DiskError::Io(libc::EBADF)));
+    assert_matches!(results[1], Ok(Done::Ok));
+    assert_matches!(results[2], Ok(Done::Opened { len: 0 }));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The reactor's connections against real sockets.
 
+use std::assert_matches;
 use std::collections::{HashMap, VecDeque};
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -282,7 +283,7 @@ fn fills_and_deliveries_together_are_the_stream() {
     assert!(got == payload, "the stream differs");
     assert!(fills > 0);
     drop(writer.join().unwrap());
-    assert!(matches!(turn(&mut reactor).pop_front(), Some(Seen::Closed(_))));
+    assert_matches!(turn(&mut reactor).pop_front(), Some(Seen::Closed(_)));
     assert_eq!((reactor.connections(), reactor.stats().stale), (0, 0));
 }
 
@@ -534,7 +535,7 @@ fn sleeping_shards_miss_no_message() {
                 while last + 2 < ROUNDS || from_outside < ROUNDS / 4 {
                     let mut back = None;
                     for event in turn(&mut reactor) {
-                        assert!(matches!(event, Seen::Mail), "{event:?}");
+                        assert_matches!(event, Seen::Mail);
                         endpoint.drain(|from, n| {
                             if from == 2 {
                                 assert_eq!(n, from_outside);
@@ -589,7 +590,7 @@ fn a_message_that_arrives_during_startup_is_delivered_afterwards() {
     node.send(0, 7).unwrap();
     let list = DiskOp::List { path: String::new() };
     assert!(reactor.run(vec![list]).unwrap()[0].is_ok());
-    assert!(matches!(turn(&mut reactor).pop_front(), Some(Seen::Mail)));
+    assert_matches!(turn(&mut reactor).pop_front(), Some(Seen::Mail));
     assert_eq!(node.drain(|_, message| assert_eq!(message, 7)), 1);
 }
 

@@ -51,12 +51,13 @@ fn judge_recovery(mut rig: Rig, written: &[Entry]) -> Result<(), String> {
     judge(&mut rig, written)?;
     let (keys, names) = (rig.keys(), rig.file_names(P));
     let segments = rig.store.find(P).expect("known").segments.len() - 1;
-    match keys.len() + 1 == latest(written).len() && names.len() == 2 + 2 * segments {
-        true => Ok(()),
-        false => Err(format!(
+    if keys.len() + 1 == latest(written).len() && names.len() == 2 + 2 * segments {
+        Ok(())
+    } else {
+        Err(format!(
             "{} keys and {segments} segments in {names:?}",
             keys.len()
-        )),
+        ))
     }
 }
 
@@ -174,10 +175,11 @@ fn a_deletion_or_a_resync_at_any_step_leaves_nothing_behind() {
         rig.disk.pass_time(rig.disk.now() + 200_000_000);
         rig.call(|store, now, out| store.tick(now, out));
         (0..turns).for_each(|_| _ = rig.turn());
-        rig.call(|store, now, out| match drops {
-            true => store.drop_partition(now, 4, P, out),
-            false => store.clear(now, 4, P, out),
-        });
+        rig.call(
+            |store, now, out| {
+                if drops { store.drop_partition(now, 4, P, out) } else { store.clear(now, 4, P, out) }
+            },
+        );
         rig.done(4).unwrap();
         rig.run_cleaner(100);
         let mut rig = rig.restart(Crash::Power);

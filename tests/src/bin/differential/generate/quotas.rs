@@ -65,11 +65,7 @@ fn alter(g: &mut Generator, _: i16) -> Value {
 fn describe(g: &mut Generator, _: i16) -> Value {
     let components = entity_types(g).iter().map(|kind| {
         let name = name(g).filter(|_| g.one_in(2));
-        let fitting = if name.is_some() {
-            EXACT
-        } else {
-            g.pick(&[DEFAULT, ANY, ANY])
-        };
+        let fitting = if name.is_some() { EXACT } else { g.pick(&[DEFAULT, ANY, ANY]) };
         json!({"EntityType": kind, "MatchType": g.mostly(fitting, &[EXACT, DEFAULT, ANY, 3]), "Match": name})
     });
     let mut components = components.collect();

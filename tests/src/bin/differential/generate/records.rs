@@ -108,22 +108,14 @@ pub(super) fn batch(g: &mut Generator, version: i16) -> Value {
 }
 
 fn timestamp(g: &mut Generator) -> i64 {
-    let outlier = if g.one_in(40) {
-        g.pick(&[-5 * HOUR_MS, 3 * HOUR_MS / 2])
-    } else {
-        0
-    };
+    let outlier = if g.one_in(40) { g.pick(&[-5 * HOUR_MS, 3 * HOUR_MS / 2]) } else { 0 };
     g.producers.base_ms + g.between(0, 100) + outlier
 }
 
 /// A producer's next batch, a retry, or a batch with another epoch or sequence.
 fn idempotent(g: &mut Generator, topic: &Topic, partition: i64, mut batch: Value) -> Value {
     let id = g.rng.pick(&g.producers.ids).clone();
-    let id = if g.one_in(3) {
-        id
-    } else {
-        g.producers.ids[0].clone()
-    };
+    let id = if g.one_in(3) { id } else { g.producers.ids[0].clone() };
     let accepted = g
         .producers
         .accepted
@@ -165,11 +157,7 @@ pub(super) fn fetch(g: &mut Generator, _: i16) -> Value {
     // One kind of limit at a time: Kafka charges the partial batch of a partition to the limit of the request.
     let limits_partitions = g.one_in(2);
     let limit = |g: &mut Generator, applies: bool| {
-        if applies {
-            g.pick(&[0, 1, 150, 400, 1500, NO_LIMIT, NO_LIMIT])
-        } else {
-            NO_LIMIT
-        }
+        if applies { g.pick(&[0, 1, 150, 400, 1500, NO_LIMIT, NO_LIMIT]) } else { NO_LIMIT }
     };
     let topics = g.per_topic(Generator::topic, |g, topic| {
         let partitions = g.per_partition(topic, |g, index, log| {

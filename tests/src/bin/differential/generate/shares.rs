@@ -69,11 +69,7 @@ impl Consumers {
             .entry(text(&request.body["MemberId"]).to_owned())
             .or_default();
         consumer.epoch = int(&request.body["ShareSessionEpoch"]) + 1;
-        let code = if request.api == "ShareFetch" {
-            "AcknowledgeErrorCode"
-        } else {
-            "ErrorCode"
-        };
+        let code = if request.api == "ShareFetch" { "AcknowledgeErrorCode" } else { "ErrorCode" };
         if request.body["IsRenewAck"] != true && find(response, code).iter().all(|it| **it == 0) {
             for batch in find(&request.body, "AcknowledgementBatches")
                 .into_iter()
@@ -122,11 +118,7 @@ fn other_group(g: &mut Generator) -> String {
 }
 
 fn any_group(g: &mut Generator) -> String {
-    if g.one_in(2) {
-        format!("{}queue", g.prefix)
-    } else {
-        other_group(g)
-    }
+    if g.one_in(2) { format!("{}queue", g.prefix) } else { other_group(g) }
 }
 
 fn produce(g: &mut Generator, version: i16) -> Value {
@@ -166,11 +158,7 @@ fn in_session(g: &mut Generator, version: i16, types: &[i64]) -> Value {
     let member = g.pick(&["c1", "c2"]);
     let consumer = g.share_consumers.0.get(member).cloned().unwrap_or_default();
     // Kafka unloads a group's partitions when its last session ends.
-    let unusual = if member == "c2" && consumer.held.is_empty() {
-        -1
-    } else {
-        consumer.epoch + 5
-    };
+    let unusual = if member == "c2" && consumer.held.is_empty() { -1 } else { consumer.epoch + 5 };
     let renews = version >= 2 && consumer.epoch > 0 && g.one_in(8);
     let batches = acknowledgements(g, &consumer, if renews { &[RENEW] } else { types });
     let index = if !batches.is_empty() && g.one_in(40) { 7 } else { 0 };

@@ -6,9 +6,12 @@ use super::{Generator, TIMEOUT_MS, configs};
 
 pub(super) fn metadata(g: &mut Generator, version: i16) -> Value {
     let by_id = version >= 12 && g.one_in(2);
-    let mut topics = g.per_topic(Generator::any_topic, |_, topic| match by_id {
-        true => json!({"Name": null, "TopicId": topic.id}),
-        false => json!({"Name": topic.name}),
+    let mut topics = g.per_topic(Generator::any_topic, |_, topic| {
+        if by_id {
+            json!({"Name": null, "TopicId": topic.id})
+        } else {
+            json!({"Name": topic.name})
+        }
     });
     g.maybe_repeat(&mut topics);
     let all = if version == 0 { json!([]) } else { Value::Null };
@@ -27,11 +30,8 @@ pub(super) fn create_topics(g: &mut Generator, _: i16) -> Value {
         let assignments: Value = (0..assigned)
             .map(|index| json!({"PartitionIndex": g.mostly(index, &[0, 5]), "BrokerIds": g.replicas()}))
             .collect();
-        let (partitions, factor) = if assigned > 0 {
-            (-1, -1)
-        } else {
-            (g.pick(&[-1, 1, 4]), g.pick(&[-1, 1]))
-        };
+        let (partitions, factor) =
+            if assigned > 0 { (-1, -1) } else { (g.pick(&[-1, 1, 4]), g.pick(&[-1, 1])) };
         json!({
             "Name": topic.name,
             "NumPartitions": g.mostly(partitions, &[0, -2, 1]),
@@ -86,12 +86,11 @@ pub(super) fn describe_all_partitions(g: &mut Generator, _: i16) -> Value {
 pub(super) fn validate_creation(g: &mut Generator, _: i16) -> Value {
     let name = format!("{}new", g.prefix);
     let nodes: [&[i32]; 4] = [&[1, 2], &[2, 3], &[3], &[1, 4]];
-    let topic = match g.one_in(2) {
-        true => json!({"Name": name, "NumPartitions": 1, "ReplicationFactor": g.between(1, 4)}),
-        false => {
-            let assignments = json!([{"PartitionIndex": 0, "BrokerIds": g.pick(&nodes)}]);
-            json!({"Name": name, "NumPartitions": -1, "ReplicationFactor": -1, "Assignments": assignments})
-        }
+    let topic = if g.one_in(2) {
+        json!({"Name": name, "NumPartitions": 1, "ReplicationFactor": g.between(1, 4)})
+    } else {
+        let assignments = json!([{"PartitionIndex": 0, "BrokerIds": g.pick(&nodes)}]);
+        json!({"Name": name, "NumPartitions": -1, "ReplicationFactor": -1, "Assignments": assignments})
     };
     json!({"Topics": [topic], "validateOnly": true})
 }

@@ -167,11 +167,10 @@ pub(super) fn errors(response: &str) -> Vec<String> {
     };
     let kafka =
         values("error_code: ").filter_map(|code| ResponseError::try_from_code(code.parse().expect("a code")));
-    let mut errors = Vec::from_iter(
-        kafka
-            .map(|error| format!("{error:?}"))
-            .chain(values("error: Some(").map(str::to_owned)),
-    );
+    let mut errors: Vec<_> = kafka
+        .map(|error| format!("{error:?}"))
+        .chain(values("error: Some(").map(str::to_owned))
+        .collect();
     errors.sort();
     errors.dedup();
     errors

@@ -69,7 +69,7 @@ impl Cluster {
 
     fn assign(&mut self, number: usize, range: std::ops::Range<u32>, factor: usize) {
         let (topic, places) = &mut self.topics[number];
-        let (topic, existing) = (*topic, Vec::from_iter(places.iter().map(Vec::as_slice)));
+        let (topic, existing) = (*topic, places.iter().map(Vec::as_slice).collect::<Vec<_>>());
         let mut placement = Placement::new(topic, &self.brokers, Vec::new(), 1);
         let new = placement.assign(&self.load, &existing, &Vec::from_iter(range.clone()), factor);
         places.resize(range.end as usize, Vec::new());

@@ -31,11 +31,7 @@ pub(in crate::cluster::groups) struct ShareAdministrator {
 
 impl ShareAdministrator {
     pub(super) fn new(rewinds: bool) -> ShareAdministrator {
-        let first = if rewinds {
-            Api::AlterShareGroupOffsets
-        } else {
-            Api::ShareGroupHeartbeat
-        };
+        let first = if rewinds { Api::AlterShareGroupOffsets } else { Api::ShareGroupHeartbeat };
         ShareAdministrator {
             rewinds,
             pending: Some(first),

@@ -165,7 +165,12 @@ impl ShareConsumer {
 
     fn read(&mut self, part: &ShareFetchedPartition, owners: &mut Owners) -> Result<(), Violation> {
         let malformed = |error| Violation(format!("a malformed batch: {error}"));
-        let bytes = Vec::from_iter(part.records.0.iter().flat_map(|piece| piece.iter().copied()));
+        let bytes: Vec<_> = part
+            .records
+            .0
+            .iter()
+            .flat_map(|piece| piece.iter().copied())
+            .collect();
         let mut sent = Vec::new();
         for found in batch::batches(&bytes) {
             let (header, bytes) = found.map_err(malformed)?;

@@ -64,11 +64,7 @@ impl Deliveries {
         count: i16,
         (session, sent): (u64, Moment),
     ) -> Result<(), Violation> {
-        self.count(if count == 1 {
-            "share deliveries"
-        } else {
-            "share redeliveries"
-        });
+        self.count(if count == 1 { "share deliveries" } else { "share redeliveries" });
         // A deposed leader cannot know what its successor has confirmed.
         let is_known = |it: &Moment| it.now <= sent.now && it.epoch.is_some() && it.epoch <= sent.epoch;
         if self.confirmed.get(&record).is_some_and(is_known) {
