@@ -14,10 +14,11 @@ use crate::embedded::sequencer::Sequencer;
 use crate::embedded::{Batch, EngineError, LogHandle, Options, Pending, WriteBatch, log_id};
 use crate::error::AppendError;
 use crate::io::FileClass;
-use crate::io::fault::{Fault, FaultKind, When};
+use crate::io::fault::{Fault, FaultKind, OpKind, When};
 use crate::io::mailbox::mesh;
 use crate::io::sim::{Crash, SimConfig, SimDisk};
 use crate::limits::BLOCK;
+use crate::store::checkpoint::Phase;
 use crate::store::{Store, upkeep};
 use crate::types::{LeaderEpoch, Now, Offset};
 
@@ -422,6 +423,39 @@ fn a_full_disk_takes_a_truncation_inside_a_batch() {
     node.disk.set_capacity(None);
     node.run_for(200);
     assert_eq!(node.wait(log.append_batch(batch(&["next"]))), Offset(2));
+}
+
+/// Only a checkpoint frees the journal, and it waits for the log's write-back, which pauses while a truncation is under way.
+#[test]
+fn a_truncation_that_waits_for_the_journal_lets_the_checkpoint_go_on() {
+    let mut node = Node::new(1, small());
+    let log = node.log(0);
+    node.wait(log.append_batch(Batch::of_values([&[7; 40_000][..]; 3]).unwrap()));
+    // After a restart, each attempt lasts until it has read the batch from the disk.
+    node.close();
+    let mut node = node.crash(Crash::Power, 1);
+    let (log, other) = (node.log(0), node.log(1));
+    node.used_when_grown(&other);
+    let stall = |ms: u64| Fault::new(FaultKind::Stall(ms * 1_000_000), When::Nth(0));
+    // A slow checkpoint lets the journal fill up.
+    node.disk.add_fault(stall(1_000).class(FileClass::Checkpoint));
+    node.store().request_checkpoint();
+    node.run_for(100);
+    // Too little for a write-back, until the next checkpoint asks for one.
+    node.wait(log.append([8; 20_000]));
+    while node.store().commit.has_data_room(80_000) {
+        node.wait(other.set_value([0; 70_000]));
+    }
+    // That checkpoint begins during the first attempt.
+    node.disk
+        .add_fault(stall(2_000).class(FileClass::Segment).kind(OpKind::Read));
+    // The two records that stay go through the journal again.
+    let truncation = log.truncate(Offset(2));
+    node.run_for(1_500);
+    assert_eq!(node.store().checkpoint.phase(), Phase::Draining);
+    assert!(!node.store().commit.has_data_room(80_000));
+    node.wait(truncation);
+    assert_eq!(node.wait(log.status()).end, Offset(2));
 }
 
 #[test]

@@ -444,16 +444,6 @@ fn every_log_is_a_prefix_of_its_calls() {
 }
 
 #[test]
-fn a_truncation_that_waits_for_the_journal_lets_the_checkpoint_go_on() {
-    run(266);
-}
-
-#[test]
-fn a_crash_during_the_erasure_of_the_file_that_ends_at_the_snapshot_is_harmless() {
-    run(92);
-}
-
-#[test]
 fn the_canaries_are_caught() {
     for canary in [Canary::EmbeddedAckBeforeSync, Canary::FailureCancelsNothing] {
         Canary::set(Some(canary));

@@ -4,6 +4,7 @@ use super::*;
 use crate::canary::Canary;
 use crate::io::FileClass;
 use crate::io::fault::{Fault, FaultKind, OpKind, When};
+use crate::limits::BLOCK;
 use crate::partition::compaction::CompactionPolicy;
 
 const SECRET: &[u8] = b"the number of a credit card";
@@ -163,6 +164,38 @@ fn an_erasure_goes_on_after_a_write_that_found_no_space() {
         assert_eq!(rig.disk.fired().values().sum::<u64>(), 1);
         rig.assert_erased(&class.to_string());
     }
+}
+
+/// The file's header is zeroed last, so the next start finds it without frames, as if they were lost.
+#[test]
+fn a_crash_during_the_erasure_of_the_file_that_ends_at_the_snapshot_is_harmless() {
+    let mut rig = Rig::with_secret();
+    rig.call(|store, now, out| store.truncate(now, 3, P, Offset(0), out));
+    rig.settle();
+    let end = rig.store.commit.next_lsn();
+    rig.checkpoint();
+    // The journal moves on during a second checkpoint at the same position, which then frees the file.
+    rig.store.request_checkpoint();
+    rig.turn();
+    assert_eq!(rig.store.commit.next_lsn(), end);
+    assert!(rig.store.commit.leave_file());
+    rig.append_to(Q, b"in the next file");
+    rig.settle();
+    let checkpoints = rig.store.checkpoint.begun();
+    rig.disk
+        .pass_time(rig.disk.now() + rig.cfg.delete_delay_ms * 1_000_000);
+    let file = |rig: &Rig| rig.disk.peek("journal/1/0/000").unwrap();
+    let is_zero = |bytes: &[u8]| bytes.iter().all(|it| *it == 0);
+    while !is_zero(&file(&rig)[BLOCK..]) {
+        assert!(rig.turn(), "the erasure has stopped");
+    }
+    assert!(!is_zero(&file(&rig)[..BLOCK]));
+    assert_eq!(rig.store.checkpoint.begun(), checkpoints);
+    let (values, _) = rig.restart(Crash::Power).survey(Q);
+    assert_eq!(
+        values,
+        [(0, b"stays".to_vec()), (1, b"in the next file".to_vec())]
+    );
 }
 
 #[test]
