@@ -300,7 +300,7 @@ impl Trial<'_> {
                 length / 10
             },
             length: match (self.workload, self.system) {
-                (Workload::KeyedSteady, System::Ringfence) => {
+                (Workload::KeyedSteady, System::Ringfence | System::Before) => {
                     Duration::try_from_secs_f64(self.args.steady_seconds())?
                 }
                 _ => length,
