@@ -10,6 +10,7 @@ macro_rules! number {
     ($(#[$doc:meta])* $name:ident($raw:ty)) => {
         $(#[$doc])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+        #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
         pub struct $name(pub $raw);
 
         impl fmt::Display for $name {
@@ -84,7 +85,8 @@ impl Lsn {
 
 /// The identity of a topic: random, non-zero, and new each time a topic is created, even under the same name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct TopicId(pub [u8; 16]);
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub struct TopicId(#[cfg_attr(feature = "serde", serde(with = "serde_bytes"))] pub [u8; 16]);
 
 /// One integer is much cheaper to hash than a slice with its length.
 impl std::hash::Hash for TopicId {
@@ -117,11 +119,28 @@ impl TopicId {
 
 /// One partition of one topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(from = "(TopicId, u32)", into = "(TopicId, u32)")
+)]
 pub struct PartitionId {
     /// The topic.
     pub topic: TopicId,
     /// Number of the partition within its topic, from 0.
     pub index: u32,
+}
+
+impl From<(TopicId, u32)> for PartitionId {
+    fn from((topic, index): (TopicId, u32)) -> PartitionId {
+        PartitionId { topic, index }
+    }
+}
+
+impl From<PartitionId> for (TopicId, u32) {
+    fn from(id: PartitionId) -> (TopicId, u32) {
+        (id.topic, id.index)
+    }
 }
 
 /// Two numbers hash faster than a slice with its length.

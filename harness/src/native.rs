@@ -184,7 +184,8 @@ impl Native {
     pub fn send(&mut self, request: &Request<BufSlice>) -> io::Result<u64> {
         let correlation = self.correlation;
         self.correlation += 1;
-        self.stream.write_all(&request.encode(correlation).into_vec())?;
+        self.stream
+            .write_all(&request.encode_in(self.hello.protocol(), correlation).into_vec())?;
         Ok(correlation)
     }
 

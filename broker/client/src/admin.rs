@@ -7,9 +7,9 @@ use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::{
     AddPartitions, AlterTopic, ClusterInfo, CreateTopic, DeleteTopic, DescribeTopic, ElectRequest,
     ElectionKind, ElectionResult, FaultAdd, FaultClear, FaultPlanInfo, FaultRule, ForgetBroker,
-    InspectRequest, Inspected, Inspection, Move, NodeId, OffsetLookup, ProducerAssigned, ReassignRequest,
-    RecordDeletion, RepairCommand, Repaired, Request, Response, Setting, ThrottleRequest, TopicDeletion,
-    TopicDescription, TopicListed,
+    InspectRequest, Inspected, Inspection, Move, NodeId, OffsetLookup, ProducerAssigned, ProtocolVersion,
+    ReassignRequest, RecordDeletion, RepairCommand, Repaired, Request, Response, Setting, ThrottleRequest,
+    TopicDeletion, TopicDescription, TopicListed,
 };
 
 use super::{Bytes, Client, ClientError};
@@ -28,6 +28,25 @@ pub struct NewTopic {
     pub assignment: Vec<Vec<u32>>,
     /// Settings that differ from the defaults.
     pub settings: Vec<(String, String)>,
+}
+
+impl NewTopic {
+    #[doc(hidden)]
+    pub fn into_request(self, validate_only: bool) -> Result<CreateTopic, ClientError> {
+        let pairs = self
+            .settings
+            .iter()
+            .flat_map(|(key, value)| [key.as_str(), value.as_str()]);
+        check_strings(pairs.chain([self.name.as_str()]))?;
+        Ok(CreateTopic {
+            name: self.name,
+            partitions: self.partitions,
+            replication_factor: self.replication_factor,
+            assignment: self.assignment.into_iter().map(nodes).collect(),
+            settings: settings(self.settings),
+            validate_only,
+        })
+    }
 }
 
 fn settings(pairs: Vec<(String, String)>) -> Vec<Setting> {
@@ -75,20 +94,22 @@ impl Client {
     }
 
     async fn request_topic(&self, topic: NewTopic, validate_only: bool) -> Result<TopicId, ClientError> {
-        let pairs = topic
-            .settings
-            .iter()
-            .flat_map(|(key, value)| [key.as_str(), value.as_str()]);
-        check_strings(pairs.chain([topic.name.as_str()]))?;
-        let request = Request::CreateTopic(CreateTopic {
-            name: topic.name,
-            partitions: topic.partitions,
-            replication_factor: topic.replication_factor,
-            assignment: topic.assignment.into_iter().map(nodes).collect(),
-            settings: settings(topic.settings),
-            validate_only,
-        });
+        let request = Request::CreateTopic(topic.into_request(validate_only)?);
         call!(self, request, Response::CreateTopic(created) => created.id)
+    }
+
+    /// Sends a command of the broker's core, in the version of the broker that takes it.
+    #[doc(hidden)]
+    pub async fn topic_command(
+        &self,
+        request: impl Fn(ProtocolVersion) -> Request<Bytes>,
+    ) -> Result<(), ClientError> {
+        let attempt = || async {
+            let protocol = self.any_connection().await?.hello().protocol();
+            self.request_any(&request(protocol)).await.map(drop)
+        };
+        self.retry(Instant::now() + self.config().retry_deadline, attempt)
+            .await
     }
 
     /// Deletes a topic and its records.

@@ -42,10 +42,6 @@ pub fn metric(shard: &ShardStatus, name: &str) -> Option<u64> {
     shard.figures.iter().find(|it| it.name == name).map(|it| it.value)
 }
 
-fn listed(shard: &ShardStatus) -> impl Iterator<Item = Problem> {
-    shard.figures.iter().filter_map(Problem::of_figure)
-}
-
 fn failed_drive(shard: &ShardStatus) -> Option<u64> {
     metric(shard, "drive").filter(|_| metric(shard, "drive_online") == Some(0))
 }
@@ -80,15 +76,13 @@ impl ClusterView {
 
     /// The lists of problems of all brokers that responded.
     pub fn listed_problems(&self) -> impl Iterator<Item = (NodeId, Problem)> {
-        self.info
-            .shards
-            .iter()
-            .flat_map(|shard| listed(shard).map(|it| (shard.node, it)))
+        let reports = self.info.reports.iter();
+        reports.flat_map(|report| report.problems.iter().map(|it| (report.node, it.clone())))
     }
 
     /// Names only the topics that the reader `sees`.
     pub fn unclean_elections(&self, sees: impl Fn(&str) -> bool) -> UncleanHistory {
-        UncleanHistory::of(&self.info.shards, &self.info.topics, &self.nodes(), sees)
+        UncleanHistory::of(&self.info.reports, &self.info.topics, &self.nodes(), sees)
     }
 
     /// Whether the broker's shards give this as their reason to refuse writes.
@@ -114,10 +108,10 @@ impl ClusterView {
         problems.extend(refuses.then_some(BrokerProblem::RefusesWrites));
         // etcd is a problem of the whole cluster.
         let is_own = |it: &Problem| it.subject != Subject::Etcd && !self.is_shown_by_shard(node, it);
-        let (mut own, mut seen) = (
-            shards().flat_map(listed).filter(is_own).collect::<Vec<_>>(),
-            BTreeSet::new(),
-        );
+        let listed = self
+            .listed_problems()
+            .filter_map(|(of, it)| (of == node).then_some(it));
+        let (mut own, mut seen): (Vec<_>, _) = (listed.filter(is_own).collect(), BTreeSet::new());
         own.sort_by_key(|it| Reverse(it.impact));
         own.retain(|it| seen.insert(it.subject));
         problems.extend(own.iter().map(|it| BrokerProblem::Listed(it.subject, it.impact)));

@@ -18,7 +18,7 @@ use crate::executor::spawn_local;
 /// A snapshot of the cluster's state.
 #[derive(Debug, Clone)]
 pub struct ClusterView {
-    /// The newest metadata. A partition's offsets come from its leader, if that responded. The shards are those of all
+    /// The newest metadata. A partition's offsets come from its leader, if that responded. The shards and reports are those of all
     /// brokers that responded. Topics and their partitions are in the order of the names, shards in that of the brokers.
     pub info: ClusterInfo,
     /// The brokers in session.
@@ -55,8 +55,7 @@ impl ClusterView {
 
     /// The broker that the controller takes for slow.
     pub fn slow_broker(&self) -> Option<SlowBroker> {
-        let mut figures = self.info.shards.iter().flat_map(|shard| &shard.figures);
-        figures.find_map(|figure| SlowBroker::of_figure(&figure.name, figure.value))
+        self.info.reports.iter().find_map(|it| it.slow_broker)
     }
 
     /// Merges the brokers' responses; `None` if there are none.
@@ -64,9 +63,10 @@ impl ClusterView {
     pub fn of(responses: BTreeMap<NodeId, ClusterInfo>) -> Option<ClusterView> {
         let authority = authority(&responses)?;
         let mut info = responses.get(&authority)?.clone();
-        let others = responses.iter().filter(|(node, _)| **node != authority);
-        let others = others.flat_map(|(_, response)| &response.shards);
-        info.shards.extend(others.cloned());
+        for (_, other) in responses.iter().filter(|(node, _)| **node != authority) {
+            info.shards.extend_from_slice(&other.shards);
+            info.reports.extend_from_slice(&other.reports);
+        }
         let listed = info.brokers.iter().map(|broker| broker.node);
         let live = listed.clone().collect();
         let silent = listed.filter(|node| !responses.contains_key(node)).collect();
@@ -140,6 +140,7 @@ fn authority(responses: &BTreeMap<NodeId, ClusterInfo>) -> Option<NodeId> {
 /// Brokers order topics by their ids, which are random.
 fn sort(info: &mut ClusterInfo) {
     info.shards.sort_by_key(|it| (it.node, it.shard));
+    info.reports.sort_by_key(|it| it.node);
     info.topics.sort_by(|a, b| a.name.cmp(&b.name));
     let ranks: HashMap<_, usize> = info.topics.iter().map(|it| it.id).zip(0..).collect();
     info.partitions
@@ -285,6 +286,7 @@ mod tests {
             }],
             shards: Vec::new(),
             throttle: 0,
+            reports: Vec::new(),
         }
     }
 

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::BufMut;
 use ringfence_engine::types::ShardId;
 use ringfence_protocol::native::{
-    Acks, Api, Frame, Header, HelloRequest, HelloResponse, Request, Response, envelope,
+    Acks, Api, Frame, Header, HelloRequest, HelloResponse, ProtocolVersion, Request, Response, envelope,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, oneshot};
@@ -53,6 +53,7 @@ struct Link {
     /// The reader and writer tasks; the socket closes when both have ended.
     tasks: RefCell<Vec<AbortHandle>>,
     max_frame: usize,
+    protocol: ProtocolVersion,
     /// Frames not handed to the kernel yet.
     outgoing: RefCell<Vec<u8>>,
     written: Notify,
@@ -118,6 +119,7 @@ impl Connection {
             address: address.to_owned(),
             tasks: RefCell::default(),
             max_frame: config.max_frame,
+            protocol: hello.protocol(),
             outgoing: RefCell::default(),
             written: Notify::new(),
             waiting: RefCell::default(),
@@ -232,7 +234,7 @@ impl Link {
     fn queue(&self, request: &Request<Bytes>) -> u64 {
         let correlation = self.next_correlation.get();
         self.next_correlation.set(correlation + 1);
-        let encoded = request.encode(correlation);
+        let encoded = request.encode_in(self.protocol, correlation);
         let mut outgoing = self.outgoing.borrow_mut();
         outgoing.reserve(encoded.frame_len());
         outgoing.extend_from_slice(&encoded.head);

@@ -5,7 +5,6 @@ use std::time::Duration;
 use ringfence_engine::formats::batch::BatchError;
 use ringfence_engine::types::{Offset, PartitionId, TopicId};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::cause::RefusalCause;
 use ringfence_protocol::native::{NodeId, Refusal};
 use thiserror::Error;
 
@@ -119,15 +118,6 @@ impl ClientError {
             ClientError::GaveUp { last, .. }
             | ClientError::EarlierFailed(last)
             | ClientError::InDoubt(last) => last.wire(),
-            _ => None,
-        }
-    }
-
-    /// The cause of a refusal, where its error code does not tell.
-    #[doc(hidden)]
-    pub fn refusal_cause(&self) -> Option<RefusalCause> {
-        match self {
-            ClientError::Refused { error, message } => RefusalCause::decode(*error, message),
             _ => None,
         }
     }

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use ringfence_engine::types::ShardId;
+use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::balance::{BalanceRequest, BalanceStatus};
-use ringfence_protocol::native::cause::RefusalCause;
 use ringfence_protocol::native::held::HeldDefaults;
 use ringfence_protocol::native::json::JsonRequest;
 use ringfence_protocol::native::scenario::{ScenarioReport, ScenarioRequest};
@@ -37,7 +37,8 @@ pub async fn call<R: JsonRequest>(
         )
         .await?;
         if hello.apis.iter().all(|known| known.api != R::API.number()) {
-            return Err(RefusalCause::TooOld.refusal(hello.node).into());
+            let message = format!("broker {} is too old for this command; upgrade it", hello.node);
+            return Err(ClientError::refused(WireError::InvalidRequest, &message));
         }
         channel.call(request).await
     };

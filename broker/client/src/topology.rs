@@ -227,6 +227,7 @@ mod tests {
             controller: None,
             brokers: Vec::new(),
             topics: vec![TopicInfo {
+                state: None,
                 error,
                 name: "orders".to_owned(),
                 id: TopicId([1; 16]),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ringfence_protocol::connection::HostPort;
+use ringfence_protocol::native::ProtocolVersion;
 use ringfence_protocol::native::{BrokerInfo, ClusterId};
 use ringfence_protocol::slow_broker::SlowBroker;
 use ringfence_protocol::topic_name::is_internal_topic;
@@ -57,6 +58,8 @@ pub struct NodeInfo {
     pub space: Arc<DiskSpace>,
     /// Its settings at its start.
     pub config: Arc<Config>,
+    /// The newest that it speaks. Only the simulator has brokers of an older one.
+    pub protocol: ProtocolVersion,
 }
 
 impl NodeInfo {

@@ -3,7 +3,8 @@
 use ringfence_engine::types::{PartitionId, ShardId};
 
 /// Some of the drives of one broker.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(from = "(u16, u32)", into = "(u16, u32)")]
 pub struct Drives {
     /// How many the broker has.
     count: u16,
@@ -13,6 +14,18 @@ pub struct Drives {
 impl Default for Drives {
     fn default() -> Drives {
         Drives::ALL
+    }
+}
+
+impl From<(u16, u32)> for Drives {
+    fn from((count, mask): (u16, u32)) -> Drives {
+        Drives::from_bits(count, mask)
+    }
+}
+
+impl From<Drives> for (u16, u32) {
+    fn from(drives: Drives) -> (u16, u32) {
+        drives.bits()
     }
 }
 

@@ -90,6 +90,7 @@ wire_errors! {
     UnknownProducerId 59 UNKNOWN_PRODUCER_ID final "the producer id is not known; start a new producer";
     StaleBrokerEpoch 77 STALE_BROKER_EPOCH final "a newer incarnation of this broker has registered";
     DuplicateBrokerRegistration 101 DUPLICATE_BROKER_REGISTRATION final "another broker has this node.id; choose another one";
+    BrokerIdNotRegistered 102 BROKER_ID_NOT_REGISTERED final "no broker has this id; `ringfence cluster` lists them";
     FetchSessionIdNotFound 70 FETCH_SESSION_ID_NOT_FOUND retry "incremental fetch sessions are not supported; send full fetch requests";
     TopicDeletionDisabled 73 TOPIC_DELETION_DISABLED final "topics cannot be deleted here (delete.topic.enable=false)";
     FencedLeaderEpoch 74 FENCED_LEADER_EPOCH retry "the leader epoch is older than the partition's; refresh the metadata";
@@ -111,6 +112,7 @@ wire_errors! {
     FaultInjectionOff 1005 FAULT_INJECTION_OFF final "fault injection is off; start the broker with `ringfence serve --enable-fault-injection`, on data that it may damage";
     NotDamaged 1006 NOT_DAMAGED final "only whole damaged ranges can be given up; `ringfence cluster` shows them";
     DiskStalled 1007 DISK_STALLED retry "the broker's disk is stalled; retry, produce resumes when it recovers";
+    Decommissioned 1008 DECOMMISSIONED final "this broker was decommissioned";
 }
 
 impl WireError {
@@ -129,6 +131,7 @@ impl WireError {
             WireError::HelloRequired | WireError::FaultInjectionOff | WireError::NotDamaged => {
                 WireError::InvalidRequest
             }
+            WireError::Decommissioned => WireError::DuplicateBrokerRegistration,
             known => known,
         }
     }

@@ -4,13 +4,11 @@
 
 use std::fmt;
 
-use crate::native::MetricValue;
-
-/// The commands do not list a figure with a slash in its name.
-const FIGURE: &str = "problem/";
+use serde::{Deserialize, Serialize};
 
 /// What a broker depends on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Subject {
     /// Also the controller that is elected there.
     Etcd,
@@ -75,8 +73,9 @@ impl Subject {
     }
 }
 
-/// Each includes those before it. The numbers are on the wire.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// Each includes those before it. Protocol version 1 has the numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Impact {
     Warning = 1,
     Critical = 2,
@@ -95,7 +94,7 @@ impl Impact {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Problem {
     pub subject: Subject,
     pub impact: Impact,
@@ -118,22 +117,6 @@ impl Problem {
             impact,
             cause: Vec::from_iter(words).join(" "),
         }
-    }
-
-    /// Its form in a broker's cluster report.
-    pub fn figure(&self) -> MetricValue {
-        MetricValue {
-            name: format!("{FIGURE}{}/{}", self.subject.label(), self.cause),
-            value: self.impact as u64,
-        }
-    }
-
-    pub fn of_figure(figure: &MetricValue) -> Option<Problem> {
-        let (label, cause) = figure.name.strip_prefix(FIGURE)?.split_once('/')?;
-        let subject = Subject::ALL.into_iter().find(|it| it.label() == label)?;
-        let lesser = [Impact::Warning, Impact::Critical, Impact::StopsRollout];
-        let impact = lesser.into_iter().find(|it| *it as u64 == figure.value);
-        Some(Problem::new(subject, impact.unwrap_or(Impact::Unready), cause))
     }
 }
 
@@ -158,7 +141,7 @@ mod tests {
             ] {
                 let problem = Problem::new(subject, impact, "GET https://h/a?sig=secret failed:\r\n\x1bwhy?");
                 assert_eq!(problem.to_string(), "GET https://h/a failed: why?");
-                assert_eq!(Problem::of_figure(&problem.figure()), Some(problem));
+                assert_eq!(crate::native::Fields::of(&problem).parse(), Ok(problem));
             }
         }
     }

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 pub mod acl;
+pub mod broker_report;
 pub mod connection;
 pub mod drives;
 pub mod error;

@@ -5,7 +5,8 @@ use ringfence_engine::types::PartitionId;
 use super::drives::Drives;
 use crate::native::NodeId;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum SlowPart {
     Disk,
     /// It responds late or not at all, which a starved or paused process does too.
@@ -24,7 +25,7 @@ impl SlowPart {
 }
 
 /// The controller's verdict. There is at most one at a time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct SlowBroker {
     pub node: NodeId,
     pub part: SlowPart,
@@ -35,19 +36,6 @@ pub struct SlowBroker {
 }
 
 impl SlowBroker {
-    /// Begins the name of its figure in a shard's report. The part and the node follow.
-    pub const FIGURE: &str = "slow_";
-
-    pub fn figure(self) -> String {
-        format!("{}{}/{}", SlowBroker::FIGURE, self.part.name(), self.node)
-    }
-
-    /// 1 for a whole broker.
-    pub fn figure_value(self) -> u64 {
-        let (count, mask) = self.drives.bits();
-        u64::from(count - 1) << 32 | u64::from(mask)
-    }
-
     pub fn covers(self, node: NodeId, at: PartitionId) -> bool {
         self.node == node && self.drives.holds(at)
     }
@@ -63,16 +51,6 @@ impl SlowBroker {
             ),
             SlowPart::Link => "its network, its CPU time and its advertised address".to_owned(),
         }
-    }
-
-    pub fn of_figure(name: &str, value: u64) -> Option<SlowBroker> {
-        let (part, node) = name.strip_prefix(SlowBroker::FIGURE)?.split_once('/')?;
-        Some(SlowBroker {
-            node: node.parse().ok()?,
-            drives: Drives::from_bits(((value >> 32) as u16).saturating_add(1), value as u32),
-            part: SlowPart::ALL.into_iter().find(|it| it.name() == part)?,
-            keeps_rack: false,
-        })
     }
 
     /// For people: what is slow, and the next step.

@@ -1,62 +1,24 @@
-//! The unclean elections that running brokers remember. They travel as figures of the cluster report, which older releases skip.
+//! The unclean elections that running brokers remember.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
-use ringfence_engine::types::{PartitionId, TopicId};
-use serde::Serialize;
+use ringfence_engine::types::PartitionId;
+use serde::{Deserialize, Serialize};
 
-use crate::native::{MetricValue, NodeId, ShardStatus, TopicName};
+use crate::broker_report::BrokerReport;
+use crate::native::{NodeId, TopicName};
 
-/// The commands do not list a figure with a slash in its name.
-const ELECTION: &str = "unclean_election/";
-const KNOWN_SINCE: &str = "unclean_elections/known_since";
 const MAX_LISTED: usize = 10;
 /// The end of the year 9999. A later time cannot be formatted.
 const MAX_TIME_MS: i64 = 253_402_300_799_999;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UncleanElection {
     pub partition: PartitionId,
     pub leader_epoch: u32,
     pub time_ms: i64,
-}
-
-impl UncleanElection {
-    fn figure(&self) -> MetricValue {
-        time_figure(
-            format!("{ELECTION}{}-{}", self.partition, self.leader_epoch),
-            self.time_ms,
-        )
-    }
-
-    fn of_figure(figure: &MetricValue) -> Option<UncleanElection> {
-        let mut parts = figure.name.strip_prefix(ELECTION)?.split('-');
-        let (topic, index) = (TopicId::parse(parts.next()?)?, parts.next()?.parse().ok()?);
-        Some(UncleanElection {
-            partition: PartitionId { topic, index },
-            leader_epoch: parts.next()?.parse().ok()?,
-            time_ms: figure.value.cast_signed(),
-        })
-    }
-}
-
-fn time_figure(name: String, time_ms: i64) -> MetricValue {
-    MetricValue {
-        name,
-        value: time_ms.cast_unsigned(),
-    }
-}
-
-/// For the report of a broker that has forgotten no election from `known_since_ms` on.
-pub fn figures(elections: &[UncleanElection], known_since_ms: i64) -> Vec<MetricValue> {
-    let since = time_figure(KNOWN_SINCE.to_owned(), known_since_ms);
-    elections
-        .iter()
-        .map(UncleanElection::figure)
-        .chain([since])
-        .collect()
 }
 
 #[derive(Debug, Serialize)]
@@ -79,13 +41,13 @@ pub struct UncleanHistory {
 impl UncleanHistory {
     /// `nodes` are the brokers that should have reported. Deleted topics are left out, and those that the reader does not see are only counted.
     pub fn of(
-        shards: &[ShardStatus],
+        reports: &[BrokerReport],
         topics: &[TopicName],
         nodes: &BTreeSet<NodeId>,
         sees: impl Fn(&str) -> bool,
     ) -> UncleanHistory {
         let names = BTreeMap::from_iter(topics.iter().map(|it| (it.id, &it.name)));
-        let named = first_seen(shards).into_iter().filter_map(|((at, _), time_ms)| {
+        let named = first_seen(reports).into_iter().filter_map(|((at, _), time_ms)| {
             Some(NamedElection {
                 topic: String::clone(names.get(&at.topic)?),
                 partition: at.index,
@@ -98,7 +60,14 @@ impl UncleanHistory {
         newest.sort_by_key(|it| std::cmp::Reverse(it.time_ms));
         newest.truncate(MAX_LISTED);
         let known_since_ms = nodes.iter().try_fold(0_i64, |latest, node| {
-            Some(latest.max(known_since(shards, *node)?))
+            Some(
+                latest.max(
+                    reports
+                        .iter()
+                        .find(|it| it.node == *node)?
+                        .unclean_known_since_ms?,
+                ),
+            )
         });
         UncleanHistory {
             total,
@@ -109,27 +78,15 @@ impl UncleanHistory {
 }
 
 /// By partition and leader epoch. A replica that was cut off learns of an election late.
-fn first_seen(shards: &[ShardStatus]) -> BTreeMap<(PartitionId, u32), i64> {
+fn first_seen(reports: &[BrokerReport]) -> BTreeMap<(PartitionId, u32), i64> {
     let mut times = BTreeMap::<_, i64>::new();
-    for seen in shards
-        .iter()
-        .flat_map(|it| &it.figures)
-        .filter_map(UncleanElection::of_figure)
-    {
+    for seen in reports.iter().flat_map(|it| &it.unclean_elections) {
         let time_ms = times
             .entry((seen.partition, seen.leader_epoch))
             .or_insert(seen.time_ms);
         *time_ms = seen.time_ms.min(*time_ms);
     }
     times
-}
-
-fn known_since(shards: &[ShardStatus], node: NodeId) -> Option<i64> {
-    let mut own = shards
-        .iter()
-        .filter(|it| it.node == node)
-        .flat_map(|it| &it.figures);
-    Some(own.find(|it| it.name == KNOWN_SINCE)?.value.cast_signed())
 }
 
 fn time(ms: i64) -> impl fmt::Display {
@@ -166,44 +123,44 @@ impl fmt::Display for UncleanHistory {
 
 #[cfg(test)]
 mod tests {
-    use ringfence_engine::types::ShardId;
+    use ringfence_engine::types::TopicId;
 
     use super::*;
 
     const TOPIC: TopicId = TopicId([1; 16]);
 
     /// Each election is a partition's index and a time.
-    fn report(node: u32, known_since_ms: i64, elections: &[(u32, i64)]) -> ShardStatus {
+    fn report(node: u32, known_since_ms: i64, elections: &[(u32, i64)]) -> BrokerReport {
         let elections = elections.iter().map(|&(index, time_ms)| UncleanElection {
             partition: PartitionId { topic: TOPIC, index },
             leader_epoch: 2,
             time_ms,
         });
-        ShardStatus {
+        BrokerReport {
             node: NodeId(node),
-            shard: ShardId(0),
-            fenced: String::new(),
-            figures: figures(&Vec::from_iter(elections), known_since_ms),
+            unclean_elections: elections.collect(),
+            unclean_known_since_ms: Some(known_since_ms),
+            ..BrokerReport::default()
         }
     }
 
-    fn history(shards: &[ShardStatus], is_seen: bool) -> UncleanHistory {
+    fn history(reports: &[BrokerReport], is_seen: bool) -> UncleanHistory {
         let topics = [TopicName {
             id: TOPIC,
             name: "t".to_owned(),
         }];
         let nodes = BTreeSet::from([NodeId(1), NodeId(2)]);
-        UncleanHistory::of(shards, &topics, &nodes, |_| is_seen)
+        UncleanHistory::of(reports, &topics, &nodes, |_| is_seen)
     }
 
     #[test]
     fn an_election_is_listed_once_and_the_youngest_broker_limits_what_is_known() {
-        let shards = [
+        let reports = [
             report(1, 1000, &[(0, 5000), (1, 7000)]),
             report(2, 6000, &[(0, 9000)]),
         ];
         assert_eq!(
-            history(&shards, true).to_string(),
+            history(&reports, true).to_string(),
             "2 unclean election(s) known; any before 1970-01-01T00:00:06Z may be forgotten\n  \
              1970-01-01T00:00:07Z may have lost records; see `ringfence epochs t --partition 1`\n  \
              1970-01-01T00:00:05Z may have lost records; see `ringfence epochs t --partition 0`\n"

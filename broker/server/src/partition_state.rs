@@ -5,7 +5,6 @@ use std::fmt;
 
 use ringfence_client::ClusterView;
 use ringfence_core::metadata::records::awaited_replicas;
-use ringfence_core::tier::Usage;
 use ringfence_core::util::text::joined;
 use ringfence_engine::types::TopicId;
 use ringfence_protocol::native::{NodeId, PartitionStatus};
@@ -128,7 +127,7 @@ pub fn leader_report<'a>(view: &'a ClusterView, status: &PartitionStatus) -> Opt
 
 /// The size of one copy of a topic, given that of its leaders' replicas. Records that the bucket has too count once.
 pub fn with_bucket(view: &ClusterView, topic: TopicId, local_bytes: u64) -> u64 {
-    let tier = Usage::of(&view.info, topic);
+    let tier = view.info.tier_usage(topic);
     local_bytes.max(tier.map_or(0, |it| it.remote_bytes + it.upload_lag_bytes))
 }
 

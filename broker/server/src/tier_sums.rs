@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use ringfence_client::ClusterView;
 use ringfence_core::settings::tier::ENABLE;
-use ringfence_core::tier::Usage;
 use ringfence_engine::types::TopicId;
+use ringfence_protocol::broker_report::TierUsage;
 use ringfence_protocol::native::TopicSetting;
 use serde::Serialize;
 
 use crate::partition_state::leader_report;
 
-/// A [`Usage`] that says what is unknown. A partial sum is a lower bound, and `None` in place of 0.
+/// A [`TierUsage`] that says what is unknown. A partial sum is a lower bound, and `None` in place of 0.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub struct TierSums {
     pub local_bytes: Option<u64>,
@@ -27,12 +27,12 @@ impl TierSums {
     /// `None` unless the topic is tiered, or the bucket still has its records. Without a look, all is unknown.
     pub fn of(view: Option<&ClusterView>, topic: TopicId, settings: &[TopicSetting]) -> Option<TierSums> {
         let is_tiered = settings.iter().any(|it| it.key == ENABLE && it.value == "true");
-        let usage = view.and_then(|it| Usage::of(&it.info, topic));
+        let usage = view.and_then(|it| it.info.tier_usage(topic));
         let is_whole = usage.is_some() && view.is_some_and(|it| all_leaders_report(it, topic, is_tiered));
         (is_tiered || usage.is_some()).then(|| TierSums::new(usage.unwrap_or_default(), !is_whole))
     }
 
-    fn new(usage: Usage, is_partial: bool) -> TierSums {
+    fn new(usage: TierUsage, is_partial: bool) -> TierSums {
         let known = |sum: u64| (sum > 0 || !is_partial).then_some(sum);
         TierSums {
             local_bytes: known(usage.local_bytes),
@@ -57,11 +57,12 @@ impl TierSums {
 
 /// A new leader responds before its shard has figures. Once the tiering has ended, it has none to report.
 fn all_leaders_report(view: &ClusterView, topic: TopicId, is_tiered: bool) -> bool {
-    // A shard may report zeros before it has measured a partition, but not this.
-    let figure = format!("tier_grace_ms/{topic}");
-    let shards = view.info.shards.iter();
-    let reporting = shards.filter(|shard| shard.figures.iter().any(|it| it.name == figure));
-    let reporting = BTreeSet::from_iter(reporting.map(|it| (it.node, it.shard)));
+    // A shard may report zeros before it has measured a partition, but no grace period.
+    let measured = view
+        .info
+        .tiered_topics()
+        .filter(|(_, it)| it.topic == topic && it.usage.grace_ms.is_some());
+    let reporting: BTreeSet<_> = measured.map(|(node, it)| (node, it.shard)).collect();
     let mut own = view
         .info
         .partitions
@@ -79,9 +80,9 @@ mod tests {
 
     #[test]
     fn a_partial_sum_is_a_lower_bound_and_never_zero() {
-        let usage = Usage {
+        let usage = TierUsage {
             remote_bytes: 7,
-            ..Usage::default()
+            ..TierUsage::default()
         };
         for (is_partial, expected) in [(false, ["7", "0"]), (true, ["at least 7", "unknown"])] {
             let sums = TierSums::new(usage, is_partial);

@@ -4,7 +4,6 @@
 //! names the cause and the next step, 2 wrong usage. A reader that goes away (broken pipe) ends a command quietly.
 
 mod acls;
-mod alteration;
 mod cluster;
 mod completions;
 mod config;
@@ -41,6 +40,7 @@ mod serve;
 #[cfg(test)]
 mod tests;
 mod top;
+mod topic_command;
 mod topics;
 mod transactions;
 mod trim;

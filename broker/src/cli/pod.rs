@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use clap::{Args, Parser};
 use ringfence_core::settings::{Config, Layer};
-use ringfence_protocol::native::cause::RefusalCause;
+use ringfence_protocol::native::Refusal;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::output::CliError;
@@ -85,7 +85,7 @@ fn check_rack() -> Result<(), CliError> {
 
 /// The exit status does not tell: a duplicate id has the same one, and there a restart can help.
 fn is_decommissioned(error: &CliError, config: &Config) -> bool {
-    let refusal = RefusalCause::Decommissioned.message(config.node_id);
+    let refusal = Refusal::decommissioned(config.node_id).message;
     matches!(error, CliError::Broke { message, .. } if message.contains(&refusal))
 }
 

@@ -85,11 +85,15 @@ impl Recovery {
     /// Asks every running broker, because each knows only its own defaults.
     async fn find(&self, client: &Client) -> Result<Vec<Held>, CliError> {
         let info = client.cluster_view(BROKER_TIMEOUT).await?.info;
-        let figures = info.shards.iter().flat_map(|shard| &shard.figures);
-        let found: BTreeMap<_, _> = figures
-            .filter_map(Held::of_figure)
-            .map(|it| (it.target.clone(), it))
-            .collect();
+        let mut found = BTreeMap::new();
+        for report in &info.reports {
+            for held in &report.held {
+                let held: Held = held.parse().map_err(|error| {
+                    CliError::failed(format!("cannot read what broker {} holds back ({error}); use that broker's release of this command", report.node))
+                })?;
+                found.insert(held.target.clone(), held);
+            }
+        }
         let has_name = |held: &Held, wanted: &String| matches!(&held.target, Target::Topic { name, .. } if name == wanted);
         if let Some(name) = self
             .topics
@@ -280,5 +284,5 @@ fn topic_id(id: &str) -> Result<TopicId, CliError> {
 
 async fn request(endpoint: &Endpoint, topic: &str, decision: HeldDecision, id: &str) -> Result<(), CliError> {
     let alteration = Alteration::Held(topic_id(id)?, decision);
-    Ok(super::alteration::send(&endpoint.client, topic, alteration).await?)
+    Ok(super::topic_command::alter(&endpoint.client, topic, alteration).await?)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ringfence_client::{Client, ClusterView};
-use ringfence_core::tier::Restorable;
+use ringfence_protocol::broker_report::Restorable;
 
 use super::groups::printable;
 
@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_millis(250);
 const SHOWN_NAMES: usize = 10;
 
 pub(super) fn note_all(view: &ClusterView) {
-    if let Some(note) = summary(&Restorable::all(&view.info)) {
+    if let Some(note) = summary(&view.info.restorable()) {
         eprintln!("note: {note}");
     }
 }
@@ -26,7 +26,7 @@ pub(super) async fn note_namesakes(client: &Client, created: &BTreeSet<String>) 
     let Ok(view) = client.cluster_view(TIMEOUT).await else {
         return;
     };
-    let all = Restorable::all(&view.info);
+    let all = view.info.restorable();
     for deleted in all.iter().filter(|it| created.contains(&it.name)) {
         eprintln!("note: {}", way_past_namesake(deleted));
     }
@@ -63,7 +63,6 @@ fn way_past_namesake(deleted: &Restorable) -> String {
 
 #[cfg(test)]
 mod tests {
-    use ringfence_core::tier::TopicPrefix;
     use ringfence_engine::types::TopicId;
 
     use super::*;
@@ -72,10 +71,10 @@ mod tests {
     fn a_summary_names_the_first_few_once() {
         let deleted = |number: u8| Restorable {
             name: format!("t{:02}", number / 2),
-            prefix: TopicPrefix {
-                topic: TopicId([number; 16]),
-                generation: 0,
-            },
+
+            topic: TopicId([number; 16]),
+            generation: 0,
+
             bytes: 1,
         };
         let all: Vec<_> = (0..24).map(deleted).collect();

@@ -14,6 +14,7 @@ use ringfence_core::testing::canary::Canary;
 use ringfence_engine::store::PartitionView;
 use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::replication::{Divergence, FetchOutcome};
 use ringfence_protocol::native::{FetchedPartition, NodeId};
 use ringfence_tests::cluster::Bug;
 
@@ -206,8 +207,10 @@ fn gap_below_start() -> Result<(), String> {
         error: None,
         epoch: Some(LeaderEpoch(6)),
         log_start: Some(Offset(0)),
-        diverging_epoch: Some(LeaderEpoch(5)),
-        diverging_end: Some(Offset(150)),
+        outcome: FetchOutcome::Diverged(Divergence {
+            epoch: LeaderEpoch(5),
+            end: Offset(150),
+        }),
         ..FetchedPartition::failed(PartitionId::default(), WireError::NotLeaderOrFollower)
     };
     let own = PartitionView {

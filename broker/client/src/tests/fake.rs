@@ -302,6 +302,7 @@ fn metadata(request: &MetadataRequest, address: SocketAddr, model: &mut Model) -
     let topic = |name: &String| {
         let known = name == "events";
         TopicInfo {
+            state: None,
             error: (!known).then_some(WireError::UnknownTopicOrPartition),
             name: name.clone(),
             id: if known { TOPIC } else { TopicId::default() },

@@ -7,7 +7,6 @@
 use std::collections::VecDeque;
 
 use ringfence_protocol::native::Refusal;
-use ringfence_protocol::native::cause::RefusalCause;
 
 use super::admin::Outcome;
 use super::brokers::BrokerState;
@@ -54,7 +53,7 @@ impl Controller {
     fn forget_transaction(&self, node: NodeId) -> Result<Transaction, Refusal> {
         let broker = self.brokers.get(node);
         if broker.is_none() && !self.restore.awaited().contains(&node) {
-            return Err(RefusalCause::UnknownBroker.refusal(node));
+            return Err(Refusal::unknown_broker(node));
         }
         if broker.is_some_and(|broker| broker.state != BrokerState::Gone) {
             return refuse(format!(

@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ringfence_protocol::native::{ControllerEpoch, Response, TopicGone};
+use ringfence_protocol::native::{ControllerEpoch, TopicGone};
 
 use super::brokers::BrokerState;
 use super::changes::Item;
-use super::{Controller, MS, Outbox, respond};
+use super::{Controller, Effect, MS, Outbox};
 use crate::host::clock::ClockVotes;
 use crate::limits::tuning::Threshold;
 use crate::metadata::fenced::RegisteredBrokers;
@@ -216,7 +216,10 @@ impl Controller {
             let now_ms = (self.stepped_at.0 / MS).cast_signed();
             response.time = self.sessions.clocks.agreed(now_ms, self.brokers.nodes());
         }
-        respond(call, Response::Session(response.into()), out);
+        out.push(Effect::Update {
+            call,
+            update: Box::new(response),
+        });
     }
 
     /// This controller, if silence would be its fault.
@@ -232,7 +235,10 @@ impl Controller {
     pub(super) fn respond_with_counts(&self, call: u64, out: &mut Outbox) {
         let mut response = self.empty_response(None);
         response.counts = self.brokers.heartbeat_counts();
-        respond(call, Response::Session(response.into()), out);
+        out.push(Effect::Update {
+            call,
+            update: Box::new(response),
+        });
     }
 
     fn empty_response(&self, known: Option<u64>) -> Update {
@@ -344,7 +350,7 @@ impl Controller {
         metadata.is_last = cut_at.is_none() && registry.as_ref().is_none_or(|page| page.is_last);
         Update {
             metadata,
-            registry: registry.map(Ok),
+            registry,
             ..Update::default()
         }
     }

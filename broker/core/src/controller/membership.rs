@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::mem::take;
 
-use ringfence_protocol::native::cause::RefusalCause;
 use ringfence_protocol::native::{DiskId, Refusal, Response};
 
 use super::brokers::{HeartbeatOutcome, disk_name};
@@ -97,7 +96,7 @@ impl Controller {
         }
         self.check_history(now, request)?;
         if self.balancer.is_removed(node, request.disk) {
-            Err(RefusalCause::Decommissioned.refusal(node))
+            Err(Refusal::decommissioned(node))
         } else {
             Ok(())
         }

@@ -57,8 +57,9 @@ mod writes;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use crate::wire::{Heartbeat, Update};
 use ringfence_protocol::native::balance::BalanceRequest;
-use ringfence_protocol::native::{BrokerInfo, ControllerEpoch, Request, Response};
+use ringfence_protocol::native::{BrokerInfo, ControllerEpoch, Response};
 use ringfence_protocol::timeline::Change;
 
 use crate::controller::planner::Move;
@@ -150,10 +151,12 @@ impl Settings {
 pub enum Event {
     /// Time passed. Must be delivered several times per session timeout.
     Tick,
-    /// A request from a broker or client. `fresh` is a random id for a topic that it may create.
-    Request {
+    /// Its response is an [`Effect::Update`] or a refusal.
+    Heartbeat { call: u64, heartbeat: Box<Heartbeat> },
+    /// `fresh` is a random id for a topic that it may create.
+    Command {
         call: u64,
-        request: Box<Request<BufSlice>>,
+        command: Box<AdminCommand>,
         fresh: TopicId,
     },
     /// The connection of a broker's session closed.
@@ -188,6 +191,8 @@ pub enum Effect {
         call: u64,
         response: Box<Response<BufSlice>>,
     },
+    /// Send the response to a heartbeat.
+    Update { call: u64, update: Box<Update> },
     /// Commit a transaction, guarded by this term.
     Commit { write: u64, transaction: Transaction },
     /// Check whether a broker's process is still running.
@@ -549,7 +554,8 @@ impl Controller {
             Event::Proposed { call, proposal } => self.registrar.propose(call, proposal, out),
             Event::Listed(listing) => self.registrar.on_listing(*listing),
             Event::Configured(node) => self.configure(&node),
-            Event::Request { call, request, fresh } => self.on_request(now, call, *request, fresh, out),
+            Event::Heartbeat { call, heartbeat } => self.on_heartbeat(now.instant(), call, *heartbeat, out),
+            Event::Command { call, command, fresh } => self.on_admin_request(now, call, *command, fresh, out),
             Event::Disconnected { node, generation } => self.probe(node, generation, out),
             Event::Refused { node, generation } => self.mark_dead(node, generation),
             Event::Restored if Canary::BackupUnnoticed.is_on() => {}
@@ -596,23 +602,6 @@ impl Controller {
             self.changed = (self.changes.last(), now.instant());
         }
         self.complete_heartbeats(now.instant(), out);
-    }
-
-    fn on_request(
-        &mut self,
-        now: Now,
-        call: u64,
-        request: Request<BufSlice>,
-        fresh: TopicId,
-        out: &mut Outbox,
-    ) {
-        match request {
-            Request::Session(request) => self.on_heartbeat(now.instant(), call, (*request).into(), out),
-            other => match other.try_into() {
-                Ok(command) => self.on_admin_request(now, call, command, fresh, out),
-                Err(refusal) => respond(call, Response::Refused(refusal), out),
-            },
-        }
     }
 
     fn elections(&mut self) -> (&mut Elections, elections::Context<'_>) {

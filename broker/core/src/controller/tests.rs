@@ -22,6 +22,7 @@ mod voters;
 
 use std::assert_matches;
 
+use ringfence_protocol::native::Request;
 use ringfence_protocol::native::{
     AddPartitions, DeleteTopic, ElectRequest, ElectionKind, FailedReplica, Move, ReassignRequest,
 };

@@ -215,7 +215,7 @@ impl Connections {
             shards: node.shards,
             max_frame: self.max_frame,
             max_in_flight: self.max_in_flight,
-            apis: ApiVersions::of(|api| api != Api::Proposal),
+            apis: ApiVersions::of(node.protocol, |api| api != Api::Proposal),
             software: SOFTWARE.to_owned(),
         });
         let frame = response.encode(call.api, call.correlation).into_pieces();
@@ -279,6 +279,7 @@ impl Connections {
             conn,
             seq,
             api: Api::Hello,
+            protocol: Default::default(),
             correlation: arrival.correlation,
         };
         self.welcome(cx, listener, call, &arrival.hello);

@@ -316,7 +316,7 @@ fn extend(earlier: &mut FetchResult, mut result: FetchResult) {
 
 fn is_readable(result: &FetchResult) -> bool {
     result.fetched.error.is_none()
-        && result.fetched.diverging_epoch.is_none()
+        && result.fetched.outcome.divergence().is_none()
         && result.stability.preferred_replica.is_none()
 }
 

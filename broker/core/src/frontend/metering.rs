@@ -128,7 +128,7 @@ impl Metering {
     ) {
         if let Some(account) = account(listener, call.conn) {
             account.on_response(cx.now.mono, length(frame), has_error);
-            if call.api == Api::Fetch {
+            if matches!(call.api, Api::Fetch | Api::Replicate | Api::ReadReplica) {
                 account.charge(cx.now.mono, Resource::FetchedBytes, length(frame) as u64);
             }
             self.enforce(cx, listener, call.conn);

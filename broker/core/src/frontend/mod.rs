@@ -35,12 +35,12 @@ use ringfence_engine::io::{ConnId, NetEvent};
 use ringfence_protocol::Protocol;
 use ringfence_protocol::kafka::RequestError;
 use ringfence_protocol::kafka::wire::DecodeError;
+use ringfence_protocol::native::ProtocolVersion;
 use ringfence_protocol::native::catch_up::CatchUpCredit;
 use ringfence_protocol::native::push::Registration;
+use ringfence_protocol::native::replication::{Ack, ReplicateRequest, Shipment};
 use ringfence_protocol::native::scenario::Kind;
-use ringfence_protocol::native::{
-    Ack, Api, FLAG_RESPONSE, FetchRequest, FetchedPartition, Frame, Response, envelope, report,
-};
+use ringfence_protocol::native::{Api, FLAG_RESPONSE, Frame, Response, envelope, report};
 use ringfence_protocol::timeline::Report;
 
 use crate::coordinator::{LogOperation, LogResult, Term};
@@ -95,6 +95,13 @@ impl Context<'_> {
     }
 }
 
+/// A follower's connection, and the version that its pushes need.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PushTarget {
+    pub(crate) conn: ConnId,
+    pub(crate) protocol: ProtocolVersion,
+}
+
 /// What the shard has to do for its frontend.
 #[derive(Debug)]
 pub(crate) enum Action {
@@ -107,10 +114,10 @@ pub(crate) enum Action {
         peer: Replica,
         call: u64,
         registration: Registration,
-        request: FetchRequest,
+        request: ReplicateRequest,
     },
-    FollowerAck(Replica, ConnId, Vec<Ack>),
-    CatchUpCredit(Replica, ConnId, CatchUpCredit),
+    FollowerAck(Replica, PushTarget, Vec<Ack>),
+    CatchUpCredit(Replica, CatchUpCredit),
     FollowerGone(Replica),
     /// The result goes to [`Frontend::respond_with_report`].
     Report(NativeCall, PartitionId),
@@ -512,10 +519,10 @@ impl Frontend {
         &mut self,
         cx: &mut Context<'_>,
         call: u64,
-        partitions: Vec<FetchedPartition<BufSlice>>,
+        shipment: Shipment<BufSlice>,
     ) {
         if let Some(call) = self.follower_fetches.remove(call).filter(|_| !cx.is_cut_off()) {
-            self.respond(cx, call, native::response::follower_fetch(partitions));
+            self.respond(cx, call, Response::Replicate(shipment));
         }
     }
 
@@ -699,6 +706,7 @@ impl Frontend {
                         conn,
                         seq,
                         api,
+                        protocol: frame.header.protocol(),
                         correlation: frame.header.correlation,
                     };
                     if incoming.greeted {

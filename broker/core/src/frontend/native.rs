@@ -5,8 +5,9 @@ mod transactions;
 
 use std::collections::BTreeSet;
 
+use ringfence_protocol::native::replication::{Ack, MAX_READS, ReplicateRequest};
 use ringfence_protocol::native::{
-    Ack, Acks, FLAG_RESPONSE, FetchRequest, Frame, FrameError, Isolation, MetadataRequest, MetadataResponse,
+    Acks, FLAG_RESPONSE, Frame, FrameError, Isolation, MetadataRequest, MetadataResponse, ProtocolVersion,
     READS_SPARSE_BATCHES, Refusal, Request, Response, Scope, Setting, TopicInfo,
 };
 
@@ -17,21 +18,21 @@ use crate::metadata::topic::Topic;
 use crate::metadata_cache::{MetadataCache, broker_info};
 use crate::replica::leader::FollowerIdentity as Replica;
 use crate::settings::ValueSource;
-use crate::wire::replication::MAX_BATCHED_READS;
 use crate::work::Writer;
 use crate::{BufSlice, WireError};
 
 /// An import is appended in one turn.
 const MAX_IMPORTED: usize = 4096;
-const NOT_A_BROKER: &str = "the replica id does not match this connection's Hello";
+const NOT_A_BROKER: &str =
+    "only the broker named in this connection's Hello may send a replica's requests, and no consumer's";
 const JOINING: &str = "this broker is still joining its cluster; retry, or use another broker";
-const NOT_FOR_REPAIR: &str = "a repair fetch must come from a broker and name 1 to 256 partitions";
+const READ_COUNT: &str = "a replica reads 1 to 256 partitions at once";
 const TOO_MANY: &str = "the response would exceed queued.max.request.bytes; name fewer topics at once";
 
 pub(super) enum Dispatch {
     Respond(Response<BufSlice>),
     Submit(Operation),
-    FollowerFetch(Replica, FetchRequest),
+    FollowerFetch(Replica, ReplicateRequest),
     FollowerAck(Replica, Vec<Ack>),
 }
 
@@ -39,25 +40,42 @@ pub(super) enum Dispatch {
 pub(super) fn dispatch(
     cache: &MetadataCache,
     peer: Option<Replica>,
+    protocol: ProtocolVersion,
     request: Request<BufSlice>,
 ) -> Result<Dispatch, Refusal> {
+    let broker = || peer.ok_or_else(|| invalid(NOT_A_BROKER));
     Ok(Dispatch::Submit(match request {
         Request::Hello(_) => return Err(invalid("this connection has already sent Hello")),
         Request::Metadata(_) | Request::ListTopics | Request::DescribeTopic(_) if cache.is_joining() => {
             return Err(Refusal::because(WireError::LeaderNotAvailable, JOINING));
         }
         Request::Metadata(request) => {
-            return Ok(Dispatch::Respond(Response::Metadata(metadata(cache, &request))));
+            return Ok(Dispatch::Respond(Response::Metadata(metadata(
+                cache, protocol, &request,
+            ))));
         }
-        Request::Fetch(request) => return fetch(peer, request),
-        Request::FetchAck(acks) => {
-            let peer = peer.filter(|peer| peer.node == acks.replica && peer.generation == acks.generation);
-            return Ok(Dispatch::FollowerAck(
-                peer.ok_or_else(|| invalid(NOT_A_BROKER))?,
-                acks.partitions,
-            ));
+        Request::Fetch(request)
+            if peer.is_none() && request.replica.is_none() && request.isolation != Isolation::Repair =>
+        {
+            Operation::Fetch(Fetch {
+                max_wait_ms: request.max_wait_ms,
+                min_bytes: request.min_bytes,
+                max_bytes: request.max_bytes,
+                nearby: None,
+                reads_sparse_batches: request.generation & READS_SPARSE_BATCHES != 0,
+                isolation: request.isolation,
+                partitions: request.partitions,
+            })
         }
-        Request::Session(_) => return Err(Refusal::of(WireError::NotController)),
+        Request::Fetch(_) | Request::FetchAck(_) => return Err(invalid(NOT_A_BROKER)),
+        Request::Replicate(request) => return Ok(Dispatch::FollowerFetch(broker()?, request)),
+        Request::Acknowledge(acks) => return Ok(Dispatch::FollowerAck(broker()?, acks)),
+        Request::Ping => return broker().map(|_| Dispatch::Respond(Response::Ping)),
+        Request::ReadReplica(request) if !(1..=MAX_READS).contains(&request.reads.len()) => {
+            return Err(invalid(READ_COUNT));
+        }
+        Request::ReadReplica(request) => broker().map(|_| Operation::ReadReplica(request))?,
+        Request::Session(_) | Request::Heartbeat(_) => return Err(Refusal::of(WireError::NotController)),
         Request::Produce(request) => Operation::Produce(Produce {
             writer: Writer::Client,
             acks: request.acks,
@@ -88,35 +106,6 @@ pub(super) fn dispatch(
     }))
 }
 
-fn fetch(peer: Option<Replica>, request: FetchRequest) -> Result<Dispatch, Refusal> {
-    if request.replica != peer.map(|peer| peer.node) {
-        return Err(invalid(NOT_A_BROKER));
-    }
-    match (request.isolation, peer) {
-        (Isolation::Repair, Some(_)) if (1..=MAX_BATCHED_READS).contains(&request.partitions.len()) => Ok(
-            Dispatch::Submit(Operation::RepairFetch(request.partitions, request.max_bytes)),
-        ),
-        (Isolation::Repair, _) => Err(invalid(NOT_FOR_REPAIR)),
-        // A ping.
-        (_, Some(_)) if request.max_bytes == 0 && request.partitions.is_empty() => Ok(Dispatch::Respond(
-            Response::Fetch(ringfence_protocol::native::FetchResponse {
-                partitions: Vec::new(),
-                leaders: Vec::new(),
-            }),
-        )),
-        (_, Some(peer)) => Ok(Dispatch::FollowerFetch(peer, request)),
-        (_, None) => Ok(Dispatch::Submit(Operation::Fetch(Fetch {
-            max_wait_ms: request.max_wait_ms,
-            min_bytes: request.min_bytes,
-            max_bytes: request.max_bytes,
-            nearby: None,
-            reads_sparse_batches: request.generation & READS_SPARSE_BATCHES != 0,
-            isolation: request.isolation,
-            partitions: request.partitions,
-        }))),
-    }
-}
-
 fn invalid(message: &str) -> Refusal {
     Refusal::because(WireError::InvalidRequest, message)
 }
@@ -144,23 +133,26 @@ fn keep_first<T: Ord + Clone>(items: &mut Vec<T>) {
     items.retain(|item| seen.insert(item.clone()));
 }
 
-fn metadata(cache: &MetadataCache, request: &MetadataRequest) -> MetadataResponse {
+fn metadata(cache: &MetadataCache, protocol: ProtocolVersion, request: &MetadataRequest) -> MetadataResponse {
     let topics = match request.scope {
         Scope::All => {
             let mut topics: Vec<&Topic> = cache.topics().map(|topic| &**topic).collect();
             topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-            topics.into_iter().map(|topic| topic_info(topic, cache)).collect()
+            topics
+                .into_iter()
+                .map(|topic| topic_info(topic, cache, protocol))
+                .collect()
         }
         Scope::Listed => {
             let named = request.names.iter().map(|name| match cache.named(name) {
-                Some(topic) => topic_info(topic, cache),
+                Some(topic) => topic_info(topic, cache, protocol),
                 None => TopicInfo {
                     name: name.clone(),
                     ..unknown(WireError::UnknownTopicOrPartition)
                 },
             });
             let identified = request.ids.iter().map(|id| match cache.topic(*id) {
-                Some(topic) => topic_info(topic, cache),
+                Some(topic) => topic_info(topic, cache, protocol),
                 None => TopicInfo {
                     id: *id,
                     ..unknown(WireError::UnknownTopicId)
@@ -211,18 +203,20 @@ fn own_settings(topic: &Topic) -> Vec<Setting> {
         .applied()
         .filter(|(key, _)| !is_default(key))
         .map(setting)
-        .chain(crate::wire::v1::topics::settings_of(&topic.state))
         .collect()
 }
 
-fn topic_info(topic: &Topic, cache: &MetadataCache) -> TopicInfo {
-    TopicInfo {
+fn topic_info(topic: &Topic, cache: &MetadataCache, protocol: ProtocolVersion) -> TopicInfo {
+    let mut info = TopicInfo {
         error: None,
         name: topic.name.clone(),
         id: topic.id,
         settings: own_settings(topic),
         partitions: partition_infos(topic, |leader| cache.shards_of(leader)),
-    }
+        state: None,
+    };
+    topic.state.add_to(&mut info, protocol);
+    info
 }
 
 pub(super) fn unknown(error: WireError) -> TopicInfo {
@@ -232,5 +226,6 @@ pub(super) fn unknown(error: WireError) -> TopicInfo {
         id: ringfence_engine::types::TopicId::default(),
         settings: Vec::new(),
         partitions: Vec::new(),
+        state: None,
     }
 }

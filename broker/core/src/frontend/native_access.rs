@@ -80,7 +80,15 @@ impl Screen {
         let access = &screen.access;
         match request {
             // These are filtered in the response, or refused unless they come from a broker.
-            Request::Hello(_) | Request::ListTopics | Request::FetchAck(_) | Request::Session(_) => {}
+            Request::Hello(_)
+            | Request::ListTopics
+            | Request::FetchAck(_)
+            | Request::Session(_)
+            | Request::Heartbeat(_)
+            | Request::Ping
+            | Request::Replicate(_)
+            | Request::Acknowledge(_)
+            | Request::ReadReplica(_) => {}
             Request::Metadata(request) => {
                 screen.named = (request.scope == Scope::Listed).then_some(request.names.len());
             }
@@ -106,7 +114,8 @@ impl Screen {
             Request::CreateTopic(_)
             | Request::DeleteTopic(_)
             | Request::AlterTopic(_)
-            | Request::AddPartitions(_) => {}
+            | Request::AddPartitions(_)
+            | Request::TopicCommand(_) => {}
             Request::DescribeTopic(topic) => require_topic(access, Describe, &topic.name)?,
             Request::Inspect(request) if request.inspection == Inspection::Tell => {
                 require_cluster(access, Describe)?;
@@ -194,6 +203,11 @@ impl Screen {
             topic
                 .settings
                 .retain(|setting| self.shows(&topic.name, &setting.key));
+            topic.state.take_if(|_| {
+                !self
+                    .access
+                    .allows(DescribeConfigs, ResourceType::Topic, &topic.name)
+            });
             if !self.access.topic(Describe, &topic.name) {
                 let hidden = super::native::unknown(DENIED);
                 *topic = if Some(index) < self.named {

@@ -6,13 +6,15 @@ use ringfence_protocol::native::catch_up::CatchUpCredit;
 use ringfence_protocol::native::json::JsonRequest;
 use ringfence_protocol::native::push::Registration;
 use ringfence_protocol::native::traffic::{MAX_ROWS, Traffic, TrafficRequest};
-use ringfence_protocol::native::{Acks, Api, Frame, Refusal, Request, Response, Role, report, transaction};
+use ringfence_protocol::native::{
+    Acks, Api, Frame, ProtocolVersion, Refusal, Request, Response, Role, report, transaction, v1,
+};
 
 use super::native::Dispatch;
 use super::native_access::{DENIED, Screen};
 use super::native_scenarios::Interception;
 use super::operation::{NativeCall, Operation, ReplyTo};
-use super::{Action, Context, Frontend, json_calls, login, native, native_access, share_io};
+use super::{Action, Context, Frontend, PushTarget, json_calls, login, native, native_access, share_io};
 use crate::listener::call::CallRef;
 use crate::mailbox::{JsonCall, JsonResult, Message, TrafficSurvey};
 use crate::metadata::topic::command::AdminCommand;
@@ -201,9 +203,7 @@ impl Frontend {
         let refusal = match (self.listener.replica(call.conn), CatchUpCredit::decode(tail)) {
             (Some(peer), Some(credit)) => {
                 self.listener.skip(cx.now, call.conn, call.seq, &mut cx.out.net);
-                return self
-                    .actions
-                    .push_back(Action::CatchUpCredit(peer, call.conn, credit));
+                return self.actions.push_back(Action::CatchUpCredit(peer, credit));
             }
             (Some(_), None) => Refusal::of(WireError::InvalidRequest),
             (None, _) => Refusal::because(DENIED, crate::security::UNPROVEN_BROKER),
@@ -243,10 +243,19 @@ impl Frontend {
     pub(super) fn on_native_request(
         &mut self,
         cx: &mut Context<'_>,
-        call: NativeCall,
+        mut call: NativeCall,
         mut request: Request<BufSlice>,
     ) -> Result<(), Refusal> {
-        let NativeCall { conn, seq, .. } = call;
+        let (conn, seq, protocol) = (call.conn, call.seq, call.protocol);
+        let peer = self.listener.replica(conn);
+        if let Some(peer) = peer.filter(|_| protocol == ProtocolVersion::V1) {
+            request = v1::upgrade_request(request, peer.node, peer.generation);
+            call.api = request.api();
+        }
+        debug_assert!(
+            peer.is_none() || protocol <= cx.metadata.node().protocol,
+            "a peer has ignored Hello"
+        );
         let access = self
             .access(cx.now, conn)
             .ok_or_else(|| Refusal::because(DENIED, login::LOGIN_REQUIRED))?;
@@ -271,13 +280,20 @@ impl Frontend {
             }
             return Ok(());
         }
-        let dispatch = native::dispatch(cx.metadata, self.listener.replica(conn), request)?;
+        let dispatch = native::dispatch(cx.metadata, peer, protocol, request)?;
         if let Dispatch::Submit(Operation::Admin(command, _)) = &dispatch
             && let AdminCommand::Topic(command) = &**command
             && let Some(screen) = self.screens.get(&(conn, seq))
         {
             screen.command(cx.metadata, command)?;
         }
+        self.on_dispatch(cx, call, dispatch);
+        Ok(())
+    }
+
+    #[inline]
+    fn on_dispatch(&mut self, cx: &mut Context<'_>, call: NativeCall, dispatch: Dispatch) {
+        let (conn, seq, protocol) = (call.conn, call.seq, call.protocol);
         match dispatch {
             Dispatch::Respond(response) => self.respond(cx, call, response),
             Dispatch::Submit(Operation::Produce(request)) if request.acks == Acks::None => {
@@ -305,9 +321,9 @@ impl Frontend {
             }
             Dispatch::FollowerAck(peer, acks) => {
                 self.listener.skip(cx.now, conn, seq, &mut cx.out.net);
-                self.actions.push_back(Action::FollowerAck(peer, conn, acks));
+                self.actions
+                    .push_back(Action::FollowerAck(peer, PushTarget { conn, protocol }, acks));
             }
         }
-        Ok(())
     }
 }

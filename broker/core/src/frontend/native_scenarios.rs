@@ -46,7 +46,7 @@ impl NativeScenarios {
                 request.batches.iter().map(|it| it.partition).collect(),
                 request.acks != Acks::None,
             ),
-            Request::Fetch(request) if request.replica.is_none() => (
+            Request::Fetch(request) => (
                 Api::Fetch,
                 request.partitions.iter().map(|it| it.partition).collect(),
                 true,

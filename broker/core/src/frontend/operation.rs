@@ -1,6 +1,8 @@
 //! The operations that both protocols share, independent of API numbers and encodings.
 
 use ringfence_engine::io::ConnId;
+use ringfence_protocol::native::ProtocolVersion;
+use ringfence_protocol::native::replication::ReadReplicaRequest;
 use ringfence_protocol::native::{
     self, Acks, Api, EpochEnd, EpochLookup, FetchPartition, Inspected, Inspection, Isolation, OffsetFound,
     OffsetLookup, ProduceBatch, ProducerAssigned, RecordDeletion, RecordsDeleted, Refusal, RepairCommand,
@@ -22,9 +24,7 @@ use crate::{BufSlice, GroupError, MonoTime, NodeId, PartitionId, WireError};
 pub(crate) enum Operation {
     Produce(Produce),
     Fetch(Fetch),
-    /// A replica's fetch of records to repair its damaged copy.
-    /// With the bytes that they share.
-    RepairFetch(Vec<FetchPartition>, u32),
+    ReadReplica(ReadReplicaRequest),
     EpochEnd(Vec<EpochLookup>),
     ListOffsets(Isolation, Vec<OffsetLookup>),
     Inspect(Inspect),
@@ -172,6 +172,7 @@ pub(crate) struct NativeCall {
     pub(super) conn: ConnId,
     pub(super) seq: Seq,
     pub(super) api: Api,
+    pub(super) protocol: ProtocolVersion,
     pub(super) correlation: u64,
 }
 

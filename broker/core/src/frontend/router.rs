@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use ringfence_engine::io::ConnId;
 use ringfence_engine::store::validation::Inspection;
+use ringfence_protocol::native::replication::ReadReplicaRequest;
 use ringfence_protocol::native::{
-    Acks, EpochLookup, FetchPartition, Isolation, OffsetLookup, ProduceBatch, ProducerAssigned,
-    RecordDeletion, RepairCommand, Response,
+    Acks, EpochLookup, Isolation, OffsetLookup, ProduceBatch, ProducerAssigned, RecordDeletion,
+    RepairCommand, Response,
 };
 use ringfence_protocol::topic_name::OFFSETS_TOPIC;
 use smallvec::SmallVec;
@@ -260,7 +261,7 @@ impl Router {
         match operation {
             Operation::Produce(request) => self.produce(cx, key, request),
             Operation::Fetch(request) => self.fetch(cx, key, reply_to, request),
-            Operation::RepairFetch(parts, bytes) => self.read_for_replica(key, parts, bytes, cx.out),
+            Operation::ReadReplica(request) => self.read_for_replica(key, request, cx.out),
             Operation::EpochEnd(items) => self.scatter(
                 cx,
                 key,
@@ -374,9 +375,9 @@ impl Router {
     }
 
     /// Takes no forwarding quota, because a repair must not wait for producers.
-    fn read_for_replica(&mut self, key: u64, parts: Vec<FetchPartition>, bytes: u32, out: &mut Outbox) {
-        let share = bytes.div_ceil(parts.len() as u32);
-        for (index, mut part) in numbered(parts) {
+    fn read_for_replica(&mut self, key: u64, request: ReadReplicaRequest, out: &mut Outbox) {
+        let share = request.max_bytes.div_ceil(request.reads.len() as u32);
+        for (index, mut part) in numbered(request.reads) {
             part.max_bytes = part.max_bytes.min(share);
             self.send(
                 key,

@@ -65,7 +65,7 @@ impl Frontend {
                     );
                 }
             }
-            Operation::RepairFetch(_, bytes) => *bytes = self.limit_bytes(None, *bytes),
+            Operation::ReadReplica(reads) => reads.max_bytes = self.limit_bytes(None, reads.max_bytes),
             _ => {}
         }
         Ok(())
@@ -75,10 +75,9 @@ impl Frontend {
         if reply_to.conn().is_some() {
             self.metering.on_result(cx, &result);
         }
-
         match reply_to {
             ReplyTo::Native(call) => {
-                let response = native::response::from_result(cx.metadata, result);
+                let response = native::response::from_result(cx.metadata, call.api, result);
                 if let Some(response) = self.dense.pass(&mut self.listener, call, response) {
                     self.respond(cx, call, response);
                 }
@@ -119,10 +118,8 @@ impl Frontend {
                     .fetched(cx, &mut self.listener, conn, result);
             }
             ReplyTo::Shard(token) => {
-                (self.actions).push_back(Action::TransactionDone(
-                    token,
-                    Box::new(result.into_transaction()),
-                ));
+                let result = Box::new(result.into_transaction());
+                self.actions.push_back(Action::TransactionDone(token, result));
             }
             ReplyTo::Peer(call) => {
                 let response = crate::transaction::peer_response(&result.into_transaction());
@@ -162,7 +159,9 @@ impl Frontend {
         {
             return self.listener.close(call.conn, false, &mut cx.out.net);
         }
-        let frame = response.encode(call.api, call.correlation).into_response();
+        let frame = response
+            .encode_in(call.protocol, call.api, call.correlation)
+            .into_response();
         self.metering
             .on_native_response(cx, &mut self.listener, call, (&frame, !errors.is_empty()));
         self.count_errors(errors);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use ringfence_engine::error::{CommandError, FenceReason};
 use ringfence_engine::io::Socket;
+use ringfence_protocol::broker_report::BrokerReport;
 use ringfence_protocol::native::{PartitionStatus, Response, ShardStatus};
 
 use crate::metadata::fenced::RegisteredBrokers;
@@ -130,6 +131,8 @@ pub enum ShardEvent {
         token: u64,
         shard: ShardStatus,
         partitions: Vec<PartitionStatus>,
+        /// The shard's part of it.
+        report: Box<BrokerReport>,
     },
     /// The shard is fenced and accepts no more writes.
     Fenced(FenceReason),

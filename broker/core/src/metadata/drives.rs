@@ -11,7 +11,7 @@ use crate::host::space::DiskSpace;
 use crate::{NodeId, PartitionId};
 
 /// The ids of a broker's drives, in heartbeats and in its record. Empty if it has one directory.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct DriveIds {
     #[serde(default)]
     drives: Vec<DriveId>,
@@ -73,7 +73,7 @@ impl FromIterator<DriveId> for DriveIds {
 }
 
 /// Each live broker with several drives, and those of them that are offline, fenced or stalled.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedDrives(pub(crate) BTreeMap<NodeId, Drives>);
 
 impl FailedDrives {

@@ -38,7 +38,7 @@ impl FencedBrokers {
     }
 }
 
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, serde::Serialize, serde::Deserialize)]
 pub struct RegisteredBrokers {
     pub(crate) live: Vec<BrokerInfo>,
     pub(crate) fenced: Vec<BrokerInfo>,

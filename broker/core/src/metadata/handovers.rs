@@ -39,7 +39,7 @@ pub(crate) enum Phase {
     Ready,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct PlannedHandover {
     pub(crate) id: HandoverId,
     pub(crate) partition: PartitionId,

@@ -2,6 +2,7 @@
 
 use ringfence_protocol::native::{ControllerEpoch, Setting, TopicGone};
 use ringfence_protocol::slow_broker::SlowBroker;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::drives::FailedDrives;
 use super::fenced::RegisteredBrokers;
@@ -15,7 +16,8 @@ use crate::metadata::unreached::UnreachedBrokers;
 use crate::settings::lifetimes::Lifetimes;
 use crate::settings::{Inherited, TopicConfig, TopicSettings, TopicState};
 
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct MetadataPage {
     /// 0 makes a broker without metadata of this term ask for a full update again.
     pub controller_epoch: ControllerEpoch,
@@ -52,7 +54,8 @@ impl MetadataPage {
 }
 
 /// A topic, and those of its partitions that have changed.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct TopicUpdate {
     pub(crate) id: TopicId,
     pub(crate) name: String,
@@ -65,7 +68,24 @@ pub struct TopicUpdate {
     pub(crate) closing: Option<crate::settings::tier::ClosingId>,
     pub(crate) partition_count: u32,
     /// By index.
+    #[serde(serialize_with = "with_quorums", deserialize_with = "of_quorums")]
     pub(crate) partitions: Vec<(u32, PartitionRecord)>,
+}
+
+/// A record's own encoding lacks its quorum, which is stored apart.
+fn with_quorums<S: Serializer>(partitions: &[(u32, PartitionRecord)], out: S) -> Result<S::Ok, S::Error> {
+    out.collect_seq(
+        partitions
+            .iter()
+            .map(|(index, record)| (index, record, record.quorum)),
+    )
+}
+
+fn of_quorums<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<(u32, PartitionRecord)>, D::Error> {
+    let rows = Vec::<(u32, PartitionRecord, _)>::deserialize(input)?.into_iter();
+    Ok(rows
+        .map(|(index, record, quorum)| (index, PartitionRecord { quorum, ..record }))
+        .collect())
 }
 
 impl TopicUpdate {

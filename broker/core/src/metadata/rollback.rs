@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use crate::Canary;
 
 /// The highest known count of each incarnation id.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(crate) struct HeartbeatCounts(BTreeMap<u64, u32>);
 
 impl HeartbeatCounts {

@@ -25,7 +25,7 @@ pub struct SilentPeer {
 }
 
 /// A controller, in one of its terms.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Suspect {
     pub node: NodeId,
     pub epoch: ControllerEpoch,

@@ -46,7 +46,8 @@ pub(crate) fn least_copies(min_isr: u32) -> usize {
 }
 
 /// The measurements of a shard, or of a broker.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
 pub struct Latencies {
     /// Of its journal writes, in nanoseconds. `None` while it writes too little to tell.
     pub(crate) disk: Option<u64>,
@@ -123,14 +124,6 @@ mod tests {
         part: SlowPart::Link,
         drives: Drives::ALL,
     };
-
-    #[test]
-    fn a_verdict_survives_a_report() {
-        assert_eq!(
-            SlowBroker::of_figure(&SLOW.figure(), SLOW.figure_value()),
-            Some(SLOW)
-        );
-    }
 
     #[test]
     fn a_slow_replica_stays_where_it_is_needed() {

@@ -40,7 +40,7 @@ impl Stamp {
 }
 
 /// What the controller adds to every metadata update.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notice {
     /// See [`Stamp::term`].
     pub(crate) term: u64,

@@ -25,10 +25,6 @@ impl UnreachedBrokers {
     pub const ADVICE: &str =
         "the other brokers have not reached it yet; check its advertised.listeners and DNS";
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     pub(crate) fn contains(&self, node: NodeId) -> bool {
         self.0.contains_key(&node)
     }

@@ -137,7 +137,7 @@ impl Stopped {
     }
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
     pub source: Source,
     pub progress: Progress,

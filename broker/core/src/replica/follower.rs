@@ -13,11 +13,11 @@ use std::ops::Range;
 
 use ringfence_engine::store::PartitionView;
 use ringfence_protocol::native::FetchedPartition;
+use ringfence_protocol::native::replication::{Divergence, FetchOutcome};
 
 use super::safety_stop;
 use crate::metadata::records::PartitionRecord;
 use crate::settings::TopicSettings;
-use crate::wire::replication::{Divergence, FetchOutcome};
 use crate::{Canary, LeaderEpoch, MonoTime, NodeId, Offset, WireError};
 
 /// The follower's fetch state. Only [`Follower::enter`] changes it.
@@ -231,7 +231,7 @@ impl Follower {
     /// Stops because `response` asks for the truncation of records in `own` that may be committed.
     pub(crate) fn stop<B>(&mut self, response: &FetchedPartition<B>, own: &PartitionView) {
         // Of a fork in an earlier epoch, either side may be the one that was written after the rollback.
-        let divergence = FetchOutcome::of(response).divergence();
+        let divergence = response.outcome.divergence();
         let is_in_doubt = own.epoch != self.epoch
             && divergence.is_some_and(|it| it.epoch == self.epoch && it.end >= self.high_watermark);
         self.is_forked = is_in_doubt || response.high_watermark > divergence.map(|it| it.end);
@@ -344,7 +344,7 @@ impl Follower {
         if response.epoch != Some(self.epoch) && !Canary::UnfencedFetch.is_on() {
             return Step::Again;
         }
-        let FetchOutcome::Diverged(Divergence { epoch, end }) = FetchOutcome::of(response) else {
+        let FetchOutcome::Diverged(Divergence { epoch, end }) = response.outcome else {
             return Step::Take;
         };
         let own_end = end_of(epoch).map_or(own.log_start, |(_, end)| end);
@@ -416,8 +416,12 @@ mod tests {
             high_watermark: Some(Offset(250)),
             log_start: Some(Offset(0)),
             log_end: Some(Offset(300)),
-            diverging_epoch: diverging.map(|(epoch, _)| LeaderEpoch(epoch)),
-            diverging_end: diverging.map(|(_, end)| Offset(end)),
+            outcome: diverging.map_or(FetchOutcome::Plain, |(epoch, end)| {
+                FetchOutcome::Diverged(Divergence {
+                    epoch: LeaderEpoch(epoch),
+                    end: Offset(end),
+                })
+            }),
             records: Vec::new(),
         }
     }

@@ -190,7 +190,7 @@ pub struct Retention {
 }
 
 /// A bucket's identity, which its copies share. It is the random id of the first topic that was tiered in it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BucketId(pub(crate) TopicId);
 
 impl BucketId {
@@ -213,7 +213,8 @@ pub(crate) struct ClosingId {
 }
 
 /// What the metadata knows about a topic's place in the bucket.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct TierState {
     /// How often tiering was disabled. The objects of earlier generations are deleted.
     pub generation: u32,
@@ -229,7 +230,7 @@ pub struct TierState {
 }
 
 /// Some of the settings that decide what a tiered topic keeps, with a bit for each.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits(pub(super) u8);
 
 impl Limits {

@@ -23,12 +23,13 @@ mod window;
 
 use std::collections::BTreeSet;
 
+use crate::frontend::PushTarget;
 use ringfence_engine::error::ReadError;
-use ringfence_engine::io::ConnId;
 use ringfence_engine::store::{ReadBytes, Store};
+use ringfence_protocol::native::FetchPartition;
 use ringfence_protocol::native::catch_up::CatchUpCredit;
 use ringfence_protocol::native::push::Registration;
-use ringfence_protocol::native::{Ack, FetchPartition};
+use ringfence_protocol::native::replication::{Ack, FollowerFetch, PartitionAck};
 
 use super::fetcher::FETCHES_PER_LAG;
 use super::parking::{Need, Request};
@@ -39,7 +40,6 @@ use crate::metadata_cache::MetadataCache;
 use crate::replica::leader::FollowerIdentity;
 use crate::stats::ShardStats;
 use crate::util::table::Table;
-use crate::wire::replication::{Capability, FollowerAck};
 use crate::{MonoTime, NodeId, Now, PartitionId, ShardId, WireError};
 use window::Window;
 
@@ -101,7 +101,7 @@ impl Shard {
         now: Now,
         follower_id: FollowerIdentity,
         mut pending: PendingRequest,
-        requested: &[FetchPartition],
+        fetches: &[FollowerFetch],
         out: &mut Outbox,
     ) {
         // The follower derived its wait from its own `replica.lag.time.max.ms`, but the leader's value decides ISR
@@ -112,17 +112,21 @@ impl Shard {
         );
         let registration = Some(pending.registration);
         self.follower_sessions.on_request(now, follower_id, pending);
-        for requested in requested {
+        for requested in fetches.iter().map(FollowerFetch::range) {
             let (session, need) = (follower_id.session, Need::Read(requested.epoch));
             if self.must_park(now, requested.partition, need) {
-                let request = Request::FollowerFetch {
-                    session,
-                    requested: requested.clone(),
-                    registration,
-                };
-                self.parking.park(requested.partition, need, request);
+                let partition = requested.partition;
+                self.parking.park(
+                    partition,
+                    need,
+                    Request::FollowerFetch {
+                        session,
+                        requested,
+                        registration,
+                    },
+                );
             } else {
-                self.register_fetch(now, session, requested, registration, out);
+                self.register_fetch(now, session, &requested, registration, out);
             }
         }
     }
@@ -131,40 +135,37 @@ impl Shard {
         &mut self,
         now: Now,
         follower_id: FollowerIdentity,
-        conn: ConnId,
         credit: CatchUpCredit,
     ) {
-        let window = || Window::for_catch_up(conn, credit.window, &self.limits);
+        let window = || Window::for_catch_up(credit.window, &self.limits);
         self.follower_sessions
             .on_catch_up_credit(now, follower_id.session, credit.returned, window);
     }
 
-    /// Handles a `FetchAck`: the follower's progress or credit.
+    /// Handles the follower's progress or credit.
     pub(super) fn on_acks(
         &mut self,
         now: Now,
         follower_id: FollowerIdentity,
-        conn: ConnId,
+        target: PushTarget,
         acks: &[Ack],
         out: &mut Outbox,
     ) {
-        if Capability::is_announced_by(acks) {
-            return;
-        }
         for ack in acks {
-            match FollowerAck::of(ack) {
-                FollowerAck::Window(bytes) => self
-                    .follower_sessions
-                    .on_window(follower_id, Window::new(conn, bytes, &self.limits)),
-                FollowerAck::Credit(bytes) => {
-                    self.follower_sessions.on_credit(now, follower_id.session, bytes);
+            match *ack {
+                Ack::Window(bytes) => {
+                    let window = Window::new(bytes as usize, &self.limits);
+                    self.follower_sessions.on_window(follower_id, target, window);
                 }
-                report => match self.parking.need_of_session(ack.partition, follower_id.session) {
-                    Some(need) => {
-                        self.parking
-                            .park(ack.partition, need, Request::FollowerAck(follower_id, report));
-                    }
-                    None => self.on_partition_ack(now, follower_id, ack.partition, report, out),
+                Ack::Credit(bytes) => {
+                    self.follower_sessions
+                        .on_credit(now, follower_id.session, bytes as usize);
+                }
+                Ack::Partition(id, ack) => match self.parking.need_of_session(id, follower_id.session) {
+                    Some(need) => self
+                        .parking
+                        .park(id, need, Request::FollowerAck(follower_id, ack)),
+                    None => self.on_partition_ack(now, follower_id, id, ack, out),
                 },
             }
         }
@@ -176,7 +177,7 @@ impl Shard {
         now: Now,
         follower_id: FollowerIdentity,
         id: PartitionId,
-        ack: FollowerAck,
+        ack: PartitionAck,
         out: &mut Outbox,
     ) {
         let Some(state) = self.partitions.get_mut(&id) else {
@@ -188,25 +189,24 @@ impl Shard {
             self.follower_sessions.wake(slot);
         }
         let has_advanced = match ack {
-            FollowerAck::Synced { epoch, end } => leader.acked(now.instant(), follower_id, epoch, end),
-            FollowerAck::Appended(end) => leader.appended(now.instant(), follower_id, end),
-            FollowerAck::LogStart(start) => {
+            PartitionAck::Synced { epoch, end } => leader.acked(now.instant(), follower_id, epoch, end),
+            PartitionAck::Appended(end) => leader.appended(now.instant(), follower_id, end),
+            PartitionAck::LogStart(start) => {
                 leader.log_starts.reported(follower_id, start);
                 self.follower_sessions
                     .on_starts_reported((follower_id.session, slot));
                 return self.wake_deletions(now, id, out);
             }
-            FollowerAck::RemoteStart(start) => {
+            PartitionAck::RemoteStart(start) => {
                 leader.log_starts.reported_remote(follower_id, start);
                 return self.wake_deletions(now, id, out);
             }
-            FollowerAck::Dropped(registration) => {
+            PartitionAck::Dropped(registration) => {
                 leader.dropped(follower_id);
                 return self
                     .follower_sessions
                     .on_dropped((follower_id.session, slot), registration);
             }
-            FollowerAck::Window(_) | FollowerAck::Credit(_) => false,
         };
         let may_end_quorum = leader.has_quorum_to_end();
         if has_advanced {
@@ -275,9 +275,10 @@ impl Shard {
                 self.pump(now, out);
             }
             let mut has_responded = false;
-            while let Some((call, parts)) = self.with_followers(now, out, FollowerSessions::next_response) {
+            while let Some((call, shipment)) = self.with_followers(now, out, FollowerSessions::next_response)
+            {
                 self.with_frontend(now, out, |frontend, cx| {
-                    frontend.respond_to_follower(cx, call, parts);
+                    frontend.respond_to_follower(cx, call, shipment);
                 });
                 has_responded = true;
             }

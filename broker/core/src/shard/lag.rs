@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 
 use ringfence_engine::store::Store;
-use ringfence_protocol::native::MetricValue;
+use ringfence_protocol::broker_report::FollowerLag;
 
 use super::partition::{Partition, Role};
 use crate::metadata::records::PartitionRecord;
 use crate::metadata_cache::MetadataCache;
 use crate::replica::moves::{Backlog, MoveProgress};
-use crate::stats::{FollowerLag, ShardStats};
+use crate::stats::ShardStats;
 use crate::{NodeId, Now};
 
 #[derive(Debug, Default)]
@@ -94,16 +94,4 @@ impl PartitionCounts {
             .map(|(node, lag)| FollowerLag { node, ..lag });
         stats.followers.set(per_node);
     }
-}
-
-/// Returns the followers' lag as report metrics named `name/node`.
-pub(super) fn follower_metrics(stats: &ShardStats) -> Vec<MetricValue> {
-    let lags = stats.followers.get();
-    let metrics = lags.iter().flat_map(|lag| {
-        FollowerLag::FIGURES.iter().map(|(name, _, read)| MetricValue {
-            name: format!("{name}/{}", lag.node),
-            value: read(lag),
-        })
-    });
-    metrics.collect()
 }

@@ -484,11 +484,11 @@ impl Shard {
                 };
                 self.on_follower_fetch(now, peer, pending, &request.partitions, out);
             }
-            Action::FollowerAck(peer, conn, acks) => {
+            Action::FollowerAck(peer, target, acks) => {
                 self.follower_sessions.heard(now, peer);
-                self.on_acks(now, peer, conn, &acks, out);
+                self.on_acks(now, peer, target, &acks, out);
             }
-            Action::CatchUpCredit(peer, conn, credit) => self.on_catch_up_credit(now, peer, conn, credit),
+            Action::CatchUpCredit(peer, credit) => self.on_catch_up_credit(now, peer, credit),
             Action::FollowerGone(peer) => self.follower_sessions.close(peer.session),
             Action::Report(call, partition) => {
                 let report = self.stats.events.report(&self.store, partition);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use ringfence_protocol::native::FetchPartition;
 use ringfence_protocol::native::push::Registration;
+use ringfence_protocol::native::replication::PartitionAck;
 
 use super::handovers::Handovers;
 use super::partition::{Partition, Role};
@@ -11,7 +12,6 @@ use super::partitions::Partitions;
 use super::produce::Intake;
 use crate::listener::call::CallRef;
 use crate::replica::leader::FollowerIdentity;
-use crate::wire::replication::FollowerAck;
 use crate::work::{Work, WorkKind};
 use crate::{Canary, LeaderEpoch, MonoTime, NodeId, PartitionId};
 
@@ -37,7 +37,7 @@ pub(super) enum Request {
         registration: Option<Registration>,
     },
     /// A follower's report counts only after its fetch.
-    FollowerAck(FollowerIdentity, FollowerAck),
+    FollowerAck(FollowerIdentity, PartitionAck),
 }
 
 /// What decides whether a request waits.

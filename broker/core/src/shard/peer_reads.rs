@@ -2,11 +2,12 @@
 //!
 //! A partition has at most one current read per purpose. The fetcher's links carry them.
 
+use ringfence_protocol::native::replication::{MAX_READS, ReadKind};
+
 use std::collections::BTreeMap;
 
 use super::link_id::LinkId;
 use crate::metadata_cache::MetadataCache;
-use crate::wire::replication::{MAX_BATCHED_READS, ReplicaRead};
 use crate::{MonoTime, NodeId, Now, Offset, PartitionId};
 
 const TIMEOUT_MS: u64 = 5_000;
@@ -27,7 +28,7 @@ pub(super) enum Purpose {
 pub(super) struct PeerRead {
     pub(super) node: NodeId,
     pub(super) partition: PartitionId,
-    pub(super) kind: ReplicaRead,
+    pub(super) kind: ReadKind,
     pub(super) offset: Offset,
     pub(super) max_bytes: u32,
     /// Lets a check tell the response from those to its earlier reads.
@@ -37,10 +38,10 @@ pub(super) struct PeerRead {
 impl PeerRead {
     pub(super) fn purpose(&self) -> Purpose {
         match self.kind {
-            ReplicaRead::Repair { .. } => Purpose::Repair,
-            ReplicaRead::Verify { .. } => Purpose::Resync,
-            ReplicaRead::ForkCheck { .. } => Purpose::ForkCheck,
-            ReplicaRead::CopyCheck => Purpose::CopyCheck,
+            ReadKind::Repair { .. } => Purpose::Repair,
+            ReadKind::Verify { .. } => Purpose::Resync,
+            ReadKind::ForkCheck { .. } => Purpose::ForkCheck,
+            ReadKind::CopyCheck => Purpose::CopyCheck,
         }
     }
 
@@ -154,7 +155,7 @@ impl PeerReads {
     pub(super) fn may_linger(&self, now: Now, link: LinkId) -> bool {
         self.queues
             .get(&link)
-            .is_some_and(|it| it.reads.len() < MAX_BATCHED_READS && now.instant() < it.lingers_until)
+            .is_some_and(|it| it.reads.len() < MAX_READS && now.instant() < it.lingers_until)
     }
 
     /// The reads of one request.

@@ -1,9 +1,9 @@
 //! What a shard reports to the control thread about itself and its partitions.
 
 use ringfence_engine::store::Store;
+use ringfence_protocol::broker_report::BrokerReport;
 use ringfence_protocol::native::{self, PartitionStatus, ShardStatus};
 
-use super::lag::follower_metrics;
 use super::partition::{Partition, Role};
 use super::session::Authority;
 use crate::host::space::UNREADABLE;
@@ -37,27 +37,26 @@ impl Reporter<'_> {
             .chain(self.recent_stages.figures())
             .chain(self.drive_figures())
             .map(|(name, value)| native::MetricValue { name, value });
-        let slow = self.metadata.slow_broker().map(|slow| native::MetricValue {
-            name: slow.figure(),
-            value: slow.figure_value(),
-        });
-        let figures = metrics
-            .chain(follower_metrics(self.stats))
-            .chain(slow)
-            .chain(self.tier.figures())
-            .collect();
+        let figures = metrics.chain(self.tier.figures()).collect();
         let shard = ShardStatus {
             node: self.metadata.node().node,
             shard: self.id,
             fenced: self.refuses_writes(),
             figures,
         };
-        let report = ShardEvent::Report {
+        let report = Box::new(BrokerReport {
+            slow_broker: self.metadata.slow_broker(),
+            followers: self.stats.followers.get().to_vec(),
+            tiered_topics: self.tier.tiered_topics(self.id),
+            restorable: self.tier.restorable(),
+            ..BrokerReport::default()
+        });
+        out.send_event(ShardEvent::Report {
             token,
             shard,
             partitions,
-        };
-        out.send_event(report);
+            report,
+        });
     }
 
     /// The reason why the shard rejects writes, or an empty string if it accepts them.

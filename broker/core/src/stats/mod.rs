@@ -15,7 +15,7 @@ pub(crate) mod timeline;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub use followers::{FollowerLag, Followers};
+pub use followers::Followers;
 pub(crate) use recent::RecentLatency;
 pub use table::{METRICS, ShardStats};
 

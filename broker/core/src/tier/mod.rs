@@ -28,17 +28,16 @@ pub mod rebuild;
 pub mod register;
 mod remote_log;
 mod report;
-mod restorable;
 mod retention;
 mod rollback;
 mod tail;
 #[cfg(test)]
 mod tests;
 mod upload;
-mod usage;
 mod wait;
 
 use crate::settings::compaction::DeletionHold;
+use ringfence_protocol::broker_report::TierUsage;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -70,11 +69,10 @@ pub use self::policy::exceeds;
 use self::purge::Purge;
 use self::reader::{Caches, RemoteRead};
 use self::remote_log::RemoteLog;
-pub use self::restorable::Restorable;
+pub use self::report::{COPY, DISPLACED, INCARNATION, LOCATION, PLACE};
 use self::rollback::Rollback;
 use self::tail::ClosedTopics;
 pub(crate) use self::tail::Tail;
-pub use self::usage::{COPY, DISPLACED, INCARNATION, LOCATION, PLACE, Usage};
 use crate::limits::tuning::{Threshold, TierTuning};
 use crate::metadata::stamp::Term;
 use crate::metadata::topic::Topic;
@@ -109,7 +107,7 @@ pub(crate) struct Tier {
     download_failures: Backoff,
     outputs: Outputs,
     /// As of each log's last turn.
-    usage: BTreeMap<PartitionId, Usage>,
+    usage: BTreeMap<PartitionId, TierUsage>,
     review_at: MonoTime,
     /// When the bucket is next searched for deleted topics; never on other shards than the first.
     search_at: MonoTime,

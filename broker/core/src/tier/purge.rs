@@ -12,11 +12,11 @@ use super::grace;
 use super::identity::Identity;
 use super::manifest::{Descriptor, Manifest, Settings};
 use super::register::{Progress, Register};
-use super::restorable::Restorable;
 use crate::limits::tuning::TierTuning;
 use crate::metadata::topic::Topic;
 use crate::settings::tier::GRACE_KEYS;
 use crate::{Canary, MonoTime, Now, TopicId};
+use ringfence_protocol::broker_report::Restorable;
 
 /// The pause between two looks at a stray topic grows with each, up to this many.
 const MAX_STRAY_PASSES: u32 = 10;
@@ -109,7 +109,8 @@ impl Purge {
         let filled = self.kept.iter().filter(|(_, it)| it.bytes > 0);
         filled.map(move |(generation, it)| Restorable {
             name: it.name.clone(),
-            prefix: self.prefix(*generation),
+            topic: self.prefix(*generation).topic,
+            generation: *generation,
             bytes: it.bytes,
         })
     }

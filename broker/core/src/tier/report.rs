@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use ringfence_engine::types::ShardId;
+use ringfence_protocol::broker_report::{Restorable, TierUsage, TieredTopic};
 use ringfence_protocol::health::Impact;
 use ringfence_protocol::native::MetricValue;
 
@@ -10,23 +12,30 @@ use super::context::{Backoff, Env};
 use super::describer::Describer;
 use super::purge::Purge;
 use super::remote_log::RemoteLog;
-use super::usage::{COPY, DISPLACED, INCARNATION, LOCATION, PLACE, Usage};
 use super::{Tier, TierError, grace, orphans};
 use crate::{MonoTime, Now, PartitionId, TopicId};
 
+/// The metrics by which a broker's first shard reports its incarnation id, and whether a copy of its cluster holds the bucket.
+pub const INCARNATION: &str = "tier_incarnation";
+pub const DISPLACED: &str = "tier_displaced";
+/// Its [`Place`](super::claim::Place), and the checksum of its bucket's address.
+pub const PLACE: &str = "tier_place";
+pub const LOCATION: &str = "tier_location";
+/// Its [`CopyTag`](crate::settings::tier::CopyTag), if it has one.
+pub const COPY: &str = "tier_copy";
 const UPLOADS_FAIL: &str = "uploads to the bucket fail, so records stay on the disks";
 const IF_FULL: &str = ". If the bucket is full, free the objects of deleted records: set remote.storage.delete.delay.ms=0 on a topic, and run `ringfence topics purge` for a deleted one";
 
 impl Tier {
-    fn by_topic(&self) -> BTreeMap<TopicId, Usage> {
-        let mut topics = BTreeMap::<TopicId, Usage>::new();
+    fn by_topic(&self) -> BTreeMap<TopicId, TierUsage> {
+        let mut topics = BTreeMap::<TopicId, TierUsage>::new();
         self.usage
             .iter()
             .for_each(|(id, usage)| topics.entry(id.topic).or_default().add(*usage));
         for (id, describer) in &self.describers {
-            topics.entry(*id).or_insert(Usage {
+            topics.entry(*id).or_insert(TierUsage {
                 failing_partitions: describer.backoff().has_failed().into(),
-                ..Usage::default()
+                ..TierUsage::default()
             });
         }
         for (id, purge) in self
@@ -110,19 +119,26 @@ impl Tier {
         let has_bucket = self.search_at != MonoTime::MAX;
         let copy = self.identity.claimant().copy().map(|it| (COPY, it.0.into()));
         let own = own.into_iter().chain(copy).filter(move |_| has_bucket);
+        own.map(|(name, value)| MetricValue {
+            name: name.to_owned(),
+            value,
+        })
+    }
+
+    pub(crate) fn tiered_topics(&self, shard: ShardId) -> Vec<TieredTopic> {
         let topics = self.by_topic().into_iter();
-        let searched = self.purges.values().filter(move |_| self.is_searcher);
         topics
-            .flat_map(|(id, usage)| usage.figures(id))
-            .chain(searched.flat_map(Purge::restorable).map(|it| it.figure()))
-            .chain(own.map(|(name, value)| MetricValue {
-                name: name.to_owned(),
-                value,
-            }))
+            .map(|(topic, usage)| TieredTopic { shard, topic, usage })
+            .collect()
+    }
+
+    pub(crate) fn restorable(&self) -> Vec<Restorable> {
+        let searched = self.purges.values().filter(|_| self.is_searcher);
+        searched.flat_map(Purge::restorable).collect()
     }
 
     pub(super) fn publish(&self, env: &Env<'_>) {
-        let (mut all, stats) = (Usage::default(), env.stats);
+        let (mut all, stats) = (TierUsage::default(), env.stats);
         self.by_topic().into_values().for_each(|usage| all.add(usage));
         stats.remote_bytes.set(all.remote_bytes);
         stats.remote_local_bytes.set(all.local_bytes);
@@ -140,10 +156,10 @@ impl Tier {
     }
 }
 
-pub(super) fn measure(env: &Env<'_>, id: PartitionId, log: &RemoteLog) -> Option<Usage> {
+pub(super) fn measure(env: &Env<'_>, id: PartitionId, log: &RemoteLog) -> Option<TierUsage> {
     let (view, span) = (env.store.view(id)?, env.store.remote_span(id)?);
     let uploaded = span.end.max(view.log_start);
-    Some(Usage {
+    Some(TierUsage {
         local_bytes: env.store.bytes_between(id, view.log_start, view.log_end),
         remote_bytes: span.bytes,
         upload_lag_bytes: env.store.bytes_between(id, uploaded, view.high_watermark),

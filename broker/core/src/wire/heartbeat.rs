@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use ringfence_protocol::native::{
     BrokerInfo, ControllerEpoch, DiskId, FailedReplica, InSync, PartitionsDropped,
 };
+use serde::{Deserialize, Serialize};
 
 use super::Profile;
 use crate::host::clock::ClockVote;
@@ -19,7 +20,8 @@ use crate::security::registry::wire::Report;
 use crate::{LeaderEpoch, NodeId, Offset, PartitionId, ShardId};
 
 /// A long poll for metadata changes.
-#[derive(Debug)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Heartbeat {
     pub broker: BrokerInfo,
     pub(crate) disk: DiskId,
@@ -51,6 +53,7 @@ pub struct Heartbeat {
     /// Of its copy of the metadata.
     pub(crate) stamp: Stamp,
     /// Only when the controller has [asked](MetadataCopy::WANTED) for it.
+    #[serde(with = "super::packed_copy")]
     pub(crate) copy: Option<Box<MetadataCopy>>,
     pub(crate) registry: Report,
     pub(crate) reach: Reach,
@@ -58,12 +61,11 @@ pub struct Heartbeat {
     pub(crate) ready_handovers: BTreeSet<HandoverId>,
     /// Its earlier heartbeats stay parked as spares.
     pub(crate) keeps_spares: bool,
-    /// 0.6.0 sends none.
     pub(crate) clock: Option<ClockVote>,
 }
 
 /// What a broker knows about [unreached brokers](crate::metadata::unreached).
-#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Reach {
     /// A controller has found that the others reach this incarnation.
@@ -80,7 +82,8 @@ impl Heartbeat {
 }
 
 /// The shards of a broker that take no records.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ShardHealth {
     /// Fenced or stalled: their replicas are offline.
     pub(crate) failed: Vec<ShardId>,
@@ -95,7 +98,7 @@ impl ShardHealth {
 }
 
 /// A request about one partition (Kafka's AlterPartition), and the record that it is based on.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IsrChange {
     pub(crate) partition: PartitionId,
     pub(crate) leader_epoch: LeaderEpoch,
@@ -104,14 +107,15 @@ pub struct IsrChange {
 }
 
 /// The members in requests other than `Set` are the present ISR.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum IsrRequest {
     /// The leader proposes this ISR.
     Set(Vec<InSync>),
     /// A follower leaves the ISR, or else gives up its eligibility.
     Withdraw,
     /// A replica asks to be the whole ISR. A follower does so to be elected, and `disputes` if the leader has forgotten
-    /// records. A leader's proposal of itself alone arrives in this form too.
+    /// records. In version 1, a leader's proposal of itself alone arrives in this form too.
     Claim { node: NodeId, disputes: bool },
     /// The leader asks to be replaced.
     Yield(Vec<InSync>),
@@ -127,23 +131,27 @@ pub enum IsrRequest {
 pub type LogPosition = (Option<LeaderEpoch>, Offset);
 
 /// What a replica reports for a log comparison.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct LogReport {
     pub(crate) partition: PartitionId,
     /// Its log start, where its recent epochs end, and its log end.
     pub(crate) positions: Vec<LogPosition>,
     pub(crate) accepted: LeaderEpoch,
     /// The leaderless epoch in which a voter made the report.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) fenced_in: Option<LeaderEpoch>,
-    /// `None` unless the log is tiered. Brokers before 0.8.0 report none.
+    /// `None` unless the log is tiered. Version 1 has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) remote_start: Option<RemoteStart>,
 }
 
 /// Where a tiered log begins for its clients. Its local start says nothing of that.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RemoteStart {
     pub(crate) generation: u32,
     pub(crate) offset: Offset,
     /// Nothing shows that the earlier records were deleted on purpose.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_inherited: bool,
 }

@@ -18,16 +18,10 @@ pub(crate) struct Profile {
 impl Profile {
     /// The largest batch that the broker can store.
     pub(crate) const MAX_BATCH_BYTES: &str = "journal.max.batch.bytes";
-    /// Without it, a controller of 0.6.0 sends inherited values as settings of the topic.
-    pub(crate) const KNOWS_SOURCES: &str = "knows.sources";
-
     pub(crate) fn new(defaults: &TopicSettings, max_batch_bytes: usize) -> Profile {
         let rules = RULES.iter().map(|rule| (rule.key, rule.get(defaults)));
         rules
-            .chain([
-                (Profile::MAX_BATCH_BYTES, max_batch_bytes as u64),
-                (Profile::KNOWS_SOURCES, 1),
-            ])
+            .chain([(Profile::MAX_BATCH_BYTES, max_batch_bytes as u64)])
             .collect()
     }
 

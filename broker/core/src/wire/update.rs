@@ -7,12 +7,13 @@ use crate::metadata::silence::Suspect;
 use crate::security::registry::wire::Page;
 use crate::{Offset, PartitionId};
 
-/// The response to a [heartbeat](super::Heartbeat). The controller leaves out what the broker's release would misread.
-#[derive(Debug, Default)]
+/// The response to a [heartbeat](super::Heartbeat).
+#[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
 pub struct Update {
     pub metadata: MetadataPage,
-    /// Settings, users, ACLs and quotas, or why they cannot be read.
-    pub(crate) registry: Option<serde_json::Result<Page>>,
+    /// Settings, users, ACLs and quotas.
+    pub(crate) registry: Option<Page>,
     pub(crate) log_requests: Vec<LogRequest>,
     pub(crate) counts: HeartbeatCounts,
     pub(crate) time: Option<AgreedTime>,
@@ -28,12 +29,14 @@ impl Update {
 }
 
 /// Asks for a [`LogReport`](super::LogReport).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct LogRequest {
     pub(crate) partition: PartitionId,
     /// The replica first raises its log start to this offset.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) start: Option<Offset>,
     /// A tiered one first deletes its records below this, also those that are only in the bucket.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) remote_start: Option<super::RemoteStart>,
 }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use ringfence_engine::formats::batch::BatchHeader;
 use ringfence_engine::formats::transactions::{EndedTransaction, Participant};
 use ringfence_engine::store::validation::InvalidRecord;
+use ringfence_protocol::native::replication::ReplicaRead;
 use ringfence_protocol::native::{
     Acks, EpochEnd, EpochLookup, FetchPartition, FetchedPartition, Inspected, Inspection, Isolation,
     OffsetFound, OffsetLookup, PartitionProducers, ProduceBatch, ProducedPartition, RecordDeletion,
@@ -54,7 +55,7 @@ pub(crate) enum WorkKind {
     },
     /// Read committed records to repair another replica, even if this one is not the leader. The result is that of a
     /// fetch.
-    RepairRead(u32, FetchPartition),
+    RepairRead(u32, ReplicaRead),
     /// Look up the end offsets of leader epochs.
     EpochEnd(Vec<(u32, EpochLookup)>),
     /// Look up offsets by timestamp.
@@ -191,8 +192,6 @@ pub(crate) struct Stability {
     pub(crate) is_committed: bool,
     /// For a committed read: the aborted transactions that overlap the records, in the order of their markers.
     pub(crate) aborted: Vec<EndedTransaction>,
-    /// The reader is a replica, which needs the stored bytes.
-    pub(crate) is_for_repair: bool,
     /// The follower that the consumer shall fetch from instead.
     pub(crate) preferred_replica: Option<NodeId>,
     /// The read failed on a replica that is deleted or out of sync. Its owner knows that before the other shards do.

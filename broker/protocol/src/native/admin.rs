@@ -8,6 +8,7 @@ use crate::error::WireError;
 
 layout! {
     /// Creates a topic.
+    #[derive(serde::Serialize, serde::Deserialize)]
     pub struct CreateTopic {
         /// Its name.
         pub name: String,
@@ -35,6 +36,7 @@ layout! {
     }
 
     /// Deletes a topic and its records.
+    #[derive(serde::Serialize, serde::Deserialize)]
     pub struct DeleteTopic {
         /// Its name.
         pub name: String,
@@ -53,6 +55,7 @@ layout! {
     }
 
     /// Raises the number of partitions.
+    #[derive(serde::Serialize, serde::Deserialize)]
     pub struct AddPartitions {
         /// The topic's name.
         pub name: String,

@@ -1,5 +1,6 @@
 //! ClusterInfo: the current state of brokers, shards and partitions.
 
+use crate::broker_report::BrokerReport;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId};
 
 use super::metadata::BrokerInfo;
@@ -7,6 +8,7 @@ use super::wire::{ClusterId, NodeId, layout};
 
 layout! {
     /// The cluster's state as one broker sees it.
+    #[derive(Default)]
     pub struct ClusterInfo {
         /// The cluster.
         pub cluster: ClusterId,
@@ -23,6 +25,9 @@ layout! {
         /// The cluster-wide replication throttle, in bytes per second per broker; 0 if each broker uses its own
         /// setting.
         pub throttle: u64,
+    } + {
+        /// That of the responding broker.
+        pub reports: Vec<BrokerReport>,
     }
 
     /// Name of a topic.

@@ -1,10 +1,12 @@
-//! Fetch: reads records, for consumers and followers; FetchAck: a follower's progress between fetches.
+//! Fetch: reads records for a consumer.
 
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 
 use super::CurrentLeader;
 use super::frame::Records;
-use super::produce::{TailSplitter, record_len};
+use super::message::Body;
+use super::produce::TailSplitter;
+use super::replication::{Divergence, FetchOutcome, PartHead, PartStatus};
 use super::wire::{DecodeError, NodeId, Reader, Wire, choice, layout, put_count};
 use crate::error::WireError;
 
@@ -18,8 +20,7 @@ choice! {
         Uncommitted = 0,
         /// Everything below the last stable offset, which the response has as its high watermark. Aborted batches are empty.
         Committed = 1,
-        /// A broker's fetch of one partition to repair damage. Any replica serves it, from the records that it knows
-        /// are committed.
+        /// Only a broker sends it, in [version 1](super::v1).
         Repair = 2,
     }
 }
@@ -35,9 +36,9 @@ layout! {
         pub max_bytes: u32,
         /// What a consumer may see.
         pub isolation: Isolation,
-        /// The fetching node, on a broker's connection; `None` is a consumer.
+        /// `None`, except from a broker in [version 1](super::v1).
         pub replica: Option<NodeId>,
-        /// Boot generation of that node; 0 for a consumer.
+        /// Boot generation of that broker. A consumer may set [`READS_SPARSE_BATCHES`].
         pub generation: u64,
         /// The ranges, in the order in which `max_bytes` is spent.
         pub partitions: Vec<FetchPartition>,
@@ -53,11 +54,9 @@ layout! {
         pub offset: Offset,
         /// A soft limit on the bytes from this partition.
         pub max_bytes: u32,
-        /// Epoch of the follower's last record, for the divergence check; `None` for a consumer. In a repair
-        /// fetch, it makes the leader scrub the partition first.
+        /// Epoch of the requester's last record, for the divergence check.
         pub last_fetched_epoch: Option<LeaderEpoch>,
-        /// Exclusive end of what the follower has synced; `None` for a consumer. In a repair fetch, the offset up
-        /// to which a compacted log must be cleaned.
+        /// Exclusive end of what a follower has synced; `None` for a consumer.
         pub durable_end: Option<Offset>,
     }
 }
@@ -86,10 +85,7 @@ pub struct FetchedPartition<B> {
     pub log_start: Option<Offset>,
     /// Next offset to be assigned.
     pub log_end: Option<Offset>,
-    /// When the requester's log diverges: the largest epoch not above its last fetched one.
-    pub diverging_epoch: Option<LeaderEpoch>,
-    /// When the requester's log diverges: where that epoch ends.
-    pub diverging_end: Option<Offset>,
+    pub outcome: FetchOutcome,
     /// Whole record batches, in order; the first may begin below the requested offset. A decoded response holds them in
     /// at most one piece.
     pub records: Vec<B>,
@@ -106,98 +102,69 @@ impl<B> FetchedPartition<B> {
             high_watermark: None,
             log_start: None,
             log_end: None,
-            diverging_epoch: None,
-            diverging_end: None,
+            outcome: FetchOutcome::Plain,
             records: Vec::new(),
         }
     }
 }
 
+impl<B: Records> FetchedPartition<B> {
+    #[inline]
+    pub fn record_bytes(&self) -> usize {
+        self.records.iter().map(|piece| piece.len()).sum()
+    }
+}
+
 layout! {
     pub(super) struct FetchedHead {
-        partition: PartitionId,
-        error: Option<WireError>,
-        epoch: Option<LeaderEpoch>,
-        high_watermark: Option<Offset>,
-        log_start: Option<Offset>,
-        log_end: Option<Offset>,
-        diverging_epoch: Option<LeaderEpoch>,
-        diverging_end: Option<Offset>,
+        pub(super) status: PartStatus,
+        pub(super) diverging_epoch: Option<LeaderEpoch>,
+        pub(super) diverging_end: Option<Offset>,
         pub(super) len: u32,
-    }
-
-    /// Reports what a follower has synced since its last fetch. It has no response.
-    pub struct FetchAck {
-        /// The acknowledging node.
-        pub replica: NodeId,
-        /// Its boot generation.
-        pub generation: u64,
-        /// Its durable ends.
-        pub partitions: Vec<Ack>,
-    }
-
-    /// A follower's durable end of one partition.
-    pub struct Ack {
-        /// The partition.
-        pub partition: PartitionId,
-        /// The leader epoch it follows.
-        pub epoch: LeaderEpoch,
-        /// Exclusive end of what it has synced.
-        pub durable_end: Offset,
     }
 }
 
 impl FetchedHead {
+    /// A consumer gets no other outcome than a divergence.
     #[inline]
-    pub(super) fn of<B: Records>(read: &FetchedPartition<B>) -> FetchedHead {
+    pub(super) fn of(head: &PartHead) -> FetchedHead {
+        let divergence = head.outcome.divergence();
         FetchedHead {
-            partition: read.partition,
-            error: read.error,
-            epoch: read.epoch,
-            high_watermark: read.high_watermark,
-            log_start: read.log_start,
-            log_end: read.log_end,
-            diverging_epoch: read.diverging_epoch,
-            diverging_end: read.diverging_end,
-            len: record_len(read.records.iter().map(|piece| piece.len()).sum()),
+            status: head.status,
+            diverging_epoch: divergence.map(|it| it.epoch),
+            diverging_end: divergence.map(|it| it.end),
+            len: head.len,
         }
     }
 
-    /// `take` returns so many bytes of the frame's tail.
     #[inline]
-    pub(super) fn with_records<B>(&self, take: impl FnOnce(u32) -> B) -> FetchedPartition<B> {
-        FetchedPartition {
-            partition: self.partition,
-            error: self.error,
-            epoch: self.epoch,
-            high_watermark: self.high_watermark,
-            log_start: self.log_start,
-            log_end: self.log_end,
-            diverging_epoch: self.diverging_epoch,
-            diverging_end: self.diverging_end,
-            records: match self.len {
-                0 => Vec::new(),
-                len => vec![take(len)],
-            },
+    pub(super) fn part_head(&self) -> PartHead {
+        let divergence = self.diverging_epoch.zip(self.diverging_end);
+        PartHead {
+            status: self.status,
+            len: self.len,
+            outcome: divergence.map_or(FetchOutcome::Plain, |(epoch, end)| {
+                FetchOutcome::Diverged(Divergence { epoch, end })
+            }),
         }
     }
 }
 
-impl<B: Records> FetchResponse<B> {
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
+impl<B: Records> Body<B> for FetchResponse<B> {
+    fn put_head(&self, out: &mut Vec<u8>) {
         put_count::<FetchedHead>(self.partitions.len(), out);
         self.partitions
             .iter()
-            .for_each(|read| FetchedHead::of(read).put(out));
+            .for_each(|read| FetchedHead::of(&PartHead::of(read)).put(out));
         self.leaders.put(out);
     }
 
-    pub(super) fn take(input: &mut Reader<'_>, tail: &B) -> Result<Self, DecodeError> {
+    fn take_body(input: &mut Reader<'_>, tail: &B) -> Result<Self, DecodeError> {
         let heads = Vec::<FetchedHead>::take(input)?;
         let mut splitter = TailSplitter::new(tail, heads.iter().map(|head| head.len))?;
         let partitions = heads
             .iter()
-            .map(|head| head.with_records(|len| splitter.next(len)))
+            .map(|head| head.part_head().with_records(|len| splitter.next(len)))
             .collect();
         let leaders = Wire::take(input)?;
         Ok(FetchResponse { partitions, leaders })

@@ -5,14 +5,14 @@
 //! ```
 //!
 //! `length` counts the bytes that follow it. The crc covers bytes 0..16, `head_len` and the head. It omits the tail,
-//! because record batches have their own CRC-32C. Only Produce requests and Fetch responses have a tail.
+//! because record batches have their own CRC-32C. Of the layouts, only those with records have a tail.
 
 use std::ops::{Deref, Range};
 
 use ringfence_engine::io::buf::BufSlice;
 use thiserror::Error;
 
-use super::Api;
+use super::{Api, ProtocolVersion};
 use crate::pieces::{self, PIECE_BYTES};
 
 /// Bytes of the fixed header, up to and including the crc.
@@ -138,6 +138,11 @@ impl Header {
 
     pub fn is(&self, api: Api) -> bool {
         (self.api, self.version) == (api.number(), api.version())
+    }
+
+    /// The version in which to read the frame, and to respond to it.
+    pub fn protocol(&self) -> ProtocolVersion {
+        ProtocolVersion::of(self.version)
     }
 
     /// The api, when it has a layout whose version is known.
@@ -286,7 +291,7 @@ impl Encoded<BufSlice> {
 /// # Panics
 /// When the frame would exceed 32 bits of length; callers bound their lists by `max_frame` long before.
 pub(super) fn frame_head(
-    api: Api,
+    (api, protocol): (Api, ProtocolVersion),
     flags: u16,
     correlation: u64,
     tail: usize,
@@ -298,7 +303,7 @@ pub(super) fn frame_head(
     fill(&mut bytes);
     let head_len = u32::try_from(bytes.len() - PREFIX).expect("a head is bounded by max_frame");
     bytes[HEADER..PREFIX].copy_from_slice(&head_len.to_le_bytes());
-    bytes[4] = api.version();
+    bytes[4] = api.version_in(protocol);
     bytes[5] = api.number();
     bytes[6..8].copy_from_slice(&flags.to_le_bytes());
     seal(&mut bytes, correlation, tail);

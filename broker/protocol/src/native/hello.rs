@@ -5,6 +5,28 @@ use ringfence_engine::types::ShardId;
 use super::Api;
 use super::wire::{ClusterId, NodeId, choice, layout};
 
+/// A connection speaks the newest version that both ends know. An API that has not changed keeps its older number.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ProtocolVersion {
+    /// That of release 0.7.0.
+    V1 = 1,
+    #[default]
+    V2 = 2,
+}
+
+impl ProtocolVersion {
+    pub(super) fn of(version: u8) -> ProtocolVersion {
+        if version < 2 { ProtocolVersion::V1 } else { ProtocolVersion::V2 }
+    }
+}
+
+impl HelloResponse {
+    /// The newest version that this build shares with the responding broker.
+    pub fn protocol(&self) -> ProtocolVersion {
+        ProtocolVersion::of(self.apis.iter().map(|it| it.last).max().unwrap_or(1))
+    }
+}
+
 choice! {
     /// The role of the connecting peer.
     pub enum Role as u8, "role" {
@@ -66,15 +88,15 @@ layout! {
 }
 
 impl ApiVersions {
-    /// The versions that this build supports of the apis that a port serves.
-    pub fn of(is_served: impl Fn(Api) -> bool) -> Vec<ApiVersions> {
+    /// The versions, up to `protocol`, of the apis that a port serves.
+    pub fn of(protocol: ProtocolVersion, is_served: impl Fn(Api) -> bool) -> Vec<ApiVersions> {
         Api::ALL
             .iter()
-            .filter(|api| is_served(**api))
+            .filter(|api| is_served(**api) && api.versions().contains(&api.version_in(protocol)))
             .map(|api| ApiVersions {
                 api: api.number(),
                 first: *api.versions().start(),
-                last: *api.versions().end(),
+                last: api.version_in(protocol),
             })
             .collect()
     }

@@ -39,6 +39,7 @@ layout! {
     }
 
     /// A broker's address.
+    #[derive(Default, serde::Serialize, serde::Deserialize)]
     pub struct BrokerInfo {
         /// Its node.
         pub node: NodeId,
@@ -70,6 +71,9 @@ layout! {
         pub settings: Vec<Setting>,
         /// Its partitions, by index.
         pub partitions: Vec<PartitionInfo>,
+    } + {
+        /// What the cluster stores about it besides settings and partitions; `None` if that is nothing, or hidden.
+        pub state: Option<super::Fields>,
     }
 
     /// One partition.
@@ -107,6 +111,7 @@ layout! {
     }
 
     /// A setting, under Kafka's name where Kafka has it.
+    #[derive(serde::Serialize, serde::Deserialize)]
     pub struct Setting {
         /// For instance `retention.ms`.
         pub key: String,

@@ -1,4 +1,4 @@
-//! The native protocol: little-endian frames with fixed layouts. `docs/internals/native-protocol.md` gives an overview.
+//! The native protocol: little-endian frames with fixed layouts or named fields. `docs/internals/native-protocol.md` gives an overview.
 //!
 //! A pure codec between bytes and typed requests and responses. Decoding is total: every length and count is checked
 //! before allocation, and trailing bytes are refused. Records are never copied, but stay slices of their frame. A
@@ -10,19 +10,21 @@ pub(crate) mod wire;
 mod admin;
 pub mod balance;
 pub mod catch_up;
-pub mod cause;
 mod cluster;
 mod damage;
 pub mod envelope;
 mod fault;
 mod fetch;
+mod fields;
 pub mod held;
 mod hello;
 pub mod json;
+mod message;
 mod metadata;
 mod offsets;
 mod produce;
 pub mod push;
+pub mod replication;
 pub mod report;
 mod request;
 mod response;
@@ -33,6 +35,7 @@ pub mod share;
 mod tests;
 pub mod traffic;
 pub mod transaction;
+pub mod v1;
 
 pub use admin::{
     AddPartitions, AlterTopic, CreateTopic, DeleteTopic, DescribeTopic, ElectRequest, ElectionKind,
@@ -47,14 +50,15 @@ pub use fault::{
     FaultAdd, FaultAdded, FaultClear, FaultCleared, FaultCount, FaultPlanInfo, FaultRule, FaultStatus,
 };
 pub use fetch::READS_SPARSE_BATCHES;
-pub use fetch::{Ack, FetchAck, FetchPartition, FetchRequest, FetchResponse, FetchedPartition, Isolation};
+pub use fetch::{FetchPartition, FetchRequest, FetchResponse, FetchedPartition, Isolation};
+pub use fields::Fields;
 #[cfg(test)]
 use frame::seal;
 pub use frame::{
     DEFAULT_MAX_FRAME, Encoded, FLAG_REFUSED, FLAG_RESPONSE, Frame, FrameError, HEADER, HELLO_MAX_FRAME,
     Header, PREFIX, Records,
 };
-pub use hello::{ApiVersions, HelloRequest, HelloResponse, Role};
+pub use hello::{ApiVersions, HelloRequest, HelloResponse, ProtocolVersion, Role};
 pub use metadata::{
     BrokerInfo, CurrentLeader, MetadataRequest, MetadataResponse, PartitionInfo, Scope, Setting, TopicInfo,
 };
@@ -66,10 +70,7 @@ pub use offsets::{
 pub use produce::{Acks, ProduceBatch, ProduceRequest, ProduceResponse, ProducedPartition};
 pub use request::Request;
 pub use response::{Refusal, Response};
-pub use session::{
-    ControllerEpoch, FailedReplica, InSync, IsrProposal, PartitionState, PartitionsDropped, ReplicaEnd,
-    SessionRequest, SessionResponse, TopicGone, TopicState,
-};
+pub use session::{ControllerEpoch, FailedReplica, InSync, PartitionsDropped, TopicGone};
 pub use wire::{ClusterId, DecodeError, DiskId, MAX_STRING, NodeId};
 
 use std::ops::RangeInclusive;
@@ -132,12 +133,12 @@ apis! {
         /// The first request of a connection: identifies the peer and selects a shard.
         Hello = 1, 1..=1;
         /// Topics, partitions, leaders, brokers' addresses.
-        Metadata = 2, 1..=1;
+        Metadata = 2, 1..=2;
         /// Appends record batches.
         Produce = 3, 1..=1;
-        /// Reads records: consumers and followers.
+        /// Reads records for a consumer.
         Fetch = 4, 1..=1;
-        /// A follower's durable ends between fetches.
+        /// What [`Api::Acknowledge`] is in version 1.
         FetchAck = 5, 1..=1;
         /// The end offset of a leader epoch.
         EpochEnd = 6, 1..=1;
@@ -170,11 +171,13 @@ apis! {
         /// Topics that are being deleted.
         ListDeletions = 24, 1..=1;
         /// Unregisters a broker permanently.
-        ForgetBroker = 25, 1..=1;
+        ForgetBroker = 25, 1..=2;
         /// Throttles replication to the new replicas of moves.
         Throttle = 26, 1..=1;
+        /// Any change of a topic, also of its state.
+        TopicCommand = 27, 2..=2;
         /// The state of brokers, shards and partitions.
-        ClusterInfo = 32, 1..=1;
+        ClusterInfo = 32, 1..=2;
         /// Adds rules to the fault plan.
         FaultAdd = 33, 1..=1;
         /// The fault plan and its counters.
@@ -185,10 +188,20 @@ apis! {
         Inspect = 36, 1..=1;
         /// Accepts the loss of damaged records.
         Repair = 37, 1..=1;
-        /// A broker's heartbeat to the controller.
+        /// What [`Api::Heartbeat`] is in version 1.
         Session = 48, 1..=1;
+        /// A broker's long poll of the controller.
+        Heartbeat = 49, 2..=2;
+        /// A follower's fetch.
+        Replicate = 50, 2..=2;
+        /// What a follower says between its fetches. It has no response.
+        Acknowledge = 51, 2..=2;
+        /// Reads another replica's log, for a repair or a check.
+        ReadReplica = 52, 2..=2;
+        /// Measures the link to another broker.
+        Ping = 53, 2..=2;
     }
-    // Their messages are in the frame's tail, in Kafka's encoding or as JSON.
+    // They have codecs of their own. Most messages are in the frame's tail, in Kafka's encoding or as JSON.
     tails {
         /// A Kafka request.
         Envelope = 64, 1..=1;
@@ -206,12 +219,12 @@ apis! {
         Proposal = 70, 1..=1;
         /// What partition leaders and the coordinators of share groups ask of each other.
         ShareState = 71, 1..=1;
-        /// No request: it tells a broker of 0.6.0 that one fetch may have several repair reads.
-        BatchedReads = 72, 1..=1;
         /// A follower lets its leader push a backlog.
         CatchUpCredit = 73, 1..=1;
         /// Adopts or discards a default that would delete records.
         HeldDefaults = 74, 1..=1;
+        /// No request: a leader sends records of open fetches.
+        Push = 75, 2..=2;
     }
 }
 
@@ -222,9 +235,14 @@ impl Api {
         self as u8
     }
 
-    /// The version this build writes.
+    /// The newest version.
     #[must_use]
     pub fn version(self) -> u8 {
         *self.versions().end()
+    }
+
+    /// The version for a peer that speaks `protocol`.
+    pub(super) fn version_in(self, protocol: ProtocolVersion) -> u8 {
+        self.version().min(protocol as u8)
     }
 }

@@ -4,6 +4,7 @@ use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 
 use super::CurrentLeader;
 use super::frame::Records;
+use super::message::Body;
 use super::wire::{DecodeError, Reader, Wire, choice, layout};
 use crate::error::WireError;
 
@@ -81,8 +82,8 @@ layout! {
     }
 }
 
-impl<B: Records> ProduceRequest<B> {
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
+impl<B: Records> Body<B> for ProduceRequest<B> {
+    fn put_head(&self, out: &mut Vec<u8>) {
         let entry = |batch: &ProduceBatch<B>| ProduceEntry {
             partition: batch.partition,
             epoch: batch.epoch,
@@ -96,7 +97,7 @@ impl<B: Records> ProduceRequest<B> {
         .put(out);
     }
 
-    pub(super) fn take(input: &mut Reader<'_>, tail: &B) -> Result<Self, DecodeError> {
+    fn take_body(input: &mut Reader<'_>, tail: &B) -> Result<Self, DecodeError> {
         let head = ProduceHead::take(input)?;
         let mut splitter = TailSplitter::new(tail, head.entries.iter().map(|entry| entry.len))?;
         let batches = head

@@ -1,12 +1,16 @@
 //! All responses.
 
+use std::fmt::Display;
+
 use super::frame::{Encoded, FLAG_REFUSED, FLAG_RESPONSE, Frame, Records, frame_head};
+use super::message::{Body, expect_empty, messages};
+use super::replication::Shipment;
 use super::wire::{DecodeError, Reader, Wire, layout};
 use super::{
     Api, ClusterInfo, ElectionResult, EpochEnd, FaultAdded, FaultCleared, FaultPlanInfo, FetchResponse,
-    HelloResponse, Inspected, MetadataResponse, OffsetFound, PartitionProducers, ProduceResponse,
-    ProducerAssigned, RecordsDeleted, Repaired, SessionResponse, TopicCreated, TopicDeletion,
-    TopicDescription, TopicListed,
+    FetchedPartition, Fields, HelloResponse, Inspected, MetadataResponse, OffsetFound, PartitionProducers,
+    ProduceResponse, ProducerAssigned, ProtocolVersion, RecordsDeleted, Repaired, TopicCreated,
+    TopicDeletion, TopicDescription, TopicListed, fields, v1,
 };
 use crate::error::WireError;
 
@@ -35,189 +39,185 @@ impl Refusal {
             message: message.into(),
         }
     }
+
+    pub fn decommissioned(node: impl Display) -> Refusal {
+        let message = format!(
+            "this broker was decommissioned; to use node {node} again, give it an empty data directory, or run \
+             `ringfence cluster decommission {node} --cancel`"
+        );
+        Refusal::because(WireError::Decommissioned, message)
+    }
+
+    pub fn unknown_broker(node: impl Display) -> Refusal {
+        Refusal::because(
+            WireError::BrokerIdNotRegistered,
+            format!("there is no broker {node} in the cluster metadata"),
+        )
+    }
 }
 
-/// A response; `B` is how it holds record bytes. Any request may get [`Response::Refused`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Response<B> {
-    /// The request was refused as a whole.
-    Refused(Refusal),
-    /// See [`HelloResponse`].
-    Hello(HelloResponse),
-    /// See [`MetadataResponse`].
-    Metadata(MetadataResponse),
-    /// See [`ProduceResponse`].
-    Produce(ProduceResponse),
-    /// See [`FetchResponse`].
-    Fetch(FetchResponse<B>),
-    /// Never sent: a FetchAck gets a response only when it is refused.
-    FetchAck,
-    /// One per request entry.
-    EpochEnd(Vec<EpochEnd>),
-    /// One per request entry.
-    ListOffsets(Vec<OffsetFound>),
-    /// See [`ProducerAssigned`].
-    InitProducer(ProducerAssigned),
-    /// One per partition.
-    DeleteRecords(Vec<RecordsDeleted>),
-    /// One per partition.
-    DescribeProducers(Vec<PartitionProducers>),
-    /// See [`TopicCreated`].
-    CreateTopic(TopicCreated),
-    /// The topic is removed from the metadata; its files are deleted afterwards.
-    DeleteTopic,
-    /// The new settings are in force.
-    AlterTopic,
-    /// Sorted by name.
-    ListTopics(Vec<TopicListed>),
-    /// See [`TopicDescription`].
-    DescribeTopic(TopicDescription),
-    /// The new partitions are durable in the metadata.
-    AddPartitions,
-    /// One per partition.
-    Elect(Vec<ElectionResult>),
-    /// The reassignments have started, or were cancelled.
-    Reassign,
-    /// By id.
-    ListDeletions(Vec<TopicDeletion>),
-    /// The broker is unregistered.
-    ForgetBroker,
-    /// The throttle is set, and is sent to the brokers at once.
-    Throttle,
-    /// See [`ClusterInfo`].
-    ClusterInfo(ClusterInfo),
-    /// See [`FaultAdded`].
-    FaultAdd(FaultAdded),
-    /// See [`FaultPlanInfo`].
-    FaultList(FaultPlanInfo),
-    /// See [`FaultCleared`].
-    FaultClear(FaultCleared),
-    /// One per partition.
-    Inspect(Vec<Inspected>),
-    /// One per request entry.
-    Repair(Vec<Repaired>),
-    /// See [`SessionResponse`].
-    Session(SessionResponse),
+messages! {
+    /// A response; `B` is how it holds record bytes. Any request may be refused as a whole. A list has an item for each
+    /// item of the request, unless it lists topics.
+    pub enum Response<B> or Refused(Refusal) {
+        Hello(HelloResponse),
+        Metadata(MetadataResponse),
+        /// Also to an import.
+        Produce(ProduceResponse),
+        Fetch(FetchResponse<B>),
+        FetchAck,
+        EpochEnd(Vec<EpochEnd>),
+        ListOffsets(Vec<OffsetFound>),
+        InitProducer(ProducerAssigned),
+        DeleteRecords(Vec<RecordsDeleted>),
+        DescribeProducers(Vec<PartitionProducers>),
+        CreateTopic(TopicCreated),
+        /// The topic is removed from the metadata; its files are deleted afterwards.
+        DeleteTopic,
+        /// The new settings are in force.
+        AlterTopic,
+        /// Sorted by name.
+        ListTopics(Vec<TopicListed>),
+        DescribeTopic(TopicDescription),
+        /// The new partitions are durable in the metadata.
+        AddPartitions,
+        Elect(Vec<ElectionResult>),
+        /// The reassignments have started, or were cancelled.
+        Reassign,
+        /// By id.
+        ListDeletions(Vec<TopicDeletion>),
+        /// The broker is unregistered.
+        ForgetBroker,
+        /// The throttle is set, and is sent to the brokers at once.
+        Throttle,
+        ClusterInfo(ClusterInfo),
+        FaultAdd(FaultAdded),
+        FaultList(FaultPlanInfo),
+        FaultClear(FaultCleared),
+        Inspect(Vec<Inspected>),
+        Repair(Vec<Repaired>),
+        Session(v1::SessionResponse),
+        Heartbeat(Fields),
+        Replicate(Shipment<B>),
+        ReadReplica(Shipment<B>),
+        Ping,
+    }
 }
+
+/// A topic command gets the response of one of these, after its number.
+const TOPIC_APIS: [Api; 4] = [
+    Api::CreateTopic,
+    Api::DeleteTopic,
+    Api::AlterTopic,
+    Api::AddPartitions,
+];
 
 impl<B: Records> Response<B> {
-    /// Encodes the response to a request of `api`.
+    /// Encodes the response to a request of `api`, in the newest version.
     #[must_use]
     pub fn encode(self, api: Api, correlation: u64) -> Encoded<B> {
-        let flags = match &self {
-            Response::Refused(_) => FLAG_RESPONSE | FLAG_REFUSED,
-            _ => FLAG_RESPONSE,
-        };
-        let tail_len = match &self {
-            Response::Fetch(body) => body
-                .partitions
-                .iter()
-                .flat_map(|read| &read.records)
-                .map(|piece| piece.len())
-                .sum(),
-            _ => 0,
-        };
-        let head = frame_head(api, flags, correlation, tail_len, |out| self.put(out));
+        self.encode_in(ProtocolVersion::default(), api, correlation)
+    }
+
+    #[must_use]
+    pub fn encode_in(mut self, protocol: ProtocolVersion, api: Api, correlation: u64) -> Encoded<B> {
+        let is_refused = matches!(self, Response::Refused(_));
+        let flags = if is_refused { FLAG_RESPONSE | FLAG_REFUSED } else { FLAG_RESPONSE };
+        let tail_len = self.parts().iter().map(FetchedPartition::record_bytes).sum();
+        let api = if protocol == ProtocolVersion::V1 { v1::api_of_response(api) } else { api };
+        let head = frame_head((api, protocol), flags, correlation, tail_len, |out| {
+            if api.version_in(protocol) == 1 {
+                return v1::put_response(&mut self, out);
+            }
+            out.extend((api == Api::TopicCommand && !is_refused).then(|| self.api().number()));
+            self.put(out);
+            self.put_named(out);
+        });
         let tail = match self {
-            Response::Fetch(body) => body
-                .partitions
-                .into_iter()
-                .flat_map(|read| read.records)
-                .collect(),
+            Response::Fetch(FetchResponse {
+                partitions: parts, ..
+            })
+            | Response::Replicate(Shipment { parts, .. })
+            | Response::ReadReplica(Shipment { parts, .. }) => {
+                parts.into_iter().flat_map(|it| it.records).collect()
+            }
             _ => Vec::new(),
         };
         Encoded { head, tail }
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
+    /// The partitions that were read.
+    pub fn parts(&self) -> &[FetchedPartition<B>] {
         match self {
-            Response::Refused(refusal) => refusal.put(out),
-            Response::Hello(body) => body.put(out),
-            Response::Metadata(body) => body.put(out),
-            Response::Produce(body) => body.put(out),
-            Response::Fetch(body) => body.put(out),
-            Response::EpochEnd(body) => body.put(out),
-            Response::ListOffsets(body) => body.put(out),
-            Response::InitProducer(body) => body.put(out),
-            Response::DeleteRecords(body) => body.put(out),
-            Response::DescribeProducers(body) => body.put(out),
-            Response::CreateTopic(body) => body.put(out),
-            Response::FetchAck
-            | Response::DeleteTopic
-            | Response::AlterTopic
-            | Response::AddPartitions
-            | Response::Reassign
-            | Response::ForgetBroker
-            | Response::Throttle => {}
-            Response::Elect(results) => results.put(out),
-            Response::ListTopics(body) => body.put(out),
-            Response::ListDeletions(body) => body.put(out),
-            Response::DescribeTopic(body) => body.put(out),
-            Response::ClusterInfo(body) => body.put(out),
-            Response::FaultAdd(body) => body.put(out),
-            Response::FaultList(body) => body.put(out),
-            Response::FaultClear(body) => body.put(out),
-            Response::Inspect(body) => body.put(out),
-            Response::Repair(body) => body.put(out),
-            Response::Session(body) => body.put(out),
+            Response::Fetch(body) => &body.partitions,
+            Response::Replicate(body) | Response::ReadReplica(body) => &body.parts,
+            _ => &[],
         }
+    }
+
+    fn put_named(&self, out: &mut Vec<u8>) {
+        match self {
+            Response::Metadata(body) => {
+                let states: Vec<_> = body.topics.iter().map(|it| &it.state).collect();
+                fields::put(&states, out);
+            }
+            Response::ClusterInfo(body) => fields::put(&body.reports, out),
+            _ => {}
+        }
+    }
+
+    fn take_named(&mut self, input: &mut Reader<'_>) -> Result<(), DecodeError> {
+        match self {
+            Response::Metadata(body) => {
+                let states: Vec<_> = fields::parse(input.rest())?;
+                std::iter::zip(&mut body.topics, states).for_each(|(topic, state)| topic.state = state);
+            }
+            Response::ClusterInfo(body) => body.reports = fields::parse(input.rest())?,
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Decodes the response to a request of `api` from a frame.
     pub fn decode(api: Api, frame: &Frame<B>) -> Result<Response<B>, DecodeError> {
-        let flags = frame.header.flags;
-        if flags & FLAG_RESPONSE == 0 {
-            return Err(DecodeError::Value {
-                what: "response flag",
-                value: flags.into(),
-            });
-        }
-        let refused = flags & FLAG_REFUSED != 0;
-        let tail = frame.tail();
-        if (refused || api != Api::Fetch) && !tail.is_empty() {
-            return Err(DecodeError::Trailing(tail.len()));
-        }
-        let mut input = Reader::new(frame.head());
-        let response = if refused {
-            Response::Refused(Wire::take(&mut input)?)
-        } else {
-            Self::take(api, &mut input, &tail)?
+        let (flags, mut input, tail) = (frame.header.flags, Reader::new(frame.head()), frame.tail());
+        let invalid = |what, value: u16| DecodeError::Value {
+            what,
+            value: value.into(),
         };
+        if flags & FLAG_RESPONSE == 0 {
+            return Err(invalid("response flag", flags));
+        }
+        let (is_refused, is_v1) = (
+            flags & FLAG_REFUSED != 0,
+            frame.header.protocol() == ProtocolVersion::V1,
+        );
+        if is_refused || !matches!(api, Api::Fetch | Api::Replicate | Api::ReadReplica) {
+            expect_empty(&tail)?;
+        }
+        let mut response = match api {
+            _ if is_refused => Response::Refused(Wire::take(&mut input)?),
+            Api::Replicate | Api::ReadReplica | Api::Ping if is_v1 => {
+                v1::take_shipment(api, &mut input, &tail)?
+            }
+            Api::Import => Response::take(Api::Produce, &mut input, &tail)?,
+            Api::TopicCommand => {
+                let number = u8::take(&mut input)?;
+                let api = TOPIC_APIS.into_iter().find(|it| it.number() == number);
+                Response::take(
+                    api.ok_or(invalid("topic command", number.into()))?,
+                    &mut input,
+                    &tail,
+                )?
+            }
+            api => Response::take(api, &mut input, &tail)?,
+        };
+        if is_v1 {
+            v1::upgrade_response(&mut response);
+        } else {
+            response.take_named(&mut input)?;
+        }
         input.finish()?;
         Ok(response)
-    }
-
-    fn take(api: Api, input: &mut Reader<'_>, tail: &B) -> Result<Response<B>, DecodeError> {
-        Ok(match api {
-            Api::Hello => Response::Hello(Wire::take(input)?),
-            Api::Metadata => Response::Metadata(Wire::take(input)?),
-            Api::Produce | Api::Import => Response::Produce(Wire::take(input)?),
-            Api::Fetch => Response::Fetch(FetchResponse::take(input, tail)?),
-            Api::FetchAck => Response::FetchAck,
-            Api::EpochEnd => Response::EpochEnd(Wire::take(input)?),
-            Api::ListOffsets => Response::ListOffsets(Wire::take(input)?),
-            Api::InitProducer => Response::InitProducer(Wire::take(input)?),
-            Api::DeleteRecords => Response::DeleteRecords(Wire::take(input)?),
-            Api::DescribeProducers => Response::DescribeProducers(Wire::take(input)?),
-            Api::CreateTopic => Response::CreateTopic(Wire::take(input)?),
-            Api::DeleteTopic => Response::DeleteTopic,
-            Api::AlterTopic => Response::AlterTopic,
-            Api::ListTopics => Response::ListTopics(Wire::take(input)?),
-            Api::DescribeTopic => Response::DescribeTopic(Wire::take(input)?),
-            Api::AddPartitions => Response::AddPartitions,
-            Api::Elect => Response::Elect(Wire::take(input)?),
-            Api::Reassign => Response::Reassign,
-            Api::ListDeletions => Response::ListDeletions(Wire::take(input)?),
-            Api::ForgetBroker => Response::ForgetBroker,
-            Api::Throttle => Response::Throttle,
-            Api::ClusterInfo => Response::ClusterInfo(Wire::take(input)?),
-            Api::FaultAdd => Response::FaultAdd(Wire::take(input)?),
-            Api::FaultList => Response::FaultList(Wire::take(input)?),
-            Api::FaultClear => Response::FaultClear(Wire::take(input)?),
-            Api::Inspect => Response::Inspect(Wire::take(input)?),
-            Api::Repair => Response::Repair(Wire::take(input)?),
-            Api::Session => Response::Session(Wire::take(input)?),
-            other => return Err(DecodeError::NoLayout(other.number())),
-        })
     }
 }

@@ -1,10 +1,15 @@
 //! Round trips of random messages, and total decoding of arbitrary and mutated bytes.
 
 mod golden;
+mod version_1;
 
 use proptest::prelude::*;
+use ringfence_engine::formats::remote_span::RemoteSpan;
+use ringfence_engine::partition::compaction::Horizon;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId};
 
+use super::push::Registration;
+use super::replication::*;
 use super::wire::{DecodeError, Wire, decode_all};
 use super::*;
 use crate::error::WireError;
@@ -73,6 +78,16 @@ samples! {
     DiskId: from => DiskId([(); 16].map(|()| from.byte()));
     ClusterId: from => ClusterId([(); 16].map(|()| from.byte()));
     PartitionId: from => PartitionId { topic: Sample::sample(from), index: Sample::sample(from) };
+    Registration: from => Registration(from.number() >> 1);
+    Horizon: from => Horizon::new(Sample::sample(from), Sample::sample(from), Sample::sample(from));
+    Fields: from => Fields::of(&Vec::<u64>::sample(from));
+    RemoteSpan: from => {
+        let mut span = RemoteSpan::default();
+        (span.generation, span.is_start_inherited) = (u16::sample(from).into(), Sample::sample(from));
+        (span.start, span.end) = (Sample::sample(from), Sample::sample(from));
+        (span.bytes, span.newest_ms) = (from.number() >> 1, (from.number() >> 1).cast_signed());
+        span
+    };
     Option<WireError>: from => (from.byte() != 0).then(|| from.pick(WireError::ALL));
 }
 
@@ -101,23 +116,33 @@ fn sample_produce(from: &mut Entropy<'_>) -> ProduceRequest<&'static [u8]> {
     }
 }
 
+fn sample_parts(from: &mut Entropy<'_>) -> Vec<FetchedPartition<&'static [u8]>> {
+    let part = |from: &mut Entropy<'_>| {
+        let (head, records) = (PartHead::sample(from), records(from));
+        PartHead {
+            len: records.len() as u32,
+            ..head
+        }
+        .with_records(|_| records)
+    };
+    (0..from.byte() % 4).map(|_| part(from)).collect()
+}
+
+fn sample_shipment(from: &mut Entropy<'_>) -> Shipment<&'static [u8]> {
+    Shipment {
+        spans: Sample::sample(from),
+        parts: sample_parts(from),
+    }
+}
+
 fn sample_fetched(from: &mut Entropy<'_>) -> FetchResponse<&'static [u8]> {
-    let partitions = (0..from.byte() % 4)
-        .map(|_| FetchedPartition {
-            partition: Sample::sample(from),
-            error: Sample::sample(from),
-            epoch: Sample::sample(from),
-            high_watermark: Sample::sample(from),
-            log_start: Sample::sample(from),
-            log_end: Sample::sample(from),
-            diverging_epoch: Sample::sample(from),
-            diverging_end: Sample::sample(from),
-            records: Some(records(from))
-                .filter(|piece| !piece.is_empty())
-                .into_iter()
-                .collect(),
-        })
-        .collect();
+    let mut partitions = sample_parts(from);
+    for part in &mut partitions {
+        part.outcome = part
+            .outcome
+            .divergence()
+            .map_or(FetchOutcome::Plain, FetchOutcome::Diverged);
+    }
     FetchResponse {
         partitions,
         leaders: Sample::sample(from),
@@ -155,13 +180,26 @@ fn sample_request(api: Api, from: &mut Entropy<'_>) -> Request<&'static [u8]> {
         Api::Inspect => Request::Inspect(Sample::sample(from)),
         Api::Repair => Request::Repair(Sample::sample(from)),
         Api::Session => Request::Session(Box::new(Sample::sample(from))),
+        Api::TopicCommand => Request::TopicCommand(Sample::sample(from)),
+        Api::Heartbeat => Request::Heartbeat(Sample::sample(from)),
+        Api::Replicate => Request::Replicate(Sample::sample(from)),
+        Api::Acknowledge => Request::Acknowledge(Sample::sample(from)),
+        Api::ReadReplica => Request::ReadReplica(Sample::sample(from)),
+        Api::Ping => Request::Ping,
         other => unreachable!("{other:?} has no layout"),
     }
 }
 
 fn sample_response(api: Api, from: &mut Entropy<'_>) -> Response<&'static [u8]> {
-    if from.byte() == 1 {
-        return Response::Refused(Sample::sample(from));
+    if from.byte() == 1 || api == Api::Acknowledge {
+        // Version 1 has only phrases for these two.
+        let has_code =
+            |it: &WireError| !matches!(it, WireError::Decommissioned | WireError::BrokerIdNotRegistered);
+        let Refusal { error, message } = Sample::sample(from);
+        return Response::Refused(Refusal {
+            error: error.filter(|it| api.version() > 1 || has_code(it)),
+            message,
+        });
     }
     match api {
         Api::Hello => Response::Hello(Sample::sample(from)),
@@ -192,6 +230,19 @@ fn sample_response(api: Api, from: &mut Entropy<'_>) -> Response<&'static [u8]> 
         Api::Inspect => Response::Inspect(Sample::sample(from)),
         Api::Repair => Response::Repair(Sample::sample(from)),
         Api::Session => Response::Session(Sample::sample(from)),
+        Api::TopicCommand => sample_response(
+            from.pick(&[
+                Api::CreateTopic,
+                Api::DeleteTopic,
+                Api::AlterTopic,
+                Api::AddPartitions,
+            ]),
+            from,
+        ),
+        Api::Heartbeat => Response::Heartbeat(Sample::sample(from)),
+        Api::Replicate => Response::Replicate(sample_shipment(from)),
+        Api::ReadReplica => Response::ReadReplica(sample_shipment(from)),
+        Api::Ping => Response::Ping,
         other => unreachable!("{other:?} has no layout"),
     }
 }
@@ -209,7 +260,10 @@ fn decode_anyhow(bytes: &[u8]) {
         assert_eq!(request.encode(correlation).frame_len(), bytes.len());
     }
     if let Ok(response) = decode_within_memory_bound(bytes.len(), || Response::decode(api, &frame)) {
-        assert_eq!(response.encode(api, correlation).frame_len(), bytes.len());
+        // Named fields have several encodings, and a reader skips some.
+        let has_named = matches!(response, Response::Metadata(_) | Response::ClusterInfo(_));
+        let again = response.encode_in(frame.header.protocol(), api, correlation);
+        assert!(has_named || again.frame_len() == bytes.len());
     }
 }
 

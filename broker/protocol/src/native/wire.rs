@@ -7,6 +7,7 @@ use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId
 use thiserror::Error;
 
 use super::ControllerEpoch;
+use super::push::Registration;
 use crate::error::WireError;
 
 /// Longest string on the wire, in bytes of UTF-8.
@@ -31,6 +32,8 @@ pub enum DecodeError {
     Trailing(usize),
     #[error("record lengths add up to {expected} bytes, {found} are there")]
     Records { expected: u64, found: usize },
+    #[error("invalid named fields: {0}")]
+    Fields(String),
 }
 
 /// Bytes not read yet.
@@ -63,6 +66,10 @@ impl<'a> Reader<'a> {
         })?;
         self.left = left;
         Ok(*taken)
+    }
+
+    pub(crate) fn rest(&mut self) -> &'a [u8] {
+        std::mem::take(&mut self.left)
     }
 
     /// Checks that nothing is left.
@@ -159,6 +166,18 @@ impl Wire for String {
     }
 }
 
+impl<T: Wire> Wire for Box<T> {
+    const MIN: usize = T::MIN;
+
+    fn put(&self, out: &mut Vec<u8>) {
+        T::put(self, out);
+    }
+
+    fn take(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        T::take(input).map(Box::new)
+    }
+}
+
 /// Begins a list of `len` items, and reserves room for them.
 pub(super) fn put_count<T: Wire>(len: usize, out: &mut Vec<u8>) {
     let count = u32::try_from(len).expect("a list in memory is bounded by the frame limit of 32 bits");
@@ -242,18 +261,6 @@ never_none! {
     NodeId, "node id";
 }
 
-impl Wire for ShardId {
-    const MIN: usize = 2;
-
-    fn put(&self, out: &mut Vec<u8>) {
-        self.0.put(out);
-    }
-
-    fn take(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(ShardId(u16::take(input)?))
-    }
-}
-
 /// `u16`; 65535 is `None` (no process has that many shards).
 impl Wire for Option<ShardId> {
     const MIN: usize = 2;
@@ -268,35 +275,35 @@ impl Wire for Option<ShardId> {
     }
 }
 
-impl Wire for ControllerEpoch {
-    const MIN: usize = 4;
+impl Wire for [u8; 16] {
+    const MIN: usize = 16;
 
     fn put(&self, out: &mut Vec<u8>) {
-        self.0.put(out);
+        out.extend_from_slice(self);
     }
 
     fn take(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(ControllerEpoch(u32::take(input)?))
+        input.array()
     }
 }
 
-macro_rules! sixteen_bytes {
-    ($($name:ident)*) => {
+macro_rules! newtypes {
+    ($($name:ident($raw:ty))*) => {
         $(impl Wire for $name {
-            const MIN: usize = 16;
+            const MIN: usize = size_of::<$raw>();
 
             fn put(&self, out: &mut Vec<u8>) {
-                out.extend_from_slice(&self.0);
+                self.0.put(out);
             }
 
             fn take(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
-                Ok($name(input.array()?))
+                Wire::take(input).map($name)
             }
         })*
     };
 }
 
-sixteen_bytes!(TopicId ClusterId DiskId);
+newtypes!(ShardId(u16) ControllerEpoch(u32) Registration(u64) TopicId([u8; 16]) ClusterId([u8; 16]) DiskId([u8; 16]));
 
 impl Wire for PartitionId {
     const MIN: usize = 20;
@@ -380,22 +387,23 @@ impl std::fmt::Debug for ClusterId {
 }
 
 /// Identity of a node's data directory: random, chosen at its first start.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct DiskId(pub [u8; 16]);
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
+pub struct DiskId(#[serde(with = "serde_bytes")] pub [u8; 16]);
 
-/// Defines a struct whose layout on the wire is its fields in their order.
+/// Defines a struct whose layout on the wire is its fields in their order. A field after `+` travels in the named fields that end the response.
 macro_rules! layout {
     ($(
         $(#[$doc:meta])*
         $vis:vis struct $name:ident {
             $($(#[$field_doc:meta])* $field_vis:vis $field:ident: $type:ty,)*
-        }
+        } $(+ { $(#[$named_doc:meta])* pub $named:ident: $named_type:ty, })?
     )*) => {
         $(
             $(#[$doc])*
             #[derive(Debug, Clone, PartialEq, Eq)]
             $vis struct $name {
                 $($(#[$field_doc])* $field_vis $field: $type,)*
+                $($(#[$named_doc])* pub $named: $named_type,)?
             }
 
             impl $crate::native::wire::Wire for $name {
@@ -408,14 +416,14 @@ macro_rules! layout {
                 fn take(
                     _input: &mut $crate::native::wire::Reader<'_>,
                 ) -> Result<Self, $crate::native::wire::DecodeError> {
-                    Ok($name { $($field: $crate::native::wire::Wire::take(_input)?,)* })
+                    Ok($name { $($field: $crate::native::wire::Wire::take(_input)?,)* $($named: Default::default(),)? })
                 }
             }
 
             #[cfg(test)]
             impl $crate::native::tests::Sample for $name {
                 fn sample(_from: &mut $crate::native::tests::Entropy<'_>) -> Self {
-                    $name { $($field: $crate::native::tests::Sample::sample(_from),)* }
+                    $name { $($field: $crate::native::tests::Sample::sample(_from),)* $($named: Default::default(),)? }
                 }
             }
         )*
@@ -465,4 +473,50 @@ macro_rules! choice {
     };
 }
 
-pub(crate) use {choice, layout};
+/// Gives an enum with data its layout: a byte that names the variant, and then its fields in this order.
+macro_rules! tagged {
+    ($name:ident, $what:literal, at least $min:literal {
+        $($tag:literal => $variant:ident $(($($item:ident),*))? $({ $($field:ident),* })?,)*
+    }) => {
+        impl Wire for $name {
+            const MIN: usize = $min;
+
+            #[inline]
+            fn put(&self, out: &mut Vec<u8>) {
+                match self {
+                    $($name::$variant $(($($item),*))? $({ $($field),* })? => {
+                        out.push($tag);
+                        $($($item.put(out);)*)? $($($field.put(out);)*)?
+                    })*
+                }
+            }
+
+            #[inline]
+            fn take(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+                Ok(match u8::take(input)? {
+                    $($tag => {
+                        $($(let $item = Wire::take(input)?;)*)? $($(let $field = Wire::take(input)?;)*)?
+                        $name::$variant $(($($item),*))? $({ $($field),* })?
+                    })*
+                    other => return Err(DecodeError::Value { what: $what, value: other.into() }),
+                })
+            }
+        }
+
+        #[cfg(test)]
+        impl $crate::native::tests::Sample for $name {
+            fn sample(from: &mut $crate::native::tests::Entropy<'_>) -> Self {
+                use $crate::native::tests::Sample;
+                match from.pick(&[$($tag),*]) {
+                    $($tag => {
+                        $($(let $item = Sample::sample(from);)*)? $($(let $field = Sample::sample(from);)*)?
+                        $name::$variant $(($($item),*))? $({ $($field),* })?
+                    })*
+                    _ => unreachable!(),
+                }
+            }
+        }
+    };
+}
+
+pub(crate) use {choice, layout, tagged};

@@ -14,7 +14,7 @@ pub(super) async fn list(cluster: &Cluster, access: &Access, query: &Query) -> R
     let copies: Vec<_> = topics
         .iter()
         .filter_map(|topic| {
-            let mark = TopicState::of_info(topic).mark?;
+            let mark = TopicState::of_info(topic).ok()?.mark?;
             (query.matches(&topic.name) && access.sees(&topic.name)).then_some((topic, mark))
         })
         .collect();

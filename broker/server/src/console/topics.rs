@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_client::groups::Positions;
 use ringfence_core::security::Access;
-use ringfence_core::tier::Restorable;
 use ringfence_engine::types::{ShardId, TopicId};
 use ringfence_protocol::acl::{AclOperation, ResourceType};
+use ringfence_protocol::broker_report::Restorable;
 use ringfence_protocol::native::{NodeId, PartitionStatus};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -79,13 +79,12 @@ struct BucketErrors(BTreeSet<(NodeId, ShardId, TopicId)>);
 
 impl BucketErrors {
     fn of(snapshot: &Snapshot) -> BucketErrors {
-        let failing = snapshot.view.info.shards.iter().flat_map(|shard| {
-            let raised = shard.figures.iter().filter(|it| it.value > 0);
-            let topics =
-                raised.filter_map(|it| TopicId::parse(it.name.strip_prefix("tier_failing_partitions/")?));
-            topics.map(|topic| (shard.node, shard.shard, topic))
-        });
-        BucketErrors(failing.collect())
+        let failing = snapshot
+            .view
+            .info
+            .tiered_topics()
+            .filter(|(_, it)| it.usage.failing_partitions > 0);
+        BucketErrors(failing.map(|(node, it)| (node, it.shard, it.topic)).collect())
     }
 
     fn affect(&self, snapshot: &Snapshot, status: &PartitionStatus) -> bool {
@@ -160,7 +159,7 @@ pub(super) async fn list(snapshot: &Snapshot, access: &Access, query: &Query) ->
         .collect();
     topics.sort_by_key(|topic| topic.severity);
     let page = query.page(&topics)?.map(|it| it.clone().with_bucket(snapshot));
-    let deleted = restorable(&Restorable::all(&snapshot.view.info), |name| {
+    let deleted = restorable(&snapshot.view.info.restorable(), |name| {
         query.matches(name) && access.sees(name)
     });
     Ok(
@@ -266,7 +265,6 @@ pub(super) async fn epochs(cluster: &Cluster, (topic, partition): (&str, u32)) -
 
 #[cfg(test)]
 mod tests {
-    use ringfence_core::tier::TopicPrefix;
 
     use super::*;
 
@@ -274,10 +272,10 @@ mod tests {
     fn a_hidden_restorable_topic_is_neither_named_nor_counted() {
         let all = ["a", "a", "secret"].map(|name| Restorable {
             name: name.to_owned(),
-            prefix: TopicPrefix {
-                topic: TopicId([1; 16]),
-                generation: 0,
-            },
+
+            topic: TopicId([1; 16]),
+            generation: 0,
+
             bytes: 1,
         });
         let shown = restorable(&all, |name| name != "secret");

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use ringfence_client::executor::spawn_local;
 use ringfence_core::controller::{Controller, Effect, Event, Outbox, Settings};
 use ringfence_core::metadata::records::{CLUSTER, LAST_WRITE};
+use ringfence_core::metadata::topic::command::{AdminCommand, TopicCommand};
 use ringfence_core::metadata::topic_memory::TopicBudget;
 use ringfence_core::metadata::{Commit, MetadataError, Transaction, Version, Versioned};
 use ringfence_core::security::registry::VERSION;
@@ -21,8 +22,9 @@ use ringfence_core::settings::live::LiveSettings;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::uring::now;
 use ringfence_engine::types::TopicId;
+use ringfence_protocol::native::ProtocolVersion;
 use ringfence_protocol::native::balance::BalanceRequest;
-use ringfence_protocol::native::{ClusterId, ControllerEpoch, NodeId, Request, Response};
+use ringfence_protocol::native::{ClusterId, ControllerEpoch, NodeId, Response};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::controller_watch::{ControllerIdentity, ControllerWatch, has_ended};
@@ -394,6 +396,7 @@ impl RestoreDetector {
 /// Where the response to a call goes.
 enum Reply {
     Native(oneshot::Sender<Response<BufSlice>>),
+    Heartbeat(ProtocolVersion, oneshot::Sender<Response<BufSlice>>),
     Balance(JsonReply<BalanceRequest>),
     Proposal(JsonReply<Proposal>),
 }
@@ -402,7 +405,7 @@ impl Reply {
     /// The requester may have disconnected.
     fn send(self, response: Response<BufSlice>, controller: &Controller) {
         match (self, response) {
-            (Reply::Native(reply), response) => _ = reply.send(response),
+            (Reply::Native(reply) | Reply::Heartbeat(_, reply), response) => _ = reply.send(response),
             (Reply::Balance(reply), Response::Refused(refusal)) => _ = reply.send(Err(refusal)),
             (Reply::Proposal(reply), Response::Refused(refusal)) => _ = reply.send(Err(refusal)),
             (Reply::Balance(reply), _) => _ = reply.send(Ok(controller.balance_status())),
@@ -514,10 +517,10 @@ impl Term {
 
     /// Whether an event is an admin request that may follow a change which a starting broker wrote to etcd.
     fn may_follow_bypass(&self, event: &Event) -> bool {
-        let is_admin = match event {
-            Event::Request { request, .. } => !matches!(**request, Request::Session(_)),
-            other => matches!(other, Event::Balance { .. } | Event::Proposed { .. }),
-        };
+        let is_admin = matches!(
+            event,
+            Event::Command { .. } | Event::Balance { .. } | Event::Proposed { .. }
+        );
         is_admin && !self.controller.has_taken_over()
     }
 
@@ -541,16 +544,21 @@ impl Term {
                 call: self.open_call(Reply::Proposal(reply)),
                 proposal,
             },
-            PortEvent::Request { request, reply } => {
+            PortEvent::Heartbeat {
+                heartbeat,
+                protocol,
+                reply,
+            } => Event::Heartbeat {
+                call: self.open_call(Reply::Heartbeat(protocol, reply)),
+                heartbeat,
+            },
+            PortEvent::Command { command, reply } => {
                 let mut fresh = TopicId(random_id()?);
-                if let Request::CreateTopic(topic) = &*request {
-                    fresh = self.controller.new_topic_id(fresh, topic);
+                if let AdminCommand::Topic(TopicCommand::Create(creation)) = &*command {
+                    fresh = self.controller.new_topic_id(fresh, &creation.request);
                 }
-                Event::Request {
-                    call: self.open_call(Reply::Native(reply)),
-                    request,
-                    fresh,
-                }
+                let call = self.open_call(Reply::Native(reply));
+                Event::Command { call, command, fresh }
             }
         })
     }
@@ -561,6 +569,11 @@ impl Term {
             Effect::Answer { call, response } => {
                 if let Some(reply) = self.calls.remove(&call) {
                     reply.send(*response, &self.controller);
+                }
+            }
+            Effect::Update { call, update } => {
+                if let Some(Reply::Heartbeat(protocol, reply)) = self.calls.remove(&call) {
+                    _ = reply.send(update.into_response(protocol));
                 }
             }
             Effect::Commit { write, transaction } => {

@@ -45,6 +45,7 @@ use ringfence_core::metadata::catalog::Catalog;
 use ringfence_core::metadata::directory::Directory;
 use ringfence_core::metadata::rollback::RolledBack;
 use ringfence_core::metadata::shutdown::StoppedLogs;
+use ringfence_core::metadata::topic::command::AdminCommand;
 use ringfence_core::metadata_cache::{NodeInfo, broker_info};
 use ringfence_core::security::registry::Mirror;
 use ringfence_core::security::state::ListenersRecord;
@@ -591,10 +592,10 @@ impl Control {
     ) -> Result<(), ServeError> {
         match event {
             ShardEvent::AdminRequest { call, request, .. } if FaultService::takes(&request) => {
-                let effect = self
-                    .faults
-                    .on_request(RequestOrigin { shard, call }, (*request).into());
-                self.on_fault_effect(effect);
+                if let AdminCommand::Other(request) = *request {
+                    let effect = self.faults.on_request(RequestOrigin { shard, call }, request);
+                    self.on_fault_effect(effect);
+                }
             }
             event if self.is_in_cluster() && BrokerSession::takes(&event) => {
                 self.on_cluster_event(shard, event);
@@ -606,7 +607,7 @@ impl Control {
                 })?;
                 if matches!(event, ShardEvent::Report { .. }) {
                     self.publish_topic_problems();
-                    self.admin_service.set_problems(self.health.figures());
+                    self.admin_service.set_health(self.health.report());
                 }
                 self.admin_service
                     .on_shard_event(shard, event, id, now().wall_ms, commands);

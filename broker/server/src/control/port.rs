@@ -11,11 +11,13 @@ use std::time::Duration;
 use ringfence_client::channel::Stream;
 use ringfence_client::executor::spawn_local;
 use ringfence_core::listener::address::PerAddress;
+use ringfence_core::metadata::topic::command::AdminCommand;
 use ringfence_core::metadata_cache::NodeInfo;
 use ringfence_core::security::UNPROVEN_BROKER;
 use ringfence_core::security::registry::wire::Proposal;
 use ringfence_core::settings::listeners::CONTROLLER;
 use ringfence_core::settings::security::Policy;
+use ringfence_core::wire::{ControllerRequest, Heartbeat};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::ShardId;
 use ringfence_protocol::connection::security::Identity;
@@ -23,8 +25,8 @@ use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::balance::BalanceRequest;
 use ringfence_protocol::native::json::JsonRequest;
 use ringfence_protocol::native::{
-    Api, ApiVersions, DecodeError, Frame, HELLO_MAX_FRAME, Header, HelloRequest, HelloResponse, Refusal,
-    Request, Response, Role,
+    Api, ApiVersions, DecodeError, Frame, HELLO_MAX_FRAME, Header, HelloRequest, HelloResponse,
+    ProtocolVersion, Refusal, Request, Response, Role,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -36,7 +38,7 @@ use crate::tls::{Accepted, Chain, Gateway, REVOKED};
 /// Connections served at once; more are closed.
 const MAX_CONNECTIONS: usize = 1_000;
 /// The largest request: ISR changes for many partitions.
-const MAX_FRAME: usize = 16 << 20;
+const MAX_FRAME: usize = 32 << 20;
 /// Requests of one connection that await a response.
 const MAX_IN_FLIGHT: usize = 64;
 /// Bytes per socket read.
@@ -47,9 +49,15 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// An event from the control port for the controller.
 #[derive(Debug)]
 pub(super) enum PortEvent {
-    /// A request, and the channel for its response.
-    Request {
-        request: Box<Request<BufSlice>>,
+    /// A heartbeat, the version of its response, and the channel for that.
+    Heartbeat {
+        heartbeat: Box<Heartbeat>,
+        protocol: ProtocolVersion,
+        reply: oneshot::Sender<Response<BufSlice>>,
+    },
+    /// An admin request, and the channel for its response.
+    Command {
+        command: Box<AdminCommand>,
         reply: oneshot::Sender<Response<BufSlice>>,
     },
     /// The same for the balancer.
@@ -187,7 +195,9 @@ impl Port {
             shards: self.node.shards,
             max_frame: MAX_FRAME as u32,
             max_in_flight: MAX_IN_FLIGHT as u16,
-            apis: ApiVersions::of(|api| api.has_layout() || matches!(api, Api::Balance | Api::Proposal)),
+            apis: ApiVersions::of(self.node.protocol, |api| {
+                api.has_layout() || matches!(api, Api::Balance | Api::Proposal)
+            }),
             software: concat!("ringfence/", env!("CARGO_PKG_VERSION")).to_owned(),
         })
     }
@@ -222,20 +232,27 @@ impl Port {
 
     fn on_request(&self, hello: &HelloRequest, frame: &Frame<BufSlice>) -> Result<Pending, String> {
         let (reply, receiver) = oneshot::channel();
-        let request = Box::new(decode(frame)?);
-        let fallback = match *request {
-            Request::Session(_) => self.not_controller(),
-            _ => self.fallback(),
-        };
-        if is_impersonation(hello, &request) {
-            let why = "a heartbeat must come from the broker named in this connection's Hello";
-            let refusal = Refusal::because(WireError::InvalidRequest, why.to_owned());
-            // Cannot fail: the receiver is still in scope.
-            let _ = reply.send(Response::Refused(refusal));
-        } else {
-            self.hand_over(PortEvent::Request { request, reply });
-        }
-        let (header, fallback) = (frame.header, Response::Refused(fallback));
+        let (header, protocol) = (frame.header, frame.header.protocol());
+        // It is the response unless the controller gives one.
+        let fallback = Response::Refused(match decode(frame)?.try_into() {
+            Ok(ControllerRequest::Heartbeat(heartbeat)) if is_impersonation(hello, &heartbeat) => {
+                let why = "a heartbeat must come from the broker named in this connection's Hello";
+                Refusal::because(WireError::InvalidRequest, why)
+            }
+            Ok(ControllerRequest::Heartbeat(heartbeat)) => {
+                self.hand_over(PortEvent::Heartbeat {
+                    heartbeat,
+                    protocol,
+                    reply,
+                });
+                self.not_controller()
+            }
+            Ok(ControllerRequest::Admin(command)) => {
+                self.hand_over(PortEvent::Command { command, reply });
+                self.fallback()
+            }
+            Err(refusal) => refusal,
+        });
         Ok(Box::pin(async move {
             encode(receiver.await.unwrap_or(fallback), &header)
         }))
@@ -297,10 +314,7 @@ pub(super) fn unconfirmed(cause: &str) -> Refusal {
 
 /// Whether a heartbeat names another broker than the connection's `Hello`. An impostor could otherwise shrink an ISR to
 /// replicas that lack records, and have one of them elected.
-fn is_impersonation(hello: &HelloRequest, request: &Request<BufSlice>) -> bool {
-    let Request::Session(heartbeat) = request else {
-        return false;
-    };
+fn is_impersonation(hello: &HelloRequest, heartbeat: &Heartbeat) -> bool {
     hello.role != Role::Broker
         || hello.node != Some(heartbeat.broker.node)
         || hello.generation != heartbeat.broker.generation
@@ -327,7 +341,9 @@ fn decode(frame: &Frame<BufSlice>) -> Result<Request<BufSlice>, String> {
 
 fn encode(response: Response<BufSlice>, header: &Header) -> Vec<u8> {
     let api = header.api().unwrap_or(Api::Hello);
-    response.encode(api, header.correlation).into_vec()
+    response
+        .encode_in(header.protocol(), api, header.correlation)
+        .into_vec()
 }
 
 async fn write(writer: &mut WriteHalf<Box<dyn Stream>>, frame: Vec<u8>) -> Result<(), String> {
@@ -382,9 +398,7 @@ mod tests {
     use ringfence_client::{ClientConfig, ClientError, Connection};
     use ringfence_core::metadata::Version;
     use ringfence_engine::types::TopicId;
-    use ringfence_protocol::native::{
-        BrokerInfo, ClusterId, ControllerEpoch, DeleteTopic, DiskId, NodeId, SessionRequest,
-    };
+    use ringfence_protocol::native::{ClusterId, DeleteTopic, NodeId};
     use tokio::sync::watch;
 
     use super::super::controller_watch::{ActiveController, ControllerIdentity};
@@ -402,33 +416,10 @@ mod tests {
         })
     }
 
-    fn session<B>(node: u32, generation: u64) -> Request<B> {
-        Request::Session(Box::new(SessionRequest {
-            broker: BrokerInfo {
-                node: NodeId(node),
-                generation,
-                host: "127.0.0.1".into(),
-                port: 9192,
-                shards: 1,
-                kafka_host: String::new(),
-                kafka_port: 0,
-                rack: String::new(),
-            },
-            disk: DiskId([1; 16]),
-            followed: ControllerEpoch(1),
-            seen: 0,
-            controller_epoch: ControllerEpoch(0),
-            known: 0,
-            max_wait_ms: 0,
-            leaving: false,
-            fenced: Vec::new(),
-            suspect: Vec::new(),
-            rebooted: false,
-            lives: Vec::new(),
-            wanted: Vec::new(),
-            dropped: Vec::new(),
-            ends: Vec::new(),
-        }))
+    fn heartbeat(node: u32, generation: u64) -> Heartbeat {
+        let mut heartbeat = Heartbeat::default();
+        (heartbeat.broker.node, heartbeat.broker.generation) = (NodeId(node), generation);
+        heartbeat
     }
 
     #[test]
@@ -448,11 +439,12 @@ mod tests {
             (hello(Role::Broker, Some(NodeId(2)), 6), true),
             (hello(Role::Broker, None, 7), true),
         ] {
-            assert_eq!(is_impersonation(&hello, &session(2, 7)), is_refused, "{hello:?}");
+            assert_eq!(
+                is_impersonation(&hello, &heartbeat(2, 7)),
+                is_refused,
+                "{hello:?}"
+            );
         }
-        // Admin requests may come from any client.
-        let other = Request::FaultList;
-        assert!(!is_impersonation(&hello(Role::Client, None, 0), &other));
     }
 
     #[test]
@@ -480,9 +472,11 @@ mod tests {
                 .await
                 .unwrap();
             // Refused at the port, whichever node is the controller.
-            match connection.request(&session(1, 0)).await {
-                Err(ClientError::Refused { error, .. }) => assert_eq!(error, WireError::InvalidRequest),
-                other => panic!("a client spoke for a broker: {other:?}"),
+            for protocol in [ProtocolVersion::V1, ProtocolVersion::V2] {
+                match connection.request(&heartbeat(1, 0).into_request(protocol)).await {
+                    Err(ClientError::Refused { error, .. }) => assert_eq!(error, WireError::InvalidRequest),
+                    other => panic!("a client spoke for a broker: {other:?}"),
+                }
             }
             let reported = [
                 (None, "no controller at the moment"),

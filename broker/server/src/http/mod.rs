@@ -28,13 +28,12 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
-use ringfence_core::host::health::Held;
 use ringfence_core::host::space::DiskSpace;
 use ringfence_core::stats::ShardStats;
 use ringfence_engine::types::ShardId;
-use ringfence_protocol::health::{Impact, Problem};
-use ringfence_protocol::native::MetricValue;
-use ringfence_protocol::unclean;
+use ringfence_protocol::broker_report::BrokerReport;
+use ringfence_protocol::health::Impact;
+use ringfence_protocol::native::Fields;
 
 use crate::tls::Gateway;
 use controller::ControllerCollector;
@@ -165,25 +164,20 @@ impl Health {
         stalled.map(|(shard, _)| ShardId(shard))
     }
 
-    /// The problems and the unclean elections, for this broker's cluster report.
-    pub(crate) fn figures(&self) -> Vec<MetricValue> {
-        let held = self.problems.held();
-        self.problems
-            .list()
-            .iter()
-            .map(Problem::figure)
-            .chain(held.iter().map(Held::figure))
-            .chain(self.unclean_figures())
-            .collect()
-    }
-
-    fn unclean_figures(&self) -> Vec<MetricValue> {
-        let (mut all, mut known_since_ms) = (Vec::new(), self.started_ms);
+    /// The problems and the unclean elections, for this broker's report.
+    pub(crate) fn report(&self) -> BrokerReport {
+        let (mut unclean_elections, mut known_since_ms) = (Vec::new(), self.started_ms);
         for (elections, since_ms) in self.stats.iter().map(|it| it.events.unclean_elections()) {
-            all.extend(elections);
+            unclean_elections.extend(elections);
             known_since_ms = known_since_ms.max(since_ms);
         }
-        unclean::figures(&all, known_since_ms)
+        BrokerReport {
+            problems: self.problems.list(),
+            held: self.problems.held().iter().map(Fields::of).collect(),
+            unclean_elections,
+            unclean_known_since_ms: Some(known_since_ms),
+            ..BrokerReport::default()
+        }
     }
 
     pub(crate) fn with_collector(mut self, collector: impl Collector) -> Health {

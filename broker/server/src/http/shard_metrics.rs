@@ -8,9 +8,10 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
-use ringfence_core::stats::{FollowerLag, Kind, METRICS, Metric, MetricCell, ShardStats, TruncationKind};
+use ringfence_core::stats::{Kind, METRICS, Metric, MetricCell, ShardStats, TruncationKind};
 use ringfence_engine::io::FileClass;
 use ringfence_engine::io::fault::Effect;
+use ringfence_protocol::broker_report::FollowerLag;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::Api;
 

@@ -1,11 +1,11 @@
 //! Tests of `/metrics`, `/livez` and `/readyz`.
 
 use ringfence_core::controller::{ControllerMetrics, ElectionCause};
-use ringfence_core::stats::FollowerLag;
 use ringfence_engine::io::FileClass;
 use ringfence_engine::io::fault::Effect;
 use ringfence_engine::store::Shortage;
 use ringfence_engine::types::MonoTime;
+use ringfence_protocol::broker_report::FollowerLag;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::NodeId;
 

@@ -558,5 +558,6 @@ fn node_info(
             .to_string(),
         space: Arc::default(),
         config: Arc::new(config.clone()),
+        protocol: Default::default(),
     }
 }

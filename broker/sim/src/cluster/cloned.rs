@@ -8,7 +8,7 @@ use ringfence_core::metadata::topic::command::{Alteration, HeldDecision, TopicCo
 use ringfence_core::wire::Heartbeat;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::TopicId;
-use ringfence_protocol::native::{DeleteTopic, NodeId, Request, SessionRequest};
+use ringfence_protocol::native::{DeleteTopic, NodeId, Request};
 
 use super::broker_session::Sender;
 use super::store::{self, Backup, EPOCH_STEP};
@@ -53,7 +53,7 @@ pub(super) fn run(original: &mut Cluster) -> Result<(), Violation> {
     let (id, stopped) = (original.topic, stop_for(original, arrival)?);
     original.count("clone at the wrong store");
     original.judge.suspend();
-    let is_merged = offer(original, from, &heartbeat.into())?;
+    let is_merged = offer(original, from, heartbeat)?;
     // A throttled follower would never catch up.
     original.clients.finish();
     stopped.into_iter().for_each(|node| original.start(node));
@@ -124,13 +124,14 @@ fn stop_for(cluster: &mut Cluster, arrival: Arrival) -> Result<Vec<NodeId>, Viol
 }
 
 /// Repeats the heartbeat until the controller has merged its copy, or the broker would give up. Returns whether it was merged.
-fn offer(cluster: &mut Cluster, from: Sender, heartbeat: &SessionRequest) -> Result<bool, Violation> {
+fn offer(cluster: &mut Cluster, from: Sender, heartbeat: Heartbeat) -> Result<bool, Violation> {
     // No process gets the responses.
     let from = Sender {
         generation: 0,
         ..from
     };
-    let followed = Heartbeat::from(heartbeat.clone()).followed;
+    let followed = heartbeat.followed;
+    let heartbeat = heartbeat.into_request(cluster.control.protocol_with(from.node, from.generation));
     let is_merged = |cluster: &Cluster| {
         cluster
             .control
@@ -140,7 +141,7 @@ fn offer(cluster: &mut Cluster, from: Sender, heartbeat: &SessionRequest) -> Res
     for _ in 0..50 {
         cluster
             .control
-            .on_heartbeat(cluster.now_at(NodeId(0)), from, heartbeat.clone().into());
+            .on_heartbeat_request(cluster.now_at(NodeId(0)), from, heartbeat.clone());
         cluster.flush_controller();
         if cluster.wait(100 * MS, is_merged)? {
             return Ok(true);
@@ -151,7 +152,8 @@ fn offer(cluster: &mut Cluster, from: Sender, heartbeat: &SessionRequest) -> Res
 }
 
 fn hold_request(topic: &Topic, decision: HeldDecision) -> Request<BufSlice> {
-    TopicCommand::Alter(topic.name.clone(), Alteration::Held(topic.id, decision)).into()
+    TopicCommand::Alter(topic.name.clone(), Alteration::Held(topic.id, decision))
+        .to_request(Default::default())
 }
 
 impl Cluster {

@@ -17,18 +17,20 @@ use ringfence_core::metadata::records::{
 };
 use ringfence_core::metadata::silence::{SILENT_CONTROLLER, Step, Testimony};
 use ringfence_core::metadata::topic::Topic;
+use ringfence_core::metadata::topic::command::AdminCommand;
 use ringfence_core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Version};
 use ringfence_core::security::registry::wire::Proposal;
 use ringfence_core::settings::BalanceConfig;
-use ringfence_core::wire::{Heartbeat, Update};
+use ringfence_core::wire::{ControllerRequest, Heartbeat, Update};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::{Now, PartitionId, TopicId};
 use ringfence_protocol::native::balance::{BalanceRequest, BalanceStatus};
-use ringfence_protocol::native::{BrokerInfo, ControllerEpoch, NodeId, Request, Response};
+use ringfence_protocol::native::{BrokerInfo, ControllerEpoch, NodeId, ProtocolVersion, Request, Response};
 
 use super::SESSION_MS;
 use super::broker_session::Sender;
+use super::versions::Versions;
 
 /// A message from the controller that the simulation must deliver.
 pub(super) enum ControllerOutput {
@@ -63,6 +65,7 @@ pub(super) struct Control {
     pub(super) lease_ns: u64,
     /// When the controller's host last reached the store.
     pub(super) renewed_at: u64,
+    pub(super) versions: Versions,
     tuning: Tuning,
     store: Memory,
     /// The store's topics, decoded on demand while there is no controller.
@@ -100,12 +103,13 @@ fn settings() -> Settings {
 }
 
 impl Control {
-    pub(super) fn new(tuning: Tuning, given: BTreeMap<String, String>) -> Control {
+    pub(super) fn new(versions: Versions, tuning: Tuning, given: BTreeMap<String, String>) -> Control {
         Control {
             write_ns: super::operations::ETCD_WRITE_NS,
             session_ms: SESSION_MS,
             lease_ns: 0,
             renewed_at: 0,
+            versions,
             tuning,
             given,
             store: Memory::default(),
@@ -264,21 +268,49 @@ impl Control {
     }
 
     fn send_request(&mut self, now: Now, request: Request<BufSlice>, fresh: TopicId) {
-        if let Request::DeleteTopic(it) = &request {
-            self.requested_deletions.entry(it.id).or_insert(now.mono);
+        let call = self.next_call;
+        match request.try_into() {
+            Ok(ControllerRequest::Heartbeat(heartbeat)) => {
+                self.step(now, Event::Heartbeat { call, heartbeat });
+            }
+            Ok(ControllerRequest::Admin(command)) => {
+                if let Some(it) = command.deletion() {
+                    self.requested_deletions.entry(it.id).or_insert(now.mono);
+                }
+                self.step(now, Event::Command { call, command, fresh });
+            }
+            Err(refusal) => panic!("the simulator has sent an invalid request: {refusal:?}"),
         }
-        let (call, request) = (self.next_call, Box::new(request));
-        self.step(now, Event::Request { call, request, fresh });
+    }
+
+    /// The version between the controller and a broker.
+    pub(super) fn protocol_with(&self, node: NodeId, generation: u64) -> ProtocolVersion {
+        self.versions
+            .of_controller(self.term)
+            .min(self.versions.of_broker(node, generation))
     }
 
     pub(super) fn on_heartbeat(&mut self, now: Now, from: Sender, heartbeat: Heartbeat) {
+        self.on_heartbeat_request(
+            now,
+            from,
+            heartbeat.into_request(self.protocol_with(from.node, from.generation)),
+        );
+    }
+
+    pub(super) fn on_heartbeat_request(&mut self, now: Now, from: Sender, request: Request<BufSlice>) {
         self.next_call += 1;
         self.calls.insert(self.next_call, from);
-        self.send_request(
-            now,
-            Request::Session(Box::new(heartbeat.into())),
-            TopicId::default(),
-        );
+        self.send_request(now, request, TopicId::default());
+    }
+
+    /// A broker's own command, whose response it ignores.
+    pub(super) fn forward(&mut self, now: Now, command: AdminCommand) {
+        let request = match command {
+            AdminCommand::Topic(command) => command.to_request(self.versions.of_controller(self.term)),
+            AdminCommand::Other(request) => request,
+        };
+        self.administer(now, request, TopicId::default());
     }
 
     /// Sends an admin request and ignores the response.
@@ -382,15 +414,17 @@ impl Control {
                     self.on_awaited_response(&response);
                 }
                 Effect::Answer { call, response } => match (self.calls.remove(&call), *response) {
-                    (Some(to), Response::Session(response)) => {
-                        let response = Box::new(response.into());
-                        self.out.push(ControllerOutput::Response { to, response });
-                    }
                     (Some(to), Response::Refused(refusal)) if refusal.error == Some(MetadataCopy::WANTED) => {
                         self.out.push(ControllerOutput::CopyWanted { node: to.node });
                     }
                     _ => {}
                 },
+                Effect::Update { call, update } => {
+                    let to = self.calls.remove(&call).expect("a broker has sent the heartbeat");
+                    let sent = update.into_response::<BufSlice>(self.protocol_with(to.node, to.generation));
+                    let response = Box::new(Update::of_response(sent).expect("it reads its own encoding"));
+                    self.out.push(ControllerOutput::Response { to, response });
+                }
                 Effect::Commit { write, transaction } => self.out.push(ControllerOutput::Commit {
                     term: self.term,
                     write,

@@ -115,8 +115,7 @@ impl Cluster {
             }
             // Only share groups and tiering cause one. The controller's response is always lost.
             ShardEvent::AdminRequest { call, request, .. } => {
-                self.control
-                    .administer(self.now_at(NodeId(0)), (*request).into(), Default::default());
+                self.control.forward(self.now_at(NodeId(0)), *request);
                 let response = Box::new(Response::Refused(Refusal::of(WireError::RequestTimedOut)));
                 self.post(
                     50 * MS,

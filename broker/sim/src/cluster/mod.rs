@@ -63,6 +63,7 @@ mod unchosen;
 mod unmounted;
 mod unreadable_tail;
 mod variant;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -359,6 +360,7 @@ impl Cluster {
             hosts,
             network: Network::new(rng.fork(), plan.topology()),
             control: Control::new(
+                versions::Versions::new(plan.seed),
                 tuning.clone(),
                 tiering::broker_settings(plan)
                     .map(|(key, value)| (key.to_owned(), value.to_owned()))
@@ -519,6 +521,7 @@ impl Cluster {
             }),
             config: Arc::new(applied.clone()),
             space: Arc::new(space),
+            protocol: self.control.versions.of_broker(node, host.generation),
             ..NodeInfo::default()
         };
         let ready = disks

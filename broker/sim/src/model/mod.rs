@@ -160,7 +160,11 @@ impl Hash for Message {
 
 fn hash_response(response: &FetchResponse, state: &mut impl Hasher) {
     (response.error, response.epoch).hash(state);
-    (response.diverging_epoch, response.diverging_end).hash(state);
+    response
+        .outcome
+        .divergence()
+        .map(|it| (it.epoch, it.end))
+        .hash(state);
     (response.high_watermark, response.log_end, &response.records).hash(state);
 }
 

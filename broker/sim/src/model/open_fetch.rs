@@ -275,7 +275,7 @@ impl OpenFetch {
                     .replica_mut(node)
                     .handle_fetch(identity, &request, None);
                 let stays_open =
-                    body.error.is_none() && body.diverging_epoch.is_none() && state.may_stream(node);
+                    body.error.is_none() && body.outcome.divergence().is_none() && state.may_stream(node);
                 let fetch = Parked {
                     registration,
                     epoch: request.epoch,

@@ -9,6 +9,7 @@ use ringfence_core::replica::leader::{FollowerIdentity, Leader, divergence};
 use ringfence_core::settings::{Durability, TopicSettings};
 use ringfence_engine::types::{LeaderEpoch, MonoTime, Offset, PartitionId};
 use ringfence_protocol::error::WireError;
+use ringfence_protocol::native::replication::{Divergence, FetchOutcome};
 use ringfence_protocol::native::{FetchedPartition, NodeId};
 
 use super::log::Log;
@@ -307,8 +308,9 @@ impl Replica {
             high_watermark: Some(leader.high_watermark()),
             log_start: Some(Offset(0)),
             log_end: Some(self.log.end()),
-            diverging_epoch: diverging.map(|(epoch, _)| epoch),
-            diverging_end: diverging.map(|(_, end)| end),
+            outcome: diverging.map_or(FetchOutcome::Plain, |(epoch, end)| {
+                FetchOutcome::Diverged(Divergence { epoch, end })
+            }),
             records: next.copied().into_iter().collect(),
         }
     }
@@ -333,8 +335,7 @@ impl Replica {
             high_watermark: Some(leader.high_watermark()),
             log_start: Some(Offset(0)),
             log_end: Some(self.log.end()),
-            diverging_epoch: None,
-            diverging_end: None,
+            outcome: FetchOutcome::Plain,
             records: next.copied().into_iter().collect(),
         })
     }

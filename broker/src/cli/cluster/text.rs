@@ -188,7 +188,7 @@ pub(super) fn shards(shards: &[ShardStatus]) -> String {
     let mut table = Table::new(&heads);
     let figures = shards.iter().flat_map(|shard| &shard.figures);
     let names = figures.map(|metric| metric.name.as_str());
-    for name in BTreeSet::from_iter(names.filter(|name| !followers::is_by_node(name))) {
+    for name in BTreeSet::from_iter(names) {
         let mut row = vec![name.to_owned()];
         for shard in shards {
             let metric = shard.figures.iter().find(|metric| metric.name == name);

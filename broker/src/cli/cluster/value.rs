@@ -21,7 +21,7 @@ pub(super) fn cluster(view: &ClusterView, found: &[(Named, Inspected)]) -> Value
         "under_replicated": partitions.iter().filter(|status| is_under_replicated(status)).count(),
         "moving": partitions.iter().filter(|status| is_moving(status)).count(),
         "throttle": (info.throttle > 0).then_some(info.throttle),
-        "followers": followers::objects(&info.shards),
+        "followers": followers::objects(info),
         "problems": view.listed_problems().map(|(node, it)| problem_object(node, &it)).collect::<Vec<_>>(),
         "unclean_elections": view.unclean_elections(|_| true),
         "damage": damage::objects(found),
@@ -65,7 +65,6 @@ fn shard_object(shard: &ShardStatus) -> Value {
     let figures: Map<String, Value> = shard
         .figures
         .iter()
-        .filter(|metric| !followers::is_by_node(&metric.name))
         .map(|metric| (metric.name.clone(), json!(metric.value)))
         .collect();
     json!({

@@ -7,6 +7,7 @@ use ringfence_core::mirror::{Mark, Stop, Stopped};
 use ringfence_core::settings::TopicState;
 use ringfence_core::settings::mirrored::SourceSettings;
 use ringfence_protocol::kafka::metadata::MetadataTopic;
+use ringfence_protocol::native::DecodeError;
 use ringfence_protocol::native::TopicInfo;
 
 use super::site::{self, Bound, Layout, Site, SiteError};
@@ -39,12 +40,17 @@ impl Inventory {
         client: &Client,
         is_selected: impl Fn(&str) -> bool,
     ) -> Result<Inventory, ClientError> {
-        let is_copy =
-            |topic: &TopicInfo| is_selected(&topic.name) && TopicState::of_info(topic).mark.is_some();
+        let is_copy = |topic: &TopicInfo| {
+            is_selected(&topic.name) && TopicState::of_info(topic).is_ok_and(|it| it.mark.is_some())
+        };
         let all = client.all_topics(is_copy).await?;
         let (mut copies, mut writable) = (Vec::new(), BTreeMap::new());
         for topic in all.topics.into_iter().filter(|it| is_selected(&it.name)) {
-            let mark = TopicState::of_info(&topic).mark;
+            let unreadable = |cause: DecodeError| ClientError::Protocol {
+                address: client.config().bootstrap.join(","),
+                cause: cause.to_string(),
+            };
+            let mark = TopicState::of_info(&topic).map_err(unreadable)?.mark;
             let settings = BTreeMap::from_iter(topic.settings.into_iter().map(|it| (it.key, it.value)));
             match mark {
                 Some(mark) => copies.push(TopicCopy {

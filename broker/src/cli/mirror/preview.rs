@@ -113,8 +113,8 @@ impl Preview<'_> {
             return self.check_copy(copy).map(|()| "continue");
         }
         let original = &self.layout.topics[name];
-        let topic = new_copy((self.shared, self.choices), self.layout, original, &settings);
-        self.shared.target.client.check_topic(topic).await?;
+        let topic = new_copy((self.shared, self.choices), self.layout, original, &settings)?;
+        crate::cli::topic_command::check(&self.shared.target.client, topic).await?;
         Ok("create")
     }
 

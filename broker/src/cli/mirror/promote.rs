@@ -267,7 +267,8 @@ impl Promotion {
     async fn remove_marks(&self) -> Result<(), CliError> {
         let removals = stream::iter(&self.copies).map(async |copy| {
             let removed =
-                crate::cli::alteration::mark(&self.target.client, &copy.name, MarkEdit::Promote, None).await;
+                crate::cli::topic_command::mark(&self.target.client, &copy.name, MarkEdit::Promote, None)
+                    .await;
             removed.map_err(|error| {
                 CliError::failed(format!(
                     "'{}' may still be a copy: {error}; repeat this command",

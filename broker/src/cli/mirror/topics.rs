@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
 use ringfence_client::{ClientError, LeaderEpoch, NewTopic};
+use ringfence_core::metadata::topic::command::Creation;
 use ringfence_core::metadata::topic::command::MarkEdit;
 use ringfence_core::mirror::{Copier, Mark, Progress, Rules, Source, Stop, Stopped};
-use ringfence_core::settings::TopicState;
 use ringfence_core::settings::mirrored::SourceSettings;
 use ringfence_protocol::kafka::metadata::MetadataTopic;
 use ringfence_protocol::native::Setting;
@@ -20,7 +20,7 @@ use super::matches;
 use super::partition::{Partition, Running, Shared};
 use super::run::Choices;
 use super::site::{self, Layout, SiteError};
-use crate::cli::{alteration, wall_clock_ms};
+use crate::cli::{topic_command, wall_clock_ms};
 
 const SETTINGS_AGE: Duration = Duration::from_secs(5);
 /// Each report is a write to the metadata, so many copies report more seldom.
@@ -35,7 +35,7 @@ pub(super) fn new_copy(
     layout: &Layout,
     original: &MetadataTopic,
     settings: &SourceSettings,
-) -> NewTopic {
+) -> Result<Creation, ClientError> {
     let (created_ms, partitions) = (wall_clock_ms(), original.partitions.len() as u32);
     let mut mark = Mark {
         source: Source {
@@ -51,19 +51,20 @@ pub(super) fn new_copy(
         progress: Progress::first(created_ms, REPORT_MS),
     };
     settings.note_defaults(&mut mark.source, |key| choices.has_setting(key));
-    let state = TopicState {
-        mark: Some(Box::new(mark)),
-        ..TopicState::default()
-    };
     let mut all = settings.all().clone();
-    all.extend(choices.config.iter().cloned().chain(state.settings()));
-    NewTopic {
+    all.extend(choices.config.iter().cloned());
+    let topic = NewTopic {
         name: original.name.clone().unwrap_or_default(),
         partitions,
         replication_factor: choices.replication_factor.unwrap_or(0),
         assignment: Vec::new(),
         settings: all.into_iter().collect(),
-    }
+    };
+    Ok(Creation {
+        request: topic.into_request(false)?,
+        restored: None,
+        mark: Some(Box::new(mark)),
+    })
 }
 
 /// As many of the source's addresses as fit a setting.
@@ -190,8 +191,8 @@ impl Topics {
         // Those from the last review may be of an earlier topic with that name.
         let settings = shared.source.settings(&[name]).await?.remove(name);
         let settings = settings.unwrap_or_else(|| self.settings_of(name).cloned())?;
-        let topic = new_copy((shared, &self.choices), layout, original, &settings);
-        shared.target.client.create_topic(topic).await?;
+        let topic = new_copy((shared, &self.choices), layout, original, &settings)?;
+        topic_command::create(&shared.target.client, topic).await?;
         shared.log.tell(&format!(
             "created the copy '{name}' with {} partition(s)",
             original.partitions.len()
@@ -282,14 +283,14 @@ impl Topics {
         setting: Option<Setting>,
     ) -> Result<(), ClientError> {
         let edit = MarkEdit::Source(source.clone());
-        alteration::mark(&self.shared.target.client, &copy.name, edit, setting).await
+        topic_command::mark(&self.shared.target.client, &copy.name, edit, setting).await
     }
 
     async fn report(&self, copy: &TopicCopy, progress: Progress) -> Result<(), ClientError> {
         if progress == copy.mark.progress {
             return Ok(());
         }
-        alteration::mark(
+        topic_command::mark(
             &self.shared.target.client,
             &copy.name,
             MarkEdit::Progress(progress),

@@ -219,11 +219,8 @@ impl Verify {
             copies.iter().map(|it| u64::from(it.partitions)).sum(),
             "{wide_bar} {pos}/{len} partitions",
         );
-        let (mut table, mut rows, mut failures) = (
-            Table::new(&["TOPIC", "EQUAL", "COMPACTED ON ONE SIDE", "NOT COPIED YET"]),
-            Vec::new(),
-            Vec::new(),
-        );
+        let mut table = Table::new(&["TOPIC", "EQUAL", "COMPACTED ON ONE SIDE", "NOT COPIED YET"]);
+        let (mut rows, mut failures) = (Vec::new(), Vec::new());
         for copy in &copies {
             let (name, mut total, before) = (&copy.name, Tally::default(), failures.len());
             let partitions = copy

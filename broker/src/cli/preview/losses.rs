@@ -6,8 +6,9 @@ use std::time::Duration;
 use ringfence_client::groups::Positions;
 use ringfence_client::{Client, ClientError, ClusterView, Lookups};
 use ringfence_core::settings::deletion::Tightening;
-use ringfence_core::tier::{EARLIEST_LOCAL, LATEST_TIERED, Usage};
+use ringfence_core::tier::{EARLIEST_LOCAL, LATEST_TIERED};
 use ringfence_engine::types::PartitionId;
+use ringfence_protocol::broker_report::TierUsage;
 use ringfence_protocol::native::PartitionStatus;
 use serde::Serialize;
 
@@ -75,7 +76,7 @@ impl Log {
     }
 
     /// Brokers report the bytes in the bucket only for a whole topic, and with a delay.
-    fn with_bucket(self, usage: Usage, topic_records: u64) -> Log {
+    fn with_bucket(self, usage: TierUsage, topic_records: u64) -> Log {
         let is_measured = usage.remote_bytes > 0 && usage.failing_partitions == 0;
         Log {
             bytes: share(
@@ -217,9 +218,11 @@ pub(super) async fn estimate(
                 "no broker reports the partitions of topic '{name}'; see `ringfence cluster`"
             ))
         })?;
-        let usage = change
-            .is_tiered
-            .then(|| Usage::of(&view.info, partitions[0].0.partition.topic).unwrap_or_default());
+        let usage = change.is_tiered.then(|| {
+            view.info
+                .tier_usage(partitions[0].0.partition.topic)
+                .unwrap_or_default()
+        });
         let records = partitions
             .iter()
             .filter_map(|(_, log)| log.map(|it| it.records))

@@ -15,6 +15,8 @@ mod target;
 
 use clap::Args;
 use futures_util::future::join_all;
+use ringfence_client::ClientError;
+use ringfence_core::metadata::topic::command::Creation;
 use ringfence_engine::types::TopicId;
 
 use self::archive::{Archive, ArchivedTopic, Source, TOPICS_AT_ONCE};
@@ -26,7 +28,6 @@ use self::report::{Outcome, PartitionReport, Report};
 pub(super) use self::requests::Requests;
 pub(super) use self::take_over::TakeOver;
 use ringfence_client::{ClusterView, NewTopic};
-use ringfence_core::settings::TopicState;
 use ringfence_core::settings::goal::MIN_ISR;
 use ringfence_core::settings::tier::{self, Limits, TierState};
 use ringfence_core::tier::{Descriptor, TopicPrefix};
@@ -242,7 +243,7 @@ impl Restore {
             .transpose()?;
         let new = copy.as_ref().unwrap_or(topic);
         // Before the old cluster loses the topic.
-        cx.target.check_topic(&self.definition(view, new, 0)).await?;
+        cx.target.check_topic(&self.definition(view, new, 0)?).await?;
         if let Some(copy) = &copy {
             cx.archive.describe(copy).await?;
             cx.partitions.copy(topic, copy.prefix).await?;
@@ -257,7 +258,7 @@ impl Restore {
             })
             .await?;
         let epoch = partitions.iter().map(PartitionReport::epoch).max().unwrap_or(0);
-        client.create_topic(self.definition(view, new, epoch)).await?;
+        super::topic_command::create(client, self.definition(view, new, epoch)?).await?;
         if copy.is_none() && topic.is_deleted() {
             positions::limit_to_ends(client, &topic.descriptor.name, &partitions).await;
         }
@@ -330,7 +331,7 @@ impl Restore {
             prefix, descriptor, ..
         }: &ArchivedTopic,
         last_epoch: u32,
-    ) -> NewTopic {
+    ) -> Result<Creation, ClientError> {
         let replication_factor = self
             .replication_factor
             .unwrap_or(descriptor.replication_factor.min(view.live.len() as u16));
@@ -347,21 +348,18 @@ impl Restore {
             revision: Some(descriptor.revision),
             restored: Some((prefix.topic, last_epoch + EPOCH_MARGIN)),
         };
-        let mut settings = self.settings(descriptor, replication_factor);
-        settings.extend(
-            TopicState {
-                tier: state,
-                ..TopicState::default()
-            }
-            .settings(),
-        );
-        NewTopic {
+        let topic = NewTopic {
             name: descriptor.name.clone(),
             partitions: descriptor.partitions,
             replication_factor,
             assignment: Vec::new(),
-            settings,
-        }
+            settings: self.settings(descriptor, replication_factor),
+        };
+        Ok(Creation {
+            request: topic.into_request(false)?,
+            restored: Some(state),
+            mark: None,
+        })
     }
 
     fn settings(&self, descriptor: &Descriptor, replication_factor: u16) -> Vec<(String, String)> {

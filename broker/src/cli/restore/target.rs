@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use ringfence_client::broker_state::metric;
-use ringfence_client::{Client, ClusterView, NewTopic};
+use ringfence_client::{Client, ClusterView};
+use ringfence_core::metadata::topic::command::Creation;
 use ringfence_core::settings::tier::{self, CopyTag};
 use ringfence_core::tier::claim::Place;
 use ringfence_core::tier::rebuild::Remembered;
@@ -99,10 +100,10 @@ impl Target {
     }
 
     /// Fails as the creation would. The id of a deleted topic is free only once its tombstone is removed, just after its deletion.
-    pub(super) async fn check_topic(&self, topic: &NewTopic) -> Result<(), CliError> {
+    pub(super) async fn check_topic(&self, topic: &Creation) -> Result<(), CliError> {
         let began = Instant::now();
         loop {
-            match self.client.check_topic(topic.clone()).await {
+            match crate::cli::topic_command::check(&self.client, topic.clone()).await {
                 Err(error)
                     if error.wire() == Some(WireError::TopicAlreadyExists) && began.elapsed() < MARK_WAIT =>
                 {

@@ -2,6 +2,7 @@
 
 use std::assert_matches;
 
+use ringfence_core::wire::Heartbeat;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::PartitionId;
 use ringfence_harness::certificates::{Authority, Subject};
@@ -9,9 +10,10 @@ use ringfence_harness::members::Members;
 use ringfence_harness::native::{From, Native, fetch, open};
 use ringfence_harness::process::free_address;
 use ringfence_harness::security::Identity;
+use ringfence_protocol::native::ProtocolVersion;
+use ringfence_protocol::native::v1::{self, FetchAck, SessionRequest};
 use ringfence_protocol::native::{
-    BrokerInfo, FetchAck, FetchRequest, HelloRequest, Isolation, NodeId, Request, Response, Role,
-    SessionRequest,
+    BrokerInfo, FetchRequest, HelloRequest, Isolation, NodeId, Request, Response, Role,
 };
 
 use crate::partition;
@@ -33,7 +35,7 @@ pub(crate) fn broker_hello(node: u32) -> Request<BufSlice> {
     })
 }
 
-/// The requests that only broker `node` may send.
+/// The requests that only broker `node` may send, in version 1, where each names it.
 pub(super) fn broker_requests(node: u32, partition: PartitionId) -> [Request<BufSlice>; 4] {
     let node = NodeId(node);
     let Request::Fetch(read) = fetch(From::offset(partition, 0)) else {
@@ -58,6 +60,14 @@ pub(super) fn broker_requests(node: u32, partition: PartitionId) -> [Request<Buf
         Request::FetchAck(ack),
         Request::Session(heartbeat(node)),
     ]
+}
+
+/// The same in version 2.
+pub(super) fn newer_broker_requests(node: u32, partition: PartitionId) -> [Request<BufSlice>; 5] {
+    let upgrade = |request| v1::upgrade_request(request, NodeId(node), GENERATION);
+    let [fetch, read, ack, _] = broker_requests(node, partition).map(upgrade);
+    let heartbeat = Heartbeat::from(*heartbeat(NodeId(node))).into_request(ProtocolVersion::V2);
+    [fetch, read, ack, Request::Ping, heartbeat]
 }
 
 pub(crate) fn heartbeat(node: NodeId) -> Box<SessionRequest> {
@@ -126,7 +136,8 @@ fn no_other_certificate_or_login_acts_as_a_broker() {
         for (who, identity) in &others {
             assert!(greet(2, identity).is_err(), "{who} at {address}");
         }
-        for request in broker_requests(2, first) {
+        let [.., newer_heartbeat] = newer_broker_requests(2, first);
+        for request in broker_requests(2, first).into_iter().chain([newer_heartbeat]) {
             let response = greet(3, &broker_identity(&ca, 3))
                 .expect("broker 3 is accepted")
                 .call(&request);

@@ -22,7 +22,7 @@ use ringfence_harness::transport::Transport;
 use ringfence_protocol::native::{Api, Request};
 use ringfence_tests::share;
 
-use super::brokers::{broker_hello, broker_identity, broker_requests};
+use super::brokers::{broker_hello, broker_identity, broker_requests, newer_broker_requests};
 use super::{ALICE, kafka, native, run, secured, superuser};
 use crate::partition;
 use kafka_rows::Call;
@@ -125,7 +125,8 @@ fn native_and_control_ports() {
     broker.add_user(ALICE);
     let first = partition(cluster.create(TOPIC, 1, &[]), 0);
     cluster.wait_in_sync(first.topic, 1);
-    let (rows, reserved) = (native_rows::all(first), broker_requests(2, first));
+    let rows = native_rows::all(first);
+    let reserved = [&broker_requests(2, first)[..], &newer_broker_requests(2, first)].concat();
     let requests: Vec<_> = rows.iter().map(|row| &row.request).chain(&reserved).collect();
     // Every connection begins with Hello.
     for api in Api::LAYOUTS.iter().filter(|api| **api != Api::Hello) {
@@ -138,7 +139,7 @@ fn native_and_control_ports() {
     assert_eq!(
         advertised.len(),
         Api::LAYOUTS.len() + json_rows::APIS.len() + 6,
-        "only the envelope, PartitionReport, Transaction, ShareState and CatchUpCredit, which other tests authorize, and the flag for batched reads have no row"
+        "only the envelope, PartitionReport, Transaction, ShareState and CatchUpCredit, which other tests authorize, and Push, which is no request, have no row"
     );
     let send = |identity: &Identity, request: &NativeRequest| {
         format!("{:?}", native(broker, identity).call(request))
@@ -173,7 +174,12 @@ fn native_and_control_ports() {
             response.starts_with("Ok(Refused"),
             "{request:?} of a superuser: {response}"
         );
-        check_served_to_broker(&ca, broker.setup.native, request, request.api() != Api::FetchAck);
+        check_served_to_broker(
+            &ca,
+            broker.setup.native,
+            request,
+            !matches!(request.api(), Api::FetchAck | Api::Acknowledge),
+        );
     }
     for request in requests {
         check_closed_to_clients(&ca, broker, request);

@@ -11,6 +11,7 @@ mod requests;
 mod single_node;
 
 use self::notices::Notices;
+use ringfence_protocol::broker_report::BrokerReport;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -20,8 +21,8 @@ use self::notable_topics::NotableTopics;
 use self::relay::Relay;
 pub use self::relay::TopicChange;
 use ringfence_protocol::native::{
-    ControllerEpoch, DeleteTopic, FailedReplica, MetricValue, PartitionStatus, PartitionsDropped, Refusal,
-    Response, ShardStatus, TopicGone,
+    ControllerEpoch, DeleteTopic, FailedReplica, PartitionStatus, PartitionsDropped, Refusal, Response,
+    ShardStatus, TopicGone,
 };
 
 use crate::mailbox::control::{ControlCommand, ShardEvent};
@@ -81,6 +82,7 @@ enum Job {
         origin: RequestOrigin,
         shards: Vec<ShardStatus>,
         partitions: Vec<PartitionStatus>,
+        report: Box<BrokerReport>,
     },
 }
 
@@ -116,8 +118,8 @@ pub struct AdminService<S> {
     /// The stored controller epoch and store revision that this data directory last followed.
     followed: FollowedRecord,
     copy: MetadataCopy,
-    /// This broker's problems, as figures of its report.
-    problems: Vec<MetricValue>,
+    /// The part of this broker's report that no shard knows.
+    health: BrokerReport,
     held: NotableTopics<crate::host::health::Held>,
     thin: NotableTopics<String>,
     copies: NotableTopics<(String, Mark)>,
@@ -170,7 +172,7 @@ impl<S: MetadataStore> AdminService<S> {
             term: None,
             followed: FollowedRecord::default(),
             copy: MetadataCopy::default(),
-            problems: Vec::new(),
+            health: BrokerReport::default(),
             held: NotableTopics::new(notable_topics::held_change),
             thin: NotableTopics::new(notable_topics::name_if_thin),
             copies: NotableTopics::new(|topic| Some((topic.name.clone(), *topic.state.mark.clone()?))),
@@ -355,8 +357,8 @@ impl<S: MetadataStore> AdminService<S> {
         self.copies.take_if_changed()
     }
 
-    pub fn set_problems(&mut self, figures: Vec<MetricValue>) {
-        self.problems = figures;
+    pub fn set_health(&mut self, health: BrokerReport) {
+        self.health = health;
     }
 
     /// Switches to cluster mode.
@@ -718,7 +720,8 @@ impl<S: MetadataStore> AdminService<S> {
                 token,
                 shard,
                 partitions,
-            } => self.on_report(token, shard, partitions, commands),
+                report,
+            } => self.on_report(token, shard, partitions, *report, commands),
             ShardEvent::Fenced(reason) => self.on_fenced(shard, reason),
             ShardEvent::ReplicasFailed(partitions) => {
                 for at in partitions {
@@ -814,8 +817,9 @@ impl<S: MetadataStore> AdminService<S> {
                 origin,
                 shards,
                 partitions,
+                report,
             } => {
-                let response = self.cluster_info(shards, partitions);
+                let response = self.cluster_info(shards, partitions, *report);
                 respond(origin, response, commands);
             }
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ringfence_protocol::broker_report::BrokerReport;
 use ringfence_protocol::native::{
     ClusterInfo, MetricValue, PartitionInfo, PartitionStatus, Response, ShardStatus, TopicName,
 };
@@ -22,6 +23,7 @@ impl<S: MetadataStore> AdminService<S> {
             origin,
             shards: Vec::new(),
             partitions: Vec::new(),
+            report: Box::default(),
         });
         commands.extend(
             self.shards()
@@ -34,15 +36,20 @@ impl<S: MetadataStore> AdminService<S> {
         token: u64,
         status: ShardStatus,
         statuses: Vec<PartitionStatus>,
+        part: BrokerReport,
         commands: &mut Commands,
     ) {
         let Some(open) = self.open.get_mut(&token) else {
             return;
         };
         if let Job::Report {
-            shards, partitions, ..
+            shards,
+            partitions,
+            report,
+            ..
         } = &mut open.job
         {
+            report.absorb(part);
             shards.push(status);
             partitions.extend(statuses);
         }
@@ -90,6 +97,7 @@ impl<S: MetadataStore> AdminService<S> {
         &self,
         mut shards: Vec<ShardStatus>,
         mut partitions: Vec<PartitionStatus>,
+        mut report: BrokerReport,
     ) -> Response<BufSlice> {
         let topics = match self.topics() {
             Ok(topics) => topics,
@@ -98,17 +106,17 @@ impl<S: MetadataStore> AdminService<S> {
         partitions.extend(self.elsewhere(&topics, &partitions));
         shards.sort_unstable_by_key(|status| status.shard);
         partitions.sort_unstable_by_key(|status| status.partition);
-        let mut problems = self.problems.clone();
         if let Some(records) = &self.records {
             partitions.retain(|status| records.topic(status.partition.topic).is_some());
-            problems.extend((records.unreconciled() > 0).then(|| MetricValue {
-                name: UNRECONCILED.to_owned(),
-                value: records.unreconciled().into(),
-            }));
+            if let Some(first) = shards.first_mut().filter(|_| records.unreconciled() > 0) {
+                first.figures.push(MetricValue {
+                    name: UNRECONCILED.to_owned(),
+                    value: records.unreconciled().into(),
+                });
+            }
         }
-        if let Some(first) = shards.first_mut() {
-            first.figures.extend(problems);
-        }
+        report.node = self.node.node;
+        report.absorb(self.health.clone());
         Response::ClusterInfo(ClusterInfo {
             cluster: self.node.cluster,
             controller: match self.records {
@@ -129,6 +137,7 @@ impl<S: MetadataStore> AdminService<S> {
             partitions,
             shards,
             throttle: self.records.as_ref().map_or(self.own_throttle, Records::throttle),
+            reports: vec![report],
         })
     }
 }

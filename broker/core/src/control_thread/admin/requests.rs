@@ -89,6 +89,12 @@ impl<S: MetadataStore> AdminService<S> {
             | Request::FaultClear(_)
             | Request::Inspect(_)
             | Request::Repair(_)
+            | Request::TopicCommand(_)
+            | Request::Heartbeat(_)
+            | Request::Replicate(_)
+            | Request::Acknowledge(_)
+            | Request::ReadReplica(_)
+            | Request::Ping
             | Request::Session(_) => {
                 let message = format!("{} is not an admin request", request.api().name());
                 Err(Refusal::because(WireError::InvalidRequest, message))

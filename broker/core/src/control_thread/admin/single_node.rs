@@ -1,6 +1,5 @@
 //! A single node's responses to the requests that a cluster's controller serves. It acts as a cluster of one broker would.
 
-use ringfence_protocol::native::cause::RefusalCause;
 use ringfence_protocol::native::{
     ElectRequest, ElectionKind, ElectionResult, PartitionInfo, ReassignRequest, Refusal, Response,
 };
@@ -90,7 +89,7 @@ impl<S: MetadataStore> AdminService<S> {
                 format!("broker {node} is a single node; there is no cluster to remove it from"),
             )
         } else {
-            RefusalCause::UnknownBroker.refusal(node)
+            Refusal::unknown_broker(node)
         }
     }
 }

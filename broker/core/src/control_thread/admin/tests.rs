@@ -2,10 +2,11 @@
 
 use std::assert_matches;
 
+use ringfence_protocol::native::v1::{PartitionState, SessionResponse, TopicEntry};
 use ringfence_protocol::native::{
     AddPartitions, AlterTopic, ClusterId, ControllerEpoch, CreateTopic, DeleteTopic, DescribeTopic,
-    ElectRequest, ElectionKind, ElectionResult, Move, PartitionState, ReassignRequest, Request,
-    SessionResponse, Setting, ThrottleRequest, TopicCreated, TopicState,
+    ElectRequest, ElectionKind, ElectionResult, Move, ReassignRequest, Request, Setting, ThrottleRequest,
+    TopicCreated,
 };
 
 use super::*;
@@ -278,7 +279,11 @@ fn a_member_applies_the_controllers_metadata_before_it_responds() {
     let response = bench.full_update(id, "theirs", 1, Vec::new());
     bench
         .service
-        .on_metadata_update(NodeId(1), response.into(), &mut commands)
+        .on_metadata_update(
+            NodeId(1),
+            crate::wire::Update::try_from(response).unwrap(),
+            &mut commands,
+        )
         .unwrap();
     let topics: Commands = commands.drain(4..).collect();
     assert_matches!(commands[2].1, ControlCommand::Throttle(7), "{commands:?}");
@@ -306,7 +311,7 @@ impl Bench {
             removing: Vec::new(),
             dropping: Vec::new(),
         };
-        let topic = TopicState {
+        let topic = TopicEntry {
             id,
             name: name.into(),
             settings,
@@ -335,7 +340,7 @@ impl Bench {
     fn apply(&mut self, response: SessionResponse) -> Commands {
         let mut commands = Commands::new();
         self.service
-            .on_metadata_update(NodeId(1), response.into(), &mut commands)
+            .on_metadata_update(NodeId(1), response.try_into().unwrap(), &mut commands)
             .unwrap();
         commands.retain(|(_, command)| matches!(command, ControlCommand::Topics { .. }));
         self.done(&commands)
@@ -492,6 +497,7 @@ fn a_report_waits_for_every_shard() {
             figures: Vec::new(),
         },
         partitions: Vec::new(),
+        report: Box::default(),
     };
     assert!(bench.event(1, report(1)).is_empty());
     match response_of(bench.event(0, report(0))) {

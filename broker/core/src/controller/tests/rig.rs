@@ -3,6 +3,8 @@
 use std::assert_matches;
 use std::collections::BTreeMap;
 
+use crate::wire::ControllerRequest;
+use ringfence_protocol::native::ProtocolVersion;
 use ringfence_protocol::native::{CreateTopic, DiskId, FailedReplica, PartitionsDropped, Setting};
 
 use super::*;
@@ -207,11 +209,11 @@ impl Rig {
         let call = self.calls;
         let mut fresh = TopicId([0; 16]);
         fresh.0[8..].copy_from_slice(&call.to_be_bytes());
-        self.step(Event::Request {
-            call,
-            request: Box::new(request),
-            fresh,
-        });
+        match request.try_into() {
+            Ok(ControllerRequest::Heartbeat(heartbeat)) => self.step(Event::Heartbeat { call, heartbeat }),
+            Ok(ControllerRequest::Admin(command)) => self.step(Event::Command { call, command, fresh }),
+            Err(refusal) => _ = self.responses.insert(call, Response::Refused(refusal)),
+        }
         call
     }
 
@@ -269,15 +271,23 @@ impl Rig {
     fn execute(&mut self, out: Outbox) {
         for effect in out {
             match effect {
-                Effect::Answer { call, response } => match (self.asked.remove(&call), *response) {
-                    (Some(node), Response::Session(answer)) => self.hear(node, answer.into()),
-                    (node, response) => {
-                        if let Some(keeper) = node.and_then(|node| self.keepers.get_mut(&node)) {
-                            keeper.is_wanted = true;
-                        }
-                        self.responses.insert(call, response);
+                Effect::Update { call, update } => {
+                    let response = update.into_response::<BufSlice>(ProtocolVersion::default());
+                    match self.asked.remove(&call) {
+                        Some(node) => self.hear(node, Update::of_response(response).unwrap()),
+                        None => _ = self.responses.insert(call, response),
                     }
-                },
+                }
+                Effect::Answer { call, response } => {
+                    if let Some(keeper) = self
+                        .asked
+                        .remove(&call)
+                        .and_then(|node| self.keepers.get_mut(&node))
+                    {
+                        keeper.is_wanted = true;
+                    }
+                    self.responses.insert(call, *response);
+                }
                 Effect::Commit { write, transaction } => self.commits.push((write, transaction)),
                 Effect::Probe { broker } => {
                     let (node, generation) = (broker.node.0, broker.generation);
@@ -432,7 +442,7 @@ impl Rig {
             request.copy = std::mem::take(&mut keeper.is_wanted).then(|| Box::new(keeper.copy.clone()));
         }
         self.asked.insert(self.calls + 1, node);
-        self.call(Request::Session(Box::new(request.into())));
+        self.call(request.into_request(ProtocolVersion::default()));
     }
 
     fn commit_all(&mut self) {

@@ -9,6 +9,7 @@ use ringfence_protocol::kafka::records::{
 };
 use ringfence_protocol::kafka::wire::Records;
 use ringfence_protocol::native::FetchPartition;
+use ringfence_protocol::native::replication::Divergence;
 
 use super::dispatch::FETCH_RIGHT;
 use super::draft::{Draft, Leaders, Outcomes, error_code};
@@ -250,10 +251,14 @@ fn report(
     if let Some(node) = result.stability.preferred_replica {
         part.preferred_replica = handler.view().replica(node, at);
     }
-    part.diverging = result.fetched.diverging_epoch.map(|epoch| DivergingEpoch {
-        epoch: epoch_or_minus_1(Some(epoch)),
-        end: offset_or_minus_1(result.fetched.diverging_end),
-    });
+    part.diverging = result
+        .fetched
+        .outcome
+        .divergence()
+        .map(|Divergence { epoch, end }| DivergingEpoch {
+            epoch: epoch_or_minus_1(Some(epoch)),
+            end: offset_or_minus_1(Some(end)),
+        });
     part.leader = error.and_then(|error| leaders.note(handler, at, error));
     error
 }

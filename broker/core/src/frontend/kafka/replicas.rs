@@ -12,7 +12,6 @@ use ringfence_protocol::kafka::replicas::{
     PartitionToMove, TopicElected, TopicMoved, TopicMoving, TopicPlaced, TopicSizes, UnregisterBrokerRequest,
     UnregisterBrokerResponse,
 };
-use ringfence_protocol::native::cause::RefusalCause;
 use ringfence_protocol::native::{
     ClusterInfo, ElectRequest, ElectionKind, ForgetBroker, Move, ReassignRequest, Refusal, Request, Response,
 };
@@ -29,7 +28,7 @@ use crate::{BufSlice, NodeId, PartitionId, TopicId, WireError};
 /// A broker has one data directory.
 const LOG_DIR_NOT_FOUND: i16 = 57;
 const REPLICA_NOT_AVAILABLE: i16 = 9;
-const BROKER_ID_NOT_REGISTERED: i16 = 102;
+const BROKER_ID_NOT_REGISTERED: i16 = WireError::BrokerIdNotRegistered as i16;
 
 /// Election types.
 const PREFERRED: i8 = 0;
@@ -356,7 +355,7 @@ impl Handler<'_> {
             return Plan::respond(response(CLUSTER_AUTHORIZATION_FAILED, None));
         }
         let id = self.view().node_of(request.node);
-        let unknown = Some(RefusalCause::UnknownBroker.message(id));
+        let unknown = Some(Refusal::unknown_broker(id).message);
         let node = match u32::try_from(id) {
             Ok(node) if self.metadata.is_clustered() => node,
             Ok(_) if self.view().is_this_node(id) => {
@@ -367,14 +366,11 @@ impl Handler<'_> {
         };
         let respond = finish(move |_, results| {
             let outcome = outcome(results.first());
-            Box::new(match results.first() {
-                Some(OperationResult::Refused(refusal))
-                    if refusal.cause() == Some(RefusalCause::UnknownBroker) =>
-                {
-                    response(BROKER_ID_NOT_REGISTERED, unknown)
-                }
-                _ => response(outcome.error, outcome.message),
-            })
+            let is_unknown = outcome.error == BROKER_ID_NOT_REGISTERED;
+            Box::new(response(
+                outcome.error,
+                if is_unknown { unknown } else { outcome.message },
+            ))
         });
         Plan::admin(
             vec![AdminCommand::Other(Request::ForgetBroker(ForgetBroker {

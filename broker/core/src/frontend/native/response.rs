@@ -1,8 +1,9 @@
 //! Turns the results of operations into native responses.
 
+use ringfence_protocol::native::replication::Shipment;
 use ringfence_protocol::native::{
-    CurrentLeader, FetchResponse, FetchedPartition, PartitionProducers, ProduceResponse, ProducedPartition,
-    RecordsDeleted, Refusal, Response,
+    Api, CurrentLeader, FetchResponse, FetchedPartition, PartitionProducers, ProduceResponse,
+    ProducedPartition, RecordsDeleted, Refusal, Response,
 };
 
 use crate::frontend::gather::{no_epoch_end, no_offset};
@@ -13,7 +14,11 @@ use crate::{BufSlice, LeaderEpoch, PartitionId, WireError};
 
 /// Produce and fetch responses name the current leaders of partitions that this node does not lead, so that the client
 /// can retry without a Metadata request.
-pub(in crate::frontend) fn from_result(cache: &MetadataCache, result: OperationResult) -> Response<BufSlice> {
+pub(in crate::frontend) fn from_result(
+    cache: &MetadataCache,
+    api: Api,
+    result: OperationResult,
+) -> Response<BufSlice> {
     let leader = |at, error: Option<WireError>| current_leader(cache, at, error?);
     match result {
         OperationResult::Refused(refusal) => Response::Refused(refusal),
@@ -25,6 +30,10 @@ pub(in crate::frontend) fn from_result(cache: &MetadataCache, result: OperationR
             let partitions = partitions.into_items().map(ProduceResult::into_native).collect();
             Response::Produce(ProduceResponse { partitions, leaders })
         }
+        OperationResult::Fetch(partitions) if api == Api::ReadReplica => Response::ReadReplica(Shipment {
+            spans: Vec::new(),
+            parts: partitions.into_items().map(|it| it.fetched).collect(),
+        }),
         OperationResult::Fetch(partitions) => {
             let leaders = partitions
                 .iter()
@@ -50,14 +59,6 @@ pub(in crate::frontend) fn from_result(cache: &MetadataCache, result: OperationR
     }
 }
 
-/// The response to a follower, which learns of leaders from the controller.
-pub(in crate::frontend) fn follower_fetch(partitions: Vec<FetchedPartition<BufSlice>>) -> Response<BufSlice> {
-    Response::Fetch(FetchResponse {
-        partitions,
-        leaders: Vec::new(),
-    })
-}
-
 /// Returns the current leader if `error` means that the client's view of it is stale.
 fn current_leader(cache: &MetadataCache, at: PartitionId, error: WireError) -> Option<CurrentLeader> {
     let may_be_own = match error {
@@ -81,7 +82,6 @@ fn current_leader(cache: &MetadataCache, at: PartitionId, error: WireError) -> O
 pub(in crate::frontend) fn errors(response: &Response<BufSlice>) -> Vec<WireError> {
     match response {
         Response::Produce(body) => body.partitions.iter().filter_map(|part| part.error).collect(),
-        Response::Fetch(body) => body.partitions.iter().filter_map(|part| part.error).collect(),
         Response::EpochEnd(parts) => parts.iter().filter_map(|part| part.error).collect(),
         Response::ListOffsets(parts) => parts.iter().filter_map(|part| part.error).collect(),
         Response::Inspect(parts) => parts.iter().filter_map(|part| part.error).collect(),
@@ -89,7 +89,7 @@ pub(in crate::frontend) fn errors(response: &Response<BufSlice>) -> Vec<WireErro
         Response::DeleteRecords(parts) => parts.iter().filter_map(|part| part.error).collect(),
         Response::DescribeProducers(parts) => parts.iter().filter_map(|part| part.error).collect(),
         Response::Refused(refusal) => refusal.error.into_iter().collect(),
-        _ => Vec::new(),
+        other => other.parts().iter().filter_map(|part| part.error).collect(),
     }
 }
 

@@ -15,7 +15,7 @@ pub(super) fn hide(mut result: FetchResult) -> FetchedPartition<BufSlice> {
         stability: extra,
     } = result;
     let is_hidden = extra.marker_or_aborted();
-    if extra.is_for_repair || !headers(&native.records).any(|header| is_hidden(&header)) {
+    if !headers(&native.records).any(|header| is_hidden(&header)) {
         return native;
     }
     let stored = native

@@ -1,13 +1,10 @@
 //! The [held changes](crate::settings::held) that a broker knows of, as its report carries them to `ringfence recovery`.
 
 use ringfence_protocol::health::{Impact, Problem, Subject};
-use ringfence_protocol::native::MetricValue;
 use serde::{Deserialize, Serialize};
 
 use crate::settings::held::HeldChange;
 use crate::{NodeId, TopicId};
-
-const FIGURE: &str = "held/";
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -32,18 +29,6 @@ pub struct Held {
 }
 
 impl Held {
-    pub fn figure(&self) -> MetricValue {
-        let json = serde_json::to_string(self).expect("its keys are strings");
-        MetricValue {
-            name: format!("{FIGURE}{json}"),
-            value: 1,
-        }
-    }
-
-    pub fn of_figure(figure: &MetricValue) -> Option<Held> {
-        serde_json::from_str(figure.name.strip_prefix(FIGURE)?).ok()
-    }
-
     /// One problem for each cause.
     pub fn problems(all: &[Held]) -> Vec<Problem> {
         let is_first =

@@ -1,6 +1,7 @@
 //! The commands that change topics, from clients and from brokers.
 
-use ringfence_protocol::native::{AddPartitions, CreateTopic, DeleteTopic, Request, Setting};
+use ringfence_protocol::native::{AddPartitions, Api, CreateTopic, DeleteTopic, Request, Setting};
+use serde::{Deserialize, Serialize};
 
 use crate::metadata::closing::TailReport;
 use crate::mirror::{Mark, Progress, Source};
@@ -16,7 +17,8 @@ pub enum AdminCommand {
     Other(Request<BufSlice>),
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum TopicCommand {
     Create(Creation),
     Grow(AddPartitions),
@@ -27,7 +29,7 @@ pub enum TopicCommand {
     ReportTail(String, TailReport),
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Creation {
     pub request: CreateTopic,
     /// Of a topic that is restored from the bucket.
@@ -47,7 +49,8 @@ impl From<CreateTopic> for Creation {
 }
 
 /// Those with an id are refused or ignored if the name belongs to another topic by now.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Alteration {
     Settings(SettingsEdit),
     Held(TopicId, HeldDecision),
@@ -56,7 +59,8 @@ pub enum Alteration {
     EnableShareGroups,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct SettingsEdit {
     pub set: Vec<Setting>,
     /// These return to their defaults.
@@ -66,7 +70,8 @@ pub struct SettingsEdit {
 }
 
 /// An update is refused unless it belongs to this very copy. A mirror may not know yet that it was promoted, or replaced.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum MarkEdit {
     Source(Source),
     Progress(Progress),
@@ -74,7 +79,8 @@ pub enum MarkEdit {
 }
 
 /// What an operator or a leader asks of the [gate](super::gate).
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum HeldDecision {
     Confirm,
     Discard,
@@ -108,8 +114,19 @@ impl TopicCommand {
 }
 
 impl AdminCommand {
+    /// That of its response.
+    pub fn api(&self) -> Api {
+        match self {
+            AdminCommand::Topic(TopicCommand::Create(_)) => Api::CreateTopic,
+            AdminCommand::Topic(TopicCommand::Grow(_)) => Api::AddPartitions,
+            AdminCommand::Topic(TopicCommand::Alter(..) | TopicCommand::ReportTail(..)) => Api::AlterTopic,
+            AdminCommand::Topic(TopicCommand::Delete(_)) => Api::DeleteTopic,
+            AdminCommand::Other(request) => request.api(),
+        }
+    }
+
     /// The deletion, if it is one.
-    pub(crate) fn deletion(&self) -> Option<&DeleteTopic> {
+    pub fn deletion(&self) -> Option<&DeleteTopic> {
         match self {
             AdminCommand::Topic(TopicCommand::Delete(request)) => Some(request),
             _ => None,

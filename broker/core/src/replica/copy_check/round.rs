@@ -9,9 +9,9 @@ use std::ops::Range;
 
 use ringfence_engine::formats::batch;
 use ringfence_protocol::native::FetchedPartition;
+use ringfence_protocol::native::replication::FetchOutcome;
 
 use crate::replica::read_failures::OUTAGE_MS;
-use crate::wire::replication::SourceLog;
 use crate::{BufSlice, Canary, NodeId, Offset, WireError};
 
 /// A round first reads here, because the error has the follower's log end.
@@ -207,7 +207,7 @@ impl Round {
         is_unreadable: bool,
     ) {
         debug_assert_eq!(Some(probe), self.probe());
-        if let Some(end) = SourceLog::of(part).end {
+        if let Some(end) = part.log_end {
             self.log_ends.insert(probe.node, end);
             self.candidates.insert(end.0);
         }
@@ -273,9 +273,8 @@ fn lacking_to(offset: Offset, part: &FetchedPartition<BufSlice>, log_end: Option
             Some(Offset(u64::MAX))
         }
         Some(WireError::DamagedRange) if Canary::GivesUpBeyondSharedDamage.is_on() => Some(Offset(u64::MAX)),
-        Some(WireError::OffsetOutOfRange | WireError::DamagedRange | WireError::StorageError) => {
-            part.log_start
-        }
+        Some(WireError::OffsetOutOfRange) => part.log_start,
+        Some(_) if let FetchOutcome::Damaged { end } = part.outcome => Some(end),
         Some(_) => None,
     };
     end.filter(|end| *end > offset)

@@ -135,7 +135,7 @@ impl Mirror {
     /// the response are held back while pages are missing. Controllers before `followed` are ignored.
     pub fn on_response(
         &mut self,
-        page: Option<serde_json::Result<Page>>,
+        page: Option<Page>,
         metadata: &mut MetadataPage,
         followed: ControllerEpoch,
     ) {
@@ -143,13 +143,8 @@ impl Mirror {
             return;
         }
         self.epoch = metadata.controller_epoch;
-        match page {
-            Some(Ok(page)) => self.stage(page),
-            Some(Err(error)) => {
-                tracing::error!(%error, "cannot read the controller's settings, users and ACLs");
-                self.start_over();
-            }
-            None => {}
+        if let Some(page) = page {
+            self.stage(page);
         }
         metadata.is_last &= !self.lacks_pages;
         if metadata.is_last && self.source == Source::Controller {

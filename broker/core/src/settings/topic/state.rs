@@ -5,7 +5,8 @@ use crate::settings::goal::ReplicaGoal;
 use crate::settings::held::HeldChange;
 use crate::settings::tier::TierState;
 
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
 pub struct TopicState {
     /// Present while the topic has fewer replicas than its default.
     pub goal: Option<ReplicaGoal>,

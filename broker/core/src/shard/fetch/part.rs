@@ -4,13 +4,13 @@ use ringfence_engine::formats::batch::{self, BatchHeader};
 use ringfence_engine::formats::epochs::EpochOf;
 use ringfence_engine::partition::compaction::Horizon;
 use ringfence_engine::store::{PartitionView, ReadBytes, Store, Unread};
+use ringfence_protocol::native::replication::{Divergence, FetchOutcome};
 use ringfence_protocol::native::{FetchPartition, FetchedPartition};
 
 use crate::replica::leader::divergence;
 use crate::shard::partition::Partition;
 use crate::shard::partitions::{Partitions, Slot};
 use crate::util::pieces::{headers, length};
-use crate::wire::replication::{Divergence, FetchOutcome};
 use crate::{BufSlice, Canary, LeaderEpoch, Offset, PartitionId, WireError};
 
 /// In one response. Further partitions fetch again.
@@ -89,7 +89,7 @@ impl FetchPart {
         Some(view_of(store, state.filter(|it| it.is_tiered())?)?.log_start).filter(|start| self.next < *start)
     }
 
-    /// Gives a follower that will copy only the local tail the producers of the earlier records, in the place of records. Returns their
+    /// Gives a follower that will copy only the local tail the producers of the earlier records. Returns their
     /// size. The response has `used` bytes of those already.
     pub(crate) fn add_producers(&mut self, store: &Store, state: Option<&Partition>, used: usize) -> usize {
         if self.error != Some(WireError::OffsetOutOfRange)
@@ -98,14 +98,10 @@ impl FetchPart {
         {
             return 0;
         }
-        if used < MAX_PRODUCER_BYTES {
-            self.records.extend(
-                store
-                    .producers_below_start(self.partition)
-                    .map(|it| BufSlice::copy_of(&it)),
-            );
-        } else {
+        if used >= MAX_PRODUCER_BYTES {
             self.error = Some(WireError::OffsetNotAvailable);
+        } else if let Some(snapshot) = store.producers_below_start(self.partition) {
+            (self.outcome, self.records) = (FetchOutcome::Producers, vec![BufSlice::copy_of(&snapshot)]);
         }
         length(&self.records)
     }
@@ -125,19 +121,16 @@ impl FetchPart {
                 .for_each(|piece| state.add_traffic(piece.len()));
         }
         let view = state.and_then(|state| view_of(store, state));
-        let mut response = FetchedPartition {
+        FetchedPartition {
             partition: self.partition,
             error: self.error,
             epoch: leader.map(|leader| leader.epoch()),
             high_watermark: leader.map(|leader| leader.high_watermark()),
             log_start: view.map(|view| view.log_start),
             log_end: view.map(|view| view.log_end),
-            diverging_epoch: None,
-            diverging_end: None,
+            outcome: self.outcome,
             records: std::mem::take(&mut self.records),
-        };
-        self.outcome.add_to(&mut response);
-        response
+        }
     }
 
     /// Adds the batches of a read.

@@ -529,7 +529,6 @@ impl Part {
             stable,
             is_committed: self.committed_from.is_some(),
             aborted: take(&mut self.aborted),
-            is_for_repair: false,
             is_out_of_service: native.error.is_some() && !state.is_some_and(Partition::is_in_service),
             preferred_replica: match self.replica {
                 Replica::Preferred(node) => Some(node),

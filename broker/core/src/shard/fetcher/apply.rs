@@ -9,6 +9,7 @@ use ringfence_engine::store::compaction::MustResync;
 use ringfence_engine::store::validation::Checked;
 use ringfence_engine::store::{AppendRequest, Appended, LogHandle, Unread};
 use ringfence_protocol::native::FetchedPartition;
+use ringfence_protocol::native::replication::FetchOutcome;
 use ringfence_protocol::timeline::TruncationCause;
 
 use super::diverged_tails::{self, DivergedTails};
@@ -24,7 +25,6 @@ use crate::shard::epochs::EpochLookupWaiter;
 use crate::shard::partitions::{Key, Slot};
 use crate::stats::TruncationKind;
 use crate::wire::IsrRequest;
-use crate::wire::replication::FetchOutcome;
 use crate::{BufSlice, Canary, LeaderEpoch, NodeId, Offset, PartitionId, WireError};
 
 /// The request with which an eligible replica gives up its eligibility, so that it may truncate below damage or be
@@ -80,7 +80,7 @@ impl Fetcher {
                 .backlog
                 .on_fetched(cx.now.instant(), id, view.log_end, committed);
         }
-        let outcome = FetchOutcome::of(part);
+        let outcome = part.outcome;
         let common_epoch = outcome.divergence().map(|it| it.epoch);
         let own_end = match common_epoch.map(|epoch| (epoch, cx.store.end_offset_for(id, epoch))) {
             None => None,
@@ -166,11 +166,8 @@ impl Fetcher {
         let id = part.partition;
         let follower = cx.partitions.get_mut(&id).and_then(|state| state.follower_mut());
         if let (Some(follower), Some(view)) = (follower, cx.store.view(id))
-            && let (None, None, Some(leader_high_watermark)) = (
-                part.error,
-                FetchOutcome::of(part).divergence(),
-                part.high_watermark,
-            )
+            && let (None, None, Some(leader_high_watermark)) =
+                (part.error, part.outcome.divergence(), part.high_watermark)
             && (follower.leader(), part.epoch) == (Some(from), Some(follower.epoch()))
             && matches!(follower.stage(), Stage::Ready | Stage::Resting(_))
         {
@@ -274,10 +271,7 @@ impl Fetcher {
         let Some(follower) = state.follower_mut() else {
             return;
         };
-        let (epoch, common) = (
-            follower.epoch().0,
-            FetchOutcome::of(part).divergence().map(|it| it.epoch.0),
-        );
+        let (epoch, common) = (follower.epoch().0, part.outcome.divergence().map(|it| it.epoch.0));
         follower.begin_truncation(offset);
         let may_go_deeper = follower.may_truncate_further();
         let withdrawal = leave_eligible_request(id, follower);
@@ -326,7 +320,7 @@ impl Fetcher {
         );
         follower.begin_truncation(offset);
         cx.stats.cut(TruncationKind::BegunAnew, bytes);
-        let cause = match FetchOutcome::of(part).divergence() {
+        let cause = match part.outcome.divergence() {
             Some(_) => TruncationCause::DivergedBelowStart,
             None => TruncationCause::BehindLogStart {
                 leader_start: offset.0,
@@ -334,7 +328,11 @@ impl Fetcher {
         };
         cx.record_truncation(id, view.log_start, cause);
         let token = cx.begin_log_change(id);
-        if let (Some(producers), Some(call)) = (part.records.first(), cx.store_calls.get_mut(token)) {
+        let producers = part
+            .records
+            .first()
+            .filter(|_| part.outcome == FetchOutcome::Producers);
+        if let (Some(producers), Some(call)) = (producers, cx.store_calls.get_mut(token)) {
             *call = StoreCall::StartAtTail(producers.clone());
         }
         cx.store.start_at(cx.now, token, id, offset, &mut cx.out.disk);

@@ -1,10 +1,9 @@
 //! What a follower owes the leader for the pushes on one connection, besides its synced offsets.
 
-use ringfence_protocol::native::Ack;
 use ringfence_protocol::native::push::PushedPart;
+use ringfence_protocol::native::replication::{Ack, PartitionAck};
 
 use crate::Canary;
-use crate::wire::replication::FollowerAck;
 
 /// Less credit than this waits for another request to travel with.
 const URGENT_CREDIT_BYTES: usize = 256 << 10;
@@ -48,7 +47,10 @@ impl Feedback {
     pub(super) fn on_dropped(&mut self, part: &PushedPart) {
         self.on_applied(part);
         self.dropped_bytes += part.record_bytes();
-        let ack = FollowerAck::Dropped(part.header.registration).encode(part.fetched.partition);
+        let ack = Ack::Partition(
+            part.fetched.partition,
+            PartitionAck::Dropped(part.header.registration),
+        );
         if self.reports.last() != Some(&ack) {
             self.report(ack);
         }
@@ -72,6 +74,6 @@ impl Feedback {
 
     #[inline]
     pub(super) fn take_credit(&mut self) -> Option<Ack> {
-        (self.credit > 0).then(|| FollowerAck::Credit(std::mem::take(&mut self.credit)).encode_for_link())
+        (self.credit > 0).then(|| Ack::Credit(std::mem::take(&mut self.credit) as u64))
     }
 }

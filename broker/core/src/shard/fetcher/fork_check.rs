@@ -15,10 +15,10 @@ use ringfence_engine::formats::batch::BatchHeader;
 use ringfence_engine::io::DiskError;
 use ringfence_engine::store::{PartitionView, ReadBytes};
 use ringfence_protocol::native::FetchedPartition;
+use ringfence_protocol::native::replication::{Divergence, FetchOutcome};
 
 use crate::replica::read_failures::{Failure, ReadFailures};
 use crate::util::pieces::headers;
-use crate::wire::replication::{Divergence, FetchOutcome};
 use crate::{BufSlice, Canary, LeaderEpoch, Now, Offset, PartitionId, WireError};
 
 /// The limits of one step of a comparison.
@@ -75,17 +75,15 @@ impl Fork {
         probe: &FetchedPartition<BufSlice>,
     ) -> FetchedPartition<BufSlice> {
         let proven = self.leader_prevails.then(|| self.offset.plus(1));
-        let mut response = FetchedPartition {
+        FetchedPartition {
             error: None,
             high_watermark: probe.high_watermark.max(proven),
+            outcome: FetchOutcome::Diverged(Divergence {
+                epoch,
+                end: self.offset,
+            }),
             ..probe.clone()
-        };
-        FetchOutcome::Diverged(Divergence {
-            epoch,
-            end: self.offset,
-        })
-        .add_to(&mut response);
-        response
+        }
     }
 }
 
@@ -246,8 +244,8 @@ impl ForkCheck {
 
     /// Only the leader knows its candidates in time.
     pub(super) fn on_probed<B>(&mut self, probe: &FetchedPartition<B>) {
-        self.is_candidate = FetchOutcome::of(probe) == FetchOutcome::Plain
-            && probe.high_watermark <= Some(self.own.view.log_end);
+        self.is_candidate =
+            probe.outcome == FetchOutcome::Plain && probe.high_watermark <= Some(self.own.view.log_end);
     }
 
     /// `token` is the one that a local read would get. A read of the leader that has timed out is repeated.
@@ -627,7 +625,7 @@ mod tests {
     #[test]
     fn a_compacted_batch_replaces_only_what_no_election_relies_on() {
         let rejected = FetchedPartition {
-            diverging_end: Some(Offset(i64::MAX as u64)),
+            outcome: FetchOutcome::NoCandidate,
             ..probe(1, 12)
         };
         for (what, check, replaces) in [

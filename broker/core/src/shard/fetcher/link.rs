@@ -6,9 +6,10 @@ use ringfence_engine::io::{ConnId, NetOp, Socket};
 use ringfence_protocol::Protocol;
 use ringfence_protocol::native::catch_up::CatchUpCredit;
 use ringfence_protocol::native::push::Registration;
-use ringfence_protocol::native::{
-    self, Ack, Api, FetchAck, FetchRequest, Frame, HelloRequest, Request, Response,
+use ringfence_protocol::native::replication::{
+    Ack, MAX_READS, ReadReplicaRequest, ReplicaRead, ReplicateRequest, Shipment,
 };
+use ringfence_protocol::native::{self, Api, Frame, HelloRequest, ProtocolVersion, Request, Response, v1};
 
 use super::feedback::Feedback;
 use super::{FETCH_BYTES, LinkId};
@@ -20,7 +21,6 @@ use crate::mailbox::step::Outbox;
 use crate::metadata_cache::NodeInfo;
 use crate::shard::partitions::Slot;
 use crate::shard::peer_reads::{PeerRead, PeerReads};
-use crate::wire::replication::{Capability, FollowerAck, MAX_BATCHED_READS};
 use crate::{BufSlice, Canary, MonoTime, Now};
 
 /// Maximum fetches in flight per link.
@@ -103,14 +103,17 @@ pub(super) struct Link {
     is_expected: bool,
     /// How many fetches may still exceed the limit of those in flight.
     extra_fetches: usize,
-    /// What it lets the leader push to replicas outside the ISR.
-    catch_up_window: usize,
+    windows: Windows,
+    /// The connection has not announced its window yet.
+    owes_window: bool,
+    protocol: ProtocolVersion,
 }
 
 /// What a connection announces to its leader, in bytes.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Windows {
     pub(super) awaited: usize,
+    /// For replicas outside the ISR.
     pub(super) catch_up: usize,
 }
 
@@ -135,7 +138,9 @@ impl Link {
             wants_ping: false,
             is_expected: false,
             extra_fetches: 0,
-            catch_up_window: 0,
+            windows: Windows::default(),
+            owes_window: false,
+            protocol: ProtocolVersion::default(),
         }
     }
 
@@ -260,7 +265,8 @@ impl Link {
         out: &mut Outbox,
     ) {
         self.feedback = Feedback::default();
-        self.catch_up_window = windows.catch_up;
+        self.windows = windows;
+        self.owes_window = self.id.replicates() && !Canary::FetchNeverStaysOpen.is_on();
         self.state = LinkState::Greeting(conn);
         let hello = Request::Hello(HelloRequest {
             role: native::Role::Broker,
@@ -270,19 +276,7 @@ impl Link {
             shard: Some(self.id.shard),
             software: SOFTWARE.to_owned(),
         });
-        let mut bufs = vec![self.call(&hello, now.instant().after_ms(REQUEST_TIMEOUT_MS), Call::Hello)];
-        if self.id.lane != LinkId::PING_LANE {
-            for capability in [
-                Capability::ReportsLogStarts,
-                Capability::AcceptsEpochs,
-                Capability::KeepsSpans,
-            ] {
-                bufs.push(self.ack_frame(me, capability.encode()));
-            }
-        }
-        if self.id.replicates() && !Canary::FetchNeverStaysOpen.is_on() {
-            bufs.push(self.ack_frame(me, vec![FollowerAck::Window(windows.awaited).encode_for_link()]));
-        }
+        let bufs = vec![self.call(me, hello, now.instant().after_ms(REQUEST_TIMEOUT_MS), Call::Hello)];
         out.net.push(NetOp::Send { conn, bufs });
     }
 
@@ -293,15 +287,19 @@ impl Link {
         self.conn().is_some()
     }
 
-    /// The request that returns the credit for catching up, if there is any.
+    /// The requests that announce the windows, and that return the credit for catching up, if they are due.
     #[inline]
-    pub(super) fn catch_up_credit_frame(&mut self) -> Option<Vec<BufSlice>> {
-        let credit = CatchUpCredit {
-            window: self.catch_up_window,
-            returned: self.feedback.take_catch_up_credit()?,
-        };
-        self.correlation += 1;
-        Some(credit.encode(self.correlation))
+    pub(super) fn window_frames(&mut self, me: &NodeInfo) -> Vec<BufSlice> {
+        let mut frames = Vec::new();
+        if std::mem::take(&mut self.owes_window) {
+            frames.push(self.ack_frame(me, vec![Ack::Window(self.windows.awaited as u64)]));
+        }
+        if let Some(returned) = self.feedback.take_catch_up_credit() {
+            self.correlation += 1;
+            let window = self.windows.catch_up;
+            frames.extend(CatchUpCredit { window, returned }.encode(self.correlation));
+        }
+        frames
     }
 
     /// Returns the reads that were in flight.
@@ -329,14 +327,23 @@ impl Link {
         Registration(self.correlation + 1)
     }
 
-    fn encode(&mut self, request: &Request<BufSlice>) -> BufSlice {
+    fn encode(&mut self, me: &NodeInfo, mut request: Request<BufSlice>) -> BufSlice {
+        if self.protocol == ProtocolVersion::V1 {
+            request = v1::downgrade_request(request, me.node, me.generation);
+        }
         self.correlation += 1;
         BufSlice::copy_of(&request.encode(self.correlation).head)
     }
 
     /// Encodes a request that gets a response.
-    fn call(&mut self, request: &Request<BufSlice>, deadline: MonoTime, call: Call) -> BufSlice {
-        let frame = self.encode(request);
+    fn call(
+        &mut self,
+        me: &NodeInfo,
+        request: Request<BufSlice>,
+        deadline: MonoTime,
+        call: Call,
+    ) -> BufSlice {
+        let frame = self.encode(me, request);
         self.in_flight.push_back(InFlightRequest {
             correlation: self.correlation,
             deadline,
@@ -345,12 +352,13 @@ impl Link {
         frame
     }
 
-    pub(super) fn fetch_frame(&mut self, now: Now, request: FetchRequest) -> BufSlice {
+    pub(super) fn fetch_frame(&mut self, now: Now, me: &NodeInfo, request: ReplicateRequest) -> BufSlice {
         if self.in_flight.len() >= MAX_IN_FLIGHT {
             self.extra_fetches = self.extra_fetches.saturating_sub(1);
         }
         self.call(
-            &Request::Fetch(request),
+            me,
+            Request::Replicate(request),
             now.instant().after_ms(WAIT_MS + REQUEST_TIMEOUT_MS),
             Call::Fetch,
         )
@@ -368,33 +376,15 @@ impl Link {
         self.wants_ping = is_wanted && (self.in_flight.is_empty() || self.conn().is_none());
     }
 
-    /// A ping is a fetch of nothing that does not wait, which every release responds to.
     #[inline]
     pub(super) fn ping_frame(&mut self, now: Now, me: &NodeInfo) -> Option<BufSlice> {
-        std::mem::take(&mut self.wants_ping).then(|| {
-            let request = FetchRequest {
-                max_wait_ms: 0,
-                min_bytes: 0,
-                max_bytes: 0,
-                isolation: native::Isolation::Uncommitted,
-                replica: Some(me.node),
-                generation: me.generation,
-                partitions: Vec::new(),
-            };
-            self.call(
-                &Request::Fetch(request),
-                now.instant().after_ms(WAIT_MS + REQUEST_TIMEOUT_MS),
-                Call::Ping(now.instant()),
-            )
-        })
+        let deadline = now.instant().after_ms(WAIT_MS + REQUEST_TIMEOUT_MS);
+        std::mem::take(&mut self.wants_ping)
+            .then(|| self.call(me, Request::Ping, deadline, Call::Ping(now.instant())))
     }
 
-    pub(super) fn ack_frame(&mut self, me: &NodeInfo, partitions: Vec<Ack>) -> BufSlice {
-        self.encode(&Request::FetchAck(FetchAck {
-            replica: me.node,
-            generation: me.generation,
-            partitions,
-        }))
+    pub(super) fn ack_frame(&mut self, me: &NodeInfo, acks: Vec<Ack>) -> BufSlice {
+        self.encode(me, Request::Acknowledge(acks))
     }
 
     /// The next request for queued reads, if one may be sent. A few get one each, so that none waits for another's disk.
@@ -403,53 +393,74 @@ impl Link {
             0 => return None,
             _ if self.in_flight.len() >= MAX_IN_FLIGHT => return None,
             1..=MAX_IN_FLIGHT => 1,
-            _ => MAX_BATCHED_READS.min(self.max_partitions),
+            _ => MAX_READS.min(self.max_partitions),
         };
         let reads = queue.take(self.id, most);
         let largest = reads.iter().map(|it| it.max_bytes).max()?;
-        let request = Request::Fetch(FetchRequest {
-            max_wait_ms: 0,
-            min_bytes: 0,
+        let read = |&PeerRead {
+                        partition,
+                        offset,
+                        max_bytes,
+                        kind,
+                        ..
+                    }| ReplicaRead {
+            partition,
+            offset,
+            max_bytes,
+            kind,
+        };
+        let request = Request::ReadReplica(ReadReplicaRequest {
             max_bytes: largest.saturating_mul(reads.len() as u32).min(FETCH_BYTES),
-            isolation: native::Isolation::Repair,
-            replica: Some(me.node),
-            generation: me.generation,
-            partitions: reads
-                .iter()
-                .map(|it| it.kind.encode(it.partition, it.offset, it.max_bytes))
-                .collect(),
+            reads: reads.iter().map(read).collect(),
         });
         let timeout_ms = REQUEST_TIMEOUT_MS + (reads.len() as u64 - 1) * FURTHER_READ_MS;
-        Some(self.call(&request, now.instant().after_ms(timeout_ms), Call::Reads(reads)))
+        Some(self.call(
+            me,
+            request,
+            now.instant().after_ms(timeout_ms),
+            Call::Reads(reads),
+        ))
     }
 
     pub(super) fn carries_copy_checks(&self) -> bool {
         self.id.lane == LinkId::COPY_CHECK_LANE
     }
 
-    /// Decodes the response to the oldest request in flight and returns its partitions. `None` closes the connection.
+    /// Decodes the response to the oldest request in flight. `None` closes the connection.
     pub(super) fn on_frame(
         &mut self,
         frame: &Frame<BufSlice>,
-    ) -> Option<(Call, Vec<native::FetchedPartition<BufSlice>>)> {
-        self.in_flight
+        me: &NodeInfo,
+    ) -> Option<(Call, Shipment<BufSlice>)> {
+        let oldest = self
+            .in_flight
             .front()
             .filter(|it| it.correlation == frame.header.correlation)?;
-        let api = if matches!(self.state, LinkState::Greeting(_)) { Api::Hello } else { Api::Fetch };
-        let partitions = match Response::decode(api, frame) {
-            Ok(Response::Fetch(fetched)) => fetched.partitions,
+        let api = match oldest.call {
+            Call::Hello => Api::Hello,
+            Call::Ping(_) => Api::Ping,
+            Call::Fetch => Api::Replicate,
+            Call::Reads(_) => Api::ReadReplica,
+        };
+        let nothing = Shipment {
+            spans: Vec::new(),
+            parts: Vec::new(),
+        };
+        let shipment = match Response::decode(api, frame) {
+            Ok(Response::Replicate(shipment) | Response::ReadReplica(shipment)) => shipment,
+            Ok(Response::Ping) => nothing,
             Ok(Response::Hello(hello)) => {
                 let is_expected = hello.node == self.id.node && hello.shard == self.id.shard;
                 let (LinkState::Greeting(conn), true) = (self.state, is_expected) else {
                     return None;
                 };
-                self.state = LinkState::Open(conn);
+                (self.state, self.protocol) = (LinkState::Open(conn), hello.protocol().min(me.protocol));
                 if self.id.replicates() {
                     self.feedback.return_catch_up_credit(0);
                 }
                 self.max_partitions =
                     ((hello.max_frame as usize).saturating_sub(REQUEST_BYTES) / PART_BYTES).max(1);
-                Vec::new()
+                nothing
             }
             // The request stays in the queue, and is retried when the connection closes.
             other => {
@@ -457,7 +468,7 @@ impl Link {
                 return None;
             }
         };
-        Some((self.in_flight.pop_front()?.call, partitions))
+        Some((self.in_flight.pop_front()?.call, shipment))
     }
 }
 
@@ -507,7 +518,12 @@ mod tests {
         };
         let mut link = Link::new(LinkId::for_ping(ShardId(0), NodeId(2), 1));
         link.state = LinkState::Adopting;
-        link.call(&Request::ClusterInfo, at(5_500).instant(), Call::Fetch);
+        link.call(
+            &NodeInfo::default(),
+            Request::ClusterInfo,
+            at(5_500).instant(),
+            Call::Fetch,
+        );
         link.on_response_started(at(100), 8 << 20);
         assert!(link.next_wake() > Some(at(40_000).instant()));
         link.on_response_ended(at(20_000));

@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use ringfence_engine::io::{ConnId, NetOp, Socket};
-use ringfence_protocol::native::Ack;
 use ringfence_protocol::native::push::{PartHeader, PushedPart, Registration};
+use ringfence_protocol::native::replication::Ack;
 
 use super::LinkId;
 use super::link::{Link, Windows};

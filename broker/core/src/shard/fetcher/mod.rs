@@ -32,9 +32,9 @@ use ringfence_engine::io::buf::AppendBuf;
 use ringfence_engine::io::{ConnId, NetEvent, NetOp, Socket};
 use ringfence_engine::partition::compaction::Horizon;
 use ringfence_engine::store::{ReadBytes, Store};
-use ringfence_protocol::native::{
-    Ack, FetchPartition, FetchRequest, FetchedPartition, Frame, Isolation, push,
-};
+use ringfence_protocol::native::push::Pushed;
+use ringfence_protocol::native::replication::{Ack, FollowerFetch, PartitionAck, ReplicateRequest, Shipment};
+use ringfence_protocol::native::{FetchedPartition, Frame, push};
 use ringfence_protocol::timeline::TruncationCause;
 
 use super::StoreCall;
@@ -56,7 +56,6 @@ use crate::settings::Limits;
 use crate::stats::ShardStats;
 use crate::tier::Tier;
 use crate::util::table::Table;
-use crate::wire::replication::{FetchPosition, FollowerAck};
 use crate::{BufSlice, Canary, MonoTime, NodeId, Now, Offset, PartitionId, ShardId};
 use diverged_tails::DivergedTails;
 use fork_check::ForkCheck;
@@ -407,7 +406,7 @@ impl Fetcher {
     /// Sends all that is due on a link in one write.
     fn send_requests(&mut self, cx: &mut Context<'_>, no: LinkNo, conn: ConnId) {
         let link = self.links.get(no);
-        let mut bufs = link.catch_up_credit_frame().unwrap_or_default();
+        let mut bufs = link.window_frames(cx.metadata.node());
         if let bytes @ 1.. = link.feedback.take_dropped_bytes() {
             cx.stats.dropped_push_bytes.add(bytes as u64);
         }
@@ -416,7 +415,11 @@ impl Fetcher {
         }
         while self.links.get(no).wants_fetch() {
             let (request, starts) = self.next_fetch(cx, no, conn);
-            bufs.push(self.links.get(no).fetch_frame(cx.now, request));
+            bufs.push(
+                self.links
+                    .get(no)
+                    .fetch_frame(cx.now, cx.metadata.node(), request),
+            );
             // The report follows the fetch, so that a leader that accepts the fetch also keeps the report.
             if !starts.is_empty() {
                 bufs.push(self.links.get(no).ack_frame(cx.metadata.node(), starts));
@@ -428,7 +431,7 @@ impl Fetcher {
                     state.follower()?.epoch(),
                     cx.store.view_at(state.log()?)?.durable_end,
                 );
-                Some(FollowerAck::Synced { epoch, end }.encode(state.id()))
+                Some(Ack::Partition(state.id(), PartitionAck::Synced { epoch, end }))
             });
             if !acks.is_empty() {
                 bufs.push(self.links.get(no).ack_frame(cx.metadata.node(), acks));
@@ -461,7 +464,7 @@ impl Fetcher {
     }
 
     /// Builds a fetch of the partitions that are ready, and a report of the log starts that the leader does not know.
-    fn next_fetch(&mut self, cx: &mut Context<'_>, no: LinkNo, conn: ConnId) -> (FetchRequest, Vec<Ack>) {
+    fn next_fetch(&mut self, cx: &mut Context<'_>, no: LinkNo, conn: ConnId) -> (ReplicateRequest, Vec<Ack>) {
         let link = self.links.get(no);
         let count = link.ready.len().min(link.max_partitions);
         let max_bytes = (FETCH_BYTES / count.max(1) as u32).clamp(MIN_PARTITION_BYTES, MAX_PARTITION_BYTES);
@@ -475,24 +478,23 @@ impl Fetcher {
                 self.links.register(state);
                 let start = tiered::reported_start(cx.store, state);
                 if let Some(start) = start.filter(|start| state.last_report.update(conn, *start)) {
-                    starts.push(FollowerAck::LogStart(start).encode(part.partition));
+                    starts.push(Ack::Partition(part.partition, PartitionAck::LogStart(start)));
                 }
                 if (has_tiered || state.tier.leader_span.is_some())
                     && let Some(span) = tiered::reported_span(cx.store, state)
                     && state.tier.last_report.update(conn, span.start)
                 {
-                    starts.push(FollowerAck::RemoteStart(span.start).encode(part.partition));
+                    starts.push(Ack::Partition(
+                        part.partition,
+                        PartitionAck::RemoteStart(span.start),
+                    ));
                 }
                 partitions.push(part);
             }
         }
-        let request = FetchRequest {
+        let request = ReplicateRequest {
             max_wait_ms: WAIT_MS.min(cx.limits.replica_lag_ms / FETCHES_PER_LAG) as u32,
-            min_bytes: 1,
             max_bytes: FETCH_BYTES,
-            isolation: Isolation::Uncommitted,
-            replica: Some(cx.metadata.node().node),
-            generation: cx.metadata.node().generation,
             partitions,
         };
         (request, starts)
@@ -500,7 +502,7 @@ impl Fetcher {
 
     /// Describes a partition's log for the leader, unless something keeps it from fetching.
     #[inline]
-    fn begin_fetching(&mut self, cx: &mut Context<'_>, slot: Slot, max_bytes: u32) -> Option<FetchPartition> {
+    fn begin_fetching(&mut self, cx: &mut Context<'_>, slot: Slot, max_bytes: u32) -> Option<FollowerFetch> {
         let state = cx.partitions.get_mut(slot)?;
         let (id, log) = (state.id(), state.log()?);
         let view = cx.store.view_at(log)?;
@@ -537,19 +539,18 @@ impl Fetcher {
         }
         follower.enter(Stage::Asking(view.log_end));
         let epoch = follower.epoch();
-        let position = if state
+        let is_probe = state
             .attachment
             .probing
-            .begin_fetch(view.log_start == view.log_end)
-        {
-            FetchPosition::Probe
-        } else {
-            FetchPosition::LogEnd {
-                offset: view.log_end,
-                last_epoch: last_fetched_epoch,
-            }
-        };
-        Some(position.encode(id, epoch, view.durable_end, max_bytes))
+            .begin_fetch(view.log_start == view.log_end);
+        Some(FollowerFetch {
+            partition: id,
+            epoch,
+            log_end: (!is_probe).then_some(view.log_end),
+            last_epoch: last_fetched_epoch.filter(|_| !is_probe),
+            durable_end: view.durable_end,
+            max_bytes,
+        })
     }
 
     /// Handles a closed link. Its outstanding fetches are repeated on the next connection.
@@ -623,10 +624,14 @@ impl Fetcher {
         };
         if push::is_push(&frame.header) {
             link.on_push(cx.now);
-            return push::decode(&frame, |part| self.on_pushed(cx, no, part)).is_ok();
+            let apply = |item| match item {
+                Pushed::Span(update) => tiered::keep_span(cx, node, &update),
+                Pushed::Part(part) => self.on_pushed(cx, no, part),
+            };
+            return push::decode(&frame, apply).is_ok();
         }
         link.on_response_ended(cx.now);
-        match link.on_frame(&frame) {
+        match link.on_frame(&frame, cx.metadata.node()) {
             None => return false,
             Some((Call::Hello, _)) => {}
             Some((Call::Ping(sent_at), _)) => {
@@ -635,15 +640,15 @@ impl Fetcher {
                     cx.out.send_event(event);
                 }
             }
-            Some((Call::Reads(reads), parts)) => reads
+            Some((Call::Reads(reads), Shipment { parts, .. })) => reads
                 .into_iter()
                 .zip(parts)
                 .for_each(|(read, part)| self.on_peer_read(cx, read, part)),
-            Some((Call::Fetch, parts)) => {
+            Some((Call::Fetch, Shipment { spans, parts })) => {
+                spans
+                    .iter()
+                    .for_each(|update| tiered::keep_span(cx, node, update));
                 for part in &parts {
-                    if tiered::take_span(cx, node, part) {
-                        continue;
-                    }
                     let Some(state) = cx.partitions.get_mut(&part.partition) else {
                         continue;
                     };

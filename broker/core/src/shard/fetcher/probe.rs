@@ -3,6 +3,7 @@
 use ringfence_engine::io::scheduler::IoClass;
 use ringfence_engine::store::{Outbox, ReadRequest, Store};
 use ringfence_protocol::native::FetchedPartition;
+use ringfence_protocol::native::replication::ReadKind;
 
 use super::fork_check::{Fork, ForkCheck, Needed, Next, OwnLog, PIECE_BYTES, Resolution, Side, Uncompared};
 use super::link::MAX_IN_FLIGHT;
@@ -11,7 +12,6 @@ use crate::replica::follower::Follower;
 use crate::shard::StoreCall;
 use crate::shard::peer_reads::{PeerRead, PeerReads, Purpose};
 use crate::util::table::Table;
-use crate::wire::replication::ReplicaRead;
 use crate::{BufSlice, Canary, LeaderEpoch, NodeId, Now, Offset, PartitionId};
 
 /// What a check borrows from its shard.
@@ -219,7 +219,7 @@ impl Probing {
                 let read = PeerRead {
                     node: leader,
                     partition: id,
-                    kind: ReplicaRead::ForkCheck {
+                    kind: ReadKind::ForkCheck {
                         epoch: cx.follower.epoch(),
                     },
                     offset: from,

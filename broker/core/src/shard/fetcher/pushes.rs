@@ -3,6 +3,7 @@
 //! Anything but a plain append ends the open fetch. The follower then fetches again, so that the leader checks its whole log.
 
 use ringfence_protocol::native::push::{PartHeader, PushedPart};
+use ringfence_protocol::native::replication::{Ack, PartitionAck};
 
 use super::links::LinkNo;
 use super::open_fetch::OpenFetch;
@@ -10,15 +11,11 @@ use super::{Context, Fetcher, tiered};
 use crate::Canary;
 use crate::replica::follower::{Follower, Stage};
 use crate::shard::partitions::Slot;
-use crate::wire::replication::FollowerAck;
 
 impl Fetcher {
     #[inline]
     pub(super) fn on_pushed(&mut self, cx: &mut Context<'_>, no: LinkNo, part: PushedPart) {
         let link = self.links.get(no);
-        if tiered::take_span(cx, link.id.node, &part.fetched) {
-            return;
-        }
         let state = cx.partitions.get_mut(&part.fetched.partition);
         let Some(state) = state.filter(|it| it.attachment.awaits(no, &part.header)) else {
             return link.feedback.on_dropped(&part);
@@ -124,7 +121,7 @@ impl Fetcher {
         let id = state.id();
         if applied.wants_position {
             link.feedback
-                .report(FollowerAck::Appended(applied.next).encode(id));
+                .report(Ack::Partition(id, PartitionAck::Appended(applied.next)));
         }
         if !applied.wants_starts {
             return;
@@ -132,12 +129,13 @@ impl Fetcher {
         if let Some(span) = tiered::reported_span(cx.store, state) {
             state.tier.last_report.update(conn, span.start);
             link.feedback
-                .report(FollowerAck::RemoteStart(span.start).encode(id));
+                .report(Ack::Partition(id, PartitionAck::RemoteStart(span.start)));
         }
         // This one comes last, because it ends the leader's wait.
         if let Some(start) = tiered::reported_start(cx.store, state) {
             state.last_report.update(conn, start);
-            link.feedback.report(FollowerAck::LogStart(start).encode(id));
+            link.feedback
+                .report(Ack::Partition(id, PartitionAck::LogStart(start)));
         }
     }
 }

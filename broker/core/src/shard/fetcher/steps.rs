@@ -13,7 +13,6 @@ use super::{Context, tiered};
 use crate::metadata_cache::MetadataCache;
 use crate::replica::follower::{Follower, Step};
 use crate::shard::partitions::Slot;
-use crate::wire::replication::FetchOutcome;
 use crate::{BufSlice, Canary, LeaderEpoch, Offset, WireError};
 
 /// A partition of a response, resolved to the local replica.
@@ -142,7 +141,7 @@ fn prepare_append(cx: &mut Context<'_>, fetched: &Fetched<'_>) -> Result<bool, M
     if fetched.part.records.is_empty() {
         return Ok(true);
     }
-    let source = FetchOutcome::of(fetched.part).horizon();
+    let source = fetched.part.outcome.horizon();
     match resync_reason(cx.store, fetched.log, fetched.epoch, source) {
         Some(reason) => Err(reason),
         None => Ok(cx

@@ -3,25 +3,20 @@
 
 use ringfence_engine::formats::remote_span::RemoteSpan;
 use ringfence_engine::store::Store;
-use ringfence_protocol::native::FetchedPartition;
+use ringfence_protocol::native::replication::SpanUpdate;
 
 use super::Context;
 use crate::shard::partition::Partition;
-use crate::wire::replication::SpanUpdate;
-use crate::{BufSlice, Canary, NodeId, Offset, PartitionId};
+use crate::{Canary, NodeId, Offset, PartitionId};
 
-/// Keeps a span from node `from` for the part that follows it. Returns false if `part` is no span.
-#[inline]
-pub(super) fn take_span(cx: &mut Context<'_>, from: NodeId, part: &FetchedPartition<BufSlice>) -> bool {
-    let Some(SpanUpdate(span)) = SpanUpdate::of(part) else {
-        return false;
-    };
-    if let Some(state) = cx.partitions.get_mut(&part.partition)
+/// Keeps a span from node `from` for the part that follows it.
+#[cold]
+pub(super) fn keep_span(cx: &mut Context<'_>, from: NodeId, update: &SpanUpdate) {
+    if let Some(state) = cx.partitions.get_mut(&update.partition)
         && state.follower().is_some_and(|it| it.leader() == Some(from))
     {
-        state.tier.leader_span = Some(span);
+        state.tier.leader_span = Some(update.span);
     }
-    true
 }
 
 /// Records the span that the leader has sent. A log that restarts takes its start too, because an unclean election reuses offsets.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::PendingRequest;
 use super::window::Window;
+use crate::frontend::PushTarget;
 use crate::replica::leader::FollowerIdentity;
 use crate::shard::fetch::FetchPart;
 use crate::shard::partitions::Slot;
@@ -53,6 +54,8 @@ pub(super) struct Session {
     pub(super) ready_to_push: VecDeque<Slot>,
     /// A connection that only reads for repairs announces none.
     pub(super) window: Option<Window>,
+    /// It comes with the window.
+    pub(super) target: Option<PushTarget>,
     /// The first credit for catching up opens it.
     pub(super) catch_up_window: Option<Window>,
     /// Fetches whose divergence check waits for old epochs, with the token of the store call.
@@ -76,6 +79,7 @@ impl Session {
             ready: VecDeque::new(),
             ready_to_push: VecDeque::new(),
             window: None,
+            target: None,
             catch_up_window: None,
             refused: Vec::new(),
             no_room: Vec::new(),

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use crate::frontend::PushTarget;
 use ringfence_engine::error::ReadError;
 use ringfence_engine::formats::epochs::EpochOf;
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::scheduler::IoClass;
 use ringfence_engine::partition::compaction::Horizon;
 use ringfence_engine::store::{LogHandle, ReadBytes, ReadRequest};
-use ringfence_protocol::native::push::{self, PartHeader, PushedPart, Registration};
-use ringfence_protocol::native::{FetchPartition, FetchedPartition};
+use ringfence_protocol::native::FetchPartition;
+use ringfence_protocol::native::push::{Push, Registration};
+use ringfence_protocol::native::replication::{FetchOutcome, FollowerFetch, Shipment};
 
 use super::parked::{FetchKey, FetchState, ParkedFetch, ParkedFetches, Queues};
 use super::session::{BufferedBytes, PUSH_BYTES, Session};
@@ -28,7 +30,6 @@ use crate::shard::epochs::EpochLookupWaiter;
 use crate::shard::fetch::{FetchPart, expected_bytes};
 use crate::shard::partition::Partition;
 use crate::shard::partitions::{Slot, not_hosted};
-use crate::wire::replication::{FetchOutcome, FetchPosition};
 use crate::{BufSlice, Canary, MonoTime, NodeId, Now, Offset, PartitionId, WireError};
 
 /// How long a new high watermark waits for records to travel with. That saves a busy partition every second message.
@@ -59,7 +60,7 @@ pub(in crate::shard) struct FollowerSessions {
     unclean_copies: UncleanCopies,
     throttle: Throttle,
     /// Empty between two pushes.
-    pushed: Vec<PushedPart>,
+    push: Push,
     /// (partition, trim task, part) of deletions that wait for the followers' log starts.
     pub(in crate::shard) parked_deletions: BTreeSet<(PartitionId, u64, u32)>,
 }
@@ -84,7 +85,7 @@ impl FollowerSessions {
             queues: Queues::default(),
             unclean_copies: UncleanCopies::default(),
             throttle: Throttle::new(rate),
-            pushed: Vec::new(),
+            push: Push::default(),
             parked_deletions: BTreeSet::new(),
         }
     }
@@ -172,8 +173,9 @@ impl FollowerSessions {
         })
     }
 
-    pub(super) fn on_window(&mut self, follower_id: FollowerIdentity, window: Window) {
+    pub(super) fn on_window(&mut self, follower_id: FollowerIdentity, target: PushTarget, window: Window) {
         let at = self.open(follower_id);
+        self.sessions[at].target = Some(target);
         self.sessions[at].window.get_or_insert(window);
         self.resize_windows();
     }
@@ -279,7 +281,7 @@ impl FollowerSessions {
             }
         };
         let is_valid = part.slot.is_some();
-        let is_probe = FetchPosition::of(requested) == FetchPosition::Probe;
+        let is_probe = requested.offset == FollowerFetch::OUT_OF_RANGE;
         let registration = registration.filter(|_| session.window.is_some());
         if is_valid {
             self.parked.park((id, slot), part, registration, &mut self.queues);
@@ -475,10 +477,7 @@ impl FollowerSessions {
     }
 
     /// Builds the response to a request that is due, and returns it with the request's call id.
-    pub(super) fn next_response(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Option<(u64, Vec<FetchedPartition<BufSlice>>)> {
+    pub(super) fn next_response(&mut self, cx: &mut Context<'_>) -> Option<(u64, Shipment<BufSlice>)> {
         let at = self
             .sessions
             .iter()
@@ -504,18 +503,15 @@ impl FollowerSessions {
                 self.parked.remove(key);
             }
         }
+        let mut spans = Vec::new();
         if cx.partitions.has_had_tiered() {
-            let spans: Vec<_> = parts
-                .iter()
-                .filter_map(|part| span_before(cx, session, part))
-                .collect();
-            parts.splice(..0, spans);
+            spans.extend(parts.iter().filter_map(|part| span_before(cx, session, part)));
         }
         if !session.requests.is_empty() || (bytes > 0 && session.window.is_some()) {
             self.parked.make_room(session, &mut self.queues);
         }
         self.remove_if_ended(at);
-        Some((pending.call, parts))
+        Some((pending.call, Shipment { spans, parts }))
     }
 
     /// Builds a push of the open fetches that are ready, and returns it with its connection.
@@ -535,30 +531,25 @@ impl FollowerSessions {
             if part.header.is_last {
                 self.parked.remove(key);
             }
-            if cx.partitions.has_had_tiered()
-                && let Some(fetched) = span_before(cx, session, &part.fetched)
-            {
-                self.pushed.push(PushedPart {
-                    header: PartHeader::default(),
-                    fetched,
-                });
+            if cx.partitions.has_had_tiered() {
+                self.push.spans.extend(span_before(cx, session, &part.fetched));
             }
             bytes.add(BufferedBytes::of(part.credit(), part.header.is_catch_up));
-            self.pushed.push(part);
+            self.push.parts.push(part);
         }
-        let window = session
+        let (window, target) = session
             .window
             .as_mut()
+            .zip(session.target)
             .expect("a fetch stays open only with a window");
         window.on_pushed(cx.now.instant(), bytes.all - bytes.catch_up);
-        let conn = window.conn();
         if let Some(window) = session.catch_up_window.as_mut().filter(|_| bytes.catch_up > 0) {
             window.on_backlog_pushed(cx.now.instant(), bytes.catch_up, cx.stats.produced_bytes.get());
         }
         if session.ready_to_push.is_empty() {
             self.parked.make_room(session, &mut self.queues);
         }
-        Some((conn, push::encode(&mut self.pushed)))
+        Some((target.conn, self.push.encode(target.protocol)))
     }
 }
 

@@ -1,9 +1,11 @@
 //! Turns a fetch that is ready into a part of a response or push, and records what the follower has been sent.
 
 use ringfence_engine::formats::batch;
+use ringfence_engine::partition::compaction::Horizon;
 use ringfence_engine::store::Store;
 use ringfence_protocol::native::FetchedPartition;
 use ringfence_protocol::native::push::PushedPart;
+use ringfence_protocol::native::replication::{FetchOutcome, SpanUpdate};
 
 use super::Context;
 use super::parked::{FetchState, ParkedFetch, Queues};
@@ -13,7 +15,6 @@ use crate::replica::log_start::is_copied_whole;
 use crate::shard::fetch::FetchPart;
 use crate::shard::partition::Partition;
 use crate::shard::partitions::{Slot, not_hosted};
-use crate::wire::replication::{FetchOutcome, SpanUpdate};
 use crate::{BufSlice, Canary, Offset, PartitionId, WireError};
 
 /// Whether a follower's fetch may stay open at the offset `next`.
@@ -51,19 +52,22 @@ pub(super) fn span_before(
     cx: &mut Context<'_>,
     session: &Session,
     part: &FetchedPartition<BufSlice>,
-) -> Option<FetchedPartition<BufSlice>> {
+) -> Option<SpanUpdate> {
     if !matches!(part.error, None | Some(WireError::OffsetOutOfRange)) {
         return None;
     }
     let leader = cx.partitions.get_mut(&part.partition)?.leader_mut()?;
     // A log that has to restart may be another one than that which got the last span.
-    let is_refused = part.error.is_some() || part.diverging_epoch.is_some();
+    let is_refused = part.error.is_some() || part.outcome.divergence().is_some();
     let span = cx
         .store
         .remote_span(part.partition)
         .filter(|it| is_refused || leader.log_starts.lacks_span(session.follower_id.node, *it))?;
     leader.log_starts.sent_span(session.follower_id, span);
-    Some(SpanUpdate(span).encode(part.partition))
+    Some(SpanUpdate {
+        partition: part.partition,
+        span,
+    })
 }
 
 #[inline]
@@ -99,7 +103,10 @@ pub(super) fn ship(
         // A follower accepts an empty epoch when the log ends match.
         fetched.log_end = None;
     }
-    FetchOutcome::of_records(part.horizon).add_to(&mut fetched);
+    if fetched.outcome == FetchOutcome::Plain {
+        let horizon = Horizon::new(part.horizon.removed, part.horizon.purged, Offset(0));
+        fetched.outcome = FetchOutcome::of_records(&fetched.records, horizon);
+    }
     fetched
 }
 

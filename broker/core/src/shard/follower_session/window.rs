@@ -3,8 +3,6 @@
 //! The follower's limit bounds the memory on both sides. Within it, the leader keeps little more in flight than the path holds,
 //! because a new record waits behind all that has been pushed.
 
-use ringfence_engine::io::ConnId;
-
 use super::capacity::Capacity;
 use crate::settings::Limits;
 use crate::{Canary, MonoTime};
@@ -19,7 +17,6 @@ const MIN_PIECE_BYTES: usize = 256 << 10;
 /// The flow control of one kind of pushes on one connection. The batch that fills it may exceed it.
 #[derive(Debug)]
 pub(super) struct Window {
-    conn: ConnId,
     announced: usize,
     /// What all such windows of the shard share.
     budget: usize,
@@ -54,17 +51,16 @@ impl Race {
 
 impl Window {
     /// For the records that commits may wait for.
-    pub(super) fn new(conn: ConnId, announced: usize, limits: &Limits) -> Window {
-        Window::with_share(conn, announced, limits, 2)
+    pub(super) fn new(announced: usize, limits: &Limits) -> Window {
+        Window::with_share(announced, limits, 2)
     }
 
-    pub(super) fn for_catch_up(conn: ConnId, announced: usize, limits: &Limits) -> Window {
-        Window::with_share(conn, announced, limits, 4)
+    pub(super) fn for_catch_up(announced: usize, limits: &Limits) -> Window {
+        Window::with_share(announced, limits, 4)
     }
 
-    fn with_share(conn: ConnId, announced: usize, limits: &Limits, divisor: usize) -> Window {
+    fn with_share(announced: usize, limits: &Limits, divisor: usize) -> Window {
         Window {
-            conn,
             // A connection beyond its limit would not be read, and acknowledgements would wait.
             announced: announced.min(limits.max_connection_bytes / divisor),
             budget: limits.max_shard_bytes / divisor,
@@ -73,10 +69,6 @@ impl Window {
             capacity: Capacity::default(),
             race: Race::default(),
         }
-    }
-
-    pub(super) fn conn(&self) -> ConnId {
-        self.conn
     }
 
     /// Makes it one of `windows`.

@@ -11,6 +11,7 @@ use ringfence_engine::error::{CommandError, FenceReason, ReadError};
 use ringfence_engine::formats::batch;
 use ringfence_engine::partition::damage::{Cause, Damage};
 use ringfence_engine::store::{ReadBytes, ReadRequest, Store};
+use ringfence_protocol::native::replication::ReadKind;
 use ringfence_protocol::native::{
     FetchedPartition, Inspected, Inspection, Loss, LossReport, Neighbour, RepairCommand, RepairKind, Repaired,
 };
@@ -22,7 +23,6 @@ use crate::metadata_cache::MetadataCache;
 use crate::replica::copy_check::{Findings, Kept, Probe, Scope, Step};
 use crate::shard::StoreCall;
 use crate::shard::peer_reads::{PeerRead, Purpose};
-use crate::wire::replication::ReplicaRead;
 use crate::work::WorkResult;
 use crate::{BufSlice, Canary, MonoTime, Offset, PartitionId, WireError};
 
@@ -228,7 +228,7 @@ impl Repairs {
                 let read = PeerRead {
                     node: probe.node,
                     partition: id,
-                    kind: ReplicaRead::CopyCheck,
+                    kind: ReadKind::CopyCheck,
                     offset: probe.offset,
                     max_bytes: 1,
                     token: Some(token),

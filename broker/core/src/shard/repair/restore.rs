@@ -27,6 +27,7 @@ use ringfence_engine::partition::damage::{Cause, Damage};
 use ringfence_engine::partition::repair::in_place::RepairableRange;
 use ringfence_engine::store::{ReadBytes, ReadRequest, Store};
 use ringfence_protocol::native::FetchedPartition;
+use ringfence_protocol::native::replication::ReadKind;
 
 use super::copies::Copies;
 use super::{Context, PIECE, Repairs};
@@ -36,7 +37,6 @@ use crate::replica::follower::Follower;
 use crate::shard::StoreCall;
 use crate::shard::partition::Partition;
 use crate::shard::peer_reads::{PeerRead, Purpose};
-use crate::wire::replication::{ReplicaRead, SourceLog};
 use crate::{BufSlice, Canary, MonoTime, NodeId, Now, Offset, PartitionId, WireError};
 
 /// Maximum partitions under repair at once.
@@ -198,7 +198,7 @@ impl Restores {
     }
 
     fn note_log_end(&mut self, store: &Store, node: NodeId, part: &FetchedPartition<BufSlice>) {
-        let end = SourceLog::of(part).end;
+        let end = part.log_end;
         // A replica that has missed the commit supplies its copy only later.
         let is_held_back = |end: Offset| {
             part.error == Some(WireError::OffsetOutOfRange)
@@ -327,7 +327,7 @@ impl Repairs {
         let read = PeerRead {
             node,
             partition: id,
-            kind: ReplicaRead::Repair { clean_to },
+            kind: ReadKind::Repair { clean_to },
             offset,
             max_bytes,
             token: None,
@@ -451,7 +451,7 @@ impl Repairs {
             return;
         }
         let is_unavailable = attempt.unavailable.contains(&attempt.first);
-        let source = SourceLog::of(part).horizon;
+        let source = part.outcome.horizon();
         if let Some(piece) = part
             .records
             .first()

@@ -1,12 +1,12 @@
 //! Reads the leader's log before a failed replica is [deleted for a resync](crate::replica::resync).
 
 use ringfence_protocol::native::FetchedPartition;
+use ringfence_protocol::native::replication::ReadKind;
 
 use super::{Context, Output, PIECE, Repairs};
 use crate::replica::resync::ResyncStep;
 use crate::replica::safety_stop::{Evidence, LastCommitted};
 use crate::shard::peer_reads::{PeerRead, Purpose};
-use crate::wire::replication::ReplicaRead;
 use crate::{BufSlice, NodeId, PartitionId};
 
 impl Repairs {
@@ -77,7 +77,7 @@ impl Repairs {
                 let read = PeerRead {
                     node: leader,
                     partition: id,
-                    kind: ReplicaRead::Verify { scrub_for },
+                    kind: ReadKind::Verify { scrub_for },
                     offset,
                     max_bytes: PIECE as u32,
                     token: None,

@@ -4,14 +4,14 @@ use ringfence_engine::error::ReadError;
 use ringfence_engine::io::scheduler::IoClass;
 use ringfence_engine::partition::compaction::Horizon;
 use ringfence_engine::store::{ReadBytes, ReadRequest, Store};
-use ringfence_protocol::native::{FetchPartition, FetchedPartition};
+use ringfence_protocol::native::FetchedPartition;
+use ringfence_protocol::native::replication::{FetchOutcome, ReadKind, ReplicaRead};
 
 use super::{Context, Output, Repairs};
 use crate::listener::call::CallRef;
 use crate::replica::leader::Leader;
 use crate::shard::StoreCall;
 use crate::shard::partition::Partition;
-use crate::wire::replication::{ReplicaRead, SourceLog};
 use crate::work::{FetchResult, WorkResult};
 use crate::{Offset, PartitionId, WireError};
 
@@ -21,10 +21,10 @@ impl Repairs {
         &mut self,
         cx: &mut Context<'_>,
         call: CallRef,
-        (index, request): (u32, &FetchPartition),
+        (index, request): (u32, &ReplicaRead),
     ) {
-        let (partition, kind) = (request.partition, ReplicaRead::of(request));
-        if let ReplicaRead::Repair { clean_to: Some(end) } = kind {
+        let (partition, kind) = (request.partition, request.kind);
+        if let ReadKind::Repair { clean_to: Some(end) } = kind {
             cx.store.request_cleaning(partition, end);
         }
         let own = cx.store.horizon(partition);
@@ -34,7 +34,7 @@ impl Repairs {
         }
         let end = match kind {
             // It stores nothing of what it reads.
-            ReplicaRead::ForkCheck { epoch } => cx
+            ReadKind::ForkCheck { epoch } => cx
                 .partitions
                 .leading(cx.metadata, partition, Some(epoch))
                 .ok()
@@ -44,7 +44,7 @@ impl Repairs {
         };
         let limit = match (end, cx.store.view(partition)) {
             (None, _) | (_, None) => Err(WireError::NotLeaderOrFollower),
-            _ if matches!(kind, ReplicaRead::Verify { scrub_for: Some(_) })
+            _ if matches!(kind, ReadKind::Verify { scrub_for: Some(_) })
                 && !self.scrub_for_resync(cx, partition) =>
             {
                 Err(WireError::Overloaded)
@@ -124,33 +124,24 @@ impl Repairs {
                 ..FetchedPartition::failed(partition, error)
             },
             Err((error, damage_end)) => FetchedPartition {
-                // The offsets after this replica's damage must not be given up with it.
-                log_start: damage_end,
+                outcome: damage_end.map_or(FetchOutcome::Plain, |end| FetchOutcome::Damaged { end }),
                 ..FetchedPartition::failed(partition, error)
             },
             Ok((read, source)) => {
                 let view = cx.store.view(partition);
-                let mut part = FetchedPartition {
+                FetchedPartition {
                     partition,
                     error: None,
                     epoch: None,
                     high_watermark: cx.repair_limit(partition),
                     log_start: view.map(|view| view.log_start),
                     log_end: view.map(|view| view.log_end),
-                    diverging_epoch: None,
-                    diverging_end: None,
+                    outcome: FetchOutcome::of_records(&read.batches, source),
                     records: read.batches,
-                };
-                SourceLog {
-                    end: part.log_end,
-                    horizon: source,
                 }
-                .add_to(&mut part);
-                part
             }
         };
-        let mut response = FetchResult::from(response);
-        response.stability.is_for_repair = true;
+        let response = FetchResult::from(response);
         self.outputs
             .push_back(Output::Finished(call, WorkResult::Fetch(vec![(index, response)])));
     }

@@ -5,10 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfence_engine::formats::batch;
-use ringfence_protocol::native::{
-    Acks, BrokerInfo, ClusterId, FetchPartition, FetchRequest, HelloRequest, Isolation, Request, Response,
-    Role,
-};
+use ringfence_protocol::native::replication::{FollowerFetch, ReplicateRequest};
+use ringfence_protocol::native::{Acks, BrokerInfo, ClusterId, HelloRequest, Request, Response, Role};
 
 use super::rig::{Client, MS, Rig, at, batch as record, fetch, fetched, limits, produce, produced, topic};
 use crate::mailbox::control::{ControlCommand, ShardEvent};
@@ -70,7 +68,6 @@ fn serve(rig: &mut Rig, topic: &Arc<Topic>) -> TopicId {
 
 /// A scripted follower that syncs and fetches again immediately.
 struct Follower {
-    node: u32,
     client: Client,
     /// Bytes and end by partition.
     got: BTreeMap<PartitionId, (usize, Offset)>,
@@ -95,7 +92,6 @@ impl Follower {
         rig.send(client, &hello);
         assert_matches!(rig.response(client), Response::Hello(_));
         Follower {
-            node,
             client,
             got: BTreeMap::new(),
             named: Vec::new(),
@@ -107,22 +103,18 @@ impl Follower {
     fn call(&mut self, rig: &mut Rig, partitions: &[PartitionId]) {
         let question = |id: &PartitionId| {
             let end = self.got.get(id).map_or(Offset(0), |(_, end)| *end);
-            FetchPartition {
+            FollowerFetch {
                 partition: *id,
-                epoch: Some(LeaderEpoch(1)),
-                offset: end,
+                epoch: LeaderEpoch(1),
+                log_end: Some(end),
                 max_bytes: 1 << 20,
-                last_fetched_epoch: (end > Offset(0)).then_some(LeaderEpoch(1)),
-                durable_end: Some(end),
+                last_epoch: (end > Offset(0)).then_some(LeaderEpoch(1)),
+                durable_end: end,
             }
         };
-        let request = Request::Fetch(FetchRequest {
+        let request = Request::Replicate(ReplicateRequest {
             max_wait_ms: 100,
-            min_bytes: 1,
             max_bytes: self.most,
-            isolation: Isolation::Uncommitted,
-            replica: Some(NodeId(self.node)),
-            generation: 1,
             partitions: partitions.iter().map(question).collect(),
         });
         rig.send(self.client, &request);
@@ -133,12 +125,12 @@ impl Follower {
         for _ in 0..millis {
             rig.run(MS);
             for response in rig.responses(self.client) {
-                let Response::Fetch(response) = response else {
+                let Response::Replicate(response) = response else {
                     panic!("{response:?}")
                 };
                 self.responses += 1;
                 let mut named = Vec::new();
-                for part in response.partitions {
+                for part in response.parts {
                     assert_eq!(part.error, None);
                     let (bytes, end) = self.got.entry(part.partition).or_default();
                     for (header, whole) in part

@@ -556,7 +556,7 @@ fn bounds_and_epochs_of_a_fetch_are_checked() {
     match rig.call(client, &Request::Fetch(request)) {
         Response::Fetch(answer) => {
             let part = &answer.partitions[0];
-            let diverging = (part.diverging_epoch, part.diverging_end);
+            let diverging = part.outcome.divergence().map(|it| (it.epoch, it.end)).unzip();
             assert_eq!(diverging, (Some(LeaderEpoch(1)), Some(Offset(1))));
         }
         other => panic!("{other:?}"),

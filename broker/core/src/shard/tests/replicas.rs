@@ -777,7 +777,12 @@ fn a_follower_that_parted_in_an_old_epoch_comes_back() {
     match nodes.work(1, fetch) {
         WorkResult::Fetch(parts) => {
             let part = &parts[0].1;
-            let diverging = (part.fetched.diverging_epoch, part.fetched.diverging_end);
+            let diverging = part
+                .fetched
+                .outcome
+                .divergence()
+                .map(|it| (it.epoch, it.end))
+                .unzip();
             assert_eq!(diverging, (Some(LeaderEpoch(20)), Some(Offset(60))));
         }
         other => panic!("{other:?}"),

@@ -5,6 +5,7 @@ use std::collections::{HashMap, VecDeque};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 
+use crate::metadata::topic::command::AdminCommand;
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::formats::batch::{BatchBuilder, NewRecord};
 use ringfence_engine::io::buf::AppendBuf;
@@ -14,6 +15,7 @@ use ringfence_engine::store::Store;
 use ringfence_engine::types::Term;
 use ringfence_protocol::kafka;
 use ringfence_protocol::kafka::wire::Field;
+use ringfence_protocol::native::ProtocolVersion;
 use ringfence_protocol::native::{
     Acks, Api, ClusterId, FetchPartition, FetchRequest, Frame, Header, HelloRequest, Isolation, ProduceBatch,
     ProduceRequest, Request, Response, Role,
@@ -459,7 +461,12 @@ impl Rig {
             match event {
                 ShardEvent::AdminRequest { call, request, .. } if count < most => {
                     count += 1;
-                    let response = Box::new(answer(&Request::from(*request)));
+                    // Version 1 has a layout for each command, which is easier to match.
+                    let request = match *request {
+                        AdminCommand::Topic(command) => command.to_request(ProtocolVersion::V1),
+                        AdminCommand::Other(request) => request,
+                    };
+                    let response = Box::new(answer(&request));
                     let command = Message::Command(ControlCommand::AdminResponse { call, response });
                     self.messages.push_back((Peer::Control, shard, command));
                 }

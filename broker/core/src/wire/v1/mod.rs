@@ -1,27 +1,65 @@
-//! Heartbeats and their responses in protocol version 1, whose layouts are frozen.
+//! Heartbeats, their responses and topic commands in protocol version 1, which is spoken only to 0.7.0. Only the
+//! [codec](super::codec) names this module.
 //!
-//! What they have no field for travels in list entries with reserved values (`docs/internals/native-protocol.md`). The
-//! order of the entries is part of the protocol.
+//! What its layouts have no field for travels in list entries with these reserved values, whose order is part of the protocol:
+//!
+//! | Value | Meaning |
+//! |---|---|
+//! | `dropped` with the topic id `rf-extension....` | The heartbeat's extension, in the partition numbers: `reach`, `lossy_peers`, `is_catching_up`, `ready_handovers`, `is_draining`, `keeps_spares` |
+//! | An entry of `topics` with that id | The response's extension, split over the values of its settings: `unreached`, `handovers` |
+//! | `ends` with a topic id of `drive-id` and a u64 | The id of the drive whose number is the partition number |
+//! | `ends` with a topic id of `slowdisk` and a bit mask | The broker's slowest drives. The partition number is the number of its drives |
+//! | `gone` with a topic id of `baddrive`, a bit mask and a node | That broker's failed drives. `partitions` is the number of its drives |
+//! | Several `ends` of a partition in `Session` | Log start (no epoch), accepted epoch (as an offset, no epoch), the ends of earlier epochs, and last the log end |
+//! | `ends` with the topic id `broker-defaults.` | The broker's topic defaults and limits |
+//! | A topic id of `logstart` and a u64, after a partition whose ends the controller requests | The replica raises its log start to that offset first |
+//! | `ends` with a topic id of `rf-stamp` and the term | The broker's stamp: controller epoch, and the revision as the offset |
+//! | `dropped` with the topic id `rf-registry.v1..` | The digest and positions of the broker's mirror of the registry, and its newer records, as JSON in the partition numbers |
+//! | The last of `topics`, with the same id | A page of the registry for such a broker, as JSON split over the values of its settings |
+//! | `dropped` with a topic id of `rf-copy.` and a length | The broker's copy, as Snappy-compressed JSON in the partition numbers. The controller requests it with `STALE_BROKER_EPOCH` |
+//! | A first `gone` entry with a topic id of `rf-term.` and the term | `partitions` is the number of brokers not heard since a restore |
+//! | An entry of `brokers` with 0 shards | That broker is registered but down |
+//! | `wanted` with an empty ISR | The replica gives up its eligibility or, if it is in the ISR, asks to leave it |
+//! | `wanted` from a follower, with itself as the whole ISR | It has stopped, and asks to be elected |
+//! | `wanted` whose last member is node 2^31-1, in a generation from 2^62 | By the excess: 0 the leader asks to be replaced, 1 to begin the quorum, 2 to end it; 3 a stopped voter objects to its end; 4, after an ISR of the sender alone, that the leader lacks committed records |
+//! | `eligible` that begins with node 2^31-1 twice | The partition has voters. If node 0 follows twice, the controller waits for the quorum to end |
+//! | `ends` with a topic id of `fencedin` and an epoch | The voter's report that follows was made in that leaderless epoch |
+//! | `ends` with a topic id of `disktime`, `slowpeer` or `faultend` and a u64 | The broker's write latency in nanoseconds; a peer that is slow; a fault scenario has just ended |
+//! | `gone` or `ends` with a topic id of `slownode` and a node | The slow broker, with 0 for its disk or 1 for its link |
+//! | `ends` or `gone` with a topic id of `hb-count` and an incarnation id | Its heartbeat count, as the partition number or as `partitions` |
+//! | A shard in `fenced` with bit 15 set | That shard has a shortage |
+//! | The topic settings of [`topics`] | The commands that are no change of settings, and a topic's tier state and mark |
+//! | The topic setting `replica.goal` | The JSON of `replica_goal` |
+//! | A topic setting `inherited.KEY` | The `value` and `source` of an inherited value, as JSON |
+//! | A topic setting `fallback.KEY` | The same for the value that would apply without the topic's override. It is only described |
+//! | A topic setting `origin.INDEX` | The replicas that this partition had before its move, as JSON |
+//! | A first topic with the id `others-defaults.` | The defaults that prevail over this broker's own |
 
-pub(crate) mod topics;
+mod extension;
+#[cfg(test)]
+pub(super) mod tests;
+pub(super) mod topics;
 
 use ringfence_protocol::drives::Drives;
+use ringfence_protocol::native::v1::{
+    IsrProposal, PartitionState, ReplicaEnd, SessionRequest, SessionResponse, TopicEntry,
+};
 use ringfence_protocol::native::{
-    BrokerInfo, InSync, IsrProposal, MAX_STRING, PartitionState, PartitionsDropped, ReplicaEnd,
-    SessionRequest, SessionResponse, Setting, TopicGone, TopicState,
+    BrokerInfo, DecodeError, InSync, MAX_STRING, PartitionsDropped, Setting, TopicGone,
 };
 use ringfence_protocol::slow_broker::{SlowBroker, SlowPart};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::extension::{HeartbeatExtension, UpdateExtension};
-use super::{Heartbeat, IsrChange, IsrRequest, LogReport, LogRequest, Profile, ShardHealth, Update};
+use self::extension::{HeartbeatExtension, UpdateExtension};
+use super::{
+    Heartbeat, IsrChange, IsrRequest, LogReport, LogRequest, Profile, ShardHealth, Update, packed_copy,
+};
 use crate::host::drives::DriveId;
-use crate::metadata::copy::MetadataCopy;
 use crate::metadata::fenced::RegisteredBrokers;
 use crate::metadata::page::{MetadataPage, TopicUpdate};
 use crate::metadata::quorum::Quorum;
-use crate::metadata::records::{PartitionRecord, decode, encode};
+use crate::metadata::records::PartitionRecord;
 use crate::metadata::slowness::Latencies;
 use crate::metadata::stamp::{Notice, Stamp};
 use crate::settings::agreement::{EXTRAS, RULES};
@@ -73,8 +111,6 @@ const QUORUM_PREFIXES: [(Quorum, &[NodeId]); 2] = [
     (Quorum::On, &[NodeId::MAX, NodeId::MAX]),
 ];
 
-const MAX_COPY_BYTES: usize = 1 << 30;
-
 fn reserved(tag: Tag, number: u64) -> TopicId {
     TopicId((u128::from(u64::from_be_bytes(tag)) << 64 | u128::from(number)).to_be_bytes())
 }
@@ -98,7 +134,8 @@ impl From<Heartbeat> for SessionRequest {
     fn from(heartbeat: Heartbeat) -> SessionRequest {
         let extension = HeartbeatExtension::of(&heartbeat);
         let (ends, mut dropped) = (encode_ends(&heartbeat), heartbeat.dropped);
-        dropped.extend(heartbeat.copy.and_then(|copy| pack_copy(&copy)));
+        let copy = heartbeat.copy.and_then(|copy| packed_copy::pack(&copy).ok());
+        dropped.extend(copy.map(|bytes| pack(reserved(COPY, bytes.len() as u64), bytes, 0)));
         dropped.push(pack_json(REGISTRY, &heartbeat.registry));
         dropped.push(pack_json(EXTENSION, &extension));
         let ShardHealth { failed, exhausted } = heartbeat.shards;
@@ -143,7 +180,6 @@ impl From<SessionRequest> for Heartbeat {
         let mut heartbeat = Heartbeat {
             broker: request.broker,
             disk: request.disk,
-            drives: Default::default(),
             incarnations: request.lives,
             followed: request.followed,
             seen: request.seen,
@@ -155,23 +191,14 @@ impl From<SessionRequest> for Heartbeat {
             shards: ShardHealth { failed, exhausted },
             failed_replicas: request.suspect,
             isr_changes: isr_changes.collect(),
-            dropped: Vec::new(),
-            logs: Vec::new(),
-            profile: Profile::default(),
-            latencies: Latencies::default(),
-            counts: Default::default(),
-            stamp: Default::default(),
-            copy: None,
-            registry: Default::default(),
-            reach: Default::default(),
-            ready_handovers: Default::default(),
-            keeps_spares: false,
-            clock: None,
+            ..Heartbeat::default()
         };
         decode_ends(request.ends, &mut heartbeat);
         for entry in request.dropped {
             match split(entry.topic) {
-                (COPY, len) => heartbeat.copy = unpack_copy(&entry, len),
+                (COPY, len) => {
+                    heartbeat.copy = unpack(&entry).get(..len as usize).and_then(packed_copy::unpack);
+                }
                 _ if entry.topic == REGISTRY => {
                     heartbeat.registry = serde_json::from_slice(&unpack(&entry)).unwrap_or_default();
                 }
@@ -250,11 +277,10 @@ fn decode_ends(ends: Vec<ReplicaEnd>, heartbeat: &mut Heartbeat) {
 fn profile_keys() -> impl Iterator<Item = (u32, &'static str)> {
     std::iter::once((0, Profile::MAX_BATCH_BYTES))
         .chain(RULES.iter().map(|rule| (rule.position(), rule.key)))
-        .chain([(99, Profile::KNOWS_SOURCES)])
         .chain(EXTRAS.iter().map(|extra| (extra.position, extra.key)))
 }
 
-pub(crate) fn encode_profile(profile: &Profile) -> impl Iterator<Item = ReplicaEnd> {
+fn encode_profile(profile: &Profile) -> impl Iterator<Item = ReplicaEnd> {
     profile_keys().filter_map(|(position, key)| {
         Some(ReplicaEnd {
             end: Offset(profile.get(key)?),
@@ -300,7 +326,7 @@ fn decode_verdict(number: u64, value: u32) -> SlowBroker {
 }
 
 /// The accepted epoch follows the log start, as an offset without an epoch.
-pub(crate) fn encode_logs(reports: &[LogReport]) -> Vec<ReplicaEnd> {
+fn encode_logs(reports: &[LogReport]) -> Vec<ReplicaEnd> {
     let mut ends = Vec::new();
     for report in reports {
         ends.extend(
@@ -320,7 +346,7 @@ pub(crate) fn encode_logs(reports: &[LogReport]) -> Vec<ReplicaEnd> {
     ends
 }
 
-pub(crate) fn decode_logs(ends: &[ReplicaEnd]) -> Vec<LogReport> {
+fn decode_logs(ends: &[ReplicaEnd]) -> Vec<LogReport> {
     let (mut reports, mut fenced_in) = (Vec::new(), None);
     for entries in ends.chunk_by(|a, b| a.partition == b.partition) {
         let partition = entries[0].partition;
@@ -341,7 +367,7 @@ pub(crate) fn decode_logs(ends: &[ReplicaEnd]) -> Vec<LogReport> {
     reports
 }
 
-pub(crate) fn encode_isr(request: IsrRequest) -> Vec<InSync> {
+fn encode_isr(request: IsrRequest) -> Vec<InSync> {
     let (mut members, intent) = match request {
         IsrRequest::Set(members) => (members, None),
         IsrRequest::Withdraw => (Vec::new(), None),
@@ -360,7 +386,7 @@ pub(crate) fn encode_isr(request: IsrRequest) -> Vec<InSync> {
     members
 }
 
-pub(crate) fn decode_isr(mut members: Vec<InSync>) -> IsrRequest {
+fn decode_isr(mut members: Vec<InSync>) -> IsrRequest {
     let intent =
         members.pop_if(|last| last.node == NodeId::MAX && (YIELD..=DISPUTE).contains(&last.generation));
     match (intent.map(|it| it.generation), &members[..]) {
@@ -401,20 +427,6 @@ fn pack_json(topic: TopicId, value: &impl Serialize) -> PartitionsDropped {
     pack(topic, serde_json::to_vec(value).expect("numbers and text"), b' ')
 }
 
-fn pack_copy(copy: &MetadataCopy) -> Option<PartitionsDropped> {
-    let bytes = snap::raw::Encoder::new().compress_vec(&encode(copy)).ok()?;
-    Some(pack(reserved(COPY, bytes.len() as u64), bytes, 0))
-}
-
-fn unpack_copy(entry: &PartitionsDropped, len: u64) -> Option<Box<MetadataCopy>> {
-    let bytes = unpack(entry);
-    let packed = bytes.get(..len as usize)?;
-    snap::raw::decompress_len(packed)
-        .ok()
-        .filter(|len| *len <= MAX_COPY_BYTES)?;
-    decode("copy", &snap::raw::Decoder::new().decompress_vec(packed).ok()?).ok()
-}
-
 // Responses.
 
 impl From<Update> for SessionResponse {
@@ -428,14 +440,8 @@ impl From<Update> for SessionResponse {
             .map(|(key, rank)| json_setting(key, &rank))
             .collect();
         let mut topics = Vec::from_iter((!ranks.is_empty()).then(|| reserved_topic(PREVAILING, ranks)));
-        topics.extend(page.topics.into_iter().map(TopicState::from));
-        topics.extend(
-            update
-                .registry
-                .iter()
-                .flatten()
-                .map(|it| json_topic(REGISTRY, it)),
-        );
+        topics.extend(page.topics.into_iter().map(TopicEntry::from));
+        topics.extend(update.registry.iter().map(|it| json_topic(REGISTRY, it)));
         topics.extend(extension.map(|it| json_topic(EXTENSION, &it)));
         SessionResponse {
             controller_epoch: page.controller_epoch,
@@ -452,8 +458,10 @@ impl From<Update> for SessionResponse {
     }
 }
 
-impl From<SessionResponse> for Update {
-    fn from(response: SessionResponse) -> Update {
+impl TryFrom<SessionResponse> for Update {
+    type Error = DecodeError;
+
+    fn try_from(response: SessionResponse) -> Result<Update, DecodeError> {
         let mut update = Update {
             metadata: MetadataPage {
                 controller_epoch: response.controller_epoch,
@@ -475,14 +483,14 @@ impl From<SessionResponse> for Update {
                     update.metadata.prevailing.ranks =
                         take_json(&mut topic.settings, "").into_iter().collect();
                 }
-                REGISTRY => update.registry = Some(json_of(topic)),
-                EXTENSION => extension = json_of(topic).unwrap_or_default(),
+                REGISTRY => update.registry = Some(json_of(topic)?),
+                EXTENSION => extension = json_of(topic)?,
                 _ => update.metadata.topics.push(topic.into()),
             }
         }
         decode_gone(response.gone, &mut update);
         extension.add_to(&mut update);
-        update
+        Ok(update)
     }
 }
 
@@ -539,7 +547,7 @@ fn decode_gone(
 }
 
 /// A fenced broker has no shards.
-pub(crate) fn encode_brokers(RegisteredBrokers { mut live, fenced }: RegisteredBrokers) -> Vec<BrokerInfo> {
+fn encode_brokers(RegisteredBrokers { mut live, fenced }: RegisteredBrokers) -> Vec<BrokerInfo> {
     live.extend(
         fenced
             .into_iter()
@@ -548,12 +556,12 @@ pub(crate) fn encode_brokers(RegisteredBrokers { mut live, fenced }: RegisteredB
     live
 }
 
-pub(crate) fn decode_brokers(brokers: Vec<BrokerInfo>) -> RegisteredBrokers {
+fn decode_brokers(brokers: Vec<BrokerInfo>) -> RegisteredBrokers {
     let (live, fenced) = brokers.into_iter().partition(|broker| broker.shards > 0);
     RegisteredBrokers { live, fenced }
 }
 
-pub(crate) fn encode_log_requests(requests: &[LogRequest]) -> Vec<PartitionId> {
+fn encode_log_requests(requests: &[LogRequest]) -> Vec<PartitionId> {
     let start = |start: Offset| PartitionId {
         topic: reserved(LOG_START, start.0),
         index: 0,
@@ -562,7 +570,7 @@ pub(crate) fn encode_log_requests(requests: &[LogRequest]) -> Vec<PartitionId> {
     requests.iter().flat_map(entries).collect()
 }
 
-pub(crate) fn decode_log_requests(asked: &[PartitionId]) -> Vec<LogRequest> {
+fn decode_log_requests(asked: &[PartitionId]) -> Vec<LogRequest> {
     let mut requests: Vec<LogRequest> = Vec::new();
     for &partition in asked {
         match (split(partition.topic), requests.last_mut()) {
@@ -573,8 +581,8 @@ pub(crate) fn decode_log_requests(asked: &[PartitionId]) -> Vec<LogRequest> {
     requests
 }
 
-fn reserved_topic(id: TopicId, settings: Vec<Setting>) -> TopicState {
-    TopicState {
+fn reserved_topic(id: TopicId, settings: Vec<Setting>) -> TopicEntry {
+    TopicEntry {
         id,
         name: String::new(),
         settings,
@@ -584,7 +592,7 @@ fn reserved_topic(id: TopicId, settings: Vec<Setting>) -> TopicState {
 }
 
 /// JSON, split over the values of settings.
-fn json_topic(id: TopicId, value: &impl Serialize) -> TopicState {
+fn json_topic(id: TopicId, value: &impl Serialize) -> TopicEntry {
     let text = serde_json::to_string(value).expect("numbers and text");
     let (mut rest, mut settings) = (text.as_str(), Vec::new());
     while let Some((piece, next)) = (1..=rest.len().min(MAX_STRING))
@@ -600,10 +608,9 @@ fn json_topic(id: TopicId, value: &impl Serialize) -> TopicState {
     reserved_topic(id, settings)
 }
 
-fn json_of<T: DeserializeOwned>(topic: TopicState) -> serde_json::Result<T> {
-    serde_json::from_str(&String::from_iter(
-        topic.settings.into_iter().map(|piece| piece.value),
-    ))
+fn json_of<T: DeserializeOwned>(topic: TopicEntry) -> Result<T, DecodeError> {
+    let text: String = topic.settings.into_iter().map(|piece| piece.value).collect();
+    serde_json::from_str(&text).map_err(|error| DecodeError::Fields(error.to_string()))
 }
 
 fn json_setting(key: String, value: &impl Serialize) -> Setting {
@@ -625,8 +632,8 @@ fn take_json<T: DeserializeOwned>(settings: &mut Vec<Setting>, prefix: &str) -> 
     taken.filter_map(entry).collect()
 }
 
-impl From<TopicUpdate> for TopicState {
-    fn from(topic: TopicUpdate) -> TopicState {
+impl From<TopicUpdate> for TopicEntry {
+    fn from(topic: TopicUpdate) -> TopicEntry {
         let mut settings = topic.settings;
         settings.extend(topics::settings_of(&topic.state));
         for (prefix, values) in [(INHERITED, topic.inherited), (FALLBACK, topic.fallbacks)] {
@@ -650,7 +657,7 @@ impl From<TopicUpdate> for TopicState {
             .filter(|(_, record)| !record.before.is_empty());
         settings
             .extend(moving.map(|(index, record)| json_setting(format!("{ORIGIN}{index}"), &record.before)));
-        TopicState {
+        TopicEntry {
             id: topic.id,
             name: topic.name,
             settings,
@@ -664,8 +671,8 @@ impl From<TopicUpdate> for TopicState {
     }
 }
 
-impl From<TopicState> for TopicUpdate {
-    fn from(mut topic: TopicState) -> TopicUpdate {
+impl From<TopicEntry> for TopicUpdate {
+    fn from(mut topic: TopicEntry) -> TopicUpdate {
         let origins = take_json::<Vec<NodeId>>(&mut topic.settings, ORIGIN).into_iter();
         let mut origins: std::collections::BTreeMap<u32, Vec<NodeId>> = origins
             .filter_map(|(index, replicas)| Some((index.parse().ok()?, replicas)))
@@ -697,7 +704,7 @@ impl From<TopicState> for TopicUpdate {
     }
 }
 
-pub(crate) fn encode_partition(index: u32, record: &PartitionRecord) -> PartitionState {
+fn encode_partition(index: u32, record: &PartitionRecord) -> PartitionState {
     let prefix = QUORUM_PREFIXES
         .iter()
         .filter(|(quorum, _)| *quorum == record.quorum);

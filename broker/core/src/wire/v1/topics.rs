@@ -4,11 +4,11 @@ use ringfence_protocol::native::{AlterTopic, CreateTopic, Refusal, Request, Sett
 use serde::de::DeserializeOwned;
 
 use crate::metadata::topic::command::{
-    AdminCommand, Alteration, Creation, HeldDecision, MarkEdit, SettingsEdit, TopicCommand,
+    Alteration, Creation, HeldDecision, MarkEdit, SettingsEdit, TopicCommand,
 };
 use crate::settings::TopicState;
 use crate::settings::stored::{PROGRESS, SHARE_GROUPS, SOURCE, TIER, json, parse_tier, spell_tier};
-use crate::{BufSlice, TopicId, WireError};
+use crate::{TopicId, WireError};
 
 /// The values of these three begin with the topic's id.
 const CONFIRM: &str = "recovery.confirm";
@@ -41,32 +41,15 @@ fn parse_json<T: DeserializeOwned>(text: &str) -> Option<T> {
     serde_json::from_str(text).ok()
 }
 
-pub(crate) fn settings_of(state: &TopicState) -> impl Iterator<Item = Setting> + use<> {
+pub(in crate::wire) fn settings_of(state: &TopicState) -> impl Iterator<Item = Setting> + use<> {
     state.settings().map(|(key, value)| Setting { key, value })
 }
 
-impl TopicState {
-    /// As much of it as a Metadata response has.
-    pub fn of_info(topic: &TopicInfo) -> TopicState {
-        TopicState::of_settings(|key| Some(topic.settings.iter().find(|it| it.key == key)?.value.clone()))
-    }
+pub(in crate::wire) fn state_of(topic: &TopicInfo) -> TopicState {
+    TopicState::of_settings(|key| Some(topic.settings.iter().find(|it| it.key == key)?.value.clone()))
 }
 
-impl TryFrom<Request<BufSlice>> for AdminCommand {
-    type Error = Refusal;
-
-    fn try_from(request: Request<BufSlice>) -> Result<AdminCommand, Refusal> {
-        Ok(AdminCommand::Topic(match request {
-            Request::CreateTopic(request) => TopicCommand::Create(decode_creation(request)?),
-            Request::AddPartitions(request) => TopicCommand::Grow(request),
-            Request::AlterTopic(request) => decode_alteration(request)?,
-            Request::DeleteTopic(request) => TopicCommand::Delete(request),
-            other => return Ok(AdminCommand::Other(other)),
-        }))
-    }
-}
-
-fn decode_creation(mut request: CreateTopic) -> Result<Creation, Refusal> {
+pub(in crate::wire) fn decode_creation(mut request: CreateTopic) -> Result<Creation, Refusal> {
     let settings = &mut request.settings;
     take_parsed(settings, SHARE_GROUPS, |_| None::<()>)?;
     let restored = take_parsed(settings, TIER, parse_tier)?;
@@ -79,7 +62,7 @@ fn decode_creation(mut request: CreateTopic) -> Result<Creation, Refusal> {
     })
 }
 
-fn decode_alteration(
+pub(in crate::wire) fn decode_alteration(
     AlterTopic {
         name,
         mut set,
@@ -121,36 +104,25 @@ fn decode_alone(name: String, key: &str, value: &str) -> Option<TopicCommand> {
     Some(TopicCommand::Alter(name, alteration))
 }
 
-impl From<AdminCommand> for Request<BufSlice> {
-    fn from(command: AdminCommand) -> Request<BufSlice> {
-        match command {
-            AdminCommand::Topic(command) => command.into(),
-            AdminCommand::Other(request) => request,
-        }
-    }
-}
-
-impl<B> From<TopicCommand> for Request<B> {
-    fn from(command: TopicCommand) -> Request<B> {
-        match command {
-            TopicCommand::Create(Creation {
-                mut request,
-                restored,
+pub(in crate::wire) fn encode<B>(command: TopicCommand) -> Request<B> {
+    match command {
+        TopicCommand::Create(Creation {
+            mut request,
+            restored,
+            mark,
+        }) => {
+            let tier = restored.unwrap_or_default();
+            request.settings.extend(settings_of(&TopicState {
+                tier,
                 mark,
-            }) => {
-                let tier = restored.unwrap_or_default();
-                request.settings.extend(settings_of(&TopicState {
-                    tier,
-                    mark,
-                    ..TopicState::default()
-                }));
-                Request::CreateTopic(request)
-            }
-            TopicCommand::Grow(request) => Request::AddPartitions(request),
-            TopicCommand::Alter(name, alteration) => Request::AlterTopic(encode_alteration(name, alteration)),
-            TopicCommand::Delete(request) => Request::DeleteTopic(request),
-            TopicCommand::ReportTail(name, report) => Request::AlterTopic(alone(name, TAIL, json(&report))),
+                ..TopicState::default()
+            }));
+            Request::CreateTopic(request)
         }
+        TopicCommand::Grow(request) => Request::AddPartitions(request),
+        TopicCommand::Alter(name, alteration) => Request::AlterTopic(encode_alteration(name, alteration)),
+        TopicCommand::Delete(request) => Request::DeleteTopic(request),
+        TopicCommand::ReportTail(name, report) => Request::AlterTopic(alone(name, TAIL, json(&report))),
     }
 }
 
@@ -235,7 +207,7 @@ mod tests {
             if let TopicCommand::Alter(_, Alteration::Settings(edit)) = &command {
                 assert!(edit.set.iter().all(|it| it.key == "retention.ms"), "{edit:?}");
             }
-            assert_matches!(Request::<BufSlice>::from(command), Request::AlterTopic(it) if it == request);
+            assert_matches!(encode::<()>(command), Request::AlterTopic(it) if it == request);
         }
     }
 

@@ -6,11 +6,15 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+use serde_json::json;
+
 use super::*;
+use crate::broker_report::BrokerReport;
+use crate::native::v1::*;
 
 const TOPIC: TopicId = TopicId(*b"topic-identity-1");
 const CLUSTER: ClusterId = ClusterId(*b"cluster-identity");
-const AT: PartitionId = PartitionId {
+pub(super) const AT: PartitionId = PartitionId {
     topic: TOPIC,
     index: 3,
 };
@@ -129,7 +133,7 @@ fn request(api: Api) -> Request<&'static [u8]> {
         Api::FetchAck => Request::FetchAck(FetchAck {
             replica: NodeId(2),
             generation: 9,
-            partitions: vec![Ack {
+            partitions: vec![AckEntry {
                 partition: AT,
                 epoch: LeaderEpoch(7),
                 durable_end: Offset(42),
@@ -245,7 +249,132 @@ fn request(api: Api) -> Request<&'static [u8]> {
                 }],
             }],
         })),
+        Api::TopicCommand => {
+            Request::TopicCommand(Fields::of(&json!({"alter": [name, "enable_share_groups"]})))
+        }
+        Api::Heartbeat => Request::Heartbeat(Fields::of(&json!({"known": 9, "max_wait_ms": 500}))),
+        Api::Replicate => Request::Replicate(ReplicateRequest {
+            max_wait_ms: 500,
+            max_bytes: 8 << 20,
+            partitions: vec![FollowerFetch {
+                partition: AT,
+                epoch: LeaderEpoch(7),
+                log_end: Some(Offset(42)),
+                last_epoch: Some(LeaderEpoch(6)),
+                durable_end: Offset(40),
+                max_bytes: 1 << 20,
+            }],
+        }),
+        Api::Acknowledge => Request::Acknowledge(acks()),
+        Api::ReadReplica => Request::ReadReplica(reads()),
+        Api::Ping => Request::Ping,
         other => unreachable!("{other:?} has no layout"),
+    }
+}
+
+pub(super) fn acks() -> Vec<Ack> {
+    let of_partition = [
+        PartitionAck::Synced {
+            epoch: LeaderEpoch(7),
+            end: Offset(42),
+        },
+        PartitionAck::Appended(Offset(43)),
+        PartitionAck::LogStart(Offset(2)),
+        PartitionAck::RemoteStart(Offset(1)),
+        PartitionAck::Dropped(Registration(5)),
+    ];
+    let of_link = [Ack::Window(4096), Ack::Credit(100)];
+    of_link
+        .into_iter()
+        .chain(of_partition.map(|it| Ack::Partition(AT, it)))
+        .collect()
+}
+
+pub(super) fn reads() -> ReadReplicaRequest {
+    let kinds = [
+        ReadKind::Repair {
+            clean_to: Some(Offset(7)),
+        },
+        ReadKind::Verify {
+            scrub_for: Some(LeaderEpoch(3)),
+        },
+        ReadKind::ForkCheck {
+            epoch: LeaderEpoch(3),
+        },
+        ReadKind::CopyCheck,
+    ];
+    let read = |kind| ReplicaRead {
+        partition: AT,
+        offset: Offset(1),
+        max_bytes: 100,
+        kind,
+    };
+    ReadReplicaRequest {
+        max_bytes: 400,
+        reads: kinds.map(read).into(),
+    }
+}
+
+pub(super) fn part(error: Option<WireError>, outcome: FetchOutcome) -> FetchedPartition<&'static [u8]> {
+    FetchedPartition {
+        error,
+        outcome,
+        ..fetched().partitions.remove(0)
+    }
+}
+
+pub(super) fn shipment() -> Shipment<&'static [u8]> {
+    let mut span = RemoteSpan::default();
+    (span.generation, span.is_start_inherited, span.start, span.end) = (2, true, Offset(3), Offset(30));
+    (span.bytes, span.newest_ms) = (4000, 5000);
+    let (out_of_range, records) = (Some(WireError::OffsetOutOfRange), Vec::new);
+    let diverged = FetchOutcome::Diverged(Divergence {
+        epoch: LeaderEpoch(6),
+        end: Offset(40),
+    });
+    Shipment {
+        spans: vec![SpanUpdate { partition: AT, span }],
+        parts: vec![
+            part(None, FetchOutcome::Plain),
+            FetchedPartition {
+                records: records(),
+                ..part(None, diverged)
+            },
+            FetchedPartition {
+                records: records(),
+                ..part(out_of_range, FetchOutcome::NoCandidate)
+            },
+            FetchedPartition {
+                log_end: None,
+                ..part(
+                    None,
+                    FetchOutcome::Compacted(Horizon::new(Offset(9), Offset(5), Offset(0))),
+                )
+            },
+            part(out_of_range, FetchOutcome::Producers),
+        ],
+    }
+}
+
+pub(super) fn read_parts() -> Shipment<&'static [u8]> {
+    let compacted = part(
+        None,
+        FetchOutcome::Compacted(Horizon::new(Offset(9), Offset(5), Offset(7))),
+    );
+    let damaged = FetchedPartition::failed(AT, WireError::DamagedRange);
+    Shipment {
+        spans: Vec::new(),
+        parts: vec![
+            FetchedPartition {
+                log_end: None,
+                high_watermark: None,
+                ..compacted
+            },
+            FetchedPartition {
+                outcome: FetchOutcome::Damaged { end: Offset(60) },
+                ..damaged
+            },
+        ],
     }
 }
 
@@ -269,15 +398,14 @@ fn fetched() -> FetchResponse<&'static [u8]> {
             high_watermark: Some(Offset(50)),
             log_start: Some(Offset(0)),
             log_end: Some(Offset(50)),
-            diverging_epoch: None,
-            diverging_end: None,
+            outcome: FetchOutcome::Plain,
             records: vec![BATCH],
         }],
         leaders: vec![leader()],
     }
 }
 
-fn cluster_info() -> ClusterInfo {
+pub(super) fn cluster_info() -> ClusterInfo {
     ClusterInfo {
         cluster: CLUSTER,
         controller: Some(NodeId(1)),
@@ -315,6 +443,10 @@ fn cluster_info() -> ClusterInfo {
             }],
         }],
         throttle: 50_000_000,
+        reports: vec![BrokerReport {
+            node: NodeId(1),
+            ..BrokerReport::default()
+        }],
     }
 }
 
@@ -346,6 +478,7 @@ fn response(api: Api) -> Response<&'static [u8]> {
                 id: TOPIC,
                 settings: vec![setting("retention.ms", "604800000")],
                 partitions: vec![partition()],
+                state: None,
             }],
         }),
         Api::Produce | Api::Import => Response::Produce(ProduceResponse {
@@ -488,7 +621,7 @@ fn response(api: Api) -> Response<&'static [u8]> {
             complete: true,
             brokers: vec![broker()],
             throttle: 50_000_000,
-            topics: vec![TopicState {
+            topics: vec![TopicEntry {
                 id: TOPIC,
                 name: "orders".to_owned(),
                 settings: vec![setting("segment.bytes", "1048576")],
@@ -513,6 +646,13 @@ fn response(api: Api) -> Response<&'static [u8]> {
             }],
             asked: vec![AT],
         }),
+        Api::TopicCommand => response(Api::CreateTopic),
+        Api::Heartbeat => Response::Heartbeat(Fields::of(
+            &json!({"metadata": {"revision": 10, "is_last": true}}),
+        )),
+        Api::Replicate => Response::Replicate(shipment()),
+        Api::ReadReplica => Response::ReadReplica(read_parts()),
+        Api::Ping => Response::Ping,
         other => unreachable!("{other:?} has no layout"),
     }
 }
@@ -546,20 +686,23 @@ fn check(name: &str, bytes: &[u8]) -> Vec<u8> {
 
 #[test]
 fn golden_frames_are_written_and_read_byte_for_byte() {
-    for &api in Api::LAYOUTS {
-        let bytes = check(
-            &format!("{}.request", api.name()),
-            &request(api).encode(0x0102_0304).into_vec(),
-        );
+    for (api, version) in Api::LAYOUTS
+        .iter()
+        .flat_map(|api| api.versions().map(|it| (*api, it)))
+    {
+        let protocol = ProtocolVersion::of(version);
+        let name = format!("{}{}", api.name(), if version == 1 { "" } else { ".v2" });
+        let bytes = request(api).encode_in(protocol, 0x0102_0304).into_vec();
+        let bytes = check(&format!("{name}.request"), &bytes);
         let frame = Frame::open(bytes.as_slice(), MAX).unwrap();
         assert_eq!(Request::decode(api, &frame), Ok(request(api)));
 
-        let bytes = check(
-            &format!("{}.answer", api.name()),
-            &response(api).encode(api, 0x0102_0304).into_vec(),
-        );
-        let frame = Frame::open(bytes.as_slice(), MAX).unwrap();
-        assert_eq!(Response::decode(api, &frame), Ok(response(api)));
+        if api != Api::Acknowledge {
+            let bytes = response(api).encode_in(protocol, api, 0x0102_0304).into_vec();
+            let bytes = check(&format!("{name}.answer"), &bytes);
+            let frame = Frame::open(bytes.as_slice(), MAX).unwrap();
+            assert_eq!(Response::decode(api, &frame), Ok(response(api)));
+        }
     }
     let refused = Response::<&[u8]>::Refused(Refusal::because(
         WireError::InvalidTopic,

@@ -8,10 +8,9 @@ use ringfence_client::{Bytes, ClientConfig, ClientError, Connection};
 use ringfence_core::control_thread::member::HeartbeatId;
 use ringfence_core::metadata::copy::MetadataCopy;
 use ringfence_core::metadata::features;
-use ringfence_core::wire::Heartbeat;
+use ringfence_core::wire::{Heartbeat, Update};
 use ringfence_protocol::error::WireError;
-use ringfence_protocol::native::cause::RefusalCause;
-use ringfence_protocol::native::{NodeId, Request, Response};
+use ringfence_protocol::native::{NodeId, Response};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::{DIAL_TIMEOUT, SessionEvent, SessionSetup, not_controller, timeout_error};
@@ -48,8 +47,8 @@ impl HeartbeatSender {
         let traffic = self.traffic.clone();
         if traffic.send(Traffic::Sent).is_ok() {
             let relay = move |response| drop(traffic.send(Traffic::Response(id, Box::new(response))));
-            self.connection
-                .send(&Request::Session(Box::new(heartbeat.into())), Box::new(relay));
+            let request = heartbeat.into_request(self.connection.hello().protocol());
+            self.connection.send(&request, Box::new(relay));
         }
     }
 }
@@ -148,7 +147,9 @@ impl Connector {
     /// Whether this broker was started in a cluster that is too old, or another process has its node id for good. A
     /// previous incarnation that has just ended still counts as alive for one session timeout.
     fn is_refused_for_good(&mut self, error: &ClientError) -> bool {
-        if error.wire() == Some(TOO_OLD) && !self.has_met_controller {
+        if error.wire() == Some(WireError::Decommissioned)
+            || (error.wire() == Some(TOO_OLD) && !self.has_met_controller)
+        {
             return true;
         }
         if error.wire() != Some(WireError::DuplicateBrokerRegistration) {
@@ -157,7 +158,6 @@ impl Connector {
         }
         let since = *self.refused_since.get_or_insert_with(Instant::now);
         since.elapsed() > self.setup.session * DUPLICATE_ID_SESSIONS
-            || error.refusal_cause() == Some(RefusalCause::Decommissioned)
     }
 
     /// Whether the controller's process has ended: its port refuses two connections in a row.
@@ -231,11 +231,8 @@ impl Connector {
                 in_flight += 1;
                 continue;
             };
-            match *response {
-                Ok(Response::Session(response)) => {
-                    self.notify(SessionEvent::Response(id, Box::new(response.into())));
-                }
-                Ok(other) => return connection.unexpected(&other),
+            match response.and_then(|it| Ok(Update::of_response(it)?)) {
+                Ok(update) => self.notify(SessionEvent::Response(id, Box::new(update))),
                 Err(error) => return error,
             }
             (in_flight, waits_since, self.refused_since) = (in_flight - 1, Instant::now(), None);

@@ -15,9 +15,9 @@ use ringfence_engine::types::ShardId;
 use ringfence_protocol::error::WireError;
 use ringfence_protocol::native::balance::BalanceRequest;
 use ringfence_protocol::native::json::JsonRequest;
-use ringfence_protocol::native::{Refusal, Request, Response};
+use ringfence_protocol::native::{ProtocolVersion, Refusal, Request, Response};
 
-use super::pool::Pool;
+use super::pool::{Forwarded, Pool};
 use super::{BrokerSession, SessionEvent, not_controller};
 use crate::control::controller_watch::ControllerWatch;
 use crate::control::port::unconfirmed;
@@ -88,8 +88,10 @@ impl BrokerSession {
         let session_events = self.session_events.clone();
         spawn_local(async move {
             let change = TopicChange::of(&command);
-            let request = to_client_request(command).expect("only requests for the controller are forwarded");
-            let response = send_until(&pool, controller_watch, &request, deadline).await;
+            let request = |protocol| {
+                to_client_request(&command, protocol).expect("only requests for the controller are forwarded")
+            };
+            let response = send_until(&pool, controller_watch, (command.api(), &request), deadline).await;
             let response = Box::new(response.map_or_else(Response::Refused, from_client_response));
             let is_transient = change.as_ref().map(TopicChange::is_transient);
             let _ = session_events.send(SessionEvent::AdminResponse {
@@ -113,7 +115,7 @@ impl BrokerSession {
 async fn send_until(
     pool: &Pool,
     mut controller_watch: ControllerWatch,
-    request: &Request<Bytes>,
+    request: Forwarded<'_>,
     deadline: Option<u64>,
 ) -> Result<Response<Bytes>, Refusal> {
     loop {
@@ -136,7 +138,7 @@ async fn send_until(
 async fn send_once(
     pool: &Pool,
     controller_watch: &mut ControllerWatch,
-    request: &Request<Bytes>,
+    request: Forwarded<'_>,
 ) -> Result<Response<Bytes>, ClientError> {
     let active = controller_watch.borrow().clone();
     let active = active.ok_or_else(|| not_controller("there is no controller at the moment; retry"))?;
@@ -164,10 +166,10 @@ pub(super) fn is_for_controller(command: &AdminCommand) -> bool {
 }
 
 /// Converts a request for the controller to the client library's buffer type.
-fn to_client_request(command: AdminCommand) -> Option<Request<Bytes>> {
+fn to_client_request(command: &AdminCommand, protocol: ProtocolVersion) -> Option<Request<Bytes>> {
     let request = match command {
-        AdminCommand::Topic(command) => return Some(command.into()),
-        AdminCommand::Other(request) => request,
+        AdminCommand::Topic(command) => return Some(command.to_request(protocol)),
+        AdminCommand::Other(request) => request.clone(),
     };
     Some(match request {
         Request::Elect(request) => Request::Elect(request),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringfence_client::{Bytes, ClientConfig, ClientError, Connection};
-use ringfence_protocol::native::{Api, HelloRequest, Request, Response};
+use ringfence_protocol::native::{Api, HelloRequest, ProtocolVersion, Request, Response};
 use tokio::sync::OnceCell;
 
 use super::{not_controller, timeout_error};
@@ -21,6 +21,9 @@ const CONNECTIONS_PER_API: usize = 4;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The controller's host may fail silently.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A request's kind, and its form in each version.
+pub(super) type Forwarded<'a> = (Api, &'a dyn Fn(ProtocolVersion) -> Request<Bytes>);
 
 struct Shared {
     controller: ActiveController,
@@ -50,15 +53,16 @@ impl Pool {
     pub(super) async fn send(
         &self,
         controller: &ActiveController,
-        request: &Request<Bytes>,
+        (api, request): Forwarded<'_>,
     ) -> Result<Response<Bytes>, ClientError> {
-        let shared = self.pick(controller, request.api());
+        let shared = self.pick(controller, api);
         let opened = shared
             .connection
             .get_or_init(|| self.open(&controller.identity))
             .await;
         let connection = opened.as_ref().map_err(Clone::clone)?;
-        let response = tokio::time::timeout(RESPONSE_TIMEOUT, connection.request(request)).await;
+        let request = request(connection.hello().protocol());
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, connection.request(&request)).await;
         response.unwrap_or_else(|_| Err(timeout_error(connection.address(), RESPONSE_TIMEOUT)))
     }
 

@@ -229,7 +229,7 @@ mod tests {
             begins_full_update: true,
             ..MetadataPage::default()
         };
-        mirror.on_response(Some(Ok(page)), &mut metadata, ControllerEpoch(1));
+        mirror.on_response(Some(page), &mut metadata, ControllerEpoch(1));
     }
 
     /// Writes 100 records in two parts. A controller takes over after `commits` of them. Also returns how many are stored.

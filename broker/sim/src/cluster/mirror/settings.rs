@@ -84,7 +84,11 @@ impl Settings {
             mark: Some(Box::new(mark)),
             ..load::topic(NAME, PARTITIONS, &all).into()
         };
-        load::administer(cluster, TopicCommand::Create(creation).into(), TOPIC);
+        load::administer(
+            cluster,
+            TopicCommand::Create(creation).to_request(Default::default()),
+            TOPIC,
+        );
     }
 
     /// The mirror's next change.
@@ -126,5 +130,5 @@ fn alter(
         mark,
     };
     let command = TopicCommand::Alter(NAME.to_owned(), Alteration::Settings(edit));
-    load::administer(cluster, command.into(), TOPIC);
+    load::administer(cluster, command.to_request(Default::default()), TOPIC);
 }

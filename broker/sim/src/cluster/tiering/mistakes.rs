@@ -165,7 +165,7 @@ fn restore_topic(cluster: &mut Cluster) -> Result<(), Violation> {
     };
     request_until(
         cluster,
-        &TopicCommand::Create(creation).into(),
+        &TopicCommand::Create(creation).to_request(Default::default()),
         "the topic is back",
         |it| {
             it.partitions().into_iter().all(|id| {

@@ -1,5 +1,6 @@
 //! What each native API needs of a client. The rows run in order.
 
+use ringfence_core::metadata::topic::command::{Alteration, TopicCommand};
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 use ringfence_harness::acl::Operation::*;
 use ringfence_harness::acl::Resource::{Cluster, Topic};
@@ -85,6 +86,7 @@ fn topics() -> Vec<Row<NativeRequest>> {
         set: vec![],
         unset: vec!["retention.ms".into()],
     };
+    let command = TopicCommand::Alter("new".into(), Alteration::of([], &["retention.ms"]));
     let grow = AddPartitions {
         name: "new".into(),
         total: 2,
@@ -101,6 +103,7 @@ fn topics() -> Vec<Row<NativeRequest>> {
         Row::new(create("new")).needs(Create, Topic("new")),
         Row::new(create("newer")).needs(Create, Cluster),
         Row::new(Request::AlterTopic(alter)).needs(AlterConfigs, Topic("new")),
+        Row::new(command.to_request(ProtocolVersion::V2)).needs(AlterConfigs, Topic("new")),
         Row::new(Request::AddPartitions(grow)).needs(Alter, Topic("new")),
         Row::new(delete()).needs(Delete, Topic("new")),
         Row::new(delete())
