@@ -285,9 +285,7 @@ impl Control {
 
     /// The version between the controller and a broker.
     pub(super) fn protocol_with(&self, node: NodeId, generation: u64) -> ProtocolVersion {
-        self.versions
-            .of_controller(self.term)
-            .min(self.versions.of_broker(node, generation))
+        self.versions.of_session(self.term, node, generation)
     }
 
     pub(super) fn on_heartbeat(&mut self, now: Now, from: Sender, heartbeat: Heartbeat) {
