@@ -360,7 +360,7 @@ impl Cluster {
             hosts,
             network: Network::new(rng.fork(), plan.topology()),
             control: Control::new(
-                versions::Versions::new(plan.seed, plan.is_tiered()),
+                versions::Versions::of(plan),
                 tuning.clone(),
                 tiering::broker_settings(plan)
                     .map(|(key, value)| (key.to_owned(), value.to_owned()))

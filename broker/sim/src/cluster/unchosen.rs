@@ -19,6 +19,10 @@ pub(super) fn age_of_records(plan: Plan) -> i64 {
     if is_backfill { MONTH_MS } else { 0 }
 }
 
+pub(super) fn has_unequal_lifetimes(plan: Plan) -> bool {
+    plan.scenario == Some(Scenario::Unchosen) && plan.has("short lifetime")
+}
+
 pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     let (nodes, plan) = (cluster.nodes(), cluster.plan);
     let victim = *cluster.rng.pick(&nodes);
@@ -28,7 +32,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
         lose_setting(cluster)?;
     } else if plan.has("no recorded time") {
         start_unrecorded(cluster, victim)?;
-    } else if plan.has("short lifetime") {
+    } else if has_unequal_lifetimes(plan) {
         shorten_lifetime(cluster, victim)?;
     } else if plan.has("all clocks") {
         start_ahead(cluster, &nodes, false)?;

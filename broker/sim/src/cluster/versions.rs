@@ -3,15 +3,22 @@
 use ringfence_engine::io::rng::Rng;
 use ringfence_protocol::native::{NodeId, ProtocolVersion};
 
+use super::{Plan, unchosen};
+
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Versions {
     seed: u64,
-    is_tiered: bool,
+    has_old_sessions: bool,
 }
 
 impl Versions {
-    pub(super) fn new(seed: u64, is_tiered: bool) -> Versions {
-        Versions { seed, is_tiered }
+    /// The heartbeats of version 1 lack the start of a tiered log, and the longest lifetimes of all brokers. What rests on those
+    /// holds only once all brokers are upgraded, so runs that check it mix only replication and topic commands.
+    pub(super) fn of(plan: Plan) -> Versions {
+        Versions {
+            seed: plan.seed,
+            has_old_sessions: !plan.is_tiered() && !unchosen::has_unequal_lifetimes(plan),
+        }
     }
 
     pub(super) fn of_broker(self, node: NodeId, generation: u64) -> ProtocolVersion {
@@ -22,11 +29,10 @@ impl Versions {
         self.draw(!term)
     }
 
-    /// Between the controller of `term` and a broker. A heartbeat of version 1 lacks the start of a tiered log, so an election
-    /// may undo its trim, as in 0.7.0. The judge forbids that, so tiered runs mix only replication and topic commands.
+    /// Between the controller of `term` and a broker.
     pub(super) fn of_session(self, term: u64, node: NodeId, generation: u64) -> ProtocolVersion {
         let shared = self.of_controller(term).min(self.of_broker(node, generation));
-        if self.is_tiered { ProtocolVersion::V2 } else { shared }
+        if self.has_old_sessions { shared } else { ProtocolVersion::V2 }
     }
 
     /// It takes nothing from the run's generator, so other choices stay as they are.
@@ -45,7 +51,7 @@ mod tests {
     #[test]
     fn every_third_seed_mixes_the_versions_of_brokers_and_of_controllers() {
         for seed in 0..30 {
-            let versions = Versions::new(seed, false);
+            let versions = Versions::of(Plan::new(seed, 0));
             let brokers: BTreeSet<_> = (0..30)
                 .map(|it| versions.of_broker(NodeId(it % 3), it.into()))
                 .collect();
