@@ -86,7 +86,7 @@ const FENCED_IN: Tag = *b"fencedin";
 const PROFILE: TopicId = TopicId(*b"broker-defaults.");
 const PREVAILING: TopicId = TopicId(*b"others-defaults.");
 const REGISTRY: TopicId = TopicId(*b"rf-registry.v1..");
-/// The last reserved id: every further value is a field of the [extension](super::extension).
+/// The last reserved id: every further value is a field of the [`extension`].
 const EXTENSION: TopicId = TopicId(*b"rf-extension....");
 
 /// Reserved topic settings, and prefixes of them.
