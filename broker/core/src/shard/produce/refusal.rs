@@ -4,6 +4,7 @@ use ringfence_engine::error::AppendError;
 use ringfence_engine::store::validation::{InvalidRecord, Rejection};
 
 use super::Context;
+use crate::work::in_doubt::SESSION_EXPIRED;
 use crate::work::{ErrorDetails, ProduceResult};
 use crate::{GroupError, PartitionId, WireError};
 
@@ -53,6 +54,10 @@ pub(super) fn by_store(cx: &Context<'_>, at: PartitionId, error: &AppendError) -
             if cx.repairs.may_restore_batches(cx.store, cx.metadata, at) =>
         {
             with_log_start(cx, at, WireError::Overloaded, AWAITS_REPAIR)
+        }
+        // Or a successor has them. Followers' requests prove nothing here: they may have waited through a pause.
+        AppendError::OutOfOrderSequence { .. } if cx.authority.is_session_expired() => {
+            because(at, WireError::NotLeaderOrFollower, SESSION_EXPIRED)
         }
         _ => with_log_start(cx, at, error.into(), &error.to_string()),
     }

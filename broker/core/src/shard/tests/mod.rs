@@ -217,6 +217,25 @@ fn a_retry_gets_the_original_offset_once_that_is_durable() {
     );
 }
 
+/// The batches in the gap may be at a successor, and a client takes a sequence error as final.
+#[test]
+fn a_gap_is_an_error_only_while_the_session_lasts() {
+    let mut rig = Rig::new(1);
+    let id = rig.topic(1, 1, &[]);
+    let client = rig.connect(0);
+    let send = |rig: &mut Rig, sequence| {
+        let batch = batch_of(10, Some((77, sequence)));
+        produced(rig.call(client, &produce(Acks::All, vec![(at(id, 0), batch)])))[0].0
+    };
+    assert_eq!(send(&mut rig, 0), None);
+    let until = crate::MonoTime(rig.now().instant().0 + 500 * MS);
+    rig.post(ControlCommand::InSession { until });
+    rig.run(MS);
+    assert_eq!(send(&mut rig, 9), Some(WireError::OutOfOrderSequenceNumber));
+    rig.run(600 * MS);
+    assert_eq!(send(&mut rig, 9), Some(WireError::NotLeaderOrFollower));
+}
+
 /// A recreated topic does not know its producers, which continue mid-sequence. Batches that were rejected earlier, or
 /// by another broker, must still be appended first.
 #[test]
