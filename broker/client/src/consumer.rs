@@ -23,6 +23,7 @@ use super::{Bytes, Client, ClientError, Leader, Lookups, StableOffsets, backoff}
 
 /// Limit on a decompressed batch; no producer builds a larger one.
 const MAX_DECOMPRESSED_BYTES: usize = 1 << 30;
+const PIECE_BYTES: usize = 1 << 20;
 
 /// How a consumer fetches.
 #[derive(Debug, Clone)]
@@ -551,14 +552,13 @@ fn check(header: &BatchHeader, whole: &[u8], first: Option<Offset>, next: Offset
     if batch::verify_crc(whole) { Ok(()) } else { Err("CRC-32C mismatch".to_owned()) }
 }
 
-/// Decompresses a batch.
+/// Decompresses a batch. One that outgrows the format becomes several.
 fn open(whole: &[u8]) -> Result<Cow<'_, [u8]>, String> {
     let plain = batch::plain(whole, MAX_DECOMPRESSED_BYTES).map_err(|error| error.to_string())?;
     if plain.len() > MAX_BATCH_BYTES {
-        Err(format!(
-            "its records take {} bytes without compression, and this client reads up to {MAX_BATCH_BYTES} of a batch",
-            plain.len()
-        ))
+        drop(plain);
+        let pieces = batch::split(whole, Offset(0), PIECE_BYTES, MAX_DECOMPRESSED_BYTES);
+        pieces.map(Cow::Owned).map_err(|error| error.to_string())
     } else {
         Ok(plain)
     }

@@ -35,7 +35,7 @@ pub(crate) use builder::put_varint;
 pub use builder::{BatchBuilder, NewRecord};
 pub(crate) use compression::check_framing;
 pub use compression::{compress, plain};
-pub use dense::Densifier;
+pub use dense::{Densifier, split};
 pub use empty::clip;
 pub use records::{Headers, Record, RecordFault, Records, records};
 pub(crate) use records::{TimeRange, varlong};

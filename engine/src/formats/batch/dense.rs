@@ -75,6 +75,29 @@ impl Densifier {
     }
 }
 
+/// The offsets of `batch` from `from` on as uncompressed batches, each of which ends with the record that reaches `piece_bytes`.
+///
+/// # Errors
+/// When `batch` is not exactly one intact batch, or expands beyond `max_bytes`.
+pub fn split(
+    batch: &[u8],
+    from: Offset,
+    piece_bytes: usize,
+    max_bytes: usize,
+) -> Result<Vec<u8>, BatchError> {
+    let (mut rest, mut pieces) = (
+        Densifier::new(BufSlice::copy_of(batch), from, piece_bytes)?,
+        Vec::new(),
+    );
+    rest.walker.max_expanded = max_bytes;
+    while rest.output.next < rest.output.header.next_offset() {
+        if let Poll::Ready(piece) = rest.advance(&mut { usize::MAX }) {
+            pieces.append(&mut piece?);
+        }
+    }
+    Ok(pieces)
+}
+
 #[derive(Debug)]
 struct Output {
     /// The sparse batch's header, parsed and as bytes.

@@ -26,6 +26,7 @@ pub(crate) struct Walker {
     decoder: Option<Decoder<BufSlice>>,
     expanded: Vec<u8>,
     cursor: Cursor,
+    pub(super) max_expanded: usize,
 }
 
 impl Walker {
@@ -40,6 +41,7 @@ impl Walker {
             decoder,
             expanded: Vec::new(),
             cursor: Cursor::default(),
+            max_expanded: MAX_BATCH_BYTES,
         })
     }
 
@@ -81,7 +83,7 @@ impl Walker {
                 .map_err(|_| BatchError::Packed(self.header.codec()))?;
             self.expanded.truncate(filled + progress.written);
             budget.spend(CALL_COST + progress.read + progress.written);
-            if self.expanded.len() > MAX_BATCH_BYTES {
+            if self.expanded.len() > self.max_expanded {
                 let size = self.expanded.len();
                 return Poll::Ready(Err(BatchError::TooLarge { size }));
             }

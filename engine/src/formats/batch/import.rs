@@ -66,6 +66,21 @@ pub fn push_fillers(offsets: Range<Offset>, origin: Origin, out: &mut Vec<u8>) {
     }
 }
 
+/// The same, but the last offset gets a marker. Some clients take a response with fillers alone for one that was cut short.
+pub fn push_closed_fillers(
+    offsets: Range<Offset>,
+    epoch: Option<LeaderEpoch>,
+    timestamp: i64,
+    out: &mut Vec<u8>,
+) {
+    let (last, origin) = (Offset(offsets.end.0 - 1), Origin::Epoch(epoch));
+    push_fillers(offsets.start..last, origin, out);
+    let mut marker = super::marker::Marker::default().encode(timestamp);
+    put(&mut marker, field::BASE_OFFSET, last.0.to_be_bytes());
+    origin.write(&mut marker, attribute::CONTROL);
+    out.extend(marker);
+}
+
 /// Checks that `bytes` are exactly one batch as the functions above make them. The source has validated its records.
 pub(crate) fn validate(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
     let header = BatchHeader::parse(bytes)?;
