@@ -49,6 +49,30 @@ impl fmt::Debug for Credentials {
     }
 }
 
+/// Kafka's clients would ask one of their `config.providers`. Here the placeholder itself would be sent as the secret.
+fn refuse_placeholders(settings: &Settings) -> Result<(), String> {
+    let declared = settings
+        .get("config.providers")
+        .map_or("", String::as_str)
+        .split(',');
+    let providers = declared
+        .map(str::trim)
+        .filter(|it| !it.is_empty())
+        .chain(["env", "file"]);
+    let is_placeholder = |value: &str| providers.clone().any(|it| value.contains(&format!("${{{it}:")));
+    let mut read = settings.iter().filter(|(key, _)| {
+        ["sasl.", "ssl.", "security."]
+            .iter()
+            .any(|it| key.starts_with(it))
+    });
+    match read.find(|(_, value)| is_placeholder(value)) {
+        Some((key, _)) => Err(format!(
+            "{key}: placeholders are not expanded; write the value itself"
+        )),
+        None => Ok(()),
+    }
+}
+
 impl Credentials {
     /// Reads a file of Kafka client properties, as given to `--command-config`.
     ///
@@ -75,6 +99,7 @@ impl Credentials {
     }
 
     fn from_settings(settings: &Settings) -> Result<Credentials, String> {
+        refuse_placeholders(settings)?;
         let protocol = match settings.get("security.protocol") {
             Some(name) => {
                 SecurityProtocol::named(name).map_err(|error| format!("security.protocol: {error}"))?
