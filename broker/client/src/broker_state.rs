@@ -74,10 +74,12 @@ impl ClusterView {
             .collect()
     }
 
-    /// The lists of problems of all brokers that responded.
+    /// The lists of problems of all brokers that responded. The copies are the same for all, so the first speaks of them.
     pub fn listed_problems(&self) -> impl Iterator<Item = (NodeId, Problem)> {
         let reports = self.info.reports.iter();
-        reports.flat_map(|report| report.problems.iter().map(|it| (report.node, it.clone())))
+        let first = reports.clone().map(|it| it.node).min();
+        let all = reports.flat_map(|report| report.problems.iter().map(|it| (report.node, it.clone())));
+        all.filter(move |(node, it)| it.subject != Subject::Mirror || Some(*node) == first)
     }
 
     /// Names only the topics that the reader `sees`.
@@ -106,8 +108,10 @@ impl ClusterView {
         problems.extend(drives.into_iter().map(BrokerProblem::FailedDrive));
         let refuses = shards().any(|it| !it.fenced.is_empty() && failed_drive(it).is_none());
         problems.extend(refuses.then_some(BrokerProblem::RefusesWrites));
-        // etcd is a problem of the whole cluster.
-        let is_own = |it: &Problem| it.subject != Subject::Etcd && !self.is_shown_by_shard(node, it);
+        // etcd and the copies are problems of the whole cluster.
+        let is_own = |it: &Problem| {
+            !matches!(it.subject, Subject::Etcd | Subject::Mirror) && !self.is_shown_by_shard(node, it)
+        };
         let listed = self
             .listed_problems()
             .filter_map(|(of, it)| (of == node).then_some(it));

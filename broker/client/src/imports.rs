@@ -2,8 +2,8 @@
 
 use ringfence_engine::formats::batch::{self, BatchHeader};
 use ringfence_protocol::native::{
-    FetchPartition, FetchRequest, Isolation, MetadataRequest, MetadataResponse, ProduceBatch, ProduceRequest,
-    READS_SPARSE_BATCHES, Records, Request, Response, Scope, TopicInfo,
+    FetchPartition, FetchRequest, FetchedPartition, Isolation, MetadataRequest, MetadataResponse,
+    ProduceBatch, ProduceRequest, READS_SPARSE_BATCHES, Records, Request, Response, Scope, TopicInfo,
 };
 
 use crate::{Acks, Bytes, Client, ClientError, Offset, PartitionId, WireError};
@@ -17,18 +17,30 @@ impl Client {
         &self,
         will_use: impl Fn(&TopicInfo) -> bool,
     ) -> Result<MetadataResponse, ClientError> {
-        let request = Request::Metadata(MetadataRequest {
-            scope: Scope::All,
-            names: Vec::new(),
-            ids: Vec::new(),
-        });
-        let Response::Metadata(all) = self.request_with_retries(&request).await? else {
-            return Err(ClientError::wrong_response(&self.config().bootstrap.join(",")));
-        };
+        let all = self.described(Scope::All, Vec::new()).await?;
         let mut used = all.clone();
         used.topics.retain(will_use);
         self.inner.topology.borrow_mut().learn(used);
         Ok(all)
+    }
+
+    /// One topic with its own settings, if it exists. The client keeps its leaders.
+    pub async fn topic_info(&self, name: &str) -> Result<Option<TopicInfo>, ClientError> {
+        let found = self.described(Scope::Listed, vec![name.to_owned()]).await?;
+        let topic = found.topics.iter().find(|it| it.error.is_none()).cloned();
+        self.inner.topology.borrow_mut().learn(found);
+        Ok(topic)
+    }
+
+    async fn described(&self, scope: Scope, names: Vec<String>) -> Result<MetadataResponse, ClientError> {
+        let ids = Vec::new();
+        match self
+            .request_with_retries(&Request::Metadata(MetadataRequest { scope, names, ids }))
+            .await?
+        {
+            Response::Metadata(found) => Ok(found),
+            _ => Err(ClientError::wrong_response(&self.config().bootstrap.join(","))),
+        }
     }
 
     /// Appends batches at their own offsets. After an error, any first part of them may be stored.
@@ -68,8 +80,32 @@ impl Client {
         partition: PartitionId,
         offset: Offset,
     ) -> Result<BatchHeader, ClientError> {
+        let part = self
+            .first_batch(partition, offset, IMPORT_TIMEOUT_MS / 10)
+            .await?;
+        let header = part.records.first().and_then(|it| batch::peek(it));
+        header.ok_or_else(|| ClientError::refused(part.error.unwrap_or(WireError::OffsetNotAvailable), ""))
+    }
+
+    /// The end of the leader's log, with the records that are not committed yet.
+    pub async fn log_end(
+        &self,
+        partition: PartitionId,
+        high_watermark: Offset,
+    ) -> Result<Offset, ClientError> {
+        let part = self.first_batch(partition, high_watermark, 0).await?;
+        let end = part.log_end.filter(|_| part.error.is_none());
+        end.ok_or_else(|| ClientError::refused(part.error.unwrap_or(WireError::OffsetNotAvailable), ""))
+    }
+
+    async fn first_batch(
+        &self,
+        partition: PartitionId,
+        offset: Offset,
+        max_wait_ms: u32,
+    ) -> Result<FetchedPartition<Bytes>, ClientError> {
         let request = Request::Fetch(FetchRequest {
-            max_wait_ms: IMPORT_TIMEOUT_MS / 10,
+            max_wait_ms,
             min_bytes: 1,
             max_bytes: 1,
             isolation: Isolation::Uncommitted,
@@ -85,11 +121,11 @@ impl Client {
             }],
         });
         let (_, connection) = self.leader_connection(partition).await?;
-        let part = match connection.request(&request).await? {
-            Response::Fetch(mut response) if response.partitions.len() == 1 => response.partitions.remove(0),
-            other => return Err(connection.unexpected(&other)),
-        };
-        let header = part.records.first().and_then(|it| batch::peek(it));
-        header.ok_or_else(|| ClientError::refused(part.error.unwrap_or(WireError::OffsetNotAvailable), ""))
+        match connection.request(&request).await? {
+            Response::Fetch(mut response) if response.partitions.len() == 1 => {
+                Ok(response.partitions.remove(0))
+            }
+            other => Err(connection.unexpected(&other)),
+        }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use ringfence_client::{Client, Lookups, StartAt, name_topic};
-use ringfence_core::settings::tier;
+use ringfence_core::settings::{TopicState, tier};
 use ringfence_engine::limits::MIN_FREED_BYTES;
 use ringfence_engine::types::{Offset, PartitionId};
 use ringfence_protocol::native::TopicDescription;
@@ -136,6 +136,18 @@ impl Trim {
         {
             return Err(CliError::failed(format!(
                 "topic '{name}' is only compacted; delete its keys with tombstones, or add delete to its cleanup.policy"
+            )));
+        }
+        let state = client
+            .topic_info(name)
+            .await?
+            .and_then(|it| TopicState::of_info(&it).ok());
+        if state
+            .and_then(|it| it.mark)
+            .is_some_and(|it| it.drill().is_some())
+        {
+            return Err(CliError::failed(format!(
+                "topic '{name}' is a copy in a drill, which could not undo this; run `ringfence mirror drill end` first"
             )));
         }
         if is_protected(&topic) {

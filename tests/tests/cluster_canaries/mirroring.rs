@@ -53,3 +53,18 @@ fn a_mirror_that_expires_what_its_source_keeps_is_caught() {
         "lacks records that its source serves",
     );
 }
+
+#[test]
+fn a_drill_that_leaves_its_records_is_caught() {
+    assert_caught(Canary::TailIsReleasedUnseen, "that a client wrote here");
+}
+
+#[test]
+fn a_return_that_copies_on_after_the_old_sites_records_is_caught() {
+    assert_caught(Canary::TailNeedsNoDecision, "that a client wrote here");
+}
+
+#[test]
+fn a_truncation_beside_other_candidates_is_caught() {
+    assert_caught(Canary::TruncationKeepsCandidates, "");
+}

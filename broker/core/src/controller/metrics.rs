@@ -58,7 +58,7 @@ impl ElectionCause {
             .leader
             .filter(|leader| brokers.may_keep_epoch(*leader, at));
         Some(match able {
-            _ if next.unclean => ElectionCause::Unclean,
+            _ if next.may_have_lost() => ElectionCause::Unclean,
             None => ElectionCause::Offline,
             Some(leader) if brokers.is_shutting_down(leader) => ElectionCause::ControlledShutdown,
             Some(_) if moved => ElectionCause::Reassignment,

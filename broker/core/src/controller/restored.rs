@@ -221,6 +221,7 @@ pub(super) fn reset_to_floor(record: &PartitionRecord, floor: u32) -> PartitionR
         eligible: Vec::new(),
         quorum: Quorum::Off,
         unclean: false,
+        truncated: false,
         ..record.clone()
     }
 }

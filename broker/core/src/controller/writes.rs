@@ -416,7 +416,9 @@ impl Controller {
         let preferred = record.and_then(|record| record.replicas.first().copied());
         let error = match (kind, leader) {
             _ if record.is_none() => Some(WireError::UnknownTopicOrPartition),
-            (ElectionKind::Unclean, None) => Some(WireError::EligibleLeadersNotAvailable),
+            (ElectionKind::Unclean | ElectionKind::Truncating, None) => {
+                Some(WireError::EligibleLeadersNotAvailable)
+            }
             (ElectionKind::Preferred, leader) if leader != preferred => {
                 Some(WireError::PreferredLeaderNotAvailable)
             }

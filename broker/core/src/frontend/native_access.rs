@@ -5,7 +5,7 @@ use ringfence_protocol::acl::{AclOperation, ResourceType};
 use ringfence_protocol::native::{Inspection, Refusal, Request, Response, Scope, TopicInfo};
 
 use super::native::response::insert_failed;
-use crate::metadata::topic::command::{Alteration, TopicCommand};
+use crate::metadata::topic::command::{Alteration, MarkEdit, TopicCommand};
 use crate::metadata_cache::MetadataCache;
 use crate::security::Access;
 use crate::{BufSlice, PartitionId, TopicId, WireError};
@@ -147,6 +147,9 @@ impl Screen {
             TopicCommand::Grow(_) => require_topic(access, Alter, name),
             TopicCommand::Alter(_, Alteration::Settings(edit)) if edit.mark.is_some() => {
                 require_topic(access, AlterConfigs, name)?;
+                if let Some(MarkEdit::Tails(..)) = edit.mark {
+                    require_delete(access, cache, name, TopicId::default())?;
+                }
                 require_cluster(access, Alter)
             }
             TopicCommand::Alter(..) | TopicCommand::ReportTail(..) => {
@@ -208,6 +211,9 @@ impl Screen {
                     .access
                     .allows(DescribeConfigs, ResourceType::Topic, &topic.name)
             });
+            if topic.state.is_some() && !self.access.allows_cluster(Describe) {
+                hide_other_names(topic);
+            }
             if !self.access.topic(Describe, &topic.name) {
                 let hidden = super::native::unknown(DENIED);
                 *topic = if Some(index) < self.named {
@@ -223,5 +229,18 @@ impl Screen {
                 };
             }
         }
+    }
+}
+
+/// A copy's mark can name other topics, groups and principals.
+fn hide_other_names(topic: &mut TopicInfo) {
+    let mut state = crate::settings::TopicState::of_info(topic).unwrap_or_default();
+    if let Some(mark) = &mut state.mark {
+        mark.report = Default::default();
+        mark.tails
+            .iter_mut()
+            .flat_map(|it| &mut it.drill)
+            .for_each(|it| it.moved.clear());
+        state.add_to(topic, ringfence_protocol::native::ProtocolVersion::V2);
     }
 }

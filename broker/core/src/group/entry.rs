@@ -428,6 +428,9 @@ impl State {
             group.admit_fetch(&fetch)?;
         }
         let mut topics = self.offsets.fetch(cx.env.metadata, fetch.topics);
+        if fetch.with_copied == Some(true) {
+            self.offsets.add_copied(cx.env.metadata, &mut topics);
+        }
         if is_stable {
             self.offsets.refuse_unstable(&mut topics);
         }

@@ -5,6 +5,9 @@
 //!
 //! While the bucket can bring a deleted topic back, its offsets are *shelved* under a name that no topic can have. So the commits
 //! for a new topic of the same name do not replace them, and every release can load them.
+//!
+//! An offset that a mirror has copied is *set aside* under such a name too, while the group has committed another in the copy.
+//! It applies again once that one is deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -29,6 +32,8 @@ const FIXED_BYTES: usize = 56;
 
 /// It precedes the topic's id in the name of shelved offsets.
 const SHELF: &str = "/";
+/// It precedes the topic's name in that of copied offsets that are set aside.
+const ASIDE: &str = "copied/";
 
 /// By topic name and partition.
 #[derive(Debug, Default)]
@@ -208,6 +213,42 @@ impl Offsets {
             || self.pending.contains_key(&(name.to_owned(), index))
     }
 
+    fn get(&self, name: &str, index: i32) -> Option<&OffsetValue> {
+        self.committed.get(name)?.get(&index)
+    }
+
+    fn store(&mut self, cx: &mut Context<'_>, name: String, index: i32, value: OffsetValue) {
+        cx.append(&Key::Offset(name.clone(), index), Some(value.encode()));
+        self.insert(name, index, value, None);
+    }
+
+    /// Before a commit here replaces a copied offset.
+    fn set_aside(&mut self, cx: &mut Context<'_>, name: &str, index: i32) {
+        let copied = self
+            .get(name, index)
+            .filter(|it| it.leader_epoch == COPIED_OFFSET);
+        if let Some(copied) = copied.cloned() {
+            self.store(cx, format!("{ASIDE}{name}"), index, copied);
+        }
+    }
+
+    /// Adds the copied offset to each one that was committed here in a copy.
+    pub(super) fn add_copied(&self, metadata: &MetadataCache, topics: &mut [CommittedTopic]) {
+        for topic in topics {
+            let Some(copy) = metadata.named(&topic.name).filter(|it| it.settings.is_copy) else {
+                continue;
+            };
+            let aside = format!("{ASIDE}{}", topic.name);
+            for part in &mut topic.partitions {
+                let copied = self
+                    .get(&aside, part.index)
+                    .filter(|it| it.topic_id == Some(copy.id));
+                part.copied = (self.is_committed_here(&topic.name, copy.id, part.index))
+                    .then(|| copied.map_or(-1, |it| it.offset));
+            }
+        }
+    }
+
     /// All offsets of a commit go into one batch.
     pub(super) fn commit(
         &mut self,
@@ -231,25 +272,22 @@ impl Offsets {
         };
         let mut records = Vec::new();
         for topic in request.topics {
+            let is_copy = cx
+                .env
+                .metadata
+                .topic(topic.id)
+                .is_some_and(|it| it.settings.is_copy);
             for part in topic.partitions {
-                let leader_epoch = match part.leader_epoch {
-                    COPIED_OFFSET
-                        if !cx
-                            .env
-                            .metadata
-                            .topic(topic.id)
-                            .is_some_and(|it| it.settings.is_copy) =>
-                    {
-                        continue;
-                    }
-                    COPIED_OFFSET | FINAL_OFFSET
-                        if self.is_committed_here(&topic.name, topic.id, part.index) =>
-                    {
-                        continue;
-                    }
-                    COPIED_OFFSET | FINAL_OFFSET => COPIED_OFFSET,
-                    epoch => epoch.max(-1),
-                };
+                let is_copied = matches!(part.leader_epoch, COPIED_OFFSET | FINAL_OFFSET);
+                let goes_aside = is_copied && self.is_committed_here(&topic.name, topic.id, part.index);
+                if !is_copy && (goes_aside || part.leader_epoch == COPIED_OFFSET) {
+                    continue;
+                }
+                if is_copy && !is_copied {
+                    self.set_aside(cx, &topic.name, part.index);
+                }
+                let name = if goes_aside { format!("{ASIDE}{}", topic.name) } else { topic.name.clone() };
+                let leader_epoch = if is_copied { COPIED_OFFSET } else { part.leader_epoch.max(-1) };
                 let value = OffsetValue {
                     offset: part.offset,
                     leader_epoch,
@@ -259,9 +297,8 @@ impl Offsets {
                     topic_id: Some(topic.id),
                     grace_ms: None,
                 };
-                records
-                    .push(Key::Offset(topic.name.clone(), part.index).record(cx.group, Some(value.encode())));
-                self.insert(topic.name.clone(), part.index, value, producer.map(|it| it.id));
+                records.push(Key::Offset(name.clone(), part.index).record(cx.group, Some(value.encode())));
+                self.insert(name, part.index, value, producer.map(|it| it.id));
             }
         }
         match producer {
@@ -272,9 +309,25 @@ impl Offsets {
     }
 
     pub(super) fn delete(&mut self, cx: &mut Context<'_>, topic: &TopicPartitions) {
-        for partition in &topic.partitions {
-            if self.remove(&topic.name, *partition) {
-                cx.append(&Key::Offset(topic.name.clone(), *partition), None);
+        let copy = cx
+            .env
+            .metadata
+            .named(&topic.name)
+            .filter(|it| it.settings.is_copy);
+        let (copy, aside) = (copy.map(|it| it.id), format!("{ASIDE}{}", topic.name));
+        for &index in &topic.partitions {
+            let is_own = copy.is_some_and(|id| self.is_committed_here(&topic.name, id, index));
+            let copied = self
+                .get(&aside, index)
+                .filter(|it| is_own && it.topic_id == copy)
+                .cloned();
+            for name in [&topic.name, &aside] {
+                if self.remove(name, index) {
+                    cx.append(&Key::Offset(name.clone(), index), None);
+                }
+            }
+            if let Some(copied) = copied {
+                self.store(cx, topic.name.clone(), index, copied);
             }
         }
     }
@@ -303,10 +356,9 @@ impl Offsets {
     /// Removes the offsets of these topics, and shelves those with a grace period.
     pub(super) fn forget_topics(&mut self, cx: &mut Context<'_>, grace_periods: &BTreeMap<TopicId, u64>) {
         let mut shelved = Vec::new();
-        for (index, value) in self
-            .committed
-            .values()
-            .flatten()
+        let applied = self.committed.iter().filter(|(name, _)| !name.starts_with(ASIDE));
+        for (index, value) in applied
+            .flat_map(|(_, it)| it)
             .filter(|(_, it)| it.grace_ms.is_none())
         {
             if let Some((id, &grace_ms @ 1..)) =
@@ -363,8 +415,7 @@ impl Offsets {
             grace_ms,
             ..value
         };
-        cx.append(&Key::Offset(name.clone(), index), Some(value.encode()));
-        self.insert(name, index, value, None);
+        self.store(cx, name, index, value);
     }
 
     /// Stores the offsets again whose times change.
@@ -447,7 +498,7 @@ fn committed(index: i32, value: Option<&OffsetValue>) -> CommittedPartition {
             offset: value.offset,
             leader_epoch: value.leader_epoch.max(-1),
             metadata: Some(value.metadata.clone()),
-            error: 0,
+            ..CommittedPartition::default()
         },
     }
 }

@@ -390,7 +390,11 @@ impl<S: MetadataStore> Catalog<S> {
 
     /// Keeps the releases that would misread a topic with these settings from opening this directory.
     pub(crate) fn note_settings(&mut self, topic: &Topic) -> Result<(), MetadataError> {
-        let format = if topic.has_newer_setting() { NEWER_SETTINGS_FORMAT } else { TOPICS_FORMAT };
+        let format = match topic.state.tail_edits {
+            0 if topic.has_newer_setting() => NEWER_SETTINGS_FORMAT,
+            0 => TOPICS_FORMAT,
+            _ => super::records::TAILS_FORMAT,
+        };
         if format > self.marked_format
             && let Some(stored) = self.store.read(CLUSTER)?
         {
@@ -453,7 +457,7 @@ impl<S: MetadataStore> Catalog<S> {
     }
 
     fn raise_epochs(&self, topic: &mut Topic) {
-        let epoch = topic.state.tier.first_epoch() + self.epoch.0;
+        let epoch = topic.state.tier.first_epoch() + topic.state.tail_edits + self.epoch.0;
         for record in topic
             .partitions
             .iter_mut()

@@ -227,6 +227,9 @@ pub struct PartitionRecord {
     /// may then truncate committed records.
     #[serde(default)]
     pub unclean: bool,
+    /// That mark stands for the truncation of a [tail](crate::mirror::Tails), and no loss.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub truncated: bool,
     /// Replicas that a reassignment adds; they are among `replicas`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adding: Vec<NodeId>,
@@ -272,13 +275,20 @@ impl PartitionRecord {
             eligible,
             quorum,
             unclean,
+            truncated,
             adding,
             removing,
             before,
             dropping,
         } = self;
-        (self.version(), *leader, *unclean, *quorum)
-            == (other.version(), other.leader, other.unclean, other.quorum)
+        (self.version(), *leader, *unclean, *truncated, *quorum)
+            == (
+                other.version(),
+                other.leader,
+                other.unclean,
+                other.truncated,
+                other.quorum,
+            )
             && same_nodes([
                 (replicas, &other.replicas),
                 (isr, &other.isr),
@@ -325,6 +335,11 @@ impl PartitionRecord {
         settings.min_insync_replicas.min(self.full_replica_count().into())
     }
 
+    /// Whether an unclean election may have lost committed records.
+    pub fn may_have_lost(&self) -> bool {
+        self.unclean && !self.truncated
+    }
+
     /// Whether a reassignment is in progress.
     pub fn is_moving(&self) -> bool {
         !self.adding.is_empty() || !self.removing.is_empty()
@@ -348,6 +363,7 @@ impl PartitionRecord {
             eligible: Vec::new(),
             quorum: Quorum::Off,
             unclean: false,
+            truncated: false,
             adding: Vec::new(),
             removing: Vec::new(),
             before: Vec::new(),
@@ -435,6 +451,8 @@ const UPGRADED_FORMAT: u32 = 2;
 pub(crate) const TOPICS_FORMAT: u32 = 6;
 /// The same once a topic is a copy or has `remote.storage.delete.delay.ms`, for which 0.6.0 would discard all its settings.
 pub(crate) const NEWER_SETTINGS_FORMAT: u32 = 7;
+/// The same once a copy has had a tail, after which 0.7.0 would import.
+pub(crate) const TAILS_FORMAT: u32 = 8;
 
 /// The bytes of a record.
 #[must_use]
@@ -473,7 +491,7 @@ pub fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, Metadat
     // Two passes, because a flattened field is first buffered as a tree, which doubles a new controller's load time.
     let label: Label = serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;
     let latest = match key {
-        CLUSTER => NEWER_SETTINGS_FORMAT,
+        CLUSTER => TAILS_FORMAT,
         _ if key.starts_with(PARTITIONS) || key.starts_with(BROKERS) => UPGRADED_FORMAT,
         _ => FORMAT,
     };

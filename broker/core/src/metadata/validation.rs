@@ -120,7 +120,7 @@ pub enum TopicError {
     #[error("{asked} partitions are outside 1..={most}")]
     Partitions { asked: u32, most: u32 },
     #[error(
-        "max.message.bytes {asked} exceeds the journal's batch limit ({most}); start the broker with a larger --journal-bytes"
+        "max.message.bytes {asked} exceeds the journal's batch limit ({most}); restart the brokers with message.max.bytes={asked} in their configuration, and without a fixed --journal-bytes"
     )]
     MessageBytes { asked: usize, most: usize },
     #[error("the topic has {present} partitions; {asked} is not more")]

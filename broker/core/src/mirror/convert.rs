@@ -1,20 +1,23 @@
 //! Turns the records of a `read_committed` fetch into batches that continue a copy without a gap.
 //!
-//! Aborted batches and the source's gaps become fillers. Markers stay, because some clients spin on a log that ends in a filler.
+//! Aborted batches and the source's gaps become fillers. Markers stay, and one follows the last filler, because some clients
+//! spin on a log that ends in a filler.
 
 use std::collections::BTreeSet;
-use std::task::Poll;
 
-use ringfence_engine::formats::batch::import::{Origin, push_batch, push_fillers};
+use ringfence_engine::formats::batch::import::{Origin, push_batch, push_closed_fillers, push_fillers};
 use ringfence_engine::formats::batch::marker::Marker;
-use ringfence_engine::formats::batch::{self, BatchError, BatchHeader, Densifier};
+use ringfence_engine::formats::batch::{self, BatchError, BatchHeader};
 use ringfence_protocol::kafka::records::{Aborted, PartitionFetched};
 
-use crate::{BufSlice, Canary, LeaderEpoch, Offset};
+use crate::{Canary, LeaderEpoch, Offset};
 
 /// A run is imported in one turn of its shard. These limits keep that short.
 const RUN_BYTES: usize = 1 << 20;
 const RUN_BATCHES: usize = 256;
+/// A batch that the source's log starts in is cut into such pieces, unless it expands beyond the second.
+const PIECE_BYTES: usize = 256 << 10;
+const MAX_EXPANDED_BYTES: usize = 1 << 30;
 
 /// Where a copy continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,7 +83,7 @@ pub fn convert(from: Position, fetched: &PartitionFetched) -> Converted {
     };
     let mut aborts = Aborts::new(fetched.aborted.as_deref().unwrap_or_default());
     // The offsets from the end of the runs to here get fillers.
-    let mut passed = from;
+    let (mut passed, mut passed_ms) = (from, 0);
     for found in fetched.records.0.iter().flat_map(|it| batch::batches(it)) {
         let taken = found.and_then(|(header, batch)| {
             let is_skipped = aborts.hide(&header, batch) || header.count == 0;
@@ -93,6 +96,7 @@ pub fn convert(from: Position, fetched: &PartitionFetched) -> Converted {
                 converted.push(&header, batch)?;
             }
             (passed.offset, passed.epoch) = (header.next_offset(), header.leader_epoch);
+            passed_ms = header.max_timestamp.max(0);
             Ok(())
         });
         match taken {
@@ -103,8 +107,27 @@ pub fn convert(from: Position, fetched: &PartitionFetched) -> Converted {
         }
         break;
     }
-    converted.fill_to(passed);
+    if converted.end.offset < passed.offset {
+        let offsets = converted.end.offset..passed.offset;
+        push_closed_fillers(
+            offsets,
+            passed.epoch,
+            passed_ms,
+            converted.run(2 * batch::HEADER_BYTES),
+        );
+        converted.end = passed;
+    }
     converted
+}
+
+/// Why a batch of the source cannot be copied, with the remedy if there is one.
+pub fn unreadable(error: &BatchError) -> String {
+    match error {
+        BatchError::Magic(0 | 1) => "it has a message format from before Kafka 0.11, which is never copied; \
+             wait until such records have expired at the source, delete them there with kafka-delete-records, or use MirrorMaker 2"
+            .to_owned(),
+        other => other.to_string(),
+    }
 }
 
 impl Converted {
@@ -130,7 +153,7 @@ impl Converted {
 
     fn push(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), BatchError> {
         if header.base_offset < self.end.offset {
-            return self.push_rest(batch);
+            return self.push_rest(header.codec(), batch);
         }
         let (offset, epoch) = (header.base_offset, header.leader_epoch);
         self.fill_to(Position { offset, epoch });
@@ -145,20 +168,14 @@ impl Converted {
     }
 
     /// The source's log can start inside a batch, whose earlier records are deleted.
-    fn push_rest(&mut self, batch: &[u8]) -> Result<(), BatchError> {
+    fn push_rest(&mut self, codec: u16, batch: &[u8]) -> Result<(), BatchError> {
         self.was_split = true;
-        let next = BatchHeader::parse(batch)?.next_offset();
-        while self.end.offset < next {
-            let (mut rest, mut budget) = (
-                Densifier::new(BufSlice::copy_of(batch), self.end.offset, RUN_BYTES)?,
-                usize::MAX,
-            );
-            let Poll::Ready(parts) = rest.advance(&mut budget) else {
-                unreachable!("the budget is unlimited");
-            };
-            for part in batch::batches(&parts?) {
-                part.and_then(|(header, part)| self.push(&header, part))?;
-            }
+        let pieces = batch::split(batch, self.end.offset, PIECE_BYTES, MAX_EXPANDED_BYTES)?;
+        for piece in batch::batches(&pieces) {
+            let (header, piece) = piece?;
+            // Uncompressed, a record could exceed the topic's limit.
+            let piece = batch::compress(piece, if header.count == 0 { 0 } else { codec })?;
+            self.push(&BatchHeader::parse(&piece)?, &piece)?;
         }
         Ok(())
     }

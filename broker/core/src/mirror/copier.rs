@@ -17,9 +17,13 @@ const RETRY_MS: i64 = 200;
 const RECHECK_MS: i64 = 3_000;
 /// The source's end is unknown if it has not been heard of for this long.
 const SILENCE_MS: i64 = 15_000;
+/// Failures that last this long are reported.
+const PATIENCE_MS: i64 = 10_000;
 /// Records that only the copy has are checked for expiry at least this often, and more often soon after the source has deleted.
 const EXPIRY_CHECK_MS: i64 = 300_000;
 const LEAST_EXPIRY_PAUSE_MS: i64 = 1_000;
+
+const OUT_OF_RANGE: &str = "the source refuses an offset that lies within its log";
 
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Rules {
@@ -27,6 +31,10 @@ pub struct Rules {
     pub follows_deletes: bool,
     /// `delete.retention.ms` of a compacted source.
     pub tombstone_ms: Option<i64>,
+    /// The batches below this were not imported, and so do not tell an epoch of the source.
+    pub imported_from: Offset,
+    /// The partition has a [tail](super::Tails), so nothing is done.
+    pub has_tail: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -56,7 +64,8 @@ pub enum Outcome {
     /// `None` if the lookup failed.
     Retained(Option<Offset>),
     Done,
-    Failed,
+    /// With the cause.
+    Failed(String),
     /// By this cluster, for a cause that needs an operator.
     Refused(String),
 }
@@ -73,6 +82,7 @@ pub struct Copier {
     steps: VecDeque<(Step, Offset)>,
     running: Option<Offset>,
     queued_bytes: usize,
+    importing_bytes: usize,
     is_out_of_range: bool,
     /// It takes effect once the steps are done. If one fails, another process may have copied other records.
     pending_stop: Option<(Stop, String)>,
@@ -83,6 +93,11 @@ pub struct Copier {
     goal: Option<(i64, Offset)>,
     /// See [`Progress::since_ms`].
     since_ms: i64,
+    /// The same two with the records behind open transactions.
+    full_goal: Option<(i64, Offset)>,
+    complete_ms: i64,
+    /// From when to when all attempts have failed, and the latest cause.
+    failure: Option<(std::ops::Range<i64>, String)>,
     /// When the first records of an empty copy were fetched, and where. It counts once they are stored: another process may
     /// have stored older ones.
     first_fetch: Option<(i64, Offset)>,
@@ -128,6 +143,7 @@ impl Copier {
             steps: VecDeque::new(),
             running: None,
             queued_bytes: 0,
+            importing_bytes: 0,
             is_out_of_range: false,
             pending_stop: None,
             stop: stopped.map(|it| (it.stop, String::new())),
@@ -135,6 +151,9 @@ impl Copier {
             has_failed: false,
             goal: None,
             since_ms: progress.since_ms,
+            full_goal: None,
+            complete_ms: progress.complete_ms.unwrap_or(progress.since_ms),
+            failure: None,
             first_fetch: None,
             has_caught_up: index < progress.caught_up,
             has_advanced: false,
@@ -161,6 +180,23 @@ impl Copier {
         self.since_ms
     }
 
+    /// See [`Progress::complete_ms`].
+    pub fn complete_ms(&self) -> i64 {
+        self.complete_ms
+    }
+
+    /// Notes why an attempt from `began_ms` to `now_ms` has fetched or stored no records.
+    pub fn on_failure(&mut self, (began_ms, now_ms): (i64, i64), cause: String) {
+        let first_ms = self.failure.as_ref().map_or(began_ms, |(times, _)| times.start);
+        self.failure = Some((first_ms..now_ms, cause));
+    }
+
+    /// Why nothing has been copied for a while, although the partition has not stopped.
+    pub fn lasting_failure(&self) -> Option<&str> {
+        let (times, cause) = self.failure.as_ref().filter(|_| self.stop.is_none())?;
+        (times.end - times.start >= PATIENCE_MS).then_some(cause)
+    }
+
     pub fn has_caught_up(&self) -> bool {
         self.has_caught_up
     }
@@ -170,9 +206,9 @@ impl Copier {
         self.has_advanced
     }
 
-    /// The bytes that are fetched and wait for their import.
+    /// The bytes that are fetched and not imported yet.
     pub fn queued_bytes(&self) -> usize {
-        self.queued_bytes
+        self.queued_bytes + self.importing_bytes
     }
 
     /// Whether a large fetch would probably be wasted.
@@ -195,8 +231,18 @@ impl Copier {
         })
     }
 
+    /// Whether its driver has more to do than to fetch.
+    pub fn has_work(&self) -> bool {
+        !self.steps.is_empty() || self.position.is_none()
+    }
+
+    /// After all that is fetched.
+    pub fn fetched(&self) -> Option<Position> {
+        self.position
+    }
+
     pub fn next_step(&mut self, now_ms: i64) -> Option<Step> {
-        if self.running.is_some() {
+        if self.running.is_some() || self.rules.has_tail {
             return None;
         }
         let is_final = self.stop.as_ref().is_some_and(|(stop, _)| stop.is_final());
@@ -204,6 +250,7 @@ impl Copier {
         let (step, end) = (self.steps.pop_front()).or(loads.then_some((Step::Load, self.copied)))?;
         if let Step::Import(run) = &step {
             self.queued_bytes -= run.len();
+            self.importing_bytes = run.len();
         }
         self.running = Some(end);
         Some(step)
@@ -211,6 +258,7 @@ impl Copier {
 
     pub fn on_step(&mut self, now_ms: i64, outcome: Outcome) {
         let end = self.running.take().expect("a step is running");
+        self.importing_bytes = 0;
         match outcome {
             Outcome::Loaded { start, end, last } => self.on_loaded(start, end, last),
             Outcome::Bounds { start, end } => self.on_bounds(now_ms, start, end),
@@ -219,7 +267,10 @@ impl Copier {
                 self.copied = end;
                 self.advance();
             }
-            Outcome::Failed => self.unload(now_ms + RETRY_MS),
+            Outcome::Failed(cause) => {
+                self.on_failure((now_ms, now_ms), cause);
+                self.unload(now_ms + RETRY_MS);
+            }
             Outcome::Refused(cause) => {
                 self.unload(now_ms + RECHECK_MS);
                 self.stop = Some((Stop::Refused, cause));
@@ -249,7 +300,13 @@ impl Copier {
         let has_moved = WireError::from_code(fetched.error).is_some_and(is_about_leader);
         let divergence = fetched.diverging.as_ref().filter(|it| it.end >= 0);
         match (fetched.error, divergence) {
-            _ if has_moved => self.resume_ms = now_ms + RETRY_MS,
+            (code, _) if has_moved => {
+                self.on_failure(
+                    (asked_ms, now_ms),
+                    format!("the source answers {}", error_names::name(code)),
+                );
+                self.resume_ms = now_ms + RETRY_MS;
+            }
             _ if at.epoch > Some(epoch) => self.pending_stop = Some((Stop::OlderSource, String::new())),
             (0, Some(it)) => self.diverge(format!("they differ from offset {} on at the latest", it.end)),
             (0, None) => self.on_records((asked_ms, now_ms), at, fetched),
@@ -290,6 +347,8 @@ impl Copier {
         }
         self.source_end = Some((asked_ms, offset(fetched.high_watermark)));
         self.goal.get_or_insert((asked_ms, offset(fetched.last_stable)));
+        self.full_goal
+            .get_or_insert((asked_ms, offset(fetched.high_watermark)));
         converted.runs.into_iter().for_each(|run| self.import(run));
         self.position = Some(converted.end);
         if self.start < source_start {
@@ -299,13 +358,16 @@ impl Copier {
                 self.steps.push_back((Step::FindRetained, converted.end.offset));
             }
         }
-        let detail = |error| format!("offset {}: {error}", converted.end.offset);
+        let detail = |error| format!("offset {}: {}", converted.end.offset, super::unreadable(&error));
         self.pending_stop = converted.error.map(|it| (Stop::Unreadable, detail(it)));
     }
 
     fn on_loaded(&mut self, start: Offset, end: Offset, last: Option<BatchHeader>) {
         (self.start, self.copied) = (start, end);
-        let origin = last.as_ref().map(Origin::of);
+        let origin = last
+            .as_ref()
+            .filter(|_| end > self.rules.imported_from)
+            .map(Origin::of);
         let epoch = match origin {
             Some(Origin::Epoch(epoch)) => epoch,
             Some(Origin::BelowStart) | None => None,
@@ -323,6 +385,7 @@ impl Copier {
             self.diverge(format!("the source ends at offset {end}, and the copy at {next}"));
         } else if next >= start {
             // Another leader has answered.
+            self.on_failure((now_ms, now_ms), OUT_OF_RANGE.to_owned());
             self.resume_ms = now_ms + RETRY_MS;
         } else if self.has_caught_up && !self.rules.follows_deletes {
             let detail = format!("offsets {next} to {}", start.0 - 1);
@@ -366,6 +429,7 @@ impl Copier {
 
     fn advance(&mut self) {
         (self.has_advanced, self.has_failed, self.stop) = (true, false, None);
+        self.failure = None;
     }
 
     fn diverge(&mut self, detail: String) {
@@ -374,7 +438,7 @@ impl Copier {
 
     fn unload(&mut self, resume_ms: i64) {
         self.steps.clear();
-        (self.position, self.pending_stop, self.goal) = (None, None, None);
+        (self.position, self.pending_stop, self.goal, self.full_goal) = (None, None, None, None);
         (self.queued_bytes, self.is_out_of_range, self.first_fetch) = (0, false, None);
         (self.resume_ms, self.has_failed) = (resume_ms, true);
     }
@@ -385,7 +449,10 @@ impl Copier {
 
     fn settle(&mut self, now_ms: i64) {
         if let Some((asked_ms, _)) = self.first_fetch.take_if(|(_, offset)| *offset < self.copied) {
-            self.since_ms = asked_ms;
+            (self.since_ms, self.complete_ms) = (asked_ms, asked_ms);
+        }
+        if let Some((asked_ms, _)) = self.full_goal.take_if(|(_, end)| *end <= self.copied) {
+            self.complete_ms = asked_ms;
         }
         if let Some((asked_ms, _)) = self.goal.take_if(|(_, end)| *end <= self.copied) {
             (self.since_ms, self.has_caught_up) = (asked_ms, true);

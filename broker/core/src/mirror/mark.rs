@@ -2,18 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_protocol::health::{Impact, Problem, Subject};
 use serde::{Deserialize, Serialize};
 
-use super::Stop;
+use super::{Drill, Report, Reversal, Stop, Tails};
+use crate::Offset;
 
 /// So that all kinds of stops fit into one setting.
 const MAX_RUNS: usize = 5;
-const MAX_NAMED: usize = 10;
 /// A copy is stale after so many reports' time.
-const REPORTS_UNTIL_STALE: i64 = 4;
-/// Health does not mention a first catch-up that is shorter.
-const LONG_CATCH_UP_MS: i64 = 120_000;
+pub const REPORTS_UNTIL_STALE: i64 = 4;
 
 /// What a topic is a copy of.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,8 +41,11 @@ pub struct Source {
 pub struct Progress {
     /// That of [`Source`].
     pub created_ms: i64,
-    /// The copy has all that the source had at this time, or its first records were copied after it.
+    /// The copy has all that a consumer could read at this time, or its first records were copied after it.
     pub since_ms: i64,
+    /// The same with the records behind open transactions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete_ms: Option<i64>,
     /// So many partitions have caught up at some time.
     pub caught_up: u32,
     /// From then on the copy counts as stale.
@@ -74,12 +74,12 @@ impl Progress {
         // A long first pass ends with what the source had when it began.
         let is_current = new.caught_up > 0 && now_ms - new.since_ms < report_ms;
         new.catching_up = self.catching_up && !is_current;
-        let alive_ms = if new.catching_up { now_ms } else { new.since_ms };
+        let complete_ms = new.complete_ms.unwrap_or(new.since_ms);
+        let alive_ms = if new.catching_up { now_ms } else { complete_ms };
         new.due_ms = alive_ms + REPORTS_UNTIL_STALE * report_ms;
         let is_same = (&new.stopped, new.caught_up, new.catching_up)
             == (&self.stopped, self.caught_up, self.catching_up);
-        let is_due = new.since_ms >= self.since_ms + report_ms
-            || (new.catching_up && new.due_ms >= self.due_ms + report_ms);
+        let is_due = new.since_ms >= self.since_ms + report_ms || new.due_ms >= self.due_ms + report_ms;
         if is_same && !is_due { self.clone() } else { new }
     }
 }
@@ -141,54 +141,43 @@ impl Stopped {
 pub struct Mark {
     pub source: Source,
     pub progress: Progress,
+    #[serde(default)]
+    pub report: Report,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tails: Option<Tails>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reversal: Option<Reversal>,
 }
 
 impl Mark {
     /// When the copy was last known to be complete.
     pub fn complete_ms(&self) -> Option<i64> {
-        (self.progress.caught_up > 0).then_some(self.progress.since_ms)
+        let progress = &self.progress;
+        (progress.caught_up > 0).then_some(progress.complete_ms.unwrap_or(progress.since_ms))
     }
 
     pub fn is_stale(&self, now_ms: i64) -> bool {
         now_ms > self.progress.due_ms
     }
 
-    fn catches_up_for_long(&self, now_ms: i64) -> bool {
-        let is_going = self.progress.stopped.is_empty() && !self.is_stale(now_ms);
-        is_going && self.progress.catching_up && now_ms - self.progress.since_ms > LONG_CATCH_UP_MS
+    /// Whether the mirror has fallen silent. One of 0.7.0 makes no reports.
+    pub fn is_report_overdue(&self, now_ms: i64) -> bool {
+        now_ms > self.report.due_ms.max(self.progress.due_ms)
     }
-}
 
-/// What health says of these copies, each with its name. It needs no running mirror.
-pub fn problems(copies: &[(String, Mark)], now_ms: i64) -> Vec<Problem> {
-    let stopped = copies.iter().flat_map(|(name, mark)| {
-        let stopped = mark.progress.stopped.iter();
-        stopped.map(move |it| it.describe(name))
-    });
-    let mut causes = Vec::from_iter(stopped.take(MAX_NAMED));
-    causes.extend(those(copies, ["has", "have"], |it| it.is_stale(now_ms)).map(|which| format!(
-        "{which} not been complete for minutes; check that `ringfence mirror run` is running, and see `ringfence mirror status`"
-    )));
-    let slow = those(copies, ["is", "are"], |it| it.catches_up_for_long(now_ms));
-    causes.extend(
-        slow.map(|which| format!("{which} still catching up; `ringfence mirror status` shows the lag")),
-    );
-    causes
-        .iter()
-        .map(|it| Problem::new(Subject::Mirror, Impact::Warning, it))
-        .collect::<Vec<_>>()
-}
+    pub fn drill(&self) -> Option<&Drill> {
+        self.tails.as_ref()?.drill.as_ref()
+    }
 
-/// The start of a sentence about the copies that match, if there are any.
-fn those(
-    copies: &[(String, Mark)],
-    [one, many]: [&str; 2],
-    matches: impl Fn(&Mark) -> bool,
-) -> Option<String> {
-    let mut found = copies.iter().filter(|(_, mark)| matches(mark));
-    let (name, _) = found.next()?;
-    Some(match found.count() {
-        0 => format!("the copy '{name}' {one}"),
-        more => format!("the copy '{name}' and {more} more {many}"),
-    })
+    /// Where a partition's [tail](Tails) begins, if it may have one.
+    pub fn tail(&self, index: u32) -> Option<Offset> {
+        self.tails.as_ref()?.start(index)
+    }
+
+    /// The start and the end of the records that a partition had when the mirror was reversed.
+    pub fn kept(&self, index: u32) -> (Offset, Offset) {
+        let kept = self.reversal.as_ref().and_then(|it| it.kept.get(index as usize));
+        let (start, end) = kept.copied().unwrap_or_default();
+        (Offset(start), Offset(end))
+    }
 }

@@ -47,18 +47,17 @@ impl Stop {
 
     pub fn advice(self) -> &'static str {
         match self {
-            Stop::Diverged
-            | Stop::MissedTombstones
-            | Stop::MissedRecords
-            | Stop::Recreated
-            | Stop::OlderSource => {
+            Stop::MissedTombstones => {
+                "raise delete.retention.ms at the source above the time that a whole copy takes, and then copy it again with `ringfence mirror resync`; or keep it as it is with `ringfence mirror promote --force`"
+            }
+            Stop::Diverged | Stop::MissedRecords | Stop::Recreated | Stop::OlderSource => {
                 "copy it again with `ringfence mirror resync`, or keep it as it is with `ringfence mirror promote --force`"
             }
             Stop::Deleted => {
                 "keep the copy with `ringfence mirror promote --force`, or remove it with `ringfence topics delete`"
             }
             Stop::Unreadable | Stop::Refused => {
-                "the log of `ringfence mirror run` has the error, and copying resumes once that is fixed"
+                "copying resumes once the error is fixed that `ringfence mirror run` has reported"
             }
         }
     }

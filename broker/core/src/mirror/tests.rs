@@ -88,7 +88,7 @@ fn a_batch_is_split_only_at_the_sources_start() {
 
 #[test]
 fn a_copy_is_as_old_as_the_first_fetch_only_if_this_process_has_stored_that() {
-    for (outcome, since_ms) in [(Outcome::Done, 5_000), (Outcome::Failed, 0)] {
+    for (outcome, since_ms) in [(Outcome::Done, 5_000), (Outcome::Failed(String::new()), 0)] {
         let mut copier = loaded(0);
         let at = copier.position(0).unwrap();
         copier.on_fetched((5_000, 5_000), (at, EPOCH), &fetched(&source_batch(0)));
@@ -167,7 +167,7 @@ fn a_mark_is_changed_only_on_the_copy_that_has_it() {
     assert_eq!(admits(&copy, Mark::default()), [true; 2]);
     (later.source.created_ms, later.progress.created_ms) = (1, 1);
     assert_eq!(admits(&copy, later), [false; 2]);
-    let promoted = edit(&copy, MarkEdit::Promote).unwrap();
+    let promoted = edit(&copy, MarkEdit::Promote(None)).unwrap();
     assert_eq!(admits(&promoted, Mark::default()), [false; 2]);
 }
 
@@ -193,7 +193,7 @@ fn stops_of_any_number_fit_a_setting() {
         bootstrap: "b".repeat(260),
         brokers: vec![u32::MAX; 24],
         partitions: 100_000,
-        settings: vec!["9".repeat(14); 14],
+        settings: vec!["9".repeat(14); 15],
         defaults: u16::MAX,
         built_in: true,
     };
@@ -238,4 +238,194 @@ fn a_first_catch_up_is_stale_only_without_reports() {
     // From then on, reports do not excuse a copy that falls behind.
     assert!(!report(&mut mark, 900_000, 699_000, 1));
     assert!(mark.is_stale(900_000));
+}
+
+fn copy_in_drill() -> Topic {
+    let mut copy = topic("");
+    copy.state.mark = Some(Box::default());
+    edited(
+        &copy,
+        MarkEdit::Tails(
+            0,
+            TailEdit::BeginDrill(Tails::new([5, 9], Some(Drill::default()))),
+        ),
+    )
+    .unwrap()
+}
+
+fn edited(topic: &Topic, edit: MarkEdit) -> Option<Topic> {
+    let edit = SettingsEdit {
+        mark: Some(edit),
+        ..SettingsEdit::default()
+    };
+    Some(rules().alter(topic, &Alteration::Settings(edit)).ok()?.0)
+}
+
+#[test]
+fn a_drill_is_writable_until_it_is_condemned_and_takes_no_outdated_edit() {
+    let drill = copy_in_drill();
+    assert!(drill.settings.is_copy && !drill.settings.is_read_only);
+    let condemn = || TailEdit::Condemn(vec![(1, 9)]);
+    for refused in [
+        MarkEdit::Promote(None),
+        MarkEdit::Progress(Progress::default()),
+        MarkEdit::Report(0, Box::default()),
+        MarkEdit::Tails(0, condemn()),
+        MarkEdit::Tails(1, TailEdit::Release(vec![0, 1])),
+    ] {
+        assert!(edited(&drill, refused.clone()).is_none(), "{refused:?}");
+    }
+    let ending = edited(&drill, MarkEdit::Tails(1, condemn())).unwrap();
+    assert!(ending.settings.is_read_only);
+    assert_eq!(
+        [0, 1].map(|it| ending.condemned_from(it)),
+        [None, Some(Offset(9))]
+    );
+    let ended = edited(&ending, MarkEdit::Tails(2, TailEdit::Release(vec![0, 1]))).unwrap();
+    assert!(!ended.has_tails() && ended.settings.is_read_only);
+}
+
+#[test]
+fn tails_and_promotions_are_stored() {
+    let parting = Parting {
+        ends: vec![3, 4],
+        ..Parting::default()
+    };
+    let mut copy = topic("");
+    copy.state.mark = Some(Box::default());
+    for topic in [
+        copy_in_drill(),
+        edited(&copy, MarkEdit::Promote(Some(parting))).unwrap(),
+    ] {
+        use crate::metadata::records::{TopicRecord, decode, encode};
+        assert!(topic.has_tails() || topic.state.promotion.is_some());
+        assert_eq!(
+            decode::<TopicRecord>("", &encode(topic.record(0))).unwrap().state,
+            topic.state
+        );
+    }
+}
+
+#[test]
+fn a_tail_goes_only_after_a_decision_and_takes_open_transactions_with_it() {
+    let step = |tails: &Tails, end, stable| {
+        let [start, end, stable] = [0, end, stable].map(Offset);
+        tails.next_step(0, LogState { start, end, stable })
+    };
+    let mut tails = Tails::new([5], None);
+    assert_eq!(
+        [step(&tails, 5, 5), step(&tails, 8, 8)],
+        [Some(TailStep::Release), Some(TailStep::Decide(3))]
+    );
+    tails.condemn(&[(0, 5)]);
+    let steps = [TailStep::Elect, TailStep::Condemn(Offset(2)), TailStep::Release];
+    assert_eq!(
+        [step(&tails, 8, 8), step(&tails, 5, 2), step(&tails, 5, 5)],
+        steps.map(Some)
+    );
+    assert_eq!(step(&Tails::new([5], Some(Drill::default())), 5, 5), None);
+}
+
+#[test]
+fn the_batches_from_before_a_reversal_tell_no_epoch_of_the_source() {
+    let mut imported = Vec::new();
+    batch::import::push_fillers(
+        Offset(0)..Offset(3),
+        batch::import::Origin::Epoch(Some(EPOCH)),
+        &mut imported,
+    );
+    for (imported_from, epoch) in [(2, Some(EPOCH)), (3, None)] {
+        let rules = Rules {
+            imported_from: Offset(imported_from),
+            ..Rules::default()
+        };
+        let mut copier = Copier::new(0, &Progress::default(), rules);
+        copier.next_step(0);
+        let (start, end, last) = (Offset(0), Offset(3), batch::peek(&imported));
+        copier.on_step(0, Outcome::Loaded { start, end, last });
+        assert_eq!(copier.position(0).unwrap().epoch, epoch);
+    }
+}
+
+#[test]
+fn a_copy_is_not_complete_while_an_open_transaction_holds_records_back() {
+    let mut copier = loaded(0);
+    for (now_ms, last_stable, high_watermark, complete_ms) in
+        [(1_000, 0, 0, 1_000), (2_000, 0, 9, 1_000), (9_000, 0, 9, 1_000)]
+    {
+        let response = PartitionFetched {
+            last_stable,
+            high_watermark,
+            ..fetched(&[])
+        };
+        copier.on_fetched(
+            (now_ms, now_ms),
+            (copier.position(now_ms).unwrap(), EPOCH),
+            &response,
+        );
+        assert_eq!((copier.since_ms(), copier.complete_ms()), (now_ms, complete_ms));
+    }
+}
+
+#[test]
+fn an_error_that_lasts_is_reported_although_it_is_retriable() {
+    let mut copier = loaded(0);
+    let mut fetch_at = |now_ms: i64, response: PartitionFetched| {
+        copier.on_fetched(
+            (now_ms, now_ms),
+            (copier.position(now_ms).unwrap(), EPOCH),
+            &response,
+        );
+        copier.lasting_failure().map(str::to_owned)
+    };
+    let refusal = || PartitionFetched {
+        error: crate::WireError::StorageError.code(),
+        ..PartitionFetched::default()
+    };
+    assert_eq!([fetch_at(0, refusal()), fetch_at(9_000, refusal())], [None, None]);
+    assert_eq!(
+        fetch_at(10_000, refusal()).unwrap(),
+        "the source answers KAFKA_STORAGE_ERROR"
+    );
+    let complete = PartitionFetched {
+        last_stable: 0,
+        ..fetched(&[])
+    };
+    assert_eq!(fetch_at(11_000, complete), None);
+}
+
+#[test]
+fn a_copy_never_ends_in_a_filler() {
+    let mut builder = BatchBuilder::new();
+    builder.producer(7, 0, 0).transactional();
+    (0..3).for_each(|_| builder.push(NewRecord::default()).unwrap());
+    let aborted = ringfence_protocol::kafka::records::Aborted {
+        producer_id: 7,
+        first_offset: 0,
+    };
+    let response = PartitionFetched {
+        aborted: Some(vec![aborted]),
+        ..fetched(&builder.finish().unwrap())
+    };
+    let runs = convert(loaded(0).position(0).unwrap(), &response).runs.concat();
+    let shapes = batch::batches(&runs)
+        .flatten()
+        .map(|(it, _)| (it.next_offset().0, it.count, it.is_marker()));
+    assert_eq!(Vec::from_iter(shapes), [(2, 0, false), (3, 1, true)]);
+}
+
+#[test]
+fn a_stopped_copy_is_one_problem_however_stale_it_is() {
+    let mut mark = Mark::default();
+    mark.progress.stopped = Stopped::of([(0, Stop::Diverged)]);
+    mark.report
+        .gaps
+        .push(Gap::new(GapKind::Unknown, "the lag is unknown"));
+    let found = problems(
+        &[("a".to_owned(), mark.clone()), ("b".to_owned(), mark.clone())],
+        1 << 30,
+    );
+    assert_matches!(&found[..], [it] if it.to_string().contains("of topic 'a'") && it.to_string().contains("2 copies"));
+    let assessment = Assessment::reported("a", &mark, 1 << 30);
+    assert_eq!((assessment.state(), assessment.gaps.len()), ("stopped", 1));
 }

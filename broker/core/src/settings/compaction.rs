@@ -58,6 +58,8 @@ pub enum DeletionHold {
     BucketIsAhead,
     /// The replica has lost its assignment without a move.
     Unassigned,
+    /// A copy has records that may yet be truncated. They must neither expire nor supersede others.
+    Tails,
 }
 
 impl TopicSettings {

@@ -4,12 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_protocol::origin::Origin;
 
+use super::parse::UNLIMITED;
 use super::tier::Retention;
 use super::{TopicConfig, TopicSettings};
 use crate::Canary;
 use crate::mirror::Source;
 
 const RETENTION_MS: &str = "retention.ms";
+pub const PROTECTION: &str = "deletion.protection";
+/// Before Kafka 3.6 it is the only limit for timestamps, and until 4.0 it applies where the newer ones are unlimited.
+const TIMESTAMP_DIFFERENCE: &str = "message.timestamp.difference.max.ms";
+const TIMESTAMP_BOUNDS: [&str; 2] = [
+    "message.timestamp.before.max.ms",
+    "message.timestamp.after.max.ms",
+];
+/// Redpanda turns these off with -1.
+const MAY_BE_OFF: [&str; 2] = ["delete.retention.ms", "segment.ms"];
 
 /// Which change of a setting deletes more.
 #[derive(Clone, Copy)]
@@ -21,7 +31,7 @@ enum Tightens {
 }
 
 /// A [`Source`] stores their values in this order, so new ones go last. Those that decide about deletion are followed first.
-const FOLLOWED: [(&str, Tightens); 14] = [
+const FOLLOWED: [(&str, Tightens); 15] = [
     (RETENTION_MS, Tightens::Lower),
     ("retention.bytes", Tightens::Lower),
     ("cleanup.policy", Tightens::MorePolicies),
@@ -36,6 +46,7 @@ const FOLLOWED: [(&str, Tightens); 14] = [
     ("message.timestamp.before.max.ms", Tightens::Never),
     ("message.timestamp.after.max.ms", Tightens::Never),
     ("compression.type", Tightens::Never),
+    (PROTECTION, Tightens::Never),
 ];
 
 fn words(list: &str) -> BTreeSet<&str> {
@@ -97,13 +108,36 @@ pub struct SourceSettings {
     is_retention_built_in: bool,
 }
 
+/// The followed settings as this cluster spells them, each with its origin.
+fn translated(described: impl Iterator<Item = (String, String, i8)>) -> BTreeMap<String, (String, i8)> {
+    let mut all = BTreeMap::from_iter(described.map(|(key, value, origin)| (key, (value, origin))));
+    if let Some(difference) = all.remove(TIMESTAMP_DIFFERENCE) {
+        for key in TIMESTAMP_BOUNDS {
+            if all
+                .get(key)
+                .is_none_or(|(value, _)| value == UNLIMITED && difference.0 != UNLIMITED)
+            {
+                all.insert(key.to_owned(), difference.clone());
+            }
+        }
+    }
+    for key in MAY_BE_OFF {
+        if let Some((value, _)) = all.get_mut(key).filter(|(value, _)| value.starts_with('-')) {
+            UNLIMITED.clone_into(value);
+        }
+    }
+    // A copy never loses its protection by itself.
+    all.retain(|key, (value, _)| {
+        FOLLOWED.iter().any(|(known, _)| known == key) && (key != PROTECTION || value == "true")
+    });
+    all
+}
+
 impl SourceSettings {
     /// Takes each setting's name, value and [`Origin`].
     pub fn new(described: impl Iterator<Item = (String, String, i8)>) -> SourceSettings {
         let mut settings = SourceSettings::default();
-        for (key, value, origin) in
-            described.filter(|(key, ..)| FOLLOWED.iter().any(|(known, _)| known == key))
-        {
+        for (key, (value, origin)) in translated(described) {
             // As a copy stores it, so that another spelling is no change.
             let config = TopicConfig::new([(&*key, &*value)]).ok();
             let stored = config.and_then(|it| it.chosen(&key).map(str::to_owned));
@@ -168,6 +202,16 @@ impl SourceSettings {
             })
         });
         changed.collect()
+    }
+
+    /// The settings of a topic with the effective ones `own` that becomes a copy. None deletes more than it has so far.
+    pub fn over(&self, own: &SourceSettings) -> BTreeMap<String, String> {
+        let chosen = FOLLOWED.iter().filter_map(|(key, tightens)| {
+            let (theirs, own) = (self.values.get(*key)?, own.values.get(*key));
+            let kept = own.map(|own| tightens.followed(own, theirs).unwrap_or_else(|| own.clone()));
+            Some(((*key).to_owned(), kept.unwrap_or_else(|| theirs.clone())))
+        });
+        chosen.collect()
     }
 
     /// How long a compacted topic keeps its tombstones.
@@ -279,7 +323,7 @@ mod tests {
 
     fn promoted(copy: &Topic) -> Topic {
         let edit = SettingsEdit {
-            mark: Some(MarkEdit::Promote),
+            mark: Some(MarkEdit::Promote(None)),
             ..SettingsEdit::default()
         };
         altered(copy, &Alteration::Settings(edit))
@@ -327,6 +371,28 @@ mod tests {
             slip.tighter(before.all()),
             ["retention.ms=1", "retention.bytes=5"]
         );
+    }
+
+    #[test]
+    fn other_sources_spell_some_settings_differently() {
+        let [before, after] = TIMESTAMP_BOUNDS;
+        let values = |text: &str, keys: [&str; 2]| {
+            let all = source(Origin::Default, text).all().clone();
+            TopicConfig::new(all.iter().map(|(key, value)| (&**key, &**value))).unwrap();
+            keys.map(|it| all.get(it).cloned().unwrap_or_default())
+        };
+        assert_eq!(
+            values("delete.retention.ms=-1 segment.ms=-1", MAY_BE_OFF),
+            [UNLIMITED; 2]
+        );
+        assert_eq!(
+            values(&format!("{TIMESTAMP_DIFFERENCE}={UNLIMITED}"), TIMESTAMP_BOUNDS),
+            [UNLIMITED; 2]
+        );
+        let both = format!("{TIMESTAMP_DIFFERENCE}=5 {before}={UNLIMITED} {after}=7");
+        assert_eq!(values(&both, TIMESTAMP_BOUNDS), ["5", "7"]);
+        assert_eq!(values("deletion.protection=true", [PROTECTION; 2]), ["true"; 2]);
+        assert_eq!(values("deletion.protection=false", [PROTECTION; 2]), [""; 2]);
     }
 
     #[test]

@@ -66,6 +66,14 @@ impl Shard {
                 if state.is_tiered() && self.is_stopping() {
                     return Err(WireError::NotLeaderOrFollower);
                 }
+                // It would outlast the drill.
+                let mark = self
+                    .metadata
+                    .topic(deletion.partition.topic)
+                    .and_then(|it| it.state.mark.as_ref());
+                if mark.is_some_and(|it| it.drill().is_some()) {
+                    return Err(WireError::InvalidTopic);
+                }
                 Ok(deletion.before.unwrap_or(leader.high_watermark()))
             })
             .collect();

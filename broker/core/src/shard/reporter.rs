@@ -128,7 +128,7 @@ impl Reporter<'_> {
                 None => of_record(|record| &record.isr),
             },
             eligible: record.iter().flat_map(|it| it.eligible.iter().copied()).collect(),
-            unclean: record.is_some_and(|record| record.unclean),
+            unclean: record.is_some_and(|record| record.may_have_lost()),
             adding: of_record(|record| &record.adding),
             removing: of_record(|record| &record.removing),
             // A leader speaks for the whole log, so its local start must not stand in for an unknown one.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use ringfence_engine::error::{CommandError, FenceReason};
 use ringfence_protocol::native::Acks;
+use ringfence_protocol::timeline::TruncationCause;
 
 use super::fetcher::Fetcher;
 use super::partition::{Partition, Role};
@@ -20,7 +21,7 @@ use crate::metadata::topic::Topic;
 use crate::metadata_cache::MetadataCache;
 use crate::replica::leader::Leader;
 use crate::settings::compaction::DeletionHold;
-use crate::shard::timeline::record_change;
+use crate::shard::timeline::{record_change, record_truncation};
 use crate::tier::Reason;
 use crate::work::in_doubt::InDoubt;
 use crate::{Canary, LeaderEpoch, NodeId, Now, Offset, PartitionId, TopicId, WireError};
@@ -231,7 +232,8 @@ impl Shard {
             return;
         }
         let reason = self.reason_to_wait(id, epoch, topic);
-        if reason.is_some() && self.partitions.get(&id).is_some_and(|it| it.leader().is_some()) {
+        let must_wait = reason.is_some() || self.condemned_tail(id).is_some();
+        if must_wait && self.partitions.get(&id).is_some_and(|it| it.leader().is_some()) {
             self.step_down(now, id, out);
         }
         self.with_fetcher(now, out, |it, cx| it.detach(cx, id));
@@ -290,8 +292,54 @@ impl Shard {
     }
 
     fn begin_epoch(&mut self, now: Now, command: u64, id: PartitionId, epoch: LeaderEpoch, out: &mut Outbox) {
-        let call = self.store_calls.insert(StoreCall::Epoch { command, epoch });
-        self.store.begin_epoch(now, call, id, epoch, &mut out.disk);
+        let Some(from) = self.condemned_tail(id) else {
+            let call = self.store_calls.insert(StoreCall::Epoch { command, epoch });
+            return self.store.begin_epoch(now, call, id, epoch, &mut out.disk);
+        };
+        tracing::info!(partition = %id, to = from.0, "truncating the records that clients wrote into a copy");
+        let context = (&self.store, &self.partitions, &*self.stats);
+        record_truncation(now, context, id, from, TruncationCause::Diverged);
+        let call = self
+            .store_calls
+            .insert(StoreCall::TailTruncation { command, epoch });
+        if self.store.view(id).is_some_and(|view| from < view.log_start) {
+            self.store.start_at(now, call, id, from, &mut out.disk);
+        } else {
+            self.store.truncate(now, call, id, from, &mut out.disk);
+        }
+    }
+
+    /// Where a new leader must truncate its [tail](crate::mirror::Tails). No other candidate could bring it back.
+    fn condemned_tail(&self, id: PartitionId) -> Option<Offset> {
+        let topic = self.metadata.topic(id.topic)?;
+        let (from, record) = (
+            topic.condemned_from(id.index)?,
+            topic.partitions.get(id.index as usize)?,
+        );
+        let is_alone = (record.isr.len() + record.eligible.len() == 1 && record.unclean)
+            || (record.truncated && Canary::TruncationKeepsCandidates.is_on());
+        let has_tail = self.store.view(id)?.log_end > from;
+        (has_tail && (is_alone || record.replicas.len() == 1)).then_some(from)
+    }
+
+    pub(super) fn on_tail_truncated(
+        &mut self,
+        now: Now,
+        (command, epoch): (u64, LeaderEpoch),
+        id: PartitionId,
+        result: Result<(), CommandError>,
+        out: &mut Outbox,
+    ) {
+        let end = self.store.view(id).map(|view| view.log_end);
+        let follower = self.partitions.get_mut(&id).and_then(Partition::follower_mut);
+        if let Some((follower, end)) = follower.zip(end) {
+            follower.on_truncated(end);
+        }
+        if result.is_err() {
+            return self.complete_become_leader(now, command, epoch, id, result, out);
+        }
+        self.epochs_to_retry.push((command, epoch, id));
+        self.retry_epochs(now, out);
     }
 
     /// Follows nobody, in the old epoch, so that a later assignment is a change of role.

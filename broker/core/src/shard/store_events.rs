@@ -27,6 +27,8 @@ pub(super) enum StoreCall {
     Time { task: u64, part: u32, log_start: Offset },
     /// The start of a leader epoch, for a control command.
     Epoch { command: u64, epoch: LeaderEpoch },
+    /// The truncation of a copy's tail, which precedes that.
+    TailTruncation { command: u64, epoch: LeaderEpoch },
     /// A replica deletion, for a control command.
     Drop(super::deletion::ReplicaDeletion),
     /// A read of a batch in or next to a damaged range, for a repair report.
@@ -165,6 +167,9 @@ impl Shard {
         match self.store_calls.remove(token) {
             Some(StoreCall::Epoch { command, epoch }) => {
                 self.complete_become_leader(now, command, epoch, id, result, out);
+            }
+            Some(StoreCall::TailTruncation { command, epoch }) => {
+                self.on_tail_truncated(now, (command, epoch), id, result, out);
             }
             Some(StoreCall::Drop(deletion)) => self.on_dropped(now, deletion, id, result, out),
             Some(StoreCall::Repair { task, part }) => {

@@ -296,7 +296,9 @@ impl Shard {
         }
         while let Some(Finished { task, results, times }) = self.produces.next_finished() {
             if let Writer::Marker = task.writer {
-                let error = results.iter().find_map(|(_, result)| result.error);
+                // The topic has become a copy. The transaction's records there are in a tail, which stays undecided.
+                let mut errors = results.iter().filter_map(|(_, result)| result.error);
+                let error = errors.find(|it| *it != crate::WireError::InvalidTopic);
                 let result = error.map_or(Ok(TransactionResponse::Done), |error| Err(error.into()));
                 self.respond_transaction(now, task.call, result, out);
             } else {

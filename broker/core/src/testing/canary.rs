@@ -474,6 +474,12 @@ pub enum Canary {
     CopyExpiresByItself,
     /// A mirror deletes what has expired in a copy whatever its source keeps.
     MirrorExpiresBeyondSource,
+    /// A condemned tail counts as gone without a look at the log.
+    TailIsReleasedUnseen,
+    /// A reversed partition is copied on although it has records that its source lacks.
+    TailNeedsNoDecision,
+    /// A leader truncates a tail while the other replicas, which have it, stay candidates.
+    TruncationKeepsCandidates,
 }
 
 #[cfg(feature = "canary")]

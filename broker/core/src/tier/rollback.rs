@@ -155,6 +155,8 @@ impl Rollback {
     pub(super) fn deletion_hold(&self, topic: &Topic) -> Option<DeletionHold> {
         if topic.is_suspended {
             Some(DeletionHold::Unreconciled)
+        } else if topic.has_tails() {
+            Some(DeletionHold::Tails)
         } else {
             self.holds(topic.id).then_some(DeletionHold::BucketIsAhead)
         }

@@ -13,6 +13,9 @@ use crate::{BufSlice, WireError};
 
 /// An assignment of half a million partitions fits.
 const MAX_COMMAND_BYTES: usize = 4 << 20;
+/// Together they fit a transaction of etcd: a mirror's report, and a mark's offsets of each partition.
+const MAX_REPORT_BYTES: usize = 128 << 10;
+const MAX_OFFSETS_BYTES: usize = 1 << 20;
 
 /// What the controller is asked.
 #[derive(Debug)]
@@ -106,12 +109,20 @@ fn storable(command: TopicCommand) -> Result<TopicCommand, Refusal> {
         TopicCommand::Alter(_, Alteration::Settings(edit)) => match &edit.mark {
             Some(MarkEdit::Source(source)) => fits(json(source)),
             Some(MarkEdit::Progress(progress)) => fits(json(progress)),
-            Some(MarkEdit::Promote) | None => true,
+            Some(MarkEdit::Report(_, new)) => fits(json(&new.0)) && json(&new.1).len() <= MAX_REPORT_BYTES,
+            Some(MarkEdit::Reverse(_, mark)) => {
+                fits(json(&mark.source))
+                    && fits(json(&mark.progress))
+                    && json(mark).len() <= MAX_OFFSETS_BYTES
+            }
+            Some(edit @ (MarkEdit::Tails(..) | MarkEdit::Promote(_))) => {
+                json(edit).len() <= MAX_OFFSETS_BYTES
+            }
+            None => true,
         },
         _ => true,
     };
-    let message =
-        || format!("the topic's tier state is out of range, or its mark exceeds {MAX_STRING} bytes");
+    let message = || "the topic's tier state is out of range, or its mark is too large".to_owned();
     is_storable
         .then_some(command)
         .ok_or_else(|| Refusal::because(WireError::InvalidConfig, message()))
@@ -120,8 +131,9 @@ fn storable(command: TopicCommand) -> Result<TopicCommand, Refusal> {
 impl TopicCommand {
     pub fn to_request<B>(&self, protocol: ProtocolVersion) -> Request<B> {
         match protocol {
-            ProtocolVersion::V1 => v1::topics::encode(self.clone()),
-            ProtocolVersion::V2 => Request::TopicCommand(Fields::of(self)),
+            ProtocolVersion::V1 if v1::topics::can_encode(self) => v1::topics::encode(self.clone()),
+            // A broker that lacks the command refuses it.
+            _ => Request::TopicCommand(Fields::of(self)),
         }
     }
 }

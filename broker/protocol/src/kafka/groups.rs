@@ -153,6 +153,10 @@ messages! {
         member_epoch: i32 [9..] = -1,
         /// Null is every partition with a committed offset.
         topics: Option<Vec<TopicPartitions>> [0..],
+        @tagged {
+            /// Asks for [`CommittedPartition::copied`].
+            10_000 => with_copied: bool [8..],
+        }
     }
 
     struct TopicPartitions {
@@ -186,6 +190,10 @@ messages! {
         leader_epoch: i32 [5..] = -1,
         metadata: Option<String> [0..] = Some(String::new()),
         error: i16 [0..],
+        @tagged {
+            /// Present if the offset was committed in a copy: the one that its mirror has copied, or -1.
+            10_000 => copied: i64 [8..],
+        }
     }
 
     struct OffsetDeleteRequest {

@@ -131,6 +131,22 @@ messages! {
         resources: Vec<ConfigResource> [0..],
         synonyms: bool [1..],
         documentation: bool [3..],
+        @tagged {
+            /// Asks for the [`Lineage`] of each topic.
+            10_000 => with_lineage: bool [4..],
+        }
+    }
+
+    /// The topic that a mirror has copied this one from. The ids are empty if there is none.
+    struct Lineage {
+        cluster: String [0..],
+        topic: String [0..],
+        /// How often the mirror was reversed.
+        turn: i32 [0..],
+        /// -1 while it is a copy.
+        promoted_ms: i64 [0..] = -1,
+        /// The end of each partition at that time.
+        ends: Vec<i64> [0..],
     }
 
     /// A topic or broker to describe.
@@ -154,6 +170,9 @@ messages! {
         kind: i8 [0..],
         name: String [0..],
         settings: Vec<SettingDescribed> [0..],
+        @tagged {
+            10_000 => lineage: Lineage [4..],
+        }
     }
 
     /// A setting.

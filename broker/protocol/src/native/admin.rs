@@ -118,6 +118,8 @@ choice! {
         /// If no in-sync replica is live: the live replica with the longest log. Records that only other replicas had
         /// are lost.
         Unclean = 1,
+        /// The present leader again, as the only candidate, if it is to truncate records that clients wrote into a copy.
+        Truncating = 2,
     }
 }
 

@@ -134,7 +134,10 @@ fn of_lists(own: NodeId, request: &ApiRequest, snapshot: Option<&Snapshot>) -> V
     let local = request.problems.iter().filter(|it| it.impact != Impact::Unready);
     let mut listed = Vec::from_iter(local.map(|it| (own, it.clone())));
     if let Some(Snapshot { view, .. }) = snapshot {
-        listed.extend(view.listed_problems().filter(|(node, _)| *node != own));
+        listed.extend(
+            view.listed_problems()
+                .filter(|(node, it)| *node != own && it.subject != Subject::Mirror),
+        );
         listed.retain(|(node, it)| !view.is_shown_by_shard(*node, it));
     }
     // The brokers share etcd, so one speaks for all.
@@ -146,6 +149,7 @@ fn of_lists(own: NodeId, request: &ApiRequest, snapshot: Option<&Snapshot>) -> V
         let title = match found.subject {
             Subject::Etcd if witness != Some(node) => return None,
             Subject::Etcd if node == own => "The cluster cannot fail over".to_owned(),
+            Subject::Mirror => "The mirror does not protect everything".to_owned(),
             subject => format!("Broker {node} {}", subject.summary()),
         };
         Some(problem(

@@ -221,8 +221,9 @@ pub(super) async fn get(
     let settings: Vec<Value> = settings
         .map(|setting| json!({"key": setting.key, "value": setting.value, "own": setting.own}))
         .collect();
+    let copy = super::mirror::of_topic(&snapshot.client, access, name).await?;
     Ok(
-        json!({"name": name, "total": partitions.len(), "tier": tier, "settings": settings, "partitions": page, "errors": troubles.errors}),
+        json!({"name": name, "total": partitions.len(), "copy": copy, "tier": tier, "settings": settings, "partitions": page, "errors": troubles.errors}),
     )
 }
 

@@ -308,9 +308,12 @@ impl Process {
         store.request_checkpoint();
     }
 
-    /// The store of the shard that owns a partition.
+    pub(super) fn owner(&self, at: PartitionId) -> &Shard {
+        &self.cores[usize::from(at.shard(self.owners).0)].shard
+    }
+
     pub(super) fn store(&self, at: PartitionId) -> &Store {
-        self.cores[usize::from(at.shard(self.owners).0)].shard.store()
+        self.owner(at).store()
     }
 
     pub(super) fn set_first_producer_epoch(&mut self, epoch: i16) {

@@ -35,9 +35,13 @@ impl Versions {
         if self.has_old_sessions { shared } else { ProtocolVersion::V2 }
     }
 
+    pub(super) fn are_mixed(self) -> bool {
+        self.seed.is_multiple_of(3)
+    }
+
     /// It takes nothing from the run's generator, so other choices stay as they are.
     fn draw(self, process: u64) -> ProtocolVersion {
-        let is_old = self.seed.is_multiple_of(3) && Rng::new(self.seed.rotate_left(17) ^ process).odds(1, 2);
+        let is_old = self.are_mixed() && Rng::new(self.seed.rotate_left(17) ^ process).odds(1, 2);
         if is_old { ProtocolVersion::V1 } else { ProtocolVersion::V2 }
     }
 }

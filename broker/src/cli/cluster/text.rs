@@ -84,7 +84,10 @@ pub(super) fn listed_problems(view: &ClusterView) -> String {
     let mut text = String::new();
     for (problem, mut nodes) in brokers {
         nodes.sort_unstable();
-        text += &format!("broker {}: {problem}\n", joined(&nodes));
+        text += &match problem.subject {
+            ringfence_protocol::health::Subject::Mirror => format!("mirror: {problem}\n"),
+            _ => format!("broker {}: {problem}\n", joined(&nodes)),
+        };
     }
     text
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringfence_core::mirror::{Gap, GapKind};
 use ringfence_protocol::acl::{ANY, DENY};
 use ringfence_protocol::kafka::Api;
 use ringfence_protocol::kafka::security::{
@@ -13,10 +14,13 @@ use ringfence_protocol::kafka::security::{
 
 use super::site::{self, Site, SiteError};
 use super::some_of;
+use super::survey::explained;
 
 /// The cluster has no authorizer.
 const SECURITY_DISABLED: i16 = 54;
 const CHANGED_AT_ONCE: usize = 100;
+/// Kafka's quotas that Ringfence does not have.
+const FOREIGN_QUOTAS: [&str; 2] = ["connection_creation_rate", "controller_mutation_rate"];
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Acl {
@@ -224,14 +228,18 @@ fn principals<'a>(acls: impl Iterator<Item = &'a Acl>) -> Option<String> {
 struct Quotas {
     there: Limits,
     here: Limits,
+    /// The keys of those at the source that cannot be copied.
+    foreign: BTreeSet<String>,
 }
 
 impl Quotas {
     async fn read(sites: Sites<'_>) -> site::Result<Quotas> {
         let here = read_limits(sites.target, Some(sites.cluster)).await?;
-        let there = read_limits(sites.source, None).await?;
+        let mut there = read_limits(sites.source, None).await?;
         sites.check_source().await?;
-        Ok(Quotas { there, here })
+        let foreign = there.extract_if(.., |(_, key), _| FOREIGN_QUOTAS.contains(&&**key));
+        let foreign = foreign.map(|((_, key), _)| key).collect();
+        Ok(Quotas { there, here, foreign })
     }
 
     fn lifted(&self) -> impl Iterator<Item = &Quota> {
@@ -300,11 +308,21 @@ impl Sites<'_> {
                 (all.acls, all.obstacle) = (acls.objections(), acls.obstacle());
                 all.notes.extend(acls.own_of_shared_principals());
             }
-            Err(error) => all.notes.push(format!("the ACLs cannot be compared: {error}")),
+            Err(error) => all.unknown.push(format!("the ACLs cannot be compared: {error}")),
         }
         match quotas {
-            Ok(quotas) => all.quotas = quotas.differing(),
-            Err(error) => all.notes.push(format!("the quotas cannot be compared: {error}")),
+            Ok(quotas) => {
+                all.quotas = quotas.differing();
+                let foreign = quotas.foreign.iter();
+                all.notes.extend(foreign.map(|it| {
+                    format!(
+                        "the source's quotas {it} are not copied, because Ringfence has none of that kind"
+                    )
+                }));
+            }
+            Err(error) => all
+                .unknown
+                .push(format!("the quotas cannot be compared: {error}")),
         }
         all
     }
@@ -317,10 +335,30 @@ pub(super) struct Differences {
     /// Why `--access` cannot copy the ACLs.
     pub(super) obstacle: Option<String>,
     quotas: usize,
-    notes: Vec<String>,
+    /// What cannot be compared.
+    pub(super) unknown: Vec<String>,
+    pub(super) notes: Vec<String>,
 }
 
 impl Differences {
+    /// For a mirror with `--access`, whose lasting errors are `errors`.
+    pub(super) fn gaps(&self, errors: &[Gap]) -> Vec<Gap> {
+        const REMEDY: &str = "run the mirror with --access";
+        let acls = (!self.acls.is_empty()).then(|| match &self.obstacle {
+            Some(obstacle) => Gap::new(GapKind::Acls, obstacle),
+            None => explained(GapKind::Acls, &self.acls.join(", and "), errors, REMEDY),
+        });
+        let quotas = self
+            .of_quotas()
+            .map(|it| explained(GapKind::Quotas, &it, errors, REMEDY));
+        let unknown = self.unknown.iter().map(|it| Gap::new(GapKind::Unknown, it));
+        unknown.chain(acls).chain(quotas).collect()
+    }
+
+    fn of_quotas(&self) -> Option<String> {
+        (self.quotas > 0).then(|| format!("{} quota(s) differ from the source's", self.quotas))
+    }
+
     /// With the remedy that works as long as there are copies.
     pub(super) fn of_acls(&self) -> impl Iterator<Item = String> {
         let joint = if self.obstacle.is_some() { ", and then" } else { ";" };
@@ -332,9 +370,8 @@ impl Differences {
     /// The others. `--access` ends with the last promotion, so it is no remedy afterwards.
     pub(super) fn notes(&self, has_copies: bool) -> impl Iterator<Item = String> {
         let remedy = if has_copies { "run the mirror with --access" } else { "see `ringfence quotas`" };
-        let quotas =
-            (self.quotas > 0).then(|| format!("{} quota(s) differ from the source's; {remedy}", self.quotas));
-        self.notes.iter().cloned().chain(quotas)
+        let quotas = self.of_quotas().map(|it| format!("{it}; {remedy}"));
+        self.notes.iter().chain(&self.unknown).cloned().chain(quotas)
     }
 
     /// What a promotion has left different.

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_client::{Client, ClientError, PartitionId, TopicId};
-use ringfence_core::mirror::{Mark, Stop, Stopped};
+use ringfence_core::mirror::{Mark, MirrorReport, Promotion, Source, Stop, Stopped};
 use ringfence_core::settings::TopicState;
 use ringfence_core::settings::mirrored::SourceSettings;
 use ringfence_protocol::kafka::metadata::MetadataTopic;
 use ringfence_protocol::native::DecodeError;
 use ringfence_protocol::native::TopicInfo;
 
-use super::site::{self, Bound, Layout, Site, SiteError};
-use super::{Selection, some_of};
+use super::Selection;
+use super::site::{Layout, SiteError};
 
 /// So that they fit a setting.
 const MAX_BROKERS: usize = 24;
@@ -25,14 +25,28 @@ pub(super) struct TopicCopy {
     pub(super) mark: Mark,
     /// Its own ones.
     pub(super) settings: BTreeMap<String, String>,
+    /// See [`TopicState::tail_edits`].
+    pub(super) tail_edits: u32,
+    pub(super) is_tiered: bool,
+}
+
+/// A topic that is no copy.
+#[derive(Debug, Clone)]
+pub(super) struct Writable {
+    pub(super) id: TopicId,
+    pub(super) partitions: u32,
+    pub(super) promotion: Option<Box<Promotion>>,
 }
 
 /// The selected topics of the cluster that has the copies.
+#[derive(Default)]
 pub(super) struct Inventory {
     pub(super) cluster: String,
     /// By name.
     pub(super) copies: Vec<TopicCopy>,
-    pub(super) writable: BTreeMap<String, TopicId>,
+    pub(super) writable: BTreeMap<String, Writable>,
+    /// The copies that are not selected.
+    pub(super) others: Vec<TopicCopy>,
 }
 
 impl Inventory {
@@ -44,30 +58,86 @@ impl Inventory {
             is_selected(&topic.name) && TopicState::of_info(topic).is_ok_and(|it| it.mark.is_some())
         };
         let all = client.all_topics(is_copy).await?;
-        let (mut copies, mut writable) = (Vec::new(), BTreeMap::new());
-        for topic in all.topics.into_iter().filter(|it| is_selected(&it.name)) {
-            let unreadable = |cause: DecodeError| ClientError::Protocol {
-                address: client.config().bootstrap.join(","),
-                cause: cause.to_string(),
-            };
-            let mark = TopicState::of_info(&topic).map_err(unreadable)?.mark;
-            let settings = BTreeMap::from_iter(topic.settings.into_iter().map(|it| (it.key, it.value)));
-            match mark {
-                Some(mark) => copies.push(TopicCopy {
-                    name: topic.name,
-                    id: topic.id,
-                    partitions: topic.partitions.len() as u32,
-                    mark: *mark,
-                    settings,
-                }),
-                None => _ = writable.insert(topic.name, topic.id),
-            }
-        }
-        Ok(Inventory {
+        let mut inventory = Inventory {
             cluster: all.cluster.to_string(),
-            copies,
-            writable,
-        })
+            ..Inventory::default()
+        };
+        for topic in all.topics {
+            let is_selected = is_selected(&topic.name);
+            inventory.add(client, topic, is_selected)?;
+        }
+        inventory.copies.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(inventory)
+    }
+
+    /// The topic of this name, if it is a copy.
+    pub(super) async fn read_copy(client: &Client, name: &str) -> Result<Option<TopicCopy>, ClientError> {
+        let mut inventory = Inventory::default();
+        if let Some(topic) = client.topic_info(name).await? {
+            inventory.add(client, topic, true)?;
+        }
+        Ok(inventory.copies.pop())
+    }
+
+    fn add(&mut self, client: &Client, topic: TopicInfo, is_selected: bool) -> Result<(), ClientError> {
+        let unreadable = |cause: DecodeError| ClientError::Protocol {
+            address: client.config().bootstrap.join(","),
+            cause: cause.to_string(),
+        };
+        let state = TopicState::of_info(&topic).map_err(unreadable)?;
+        let (id, partitions) = (topic.id, topic.partitions.len() as u32);
+        let Some(mark) = state.mark else {
+            let promotion = state.promotion;
+            self.writable.extend(is_selected.then_some((
+                topic.name,
+                Writable {
+                    id,
+                    partitions,
+                    promotion,
+                },
+            )));
+            return Ok(());
+        };
+        let settings = BTreeMap::from_iter(topic.settings.into_iter().map(|it| (it.key, it.value)));
+        let copy = TopicCopy {
+            name: topic.name,
+            id,
+            partitions,
+            mark: *mark,
+            is_tiered: state.tier.is_created
+                || settings
+                    .get("remote.storage.enable")
+                    .is_some_and(|it| it == "true"),
+            settings,
+            tail_edits: state.tail_edits,
+        };
+        if is_selected { &mut self.copies } else { &mut self.others }.push(copy);
+        Ok(())
+    }
+
+    /// Also those that are not selected.
+    pub(super) fn all_copies(&self) -> impl Iterator<Item = &TopicCopy> + Clone {
+        self.copies.iter().chain(&self.others)
+    }
+
+    /// What the mirrors of this source have reported about themselves.
+    pub(super) fn mirrors(&self, cluster: &str) -> impl Iterator<Item = &MirrorReport> {
+        let copies = self
+            .all_copies()
+            .filter(move |it| it.mark.source.cluster == cluster);
+        copies.flat_map(|it| &it.mark.report.mirror)
+    }
+
+    pub(super) fn promotions(&self) -> impl Iterator<Item = (&String, &Promotion)> + Clone {
+        let all = self.writable.iter();
+        all.filter_map(|(name, it)| Some((name, it.promotion.as_deref()?)))
+    }
+
+    /// One topic's source for each cluster that the selected topics are or were copied from.
+    pub(super) fn sources(&self) -> Vec<&Source> {
+        let promoted = self.promotions().map(|(_, it)| &it.source);
+        let all = promoted.chain(self.copies.iter().map(|it| &it.mark.source));
+        Vec::from_iter(BTreeMap::from_iter(all.map(|it| (&it.cluster, it))).into_values())
     }
 
     /// The selected topics of the source that have no counterpart here.
@@ -77,29 +147,6 @@ impl Inventory {
         selected
             .filter(|it| !copies.contains(it) && !self.writable.contains_key(*it))
             .collect()
-    }
-
-    /// Names the writable topics that lack offsets of their namesake at the source, as when a client has created one here.
-    pub(super) async fn namesakes(
-        &self,
-        (source, there): (&Site, &Layout),
-        target: &Site,
-    ) -> site::Result<Option<String>> {
-        let (names, here) = (|| self.writable.keys(), target.layout().await?);
-        let (wanted, ends) = tokio::join!(
-            source.bounds(there, names(), Bound::End),
-            target.bounds(&here, names(), Bound::End)
-        );
-        let shorter = wanted
-            .iter()
-            .filter(|(at, end)| ends.get(*at).unwrap_or(&0) < *end);
-        let shorter = BTreeSet::from_iter(shorter.map(|((name, _), _)| name));
-        Ok((!shorter.is_empty()).then(|| {
-            format!(
-                "these topics are writable here, and lack records of the source: {}; to copy them, stop their clients and delete them here, or else --exclude them",
-                some_of(shorter)
-            )
-        }))
     }
 }
 
@@ -114,6 +161,18 @@ impl TopicCopy {
             topic: self.id,
             index,
         }
+    }
+
+    /// The key of a partition in [`Positions`](ringfence_client::groups::Positions).
+    pub(super) fn at(&self, index: u32) -> (String, i32) {
+        (self.name.clone(), index.cast_signed())
+    }
+
+    /// How far a partition that ends at `end` has its source's records.
+    pub(super) fn shared_end(&self, index: u32, end: i64) -> i64 {
+        self.mark
+            .tail(index)
+            .map_or(end, |it| end.min(it.0.cast_signed()))
     }
 
     /// The source's settings, when the mirror last followed them.

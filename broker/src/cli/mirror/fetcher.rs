@@ -2,22 +2,28 @@
 
 use std::collections::HashMap;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ringfence_client::{LeaderEpoch, Offset, TopicId, WireError};
-use ringfence_core::mirror::Position;
+use ringfence_core::mirror::{FetchPlan, Position};
 use ringfence_protocol::kafka::records::{FetchRequest, FetchResponse, FetchTopic, FetchTopicPartition};
 
 use super::partition::{Partition, Shared};
 use super::site::{self, FETCH, Site, SiteError};
 use crate::cli::wall_clock_ms;
 
-/// A fetch grows between these sizes while it is quick. The larger one fills 100 ms at 160 MB/s.
-const MIN_BYTES: usize = 256 << 10;
-const MAX_BYTES: usize = 16 << 20;
-const QUICK: Duration = Duration::from_secs(2);
-/// No fetch begins while so much waits for its import.
+/// No fetch begins while so much waits for its import, and none for partitions in trouble while they have a quarter of that.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
+/// A request has at most so many of those, and asks little for each, because that is probably wasted.
+const TROUBLED_AT_ONCE: usize = 16;
+const TROUBLED_BYTES: usize = 256 << 10;
+/// A smaller response is followed by a pause.
+const SMALL_BYTES: usize = 256 << 10;
+/// A source that asks for a longer pause is asked again, so that its lag stays known.
+const LONGEST_THROTTLE: Duration = Duration::from_secs(10);
+const THROTTLED: &str = "the source throttles the mirror so much that nothing arrives; raise its quota there";
+const NO_RECORDS: &str =
+    "the source answers without the records that it has; check its tiered storage and its quotas";
 const LONG_POLL_MS: i32 = 500;
 const PAUSE: Duration = Duration::from_millis(20);
 const RETRY: Duration = Duration::from_millis(500);
@@ -97,9 +103,7 @@ struct Ready {
 pub(super) struct Fetcher {
     shared: Rc<Shared>,
     node: i32,
-    max_bytes: usize,
-    /// The first partitions of a request can take all of its bytes, so they take turns.
-    first: usize,
+    plan: FetchPlan,
 }
 
 impl Fetcher {
@@ -108,21 +112,22 @@ impl Fetcher {
         let mut fetcher = Fetcher {
             shared: Rc::clone(&shared),
             node,
-            max_bytes: 4 * MIN_BYTES,
-            first: 0,
+            plan: FetchPlan::default(),
         };
         loop {
-            let (ready, waits) = fetcher.ready();
+            let ((mut ready, waits), began_ms) = (fetcher.ready(), wall_clock_ms());
             if ready.is_empty() {
                 shared.log.forget(&what);
                 _ = tokio::time::timeout(PAUSE, shared.progress.notified()).await;
-            } else if shared
-                .log
-                .note(&what, fetcher.round(ready, waits).await)
-                .is_none()
-            {
-                fetcher.max_bytes = MIN_BYTES;
+                continue;
+            }
+            let result = fetcher.round(&mut ready, waits).await;
+            if let Err(error) = &result {
+                fail(&ready, began_ms, &error.0);
+                fetcher.plan.on_failure();
                 shared.outdated.notify_one();
+            }
+            if shared.log.note(&what, result).is_none() {
                 tokio::time::sleep(RETRY).await;
             }
         }
@@ -130,7 +135,9 @@ impl Fetcher {
 
     /// The partitions to fetch now, and whether others will soon be ready.
     fn ready(&self) -> (Vec<Ready>, bool) {
-        let (now_ms, mut ready, mut waits, mut queued) = (wall_clock_ms(), Vec::new(), false, 0);
+        let (now_ms, mut waits) = (wall_clock_ms(), false);
+        // The first of each is for partitions that are well.
+        let (mut ready, mut queued) = ([Vec::new(), Vec::new()], [0, 0]);
         for partition in self
             .shared
             .partitions
@@ -140,95 +147,124 @@ impl Fetcher {
             .map(|it| &it.partition)
         {
             let copier = partition.copier.borrow();
-            queued += copier.queued_bytes();
+            let class = usize::from(copier.is_in_trouble());
+            queued[class] += copier.queued_bytes();
             let Some((_, epoch)) = partition.leader.get().filter(|(node, _)| *node == self.node) else {
                 continue;
             };
             match copier
                 .position(now_ms)
-                .filter(|_| copier.queued_bytes() <= self.max_bytes)
+                .filter(|_| copier.queued_bytes() <= self.plan.max_bytes() + (1 << 20))
             {
-                Some(at) => ready.push(Ready {
+                Some(at) => ready[class].push(Ready {
                     partition: Rc::clone(partition),
                     at,
                     epoch,
                 }),
-                None => waits |= copier.stop().is_none(),
+                None => waits |= copier.stop().is_none() && partition.tail.is_none(),
             }
         }
-        if queued >= MAX_QUEUED_BYTES {
-            ready.clear();
+        let [mut well, mut troubled] = ready;
+        let room = if queued[1] < MAX_QUEUED_BYTES / 4 { TROUBLED_AT_ONCE } else { 0 };
+        troubled.sort_by_key(|it| it.partition.turn.get().served_ms());
+        waits |= troubled.len() > room;
+        well.extend(troubled.into_iter().take(room));
+        if queued[0] >= MAX_QUEUED_BYTES {
+            well.clear();
         }
-        (ready, waits)
+        (well, waits)
     }
 
-    async fn round(&mut self, mut ready: Vec<Ready>, others_wait: bool) -> site::Result<()> {
+    async fn round(&mut self, ready: &mut [Ready], others_wait: bool) -> site::Result<()> {
         let address = self.shared.layout.borrow().brokers.get(&self.node).cloned();
         let address = address.ok_or_else(|| SiteError("it is not in the source's metadata".to_owned()))?;
-        self.first %= ready.len();
-        ready.rotate_left(self.first);
-        let parts = ready.iter().map(|Ready { partition, at, epoch }| {
-            let max_bytes =
-                if partition.copier.borrow().is_in_trouble() { MIN_BYTES } else { self.max_bytes };
-            wanted(
-                partition.source_id,
-                partition.copy.index,
-                (*at, Some(*epoch)),
-                max_bytes,
-            )
-        });
+        let mut limits = self.plan.arrange(ready, |it| it.partition.turn.get());
+        let parts = ready
+            .iter()
+            .zip(&mut limits)
+            .map(|(Ready { partition, at, epoch }, limit)| {
+                if partition.copier.borrow().is_in_trouble() {
+                    *limit = TROUBLED_BYTES.min(*limit);
+                }
+                wanted(
+                    partition.source_id,
+                    partition.copy.index,
+                    (*at, Some(*epoch)),
+                    *limit,
+                )
+            });
         let max_wait_ms = if others_wait { PAUSE.as_millis() as i32 } else { LONG_POLL_MS };
-        let (began, asked_ms) = (Instant::now(), wall_clock_ms());
-        let response = fetch(
-            &self.shared.source,
-            &address,
-            parts.collect(),
-            (self.max_bytes, max_wait_ms),
-        )
-        .await?;
-        let bytes = self.deliver(asked_ms, &ready, &response);
-        self.max_bytes = if began.elapsed() < QUICK {
-            self.max_bytes.max(4 * bytes).min(MAX_BYTES)
-        } else {
-            (self.max_bytes / 2).max(MIN_BYTES)
-        };
-        let linger = LINGER_PER_PARTITION * if bytes < MIN_BYTES { ready.len() as u32 } else { 0 };
-        match linger.max(Duration::from_millis(
-            response.throttle_ms.max(0).unsigned_abs().into(),
-        )) {
+        let (asked_ms, most) = (wall_clock_ms(), (self.plan.max_bytes(), max_wait_ms));
+        let response = fetch(&self.shared.source, &address, parts.collect(), most).await?;
+        let bytes = self.deliver(asked_ms, (ready, &limits), &response);
+        let throttle = Duration::from_millis(response.throttle_ms.max(0).unsigned_abs().into());
+        self.plan
+            .on_response((asked_ms, wall_clock_ms()), bytes, !throttle.is_zero());
+        let linger = LINGER_PER_PARTITION * if bytes < SMALL_BYTES { ready.len() as u32 } else { 0 };
+        match linger.max(throttle.min(LONGEST_THROTTLE)) {
             Duration::ZERO => tokio::task::yield_now().await,
             pause => tokio::time::sleep(pause).await,
+        }
+        if response.topics.is_empty() {
+            fail(
+                ready,
+                asked_ms,
+                if throttle.is_zero() { NO_RECORDS } else { THROTTLED },
+            );
         }
         Ok(())
     }
 
     /// Returns the bytes of the records.
-    fn deliver(&mut self, asked_ms: i64, ready: &[Ready], response: &FetchResponse) -> usize {
+    fn deliver(
+        &self,
+        asked_ms: i64,
+        (ready, limits): (&[Ready], &[usize]),
+        response: &FetchResponse,
+    ) -> usize {
         let key = |it: &Ready| (it.partition.source_id, it.partition.copy.index.cast_signed());
         let places: HashMap<_, _> = ready
             .iter()
             .enumerate()
             .map(|(place, it)| (key(it), place))
             .collect();
-        let (mut bytes, mut served) = (0, 0);
+        let (now_ms, mut bytes) = (wall_clock_ms(), 0);
         for topic in &response.topics {
             for fetched in &topic.partitions {
                 let Some(&place) = places.get(&(topic.id, fetched.index)) else {
                     continue;
                 };
                 let Ready { partition, at, epoch } = &ready[place];
-                let mut copier = partition.copier.borrow_mut();
-                if copier.on_fetched((asked_ms, wall_clock_ms()), (*at, *epoch), fetched) {
+                let (mut copier, mut turn) = (partition.copier.borrow_mut(), partition.turn.get());
+                let had_stopped = copier.stop().is_some();
+                if copier.on_fetched((asked_ms, now_ms), (*at, *epoch), fetched) {
                     self.shared.outdated.notify_one();
                 }
-                partition.has_steps.notify_one();
-                if copier.queued_bytes() > 0 && !fetched.records.is_empty() {
-                    served = served.max(place + 1);
+                if turn.on_fetched(
+                    now_ms,
+                    (*at, limits[place], place == 0),
+                    fetched,
+                    copier.fetched(),
+                ) {
+                    copier.on_failure((asked_ms, now_ms), NO_RECORDS.to_owned());
+                }
+                partition.turn.set(turn);
+                if copier.has_work() || had_stopped {
+                    partition.has_steps.notify_one();
                 }
                 bytes += fetched.records.len();
             }
         }
-        self.first += served.max(1);
         bytes
     }
+}
+
+fn fail(ready: &[Ready], began_ms: i64, cause: &str) {
+    let times = (began_ms, wall_clock_ms());
+    ready.iter().for_each(|it| {
+        it.partition
+            .copier
+            .borrow_mut()
+            .on_failure(times, cause.to_owned())
+    });
 }

@@ -4,17 +4,20 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::rc::Rc;
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use indicatif::ProgressBar;
 
 use crate::cli::output::{escaped, progress_bar};
 
+/// A trouble counts as the cause of a gap once it has lasted this long.
+const PATIENCE: Duration = Duration::from_secs(3);
+
 #[derive(Clone)]
 pub(super) struct Log {
     line: ProgressBar,
-    /// By what is affected.
-    troubles: Rc<RefCell<BTreeMap<String, String>>>,
+    /// By what is affected, each with when it began.
+    troubles: Rc<RefCell<BTreeMap<String, (Instant, String)>>>,
 }
 
 impl Log {
@@ -41,8 +44,13 @@ impl Log {
         let mut troubles = self.troubles.borrow_mut();
         match &result {
             Ok(_) if troubles.remove(what).is_some() => self.tell(&format!("{what}: works again")),
-            Err(error) if troubles.get(what) != Some(&error.to_string()) => {
-                troubles.insert(what.to_owned(), error.to_string());
+            Err(error)
+                if troubles
+                    .get(what)
+                    .is_none_or(|(_, last)| *last != error.to_string()) =>
+            {
+                let began = troubles.get(what).map_or_else(Instant::now, |(began, _)| *began);
+                troubles.insert(what.to_owned(), (began, error.to_string()));
                 self.tell(&format!("{what}: {error}"));
             }
             _ => {}
@@ -53,6 +61,16 @@ impl Log {
     /// It no longer exists.
     pub(super) fn forget(&self, what: &str) {
         self.troubles.borrow_mut().remove(what);
+    }
+
+    pub(super) fn is_well(&self, what: &str) -> bool {
+        !self.troubles.borrow().contains_key(what)
+    }
+
+    pub(super) fn lasting(&self, what: &str) -> Option<String> {
+        let troubles = self.troubles.borrow();
+        let (began, error) = troubles.get(what)?;
+        (began.elapsed() >= PATIENCE).then(|| error.clone())
     }
 
     pub(super) fn troubles(&self) -> usize {

@@ -39,7 +39,7 @@ impl Figures {
             lag: copiers.clone().map(|it| it.lag(now_ms)).sum(),
             behind_seconds: copiers
                 .clone()
-                .map(|it| (now_ms - it.since_ms()) / 1000)
+                .map(|it| (now_ms - it.complete_ms()) / 1000)
                 .max()
                 .unwrap_or(0),
             stopped: copiers.filter(|it| it.stop().is_some()).count(),
@@ -85,6 +85,19 @@ fn page(shared: &Shared) -> String {
         }
         registry.register(name, help, family);
     }
+    let gaps = Family::<[(&str, String); 1], Gauge>::default();
+    for (kind, count) in &*shared.unprotected.borrow() {
+        let name = serde_json::to_value(kind)
+            .ok()
+            .and_then(|it| Some(it.as_str()?.to_owned()));
+        gaps.get_or_create(&[("kind", name.unwrap_or_default())])
+            .set(*count);
+    }
+    registry.register(
+        "gaps",
+        "What is selected and not known to be protected, by kind; `mirror status` names it",
+        gaps,
+    );
     let troubles = ConstGauge::new(shared.log.troubles() as i64);
     registry.register(
         "errors",

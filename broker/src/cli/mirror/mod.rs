@@ -1,33 +1,45 @@
 //! `ringfence mirror`: copies of another cluster's topics that keep their offsets.
 
 mod access;
+mod bookmark;
 mod copies;
 mod deleted;
+mod drill;
 mod fetcher;
+mod groups;
 mod log;
 mod metrics;
 mod offsets;
 mod partition;
 mod preview;
 mod promote;
+mod promoted;
+mod reporter;
 mod resync;
+mod reverse;
 mod run;
+mod selection;
 mod site;
 mod starts;
 mod status;
+mod survey;
+mod tails;
 mod topics;
 mod verify;
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use regex_lite::Regex;
-use ringfence_client::{Client, Credentials};
+use futures_util::future::join_all;
+use ringfence_client::{Client, Credentials, NodeId, ShardId};
+use ringfence_core::mirror::Source;
+use ringfence_protocol::native::ProtocolVersion;
 
 use super::Remote;
 use super::output::CliError;
 use copies::TopicCopy;
-use site::Site;
+use selection::Selection;
+use site::{Site, SiteError};
 
 /// How long a command waits for each answer of the source.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,7 +50,9 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
   ringfence mirror run --source kafka-1:9092 --topics 'orders.*' --dry-run
   ringfence mirror run --source kafka-1:9092 --source-config source.properties --access
   ringfence mirror status
-  ringfence mirror promote --topics 'orders.*'")]
+  ringfence mirror promote --topics 'orders.*'
+  ringfence mirror drill start --topics invoices
+  ringfence mirror run --source second-1:9092 --reverse")]
 pub(super) struct Mirror {
     #[command(subcommand)]
     action: Action,
@@ -51,6 +65,7 @@ enum Action {
     Verify(verify::Verify),
     Resync(resync::Resync),
     Promote(promote::Promote),
+    Drill(drill::Drill),
 }
 
 impl Mirror {
@@ -61,6 +76,7 @@ impl Mirror {
             Action::Verify(it) => it.run().await,
             Action::Resync(it) => it.run().await,
             Action::Promote(it) => it.run().await,
+            Action::Drill(it) => it.run().await,
         }
     }
 }
@@ -80,8 +96,8 @@ impl SourceArgs {
         Site::source(bootstrap, self.source_config.clone().unwrap_or_default(), timeout)
     }
 
-    fn site_of(&self, copy: &TopicCopy) -> Site {
-        let bootstrap = self.source.as_ref().unwrap_or(&copy.mark.source.bootstrap);
+    fn site_of(&self, source: &Source) -> Site {
+        let bootstrap = self.source.as_ref().unwrap_or(&source.bootstrap);
         self.site(bootstrap, COMMAND_TIMEOUT)
     }
 
@@ -96,34 +112,8 @@ impl SourceArgs {
                 "'{}' and '{}' are copies from different clusters; choose those of one with --topics",
                 first.name, other.name
             ))),
-            None => Ok(self.site_of(first)),
+            None => Ok(self.site_of(&first.mark.source)),
         }
-    }
-}
-
-/// Topics by name.
-#[derive(Debug, Clone, Args)]
-struct Selection {
-    /// Topics whose whole name matches; repeatable. Default: all
-    #[arg(long, value_name = "REGEX", value_parser = whole_name)]
-    topics: Vec<Regex>,
-    /// Leave out topics whose whole name matches; repeatable
-    #[arg(long, value_name = "REGEX", value_parser = whole_name)]
-    exclude: Vec<Regex>,
-}
-
-fn whole_name(pattern: &str) -> Result<Regex, String> {
-    let regex = Regex::new(pattern).and_then(|_| Regex::new(&format!("^(?:{pattern})$")));
-    regex.map_err(|error| format!("{error}; give a regular expression, such as 'orders.*' or 'a|b'"))
-}
-
-fn matches(patterns: &[Regex], name: &str) -> bool {
-    patterns.iter().any(|it| it.is_match(name))
-}
-
-impl Selection {
-    fn has(&self, name: &str) -> bool {
-        (self.topics.is_empty() || matches(&self.topics, name)) && !matches(&self.exclude, name)
     }
 }
 
@@ -141,6 +131,25 @@ impl Target {
             client: remote.connect().await?,
             site: Site::target(&remote.bootstrap, credentials),
         })
+    }
+
+    /// A controller of 0.7.0 would forget which records are not the source's.
+    async fn require_upgraded(&self) -> site::Result<()> {
+        let nodes = Vec::from_iter(self.client.topology().nodes().map(|(node, _)| NodeId(node)));
+        let is_old = nodes.iter().map(async |node| {
+            let connection = self.client.shard_connection(*node, ShardId(0)).await;
+            connection.is_ok_and(|it| it.hello().protocol() == ProtocolVersion::V1)
+        });
+        let old = nodes
+            .iter()
+            .zip(join_all(is_old).await)
+            .filter(|(_, is_old)| *is_old);
+        match some_of(old.map(|(node, _)| node)) {
+            old if old.is_empty() => Ok(()),
+            old => Err(SiteError(format!(
+                "nothing was changed, because these brokers still run 0.7.0: {old}; upgrade them first"
+            ))),
+        }
     }
 }
 

@@ -5,24 +5,26 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use ringfence_client::executor::spawn_local;
 use ringfence_client::{
     Client, ClientError, LeaderEpoch, Offset, PartitionId, TopicId, WireError, name_topic,
 };
-use ringfence_core::mirror::{Copier, Outcome, Step};
+use ringfence_core::mirror::{Copier, GapKind, Outcome, Step, Turn};
 use ringfence_protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST, TIMESTAMP_RETAINED};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::AbortHandle;
 
 use super::Target;
 use super::log::Log;
-use super::site::{Bound, Layout, Site};
+use super::reporter::Findings;
+use super::site::{self, Bound, Layout, Site, SiteError};
 use crate::cli::wall_clock_ms;
 
-/// Each reads a batch.
-const LOADS_AT_ONCE: usize = 16;
-/// Each takes a connection to the source.
+/// For each broker, so that a silent one holds up no other. Each reads a batch, or takes a connection.
 const LOOKUPS_AT_ONCE: usize = 16;
+/// No step takes longer. An import's own timeout is shorter.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// A copier that waits for its time is asked again after this long.
 const TICK: Duration = Duration::from_millis(250);
 
@@ -40,8 +42,18 @@ pub(super) struct Shared {
     /// An import has ended, so there may be room for a fetch.
     pub(super) progress: Notify,
     pub(super) copied_bytes: Cell<u64>,
-    loads: Semaphore,
-    lookups: Semaphore,
+    /// What the last comparison of both clusters has found.
+    pub(super) findings: RefCell<Findings>,
+    /// The kinds of the gaps that the brokers and `status` show, with their numbers.
+    pub(super) unprotected: RefCell<BTreeMap<GapKind, i64>>,
+    lookups: RefCell<BTreeMap<Broker, Rc<Semaphore>>>,
+}
+
+/// A partition's leader, if it has one.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Broker {
+    There(Option<i32>),
+    Here(Option<u32>),
 }
 
 impl Shared {
@@ -55,9 +67,18 @@ impl Shared {
             outdated: Notify::new(),
             progress: Notify::new(),
             copied_bytes: Cell::new(0),
-            loads: Semaphore::new(LOADS_AT_ONCE),
-            lookups: Semaphore::new(LOOKUPS_AT_ONCE),
+            findings: RefCell::default(),
+            unprotected: RefCell::default(),
+            lookups: RefCell::default(),
         }
+    }
+
+    fn lookups(&self, at: Broker) -> Rc<Semaphore> {
+        let mut all = self.lookups.borrow_mut();
+        Rc::clone(
+            all.entry(at)
+                .or_insert_with(|| Rc::new(Semaphore::new(LOOKUPS_AT_ONCE))),
+        )
     }
 }
 
@@ -65,6 +86,10 @@ pub(super) struct Partition {
     pub(super) topic: String,
     pub(super) source_id: TopicId,
     pub(super) copy: PartitionId,
+    /// It is started anew when its topic's number of these changes.
+    pub(super) tail_edits: u32,
+    pub(super) tail: Option<Offset>,
+    pub(super) turn: Cell<Turn>,
     /// At the source, with its epoch.
     pub(super) leader: Cell<Option<(i32, LeaderEpoch)>>,
     pub(super) copier: RefCell<Copier>,
@@ -111,7 +136,9 @@ impl Partition {
                     self.copier.borrow_mut().on_step(wall_clock_ms(), outcome);
                     shared.progress.notify_waiters();
                 }
-                None if self.copier.borrow().position(i64::MAX).is_some() => self.has_steps.notified().await,
+                None if self.tail.is_some() || self.copier.borrow().position(i64::MAX).is_some() => {
+                    self.has_steps.notified().await
+                }
                 None => _ = tokio::time::timeout(TICK, self.has_steps.notified()).await,
             }
             let copier = self.copier.borrow();
@@ -139,46 +166,63 @@ impl Partition {
 
     async fn perform(&self, shared: &Shared, step: Step) -> Outcome {
         let client = &shared.target.client;
-        let seen = client.topology().version();
-        let result = match step {
-            Step::Load => {
-                let _turn = shared.loads.acquire().await;
-                load(client, self.copy).await
+        let (seen, leader) = (client.topology().version(), || {
+            client.topology().leader(self.copy)
+        });
+        let lookups = match step {
+            Step::Load | Step::FindRetained => {
+                Some(shared.lookups(Broker::Here(leader().map(|it| it.node.0))))
             }
-            Step::FindBounds => {
-                let _turn = shared.lookups.acquire().await;
-                return self.find_bounds(shared).await.unwrap_or(Outcome::Failed);
+            Step::FindBounds => Some(shared.lookups(Broker::There(self.leader.get().map(|it| it.0)))),
+            Step::Import(_) | Step::Trim(_) => None,
+        };
+        let _turn = OptionFuture::from(lookups.as_ref().map(|it| it.acquire())).await;
+        let began_ms = wall_clock_ms();
+        let outcome = match tokio::time::timeout(STEP_TIMEOUT, self.attempt(shared, step)).await {
+            Ok(Ok(outcome)) => outcome,
+            Ok(Err(error)) => {
+                let outcome = self.judge(shared, &error);
+                // The next attempt reports what lasts.
+                _ = tokio::time::timeout(STEP_TIMEOUT, client.refresh_topology(seen, &[])).await;
+                outcome
             }
+            Err(_) => Outcome::Failed("its leader here does not answer; see `ringfence cluster`".to_owned()),
+        };
+        match &outcome {
+            Outcome::Failed(cause) => self
+                .copier
+                .borrow_mut()
+                .on_failure((began_ms, began_ms), cause.clone()),
+            Outcome::Done if shared.log.troubles() > 0 => {
+                _ = shared.log.note(&self.name(), Ok::<_, String>(()))
+            }
+            _ => {}
+        }
+        outcome
+    }
+
+    async fn attempt(&self, shared: &Shared, step: Step) -> Result<Outcome, ClientError> {
+        let client = &shared.target.client;
+        match step {
+            Step::Load => load(client, self.copy).await,
+            Step::FindBounds => Ok(self
+                .find_bounds(shared)
+                .await
+                .unwrap_or_else(|it| Outcome::Failed(it.0))),
             Step::FindRetained => {
-                let _turn = shared.loads.acquire().await;
                 let found = client.offset_for(self.copy, TIMESTAMP_RETAINED).await;
-                return Outcome::Retained(found.ok().flatten());
+                Ok(Outcome::Retained(found.ok().flatten()))
             }
             Step::Import(run) => {
                 let bytes = run.len() as u64;
-                let imported = client.import(self.copy, run).await;
-                imported
-                    .map(|()| shared.copied_bytes.update(|it| it + bytes))
-                    .map(|()| Outcome::Done)
+                client.import(self.copy, run).await?;
+                shared.copied_bytes.update(|it| it + bytes);
+                Ok(Outcome::Done)
             }
             Step::Trim(start) => client
                 .delete_records(self.copy, start)
                 .await
                 .map(|()| Outcome::Done),
-        };
-        match result {
-            Ok(outcome) => {
-                if matches!(outcome, Outcome::Done) && shared.log.troubles() > 0 {
-                    shared.log.note(&self.name(), Ok::<_, String>(()));
-                }
-                outcome
-            }
-            Err(error) => {
-                let outcome = self.judge(shared, &error);
-                // The next attempt reports what lasts.
-                _ = client.refresh_topology(seen, &[]).await;
-                outcome
-            }
         }
     }
 
@@ -194,22 +238,33 @@ impl Partition {
                 shared.outdated.notify_one();
             }
             Some(code) if !code.retriable() => return Outcome::Refused(message),
-            _ => _ = shared.log.note(&self.name(), Err::<(), _>(message)),
+            _ => _ = shared.log.note(&self.name(), Err::<(), _>(&message)),
         }
-        Outcome::Failed
+        Outcome::Failed(message)
     }
 
-    async fn find_bounds(&self, shared: &Shared) -> Option<Outcome> {
-        let address = shared.layout.borrow().brokers.get(&self.leader.get()?.0)?.clone();
+    async fn find_bounds(&self, shared: &Shared) -> site::Result<Outcome> {
+        let unknown = || SiteError("the source does not tell where its log begins and ends".to_owned());
+        let address = self
+            .leader
+            .get()
+            .and_then(|(node, _)| shared.layout.borrow().brokers.get(&node).cloned());
+        let address = address.ok_or_else(unknown)?;
         let topics = BTreeMap::from([(&*self.topic, vec![self.copy.index.cast_signed()])]);
         let find = async |bound| {
-            let found = shared.source.bounds_at(&address, &topics, bound).await.ok()?;
-            Some(Offset(found.into_values().next()?.cast_unsigned()))
+            let found = shared.source.bounds_at(&address, &topics, bound).await?;
+            found
+                .into_values()
+                .next()
+                .map(|it| Offset(it.cast_unsigned()))
+                .ok_or_else(unknown)
         };
         let (start, end) = (find(Bound::Start).await?, find(Bound::End).await?);
         // These lookups go by name, which another topic may have by now.
         let is_same = super::fetcher::exists(&shared.source, &address, self).await;
-        is_same.then_some(Outcome::Bounds { start, end })
+        is_same
+            .then_some(Outcome::Bounds { start, end })
+            .ok_or_else(unknown)
     }
 }
 

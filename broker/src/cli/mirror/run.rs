@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures_util::future::join_all;
-use regex_lite::Regex;
 use ringfence_client::Offset;
 use ringfence_client::executor::spawn_local;
 use ringfence_core::mirror::COPIED_OFFSET;
@@ -20,9 +19,13 @@ use super::fetcher::Fetcher;
 use super::offsets::{Committer, GroupOffsets};
 use super::partition::Shared;
 use super::preview::Preview;
+use super::reporter::Reporter;
+use super::reverse::Reversals;
+use super::selection::{Expectation, Pattern};
 use super::site::{self, Bound, Layout, SiteError};
+use super::survey::{Subject, Survey};
 use super::topics::Topics;
-use super::{COMMAND_TIMEOUT, Selection, SourceArgs, Target, metrics, whole_name};
+use super::{COMMAND_TIMEOUT, Selection, SourceArgs, Target, metrics};
 use crate::cli::output::CliError;
 use crate::cli::{Remote, key_value};
 
@@ -31,9 +34,19 @@ const SOURCE_TIMEOUT: Duration = Duration::from_secs(20);
 const REVIEW_PAUSE: Duration = Duration::from_secs(1);
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 const ACCESS_PAUSE: Duration = Duration::from_secs(5);
+const SURVEY_PAUSE: Duration = Duration::from_secs(4);
+/// No review of the topics waits longer for this cluster.
+const REPORT_PATIENCE: Duration = Duration::from_secs(15);
 const LONGEST_PAUSE: Duration = Duration::from_secs(15);
 /// All offsets are committed again this often, so that those of a group that rests do not expire here.
 const RENEWAL: Duration = Duration::from_secs(3600);
+const RENEWAL_RETRY: Duration = Duration::from_secs(300);
+
+/// The tasks, as the log names them.
+pub(super) const TOPICS: &str = "topics";
+pub(super) const GROUP_OFFSETS: &str = "group offsets";
+pub(super) const ACLS: &str = "ACLs";
+pub(super) const QUOTAS: &str = "quotas";
 
 /// Create read-only copies of the source's topics, and keep them and the groups' offsets up to date
 #[derive(Debug, Args)]
@@ -45,6 +58,9 @@ pub(super) struct Run {
     /// Also follow the source's ACLs and quotas
     #[arg(long)]
     access: bool,
+    /// The way back: first make this cluster's topics copies of those that were promoted from them. Only what is new is copied
+    #[arg(long)]
+    reverse: bool,
     /// Serve /metrics at this address
     #[arg(long, value_name = "IP:PORT")]
     metrics_listen: Option<SocketAddr>,
@@ -60,8 +76,8 @@ pub(super) struct Choices {
     #[command(flatten)]
     pub(super) selection: Selection,
     /// In topics whose whole name matches, delete what the source deletes; repeatable
-    #[arg(long, value_name = "REGEX", value_parser = whole_name)]
-    pub(super) follow_deletes: Vec<Regex>,
+    #[arg(long, value_name = "REGEX", value_parser = Pattern::parse)]
+    pub(super) follow_deletes: Vec<Pattern>,
     /// Replicas of new copies. Default: that of this cluster
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     pub(super) replication_factor: Option<u16>,
@@ -94,7 +110,18 @@ impl Run {
             ));
         }
         let shared = Rc::new(Shared::new(self.source.site(bootstrap, SOURCE_TIMEOUT), target));
+        let reversals = match self.reverse {
+            true => Some(Reversals::plan((&shared, &self.choices), &layout, &inventory).await?),
+            false => None,
+        };
         if !self.dry_run {
+            if let Some(reversals) = reversals {
+                reversals
+                    .carry_out(&shared.target)
+                    .await?
+                    .iter()
+                    .for_each(|it| shared.log.tell(it));
+            }
             return self.copy(shared, &layout).await;
         }
         let preview = Preview {
@@ -102,7 +129,8 @@ impl Run {
             choices: &self.choices,
             layout: &layout,
             inventory: &inventory,
-            with_access: self.access,
+            expected: &Expectation::of_mirror(&self.choices.selection, self.access),
+            reversals,
         };
         preview.show(self.remote.json).await
     }
@@ -112,9 +140,18 @@ impl Run {
         let watch = |kind| signal(kind).map_err(failed("wait for signals".to_owned()));
         let (mut interrupt, mut terminate) =
             (watch(SignalKind::interrupt())?, watch(SignalKind::terminate())?);
+        let (selection, has_moved) = (&self.choices.selection, self.choices.source_moved);
+        let reporter = Reporter::new(Rc::clone(&shared), selection.scope(self.access));
+        let expected = Expectation::of_mirror(selection, self.access);
         let mut tasks = vec![
-            spawn_local(follow_topics(Rc::clone(&shared), self.choices.clone())),
-            spawn_local(follow_groups(Rc::clone(&shared))),
+            spawn_local(follow_topics(Rc::clone(&shared), self.choices.clone(), reporter)),
+            spawn_local(follow_groups(Rc::clone(&shared), selection.clone())),
+            spawn_local(assess(
+                Rc::clone(&shared),
+                layout.cluster.clone(),
+                expected,
+                has_moved,
+            )),
             spawn_local(metrics::show_progress(Rc::clone(&shared))),
         ];
         if let Some(address) = self.metrics_listen {
@@ -157,12 +194,49 @@ fn pause_after(began: Instant, least: Duration) -> Duration {
     (began.elapsed() * 9).clamp(least, LONGEST_PAUSE)
 }
 
-async fn follow_topics(shared: Rc<Shared>, choices: Choices) {
+/// Compares both clusters again and again, as `status` does once.
+async fn assess(shared: Rc<Shared>, cluster: String, expected: Expectation, has_moved: bool) {
+    let mut told = Vec::new();
+    tokio::time::sleep(REVIEW_PAUSE).await;
+    loop {
+        let (began, mut pause) = (Instant::now(), SURVEY_PAUSE);
+        let surveyed = async {
+            let inventory = Inventory::read(&shared.target.client, |it| expected.asked.has(it)).await?;
+            let subject = Subject {
+                source: &shared.source,
+                cluster: &cluster,
+                target: &shared.target,
+                inventory: &inventory,
+                expected: &expected,
+                has_moved,
+            };
+            let mut survey = Survey::take(subject).await?;
+            pause = pause_after(began, SURVEY_PAUSE);
+            survey.watch().await;
+            let gaps = shared.findings.borrow_mut().update(&shared, &survey);
+            gaps.iter()
+                .for_each(|it| shared.log.tell(&format!("not protected: {}", it.message)));
+            let earlier = std::mem::replace(&mut told, survey.selection_notes());
+            told.iter()
+                .filter(|it| !earlier.contains(it))
+                .for_each(|it| shared.log.tell(it));
+            Ok::<_, SiteError>(())
+        };
+        shared.log.note("the comparison of both clusters", surveyed.await);
+        tokio::time::sleep(pause).await;
+    }
+}
+
+async fn follow_topics(shared: Rc<Shared>, choices: Choices, mut reporter: Reporter) {
+    let selection = choices.selection.clone();
     let (mut topics, mut fetchers) = (Topics::new(Rc::clone(&shared), choices), BTreeSet::new());
     loop {
         let began = Instant::now();
-        shared.log.note("topics", topics.review().await);
-        let pause = pause_after(began, REVIEW_PAUSE);
+        let inventory = Inventory::read(&shared.target.client, |it| selection.has(it)).await;
+        let inventory = shared.log.note("this cluster", inventory);
+        if let Some(inventory) = &inventory {
+            shared.log.note(TOPICS, topics.review(inventory).await);
+        }
         for node in shared
             .layout
             .borrow()
@@ -172,6 +246,16 @@ async fn follow_topics(shared: Rc<Shared>, choices: Choices) {
         {
             spawn_local(Fetcher::run(Rc::clone(&shared), *node));
         }
+        if let Some(inventory) = &inventory {
+            let published = tokio::time::timeout(REPORT_PATIENCE, reporter.publish(inventory)).await;
+            let late = || {
+                Err(SiteError(
+                    "this cluster takes long to store them; see `ringfence cluster`".to_owned(),
+                ))
+            };
+            shared.log.note("reports", published.unwrap_or_else(|_| late()));
+        }
+        let pause = pause_after(began, REVIEW_PAUSE);
         tokio::time::sleep(SHORTEST_PAUSE).await;
         _ = tokio::time::timeout(pause, shared.outdated.notified()).await;
     }
@@ -179,8 +263,6 @@ async fn follow_topics(shared: Rc<Shared>, choices: Choices) {
 
 /// Once all copies are promoted, this cluster's rules are its own.
 async fn follow_access(shared: Rc<Shared>, cluster: String) {
-    const ACLS: &str = "ACLs";
-    const QUOTAS: &str = "quotas";
     let sites = Sites {
         source: &shared.source,
         cluster: &cluster,
@@ -208,28 +290,33 @@ async fn follow_access(shared: Rc<Shared>, cluster: String) {
     }
 }
 
-async fn follow_groups(shared: Rc<Shared>) {
+async fn follow_groups(shared: Rc<Shared>, selection: Selection) {
     let (mut committer, mut renewed) = (None, None::<Instant>);
     loop {
         let (began, renews) = (Instant::now(), renewed.is_none_or(|it| it.elapsed() >= RENEWAL));
         let has_topics = !shared.partitions.borrow().is_empty();
         if has_topics {
             match shared.log.note(
-                "group offsets",
-                copy_offsets(&shared, &mut committer, renews).await,
+                GROUP_OFFSETS,
+                copy_offsets((&shared, &selection), &mut committer, renews).await,
             ) {
                 Some(()) if renews => renewed = Some(began),
-                Some(()) => {}
-                None => committer = None,
+                // One group that fails must not have all committed again and again.
+                None if renews => renewed = began.checked_sub(RENEWAL - RENEWAL_RETRY).or(Some(began)),
+                _ => {}
             }
         } else {
-            shared.log.forget("group offsets");
+            shared.log.forget(GROUP_OFFSETS);
         }
         tokio::time::sleep(pause_after(began, REVIEW_PAUSE)).await;
     }
 }
 
-async fn copy_offsets(shared: &Shared, committer: &mut Option<Committer>, renews: bool) -> site::Result<()> {
+async fn copy_offsets(
+    (shared, selection): (&Shared, &Selection),
+    committer: &mut Option<Committer>,
+    renews: bool,
+) -> site::Result<()> {
     let (target, names) = (
         &shared.target.site,
         BTreeSet::from_iter(shared.partitions.borrow().keys().cloned()),
@@ -237,6 +324,7 @@ async fn copy_offsets(shared: &Shared, committer: &mut Option<Committer>, renews
     let there = Rc::clone(&shared.layout.borrow());
     let here = target.layout().await?;
     let wanted = GroupOffsets::read(&shared.source, &there, &names).await;
+    let wanted = wanted.only(|it| selection.has_group(it));
     // Offsets go by name. They are a copy's only if its source had that name both before and after they were read.
     let after = shared.source.layout().await?;
     let mut ends = target.bounds(&here, names.iter(), Bound::End).await;
@@ -250,7 +338,10 @@ async fn copy_offsets(shared: &Shared, committer: &mut Option<Committer>, renews
             return false;
         };
         it.copier.borrow_mut().on_copy_end(Offset(end.cast_unsigned()));
-        it.has_steps.notify_one();
+        if it.copier.borrow().has_work() {
+            it.has_steps.notify_one();
+        }
+        *end = it.tail.map_or(*end, |tail| tail.0.cast_signed().min(*end));
         // At a stop, the source's offsets may stand for other records.
         let is_diverged = it
             .copier
@@ -268,7 +359,7 @@ async fn copy_offsets(shared: &Shared, committer: &mut Option<Committer>, renews
     } else {
         GroupOffsets::read(target, &here, &names).await
     };
-    let committer = committer.get_or_insert_with(|| Committer::new(target));
+    let committer = committer.get_or_insert_with(|| Committer::impatient(target));
     committer
         .commit(&wanted.lacking(&ends, &present), COPIED_OFFSET)
         .await?;

@@ -17,7 +17,9 @@ use ringfence_protocol::kafka::metadata::{
 use ringfence_protocol::kafka::offsets::{
     ListOffsetsRequest, ListOffsetsResponse, PartitionTime, TopicTimes,
 };
-use ringfence_protocol::kafka::topics::{ConfigResource, DescribeConfigsRequest, DescribeConfigsResponse};
+use ringfence_protocol::kafka::topics::{
+    ConfigResource, DescribeConfigsRequest, DescribeConfigsResponse, Lineage,
+};
 use ringfence_protocol::kafka::wire::Field;
 use ringfence_protocol::kafka::{Api, RequestHeader, error_names};
 use ringfence_protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
@@ -68,6 +70,27 @@ pub(super) struct Layout {
     pub(super) brokers: BTreeMap<i32, String>,
     pub(super) topics: BTreeMap<String, MetadataTopic>,
 }
+
+#[derive(Debug, Clone)]
+pub(super) struct Described {
+    pub(super) settings: SourceSettings,
+    /// Only Ringfence tells it.
+    pub(super) lineage: Option<Lineage>,
+}
+
+impl Described {
+    /// The lineage, if the topic is or was a copy from this cluster.
+    pub(super) fn descent_from(&self, cluster: &str) -> Option<&Lineage> {
+        self.lineage.as_ref().filter(|it| it.cluster == cluster)
+    }
+
+    /// Copying it back would revive a topic that was deleted there.
+    pub(super) fn is_copy_from(&self, cluster: &str) -> bool {
+        self.descent_from(cluster).is_some_and(|it| it.promoted_ms < 0)
+    }
+}
+
+pub(super) type Descriptions = BTreeMap<String, Result<Described>>;
 
 /// Clones share their connections.
 #[derive(Clone)]
@@ -221,7 +244,26 @@ impl Site {
         }
     }
 
+    /// Many silent brokers would otherwise take a timeout each. The next attempt begins with others.
     pub(super) async fn layout(&self) -> Result<Layout> {
+        let patience = 3 * self.timeout + self.timeout / 2;
+        let found = tokio::time::timeout(patience, self.read_layout()).await;
+        found.unwrap_or_else(|_| {
+            let addresses = &mut self.known.borrow_mut().addresses;
+            let (silent, count) = (addresses[0].clone(), addresses.len());
+            addresses.rotate_left(3 % count);
+            let cause = format!(
+                "neither it nor another broker answers within {} s",
+                patience.as_secs()
+            );
+            Err(self.failure(ClientError::Connect {
+                address: silent,
+                cause,
+            }))
+        })
+    }
+
+    async fn read_layout(&self) -> Result<Layout> {
         let request = MetadataRequest {
             create_missing: false,
             ..MetadataRequest::default()
@@ -314,10 +356,7 @@ impl Site {
         Ok(found.collect())
     }
 
-    pub(super) async fn settings(
-        &self,
-        names: &[&String],
-    ) -> Result<BTreeMap<String, Result<SourceSettings>>> {
+    pub(super) async fn describe(&self, names: &[&String]) -> Result<Descriptions> {
         let mut all = BTreeMap::new();
         for names in names.chunks(DESCRIBED_AT_ONCE) {
             let resources = names.iter().map(|name| ConfigResource {
@@ -327,6 +366,7 @@ impl Site {
             });
             let request = DescribeConfigsRequest {
                 resources: resources.collect(),
+                with_lineage: Some(true),
                 ..DescribeConfigsRequest::default()
             };
             let response: DescribeConfigsResponse =
@@ -340,7 +380,8 @@ impl Site {
                     .settings
                     .into_iter()
                     .filter_map(|it| Some((it.name, it.value?, it.source)));
-                all.insert(topic.name, checked.map(|()| SourceSettings::new(values)));
+                let (settings, lineage) = (SourceSettings::new(values), topic.lineage);
+                all.insert(topic.name, checked.map(|()| Described { settings, lineage }));
             }
         }
         Ok(all)

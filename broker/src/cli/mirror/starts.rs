@@ -40,12 +40,11 @@ impl Starts {
 
     /// The offsets that the source has below the copy's start.
     pub(super) fn lacking(&self, copy: &TopicCopy) -> Option<u64> {
-        Some(
-            self.of(copy)?
-                .iter()
-                .map(|(there, here)| here.0.saturating_sub(there.0))
-                .sum(),
-        )
+        let starts = (0..).zip(self.of(copy)?);
+        // What had expired here before a reversal was the topic's to delete.
+        let lacking =
+            starts.map(|(index, (there, here))| here.0.saturating_sub(there.max(copy.mark.kept(index).0).0));
+        Some(lacking.sum())
     }
 
     pub(super) fn describe_lacking(&self, copy: &TopicCopy) -> Option<String> {

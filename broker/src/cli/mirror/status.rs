@@ -1,23 +1,21 @@
 //! `ringfence mirror status`: asks both clusters, so it needs no running mirror.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
-use ringfence_client::groups::Positions;
-use ringfence_core::mirror::Stopped;
+use ringfence_core::mirror::{Assessment, Gap, Stopped};
 use serde_json::{Value, json};
 
-use super::access::Sites;
 use super::copies::{Inventory, TopicCopy};
 use super::deleted::Deleted;
-use super::site::{Bound, Layout, Site};
-use super::starts::Starts;
+use super::promoted::Former;
+use super::selection::Expectation;
+use super::survey::{Subject, Survey};
 use super::{Selection, SourceArgs, Target, some_of};
+use crate::cli::Remote;
 use crate::cli::output::{self, CliError, Table};
-use crate::cli::{Remote, wall_clock_ms};
 
-/// Show how far each copy is behind, and what has stopped. Fails if any is stopped, stale, of unknown lag, or has deleted records that its source has
+/// Show what would be missing if the source were lost now. Fails unless all that is selected is known to be protected
 #[derive(Debug, Args)]
 pub(super) struct Status {
     #[command(flatten)]
@@ -28,54 +26,24 @@ pub(super) struct Status {
     remote: Remote,
 }
 
-/// The offsets that `original` has beyond the copy, unless an end is unknown or the copy has more.
-pub(super) fn lag(copy: &TopicCopy, source: &Layout, there: &Positions, here: &Positions) -> Option<u64> {
-    let behind = |index: i32| {
-        let at = (copy.name.clone(), index);
-        let copied = if index.cast_unsigned() < copy.partitions { *here.get(&at)? } else { 0 };
-        u64::try_from(there.get(&at)? - copied).ok()
-    };
-    copy.original(source)
-        .ok()?
-        .partitions
-        .iter()
-        .map(|it| behind(it.index))
-        .sum()
-}
-
 struct Row<'a> {
     copy: &'a TopicCopy,
-    lag: Option<u64>,
+    assessment: Assessment,
     /// The offsets that the source has below the copy's start.
     lacking: Option<u64>,
     stopped: Vec<Stopped>,
 }
 
-impl Row<'_> {
-    fn state(&self) -> &'static str {
-        match (self.lag, self.copy.mark.complete_ms()) {
-            _ if !self.stopped.is_empty() => "stopped",
-            _ if self.copy.mark.is_stale(wall_clock_ms()) => "stale",
-            _ if self.lacking > Some(0) => "lacks records",
-            _ if self.lacking.is_none() => "unknown",
-            (None, _) => "unknown",
-            (Some(0), _) => "complete",
-            (_, None) => "catching up",
-            _ if self.copy.mark.progress.catching_up => "catching up",
-            (_, Some(_)) => "copying",
-        }
-    }
+fn known(text: Option<impl ToString>) -> String {
+    text.map_or_else(|| "unknown".to_owned(), |it| it.to_string())
+}
 
+impl Row<'_> {
     /// An upper bound, because the mirror reports only now and then.
     fn lag_seconds(&self) -> Option<u64> {
-        match self.state() {
-            "complete" => Some(0),
-            _ => self
-                .copy
-                .mark
-                .complete_ms()
-                .map(|ms| (wall_clock_ms() - ms).max(0).cast_unsigned().div_ceil(1000)),
-        }
+        self.assessment
+            .behind_ms
+            .map(|ms| ms.cast_unsigned().div_ceil(1000))
     }
 
     fn cells(&self) -> Vec<String> {
@@ -86,15 +54,9 @@ impl Row<'_> {
                 humantime::format_duration(Duration::from_secs(seconds))
             ),
         });
-        let known = |text: Option<String>| text.unwrap_or_else(|| "unknown".to_owned());
         let (name, partitions) = (self.copy.name.clone(), self.copy.partitions.to_string());
-        vec![
-            name,
-            partitions,
-            self.state().to_owned(),
-            known(self.lag.map(|it| it.to_string())),
-            known(behind),
-        ]
+        let state = self.assessment.state().to_owned();
+        vec![name, partitions, state, known(self.assessment.lag), known(behind)]
     }
 
     fn value(&self) -> Value {
@@ -102,43 +64,159 @@ impl Row<'_> {
         json!({
             "topic": self.copy.name,
             "partitions": self.copy.partitions,
-            "state": self.state(),
-            "lag": self.lag,
+            "state": self.assessment.state(),
+            "lag": self.assessment.lag,
             "lacking": self.lacking,
             "lag_seconds": self.lag_seconds(),
             "stopped": self.stopped.iter().map(stop).collect::<Vec<_>>(),
+            "gaps": self.assessment.gaps,
         })
     }
 }
 
-/// Says by which settings the source deletes more or less than each copy, and which of its changes are not followed yet.
-pub(super) async fn settings_notes(source: Option<&Site>, copies: &[&TopicCopy]) -> Vec<String> {
-    let names: Vec<_> = copies.iter().map(|it| &it.name).collect();
-    let mut current = match source {
-        Some(source) => source.settings(&names).await.unwrap_or_default(),
-        None => BTreeMap::new(),
-    };
-    let mut notes = Vec::new();
-    for copy in copies {
-        let (name, own) = (&copy.name, &copy.settings);
-        let theirs = current
-            .remove(name)
-            .and_then(Result::ok)
-            .unwrap_or_else(|| copy.seen());
-        for (does, settings) in [("keeps", theirs.tighter(own)), ("may delete", theirs.looser(own))] {
-            notes.extend((!settings.is_empty()).then(|| {
-                format!(
-                    "'{name}' {does} more than its source, which has {}; to follow that, use `ringfence topics alter`",
-                    settings.join(" ")
-                )
-            }));
+/// What is found about all sources.
+#[derive(Default)]
+pub(super) struct Findings<'a> {
+    rows: Vec<Row<'a>>,
+    promoted: Vec<(String, u32, Former)>,
+    /// Those that concern no single copy.
+    gaps: Vec<Gap>,
+    notes: Vec<String>,
+}
+
+impl<'a> Findings<'a> {
+    pub(super) async fn of(
+        target: &Target,
+        inventory: &'a Inventory,
+        (selection, addresses): (&Selection, &SourceArgs),
+    ) -> Result<Findings<'a>, CliError> {
+        let mut all = Findings::default();
+        for known in inventory.sources() {
+            let (source, cluster) = (addresses.site_of(known), &known.cluster);
+            let expected = Expectation::of_command(selection, inventory, cluster);
+            let subject = Subject {
+                source: &source,
+                cluster,
+                target,
+                inventory,
+                expected: &expected,
+                has_moved: false,
+            };
+            let mut survey = Survey::take(subject).await?;
+            survey.watch().await;
+            let copies = inventory
+                .copies
+                .iter()
+                .filter(|it| it.mark.source.cluster == *cluster);
+            all.rows.extend(
+                copies
+                    .zip(survey.assessments())
+                    .map(|(copy, (_, assessment))| Row {
+                        copy,
+                        assessment,
+                        lacking: survey.lacking(copy),
+                        stopped: copy.stopped(survey.source.as_ref().ok().map(|it| &it.layout)),
+                    }),
+            );
+            let promoted = survey.promoted().into_iter();
+            all.promoted
+                .extend(promoted.map(|(name, partitions, former)| (name.clone(), partitions, former)));
+            all.gaps.extend(survey.gaps_as_reported());
+            all.notes.extend(notes(&survey, target, expected.access).await);
         }
-        let changes = theirs.changes(&copy.mark.source, own).into_iter();
-        let pending = some_of(changes.filter_map(|it| Some(format!("{}={}", it.key, it.value?))));
-        notes.extend((!pending.is_empty()).then(|| {
-            format!("'{name}' has not followed its source to {pending}; if that lasts, see the log of `ringfence mirror run`")
-        }));
+        Ok(all)
     }
+
+    /// The messages of all gaps, each once.
+    pub(super) fn messages(&self) -> Vec<&String> {
+        let mut gaps = Vec::from_iter(
+            self.rows
+                .iter()
+                .flat_map(|it| &it.assessment.gaps)
+                .chain(&self.gaps),
+        );
+        gaps.sort();
+        gaps.dedup();
+        gaps.into_iter().map(|it| &it.message).collect()
+    }
+
+    fn text(&self) -> String {
+        let mut table = Table::new(&["TOPIC", "PARTITIONS", "STATE", "LAG", "BEHIND"]);
+        self.rows.iter().for_each(|it| table.row(it.cells()));
+        for (name, partitions, former) in &self.promoted {
+            let (state, lag) = (former.label().to_owned(), known(former.only_at_source()));
+            table.row(vec![
+                name.clone(),
+                partitions.to_string(),
+                state,
+                lag,
+                "-".to_owned(),
+            ]);
+        }
+        let gaps = self
+            .messages()
+            .into_iter()
+            .map(|it| format!("not protected: {it}\n"));
+        table.text() + &String::from_iter(gaps.chain(self.notes.iter().map(|it| format!("{it}\n"))))
+    }
+
+    fn value(&self) -> Value {
+        let promoted = self.promoted.iter().map(|(name, _, former)| {
+            json!({"topic": name, "state": former.label(), "only_at_source": former.only_at_source()})
+        });
+        json!({
+            "protected": self.verdict().is_ok(),
+            "copies": self.rows.iter().map(Row::value).collect::<Vec<_>>(),
+            "promoted": Vec::from_iter(promoted),
+            "gaps": self.gaps,
+            "notes": Vec::from_iter(self.messages().into_iter().chain(&self.notes)),
+        })
+    }
+
+    fn verdict(&self) -> Result<(), CliError> {
+        let troubled = self.rows.iter().filter(|it| it.assessment.worst().is_some());
+        let (names, count) = (some_of(troubled.map(|it| &it.copy.name)), self.messages().len());
+        let is_unknown = |(.., former): &(String, u32, Former)| *former == Former::Unknown;
+        Err(CliError::failed(match count {
+            0 if self.rows.is_empty() && self.promoted.iter().all(is_unknown) => {
+                "no selected topic is a copy; `ringfence mirror run` makes copies".to_owned()
+            }
+            0 => return Ok(()),
+            _ if names.is_empty() => format!("{count} problem(s) with the mirror; see above"),
+            _ => format!("{count} problem(s) with the mirror, which concern {names}; see above"),
+        }))
+    }
+}
+
+/// What is no gap, because nothing selected would be missing.
+async fn notes(survey: &Survey<'_>, target: &Target, follows_access: bool) -> Vec<String> {
+    let mut notes = survey.selection_notes();
+    match &survey.source {
+        Ok(_) if survey.copies.is_empty() => {}
+        Ok(reading) => {
+            let deleted = Deleted::find(
+                &target.client,
+                survey.copies.iter().copied(),
+                &reading.starts,
+                &survey.ends,
+            )
+            .await;
+            notes.extend(deleted.describe().map(|it| format!("{it}, which are still here")));
+            notes.extend(survey.open_transactions());
+            if follows_access {
+                notes.extend(reading.access.notes.iter().cloned());
+            } else {
+                notes.extend(reading.access.of_acls().chain(reading.access.notes(true)));
+            }
+        }
+        Err(error) if survey.copies.is_empty() => {
+            notes.push(format!(
+                "what the source of the promoted topics has received since is unknown: {error}"
+            ));
+        }
+        Err(_) => {}
+    }
+    notes.extend(survey.groups.notes().chain(survey.settings_notes()));
     notes
 }
 
@@ -146,100 +224,12 @@ impl Status {
     pub(super) async fn run(self) -> Result<(), CliError> {
         let target = Target::connect(&self.remote).await?;
         let inventory = Inventory::read(&target.client, |it| self.selection.has(it)).await?;
-        let names = inventory.copies.iter().map(|it| &it.name);
-        let own_layout = target.site.layout().await?;
-        let ends = target.site.bounds(&own_layout, names, Bound::End).await;
-        let mut by_source = BTreeMap::<_, Vec<_>>::new();
-        for copy in &inventory.copies {
-            by_source.entry(&copy.mark.source.cluster).or_default().push(copy);
-        }
-        let (mut rows, mut notes) = (Vec::new(), Vec::new());
-        for copies in by_source.into_values() {
-            rows.extend(
-                self.rows((&target, &own_layout, &inventory), &copies, &ends, &mut notes)
-                    .await,
-            );
-        }
-        let stops = rows
-            .iter()
-            .flat_map(|row| row.stopped.iter().map(|it| it.describe(&row.copy.name)));
-        notes = stops.chain(notes).collect();
-        let mut table = Table::new(&["TOPIC", "PARTITIONS", "STATE", "LAG", "BEHIND"]);
-        rows.iter().for_each(|it| table.row(it.cells()));
+        let found = Findings::of(&target, &inventory, (&self.selection, &self.source)).await?;
         if self.remote.json {
-            output::json(
-                &json!({"copies": rows.iter().map(Row::value).collect::<Vec<_>>(), "notes": notes}),
-            )?;
-        } else if !rows.is_empty() {
-            output::print(&(table.text() + &String::from_iter(notes.iter().map(|it| format!("{it}\n")))))?;
+            output::json(&found.value())?;
+        } else if !found.rows.is_empty() || !found.promoted.is_empty() {
+            output::print(&found.text())?;
         }
-        let troubled: Vec<_> = rows
-            .iter()
-            .filter(|it| matches!(it.state(), "stopped" | "stale" | "lacks records" | "unknown"))
-            .collect();
-        match (rows.is_empty(), troubled.is_empty()) {
-            (true, _) => Err(CliError::failed(
-                "no selected topic is a copy; `ringfence mirror run` makes copies",
-            )),
-            (_, true) => Ok(()),
-            (_, false) => Err(CliError::failed(format!(
-                "not known to be copied: {}; see above, and check that `ringfence mirror run` is running",
-                some_of(troubled.iter().map(|it| &it.copy.name))
-            ))),
-        }
-    }
-
-    /// For the copies from one source, of which there is at least one.
-    async fn rows<'a>(
-        &self,
-        (target, own_layout, inventory): (&Target, &Layout, &Inventory),
-        copies: &[&'a TopicCopy],
-        here: &Positions,
-        notes: &mut Vec<String>,
-    ) -> Vec<Row<'a>> {
-        let source = self.source.site_of(copies[0]);
-        let checked = source
-            .layout()
-            .await
-            .and_then(|it| copies[0].check_source(&it, false).map(|()| it));
-        let layout = checked.map_err(|error| notes.push(error.0)).ok();
-        let (mut there, mut starts) = (Positions::new(), Starts::default());
-        if let Some(layout) = &layout {
-            there = source
-                .bounds(layout, copies.iter().map(|it| &it.name), Bound::End)
-                .await;
-            starts = Starts::read(
-                (&source, layout),
-                (&target.site, own_layout),
-                copies.iter().copied(),
-            )
-            .await;
-            notes.extend(copies.iter().filter_map(|it| starts.describe_lacking(it)));
-            let deleted = Deleted::find(&target.client, copies.iter().copied(), &starts, here).await;
-            notes.extend(deleted.describe().map(|it| format!("{it}, which are still here")));
-            let missing = Some(inventory.missing(layout, &self.selection)).filter(|it| !it.is_empty());
-            notes.extend(
-                missing.map(|it| format!("these topics of the source have no copy: {}", some_of(it))),
-            );
-            let namesakes = inventory.namesakes((&source, layout), &target.site).await;
-            notes.extend(namesakes.unwrap_or_else(|error| Some(error.0)));
-            let (cluster, target) = (&layout.cluster, &target.site);
-            let access = Sites {
-                source: &source,
-                cluster,
-                target,
-            }
-            .compare()
-            .await;
-            notes.extend(access.of_acls().chain(access.notes(true)));
-        }
-        notes.extend(settings_notes(layout.as_ref().map(|_| &source), copies).await);
-        let row = |copy: &&'a TopicCopy| Row {
-            copy,
-            lag: layout.as_ref().and_then(|it| lag(copy, it, &there, here)),
-            lacking: starts.lacking(copy),
-            stopped: copy.stopped(layout.as_ref()),
-        };
-        copies.iter().map(row).collect()
+        found.verdict()
     }
 }

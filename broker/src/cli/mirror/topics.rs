@@ -1,4 +1,4 @@
-//! Creates the copies, keeps them in step with their sources' partitions and settings, and reports their progress.
+//! Creates the copies, and keeps them in step with their sources' partitions and settings.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,33 +9,34 @@ use futures_util::{StreamExt, stream};
 use ringfence_client::{ClientError, LeaderEpoch, NewTopic};
 use ringfence_core::metadata::topic::command::Creation;
 use ringfence_core::metadata::topic::command::MarkEdit;
-use ringfence_core::mirror::{Copier, Mark, Progress, Rules, Source, Stop, Stopped};
+use ringfence_core::mirror::{Copier, Mark, Progress, Rules, Source, Stop};
 use ringfence_core::settings::mirrored::SourceSettings;
 use ringfence_protocol::kafka::metadata::MetadataTopic;
 use ringfence_protocol::native::Setting;
 use tokio::sync::Notify;
 
 use super::copies::{Inventory, TopicCopy, broker_sums};
-use super::matches;
 use super::partition::{Partition, Running, Shared};
+use super::reporter::REPORT_MS;
 use super::run::Choices;
-use super::site::{self, Layout, SiteError};
+use super::selection::matches;
+use super::site::{self, Described, Descriptions, Layout, SiteError};
+use super::tails;
 use crate::cli::{topic_command, wall_clock_ms};
 
 const SETTINGS_AGE: Duration = Duration::from_secs(5);
-/// Each report is a write to the metadata, so many copies report more seldom.
-const REPORT_MS: i64 = 30_000;
-const REPORT_MS_PER_COPY: i64 = 100;
+/// Changes that take longer continue in the next review, which also learns the source's new leaders.
+const CHANGES_PATIENCE: Duration = Duration::from_secs(15);
+const NO_LEADER: &str = "it has no leader at the source";
 const MAX_BOOTSTRAP_BYTES: usize = 260;
 const CHANGES_AT_ONCE: usize = 16;
 
-/// The topic that will hold the copy of `original`.
-pub(super) fn new_copy(
+pub(super) fn new_mark(
     (shared, choices): (&Shared, &Choices),
     layout: &Layout,
     original: &MetadataTopic,
     settings: &SourceSettings,
-) -> Result<Creation, ClientError> {
+) -> Mark {
     let (created_ms, partitions) = (wall_clock_ms(), original.partitions.len() as u32);
     let mut mark = Mark {
         source: Source {
@@ -49,8 +50,23 @@ pub(super) fn new_copy(
             ..Source::default()
         },
         progress: Progress::first(created_ms, REPORT_MS),
+        ..Mark::default()
     };
     settings.note_defaults(&mut mark.source, |key| choices.has_setting(key));
+    mark
+}
+
+/// The topic that will hold the copy of `original`.
+pub(super) fn new_copy(
+    (shared, choices): (&Shared, &Choices),
+    layout: &Layout,
+    original: &MetadataTopic,
+    settings: &SourceSettings,
+) -> Result<Creation, ClientError> {
+    let (mark, partitions) = (
+        new_mark((shared, choices), layout, original, settings),
+        original.partitions.len() as u32,
+    );
     let mut all = settings.all().clone();
     all.extend(choices.config.iter().cloned());
     let topic = NewTopic {
@@ -80,7 +96,7 @@ fn bootstrap(shared: &Shared) -> String {
 pub(super) struct Topics {
     shared: Rc<Shared>,
     choices: Choices,
-    settings: BTreeMap<String, site::Result<SourceSettings>>,
+    settings: Descriptions,
     settings_read: Instant,
     /// The names that the last review has dealt with.
     known: BTreeSet<String>,
@@ -97,11 +113,10 @@ impl Topics {
         }
     }
 
-    pub(super) async fn review(&mut self) -> site::Result<()> {
+    pub(super) async fn review(&mut self, inventory: &Inventory) -> site::Result<()> {
         let (shared, selection) = (Rc::clone(&self.shared), self.choices.selection.clone());
-        let inventory = Inventory::read(&shared.target.client, |it| selection.has(it)).await?;
         // Before the source is asked, which may be gone when a copy is promoted.
-        self.end_former_copies(&inventory);
+        self.end_former_copies(inventory);
         let layout = Rc::new(shared.source.layout().await?);
         if layout.cluster == inventory.cluster {
             return Err(SiteError(
@@ -109,32 +124,46 @@ impl Topics {
             ));
         }
         shared.layout.replace(Rc::clone(&layout));
+        self.follow_leaders(&layout);
         let selected: Vec<_> = layout.topics.keys().filter(|it| selection.has(it)).collect();
         self.read_settings(&selected).await?;
 
+        let is_namesake = |name: &&&String| {
+            inventory
+                .writable
+                .get(**name)
+                .is_some_and(|it| it.promotion.is_none())
+        };
         for name in selected
             .iter()
-            .filter(|it| inventory.writable.contains_key(**it) && !self.known.contains(**it))
+            .filter(is_namesake)
+            .filter(|it| !self.known.contains(**it))
         {
             shared.log.tell(&format!(
                 "'{name}' is not copied, because a writable topic has that name here"
             ));
         }
-        let (this, layout, count) = (&*self, &*layout, inventory.copies.len() as i64);
-        let missing = inventory.missing(layout, &selection);
+        let (this, layout) = (&*self, &*layout);
+        let mut missing = inventory.missing(layout, &selection);
+        missing.retain(|name| {
+            !this
+                .described(name)
+                .is_ok_and(|it| it.is_copy_from(&inventory.cluster))
+        });
         let created = stream::iter(missing).for_each_concurrent(CHANGES_AT_ONCE, async |name| {
             this.shared
                 .log
                 .note(&format!("topic {name}"), this.create(layout, name).await);
         });
-        created.await;
         let followed = stream::iter(&inventory.copies).for_each_concurrent(CHANGES_AT_ONCE, async |copy| {
-            this.shared.log.note(
-                &format!("topic {}", copy.name),
-                this.follow(layout, copy, count).await,
-            );
+            this.shared
+                .log
+                .note(&format!("topic {}", copy.name), this.follow(layout, copy).await);
         });
-        followed.await;
+        let changed = tokio::time::timeout(CHANGES_PATIENCE, async { tokio::join!(created, followed) }).await;
+        let slow =
+            "this cluster takes long to create or change copies; if that lasts, see `ringfence cluster`";
+        shared.log.note("changes", changed.map_err(|_| slow));
 
         let known = selected
             .into_iter()
@@ -147,14 +176,12 @@ impl Topics {
     }
 
     fn end_former_copies(&mut self, inventory: &Inventory) {
-        let ids = BTreeSet::from_iter(inventory.copies.iter().map(|it| it.id));
+        let edits = BTreeMap::from_iter(inventory.copies.iter().map(|it| (it.id, it.tail_edits)));
         self.shared.partitions.borrow_mut().retain(|name, running| {
-            let stays = running
-                .first()
-                .is_some_and(|it| ids.contains(&it.partition.copy.topic));
-            if !stays {
-                let id = running.first().map(|it| &it.partition.copy.topic);
-                let fate = if inventory.writable.get(name) == id {
+            let first = running.first().map(|it| &it.partition);
+            let current = first.and_then(|it| edits.get(&it.copy.topic).copied());
+            if current.is_none() {
+                let fate = if inventory.writable.get(name).map(|it| it.id) == first.map(|it| it.copy.topic) {
                     "promoted"
                 } else {
                     self.known.remove(name);
@@ -163,7 +190,7 @@ impl Topics {
                 self.shared.log.forget(&format!("topic {name}"));
                 self.shared.log.tell(&format!("the copy '{name}' was {fate}"));
             }
-            stays
+            current.is_some() && current == first.map(|it| it.tail_edits)
         });
     }
 
@@ -171,13 +198,13 @@ impl Topics {
         if self.settings_read.elapsed() >= SETTINGS_AGE
             || selected.iter().any(|it| !self.settings.contains_key(*it))
         {
-            self.settings = self.shared.source.settings(selected).await?;
+            self.settings = self.shared.source.describe(selected).await?;
             self.settings_read = Instant::now();
         }
         Ok(())
     }
 
-    fn settings_of(&self, name: &str) -> site::Result<&SourceSettings> {
+    fn described(&self, name: &str) -> site::Result<&Described> {
         let found = self
             .settings
             .get(name)
@@ -189,8 +216,10 @@ impl Topics {
         let (shared, original) = (&*self.shared, &layout.topics[name]);
         shared.source.check(original.error, "the topic")?;
         // Those from the last review may be of an earlier topic with that name.
-        let settings = shared.source.settings(&[name]).await?.remove(name);
-        let settings = settings.unwrap_or_else(|| self.settings_of(name).cloned())?;
+        let described = shared.source.describe(&[name]).await?.remove(name);
+        let settings = described
+            .unwrap_or_else(|| self.described(name).cloned())?
+            .settings;
         let topic = new_copy((shared, &self.choices), layout, original, &settings)?;
         topic_command::create(&shared.target.client, topic).await?;
         shared.log.tell(&format!(
@@ -201,17 +230,20 @@ impl Topics {
         Ok(())
     }
 
-    async fn follow(&self, layout: &Layout, copy: &TopicCopy, copies: i64) -> site::Result<()> {
+    async fn follow(&self, layout: &Layout, copy: &TopicCopy) -> site::Result<()> {
         let compared = copy
             .check_source(layout, self.choices.source_moved)
             .map(|()| copy.original(layout));
         let Ok(Ok(original)) = compared else {
             self.shared.partitions.borrow_mut().remove(&copy.name);
-            return self
-                .stop_whole(copy, compared?.err().unwrap_or(Stop::Deleted))
-                .await;
+            let stop = compared?.err().unwrap_or(Stop::Deleted);
+            return Err(SiteError(format!(
+                "it has stopped, because {}; {}",
+                stop.cause(),
+                stop.advice()
+            )));
         };
-        let settings = self.settings_of(&copy.name)?;
+        let settings = &self.described(&copy.name)?.settings;
         let partitions = original.partitions.len() as u32;
         let mut mark = copy.mark.clone();
         mark.source.bootstrap = bootstrap(&self.shared);
@@ -232,9 +264,14 @@ impl Topics {
         // Before more records arrive, which the former settings might compact.
         let followed = self.follow_settings(copy, &mut mark, settings).await;
         self.run_partitions(copy, original, settings);
-        mark.progress = self.progress(copy, REPORT_MS.max(copies * REPORT_MS_PER_COPY));
-        let reported = self.report(copy, mark.progress).await;
-        if partitions > copy.partitions {
+        if copy.mark.tails.as_ref().is_some_and(|it| it.drill.is_none()) {
+            let target = &self.shared.target;
+            if tails::release_empty(target, &target.site.layout().await?, copy).await? {
+                self.shared.outdated.notify_one();
+            }
+        }
+        // The drill could write to them, and would not undo that.
+        if partitions > copy.partitions && copy.mark.drill().is_none() {
             self.shared
                 .target
                 .client
@@ -242,7 +279,7 @@ impl Topics {
                 .await?;
             self.shared.outdated.notify_one();
         }
-        noted.and(reported)?;
+        noted?;
         followed
     }
 
@@ -286,44 +323,28 @@ impl Topics {
         topic_command::mark(&self.shared.target.client, &copy.name, edit, setting).await
     }
 
-    async fn report(&self, copy: &TopicCopy, progress: Progress) -> Result<(), ClientError> {
-        if progress == copy.mark.progress {
-            return Ok(());
-        }
-        topic_command::mark(
-            &self.shared.target.client,
-            &copy.name,
-            MarkEdit::Progress(progress),
-            None,
-        )
-        .await
-    }
-
-    async fn stop_whole(&self, copy: &TopicCopy, stop: Stop) -> site::Result<()> {
-        let mut mark = copy.mark.clone();
-        mark.progress.stopped.retain(|it| it.stop.is_final());
-        mark.progress.stopped.extend(copy.stopped_whole(stop));
-        self.report(copy, mark.progress).await?;
-        Err(SiteError(format!(
-            "it has stopped, because {}; {}",
-            stop.cause(),
-            stop.advice()
-        )))
-    }
-
     fn run_partitions(&self, copy: &TopicCopy, original: &MetadataTopic, settings: &SourceSettings) {
         let rules = Rules {
             follows_deletes: matches(&self.choices.follow_deletes, &copy.name),
             tombstone_ms: settings.tombstone_ms(),
+            ..Rules::default()
         };
-        let earlier = Rules {
-            tombstone_ms: SourceSettings::seen(&copy.mark.source).tombstone_ms(),
+        let rules = |index: u32| Rules {
+            imported_from: copy.mark.kept(index).1,
+            has_tail: copy.mark.tail(index).is_some(),
             ..rules
         };
         let mut all = self.shared.partitions.borrow_mut();
         let running = all.entry(copy.name.clone()).or_default();
         for index in running.len() as u32..copy.partitions {
+            let earlier = Rules {
+                tombstone_ms: copy.seen().tombstone_ms(),
+                ..rules(index)
+            };
             let partition = Partition {
+                tail_edits: copy.tail_edits,
+                tail: copy.mark.tail(index),
+                turn: Cell::default(),
                 topic: copy.name.clone(),
                 source_id: original.id,
                 copy: copy.partition(index),
@@ -333,53 +354,42 @@ impl Topics {
             };
             running.push(Running::start(&self.shared, partition));
         }
-        for (running, part) in running.iter().zip(&original.partitions) {
-            let epoch = u32::try_from(part.leader_epoch).ok().map(LeaderEpoch);
-            running.partition.leader.set(epoch.map(|it| (part.leader, it)));
+        for (index, running) in (0..).zip(&*running) {
             running
                 .partition
                 .copier
                 .borrow_mut()
-                .set_rules(wall_clock_ms(), rules);
+                .set_rules(wall_clock_ms(), rules(index));
         }
+        set_leaders(running, original);
     }
 
-    /// What the copy shall say of itself. That is the same as before until it is worth a write.
-    fn progress(&self, copy: &TopicCopy, report_ms: i64) -> Progress {
-        let (all, old) = (self.shared.partitions.borrow(), &copy.mark.progress);
-        let copiers: Vec<_> = all[&copy.name]
-            .iter()
-            .map(|it| it.partition.copier.borrow())
-            .collect();
-        let stop_of = |(index, copier): (u32, &std::cell::Ref<'_, Copier>)| {
-            // An earlier report stands until this process knows better.
-            let is_open = |it: &&Stopped| it.stop.is_final() || !copier.has_advanced();
-            let reported = old.stopped.iter().filter(is_open).find(|it| it.covers(index));
-            Some((
-                index,
-                copier.stop().map(|it| it.0).or(reported.map(|it| it.stop))?,
-            ))
-        };
-        let stopped = Stopped::of((0..).zip(&copiers).filter_map(stop_of));
-        let going = || {
-            copiers
-                .iter()
-                .filter(|it| !it.stop().is_some_and(|(stop, _)| stop.is_final()))
-        };
-        let since_ms = going().map(|it| it.since_ms()).min().unwrap_or(old.since_ms);
-        // A stopped partition must not keep the others in their first copy, whose start follows the source's.
-        let caught_up = if copiers.iter().all(|it| it.has_caught_up() || it.stop().is_some()) {
-            copiers.len() as u32
-        } else {
-            old.caught_up
-        };
-        let new = Progress {
-            created_ms: copy.mark.source.created_ms,
-            since_ms,
-            caught_up,
-            stopped,
-            ..Progress::default()
-        };
-        old.followed_by(new, wall_clock_ms(), report_ms)
+    fn follow_leaders(&self, layout: &Layout) {
+        for (name, running) in &*self.shared.partitions.borrow() {
+            let is_same = |it: &&MetadataTopic| {
+                running
+                    .first()
+                    .is_some_and(|own| own.partition.source_id == it.id)
+            };
+            if let Some(original) = layout.topics.get(name).filter(is_same) {
+                set_leaders(running, original);
+            }
+        }
+    }
+}
+
+fn set_leaders(running: &[Running], original: &MetadataTopic) {
+    let now_ms = wall_clock_ms();
+    for (Running { partition, .. }, part) in running.iter().zip(&original.partitions) {
+        let epoch = u32::try_from(part.leader_epoch).ok().map(LeaderEpoch);
+        partition
+            .leader
+            .set(epoch.filter(|_| part.leader >= 0).map(|it| (part.leader, it)));
+        if partition.leader.get().is_none() {
+            partition
+                .copier
+                .borrow_mut()
+                .on_failure((now_ms, now_ms), NO_LEADER.to_owned());
+        }
     }
 }

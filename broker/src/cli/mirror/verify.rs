@@ -15,6 +15,7 @@ use super::copies::{Inventory, TopicCopy};
 use super::fetcher::{fetch, wanted};
 use super::site::{self, Bound, Layout, Site, SiteError};
 use super::starts::Starts;
+use super::status::Findings;
 use super::{Selection, SourceArgs, Target};
 use crate::cli::Remote;
 use crate::cli::output::{self, CliError, Table, progress_bar};
@@ -157,6 +158,8 @@ async fn compare(sides: [&Side; 2], copy: &TopicCopy, index: u32) -> site::Resul
         sides[0].span(&copy.name, index)?,
         sides[1].span(&copy.name, index)?,
     );
+    let end = copy.shared_end(index, here.1.cast_signed()).cast_unsigned();
+    let here = (here.0.min(end), end);
     if here.1 > there.1 {
         return Err(SiteError(format!(
             "the copy ends at offset {}, and the source at {}",
@@ -195,19 +198,27 @@ async fn compare(sides: [&Side; 2], copy: &TopicCopy, index: u32) -> site::Resul
 }
 
 impl Verify {
+    fn show(&self, table: &Table, rows: &[serde_json::Value], gaps: &[&String]) -> Result<(), CliError> {
+        if self.remote.json {
+            return output::json(&json!({"topics": rows, "not_protected": gaps}));
+        }
+        table.print()?;
+        gaps.iter()
+            .try_for_each(|it| output::line(&format!("not protected: {it}")))
+    }
+
     pub(super) async fn run(self) -> Result<(), CliError> {
         let target = Target::connect(&self.remote).await?;
-        let copies = Inventory::read(&target.client, |it| self.selection.has(it))
-            .await?
-            .copies;
+        let inventory = Inventory::read(&target.client, |it| self.selection.has(it)).await?;
+        let copies = &inventory.copies;
         if copies.is_empty() {
             return Err(CliError::failed(
                 "no selected topic is a copy; `ringfence mirror status` lists them",
             ));
         }
         // The copies first, so that the source has all that they have.
-        let here = Side::read(target.site, &copies).await?;
-        let there = Side::read(self.source.only_site(&copies)?, &copies).await?;
+        let here = Side::read(target.site.clone(), copies).await?;
+        let there = Side::read(self.source.only_site(copies)?, copies).await?;
         copies
             .iter()
             .try_for_each(|it| it.check_source(&there.layout, false))?;
@@ -221,7 +232,7 @@ impl Verify {
         );
         let mut table = Table::new(&["TOPIC", "EQUAL", "COMPACTED ON ONE SIDE", "NOT COPIED YET"]);
         let (mut rows, mut failures) = (Vec::new(), Vec::new());
-        for copy in &copies {
+        for copy in copies {
             let (name, mut total, before) = (&copy.name, Tally::default(), failures.len());
             let partitions = copy
                 .original(&there.layout)
@@ -249,11 +260,8 @@ impl Verify {
             );
         }
         bar.finish_and_clear();
-        if self.remote.json {
-            output::json(&json!({"topics": rows}))?;
-        } else {
-            table.print()?;
-        }
+        let found = Findings::of(&target, &inventory, (&self.selection, &self.source)).await?;
+        self.show(&table, &rows, &found.messages())?;
         if failures.is_empty() {
             Ok(())
         } else {

@@ -131,6 +131,7 @@ impl Endpoint {
         for some in resources.chunks(TOPICS_PER_REQUEST) {
             let named = some.iter().map(|resource| resource.kind_and_name());
             let request = DescribeConfigsRequest {
+                with_lineage: None,
                 resources: named
                     .map(|(kind, name)| ConfigResource {
                         kind,

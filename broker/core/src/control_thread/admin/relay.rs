@@ -127,7 +127,10 @@ fn reflects(topic: &Topic, alteration: &Alteration) -> bool {
             let is_marked = match &edit.mark {
                 Some(MarkEdit::Source(source)) => mark.is_some_and(|it| it.source == *source),
                 Some(MarkEdit::Progress(progress)) => mark.is_some_and(|it| it.progress == *progress),
-                Some(MarkEdit::Promote) => mark.is_none(),
+                Some(MarkEdit::Report(_, new)) => mark.is_some_and(|it| it.report.made_ms >= new.1.made_ms),
+                Some(MarkEdit::Tails(seen, _)) => topic.state.tail_edits > *seen,
+                Some(MarkEdit::Promote(_)) => mark.is_none(),
+                Some(MarkEdit::Reverse(..)) => mark.is_some(),
                 None => true,
             };
             is_marked && has_settings(topic, edit)

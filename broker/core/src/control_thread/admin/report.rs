@@ -77,7 +77,7 @@ impl<S: MetadataStore> AdminService<S> {
             replicas: info.replicas,
             isr: info.isr,
             eligible: record.eligible.to_vec(),
-            unclean: record.unclean,
+            unclean: record.may_have_lost(),
             adding: record.adding.clone(),
             removing: record.removing.clone(),
             log_start: None,

@@ -54,7 +54,9 @@ impl<S: MetadataStore> AdminService<S> {
             error: Some(match (it.leader, request.kind) {
                 (Some(_), _) => WireError::ElectionNotNeeded,
                 (None, ElectionKind::Preferred) => WireError::PreferredLeaderNotAvailable,
-                (None, ElectionKind::Unclean) => WireError::EligibleLeadersNotAvailable,
+                (None, ElectionKind::Unclean | ElectionKind::Truncating) => {
+                    WireError::EligibleLeadersNotAvailable
+                }
             }),
             leader: it.leader,
         });

@@ -35,6 +35,9 @@ pub(super) fn explain(
             request.from
         );
     }
+    if after.truncated && before.leader_epoch != after.leader_epoch {
+        return "an operator had the records truncated that clients wrote into the copy".to_owned();
+    }
     let is_requested = request.is_some_and(|it| it.proposed_isr().is_some());
     let replaced = before
         .leader

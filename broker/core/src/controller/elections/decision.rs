@@ -136,6 +136,9 @@ impl Elections {
             cx.sessions.request_heartbeat(node);
             next.clone_from(record);
         }
+        if requests.truncates && stored.topic.condemned_from(at.index).is_some() {
+            super::rules::elect_to_truncate(record, &mut next);
+        }
         self.quorums.track(cx.now, at, (record, &next), &inputs);
         self.unreadable_leaders.track(at, &next);
         self.track_leaderless(cx, at, &next, settings);
@@ -220,7 +223,12 @@ impl Decision {
         }
         // Set last, because the metrics and the timeline report only whether this election is unclean.
         let unclean = next.unclean || stays_unclean(record, topic);
-        self.records.push(PartitionRecord { unclean, ..next });
+        let truncated = if next.unclean { next.truncated } else { unclean && record.truncated };
+        self.records.push(PartitionRecord {
+            unclean,
+            truncated,
+            ..next
+        });
     }
 }
 

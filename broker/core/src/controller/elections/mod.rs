@@ -97,6 +97,8 @@ pub(super) fn unprompted_record(
 struct Requests {
     isr_change: Option<IsrChangeRequest>,
     election: Option<RequestedElection>,
+    /// See [`ElectionKind::Truncating`].
+    truncates: bool,
     /// Brokers that have deleted their replica.
     dropped: Vec<NodeId>,
     /// The target of a reassignment. An empty one cancels it.
@@ -247,6 +249,7 @@ impl Elections {
         match kind {
             ElectionKind::Preferred => self.request(at).election = Some(RequestedElection::Preferred),
             ElectionKind::Unclean => self.survey(cx, at, SurveyScope::Responding),
+            ElectionKind::Truncating => self.request(at).truncates = true,
         }
     }
 

@@ -620,5 +620,19 @@ pub fn elect(record: &mut PartitionRecord, is_electable: impl Fn(NodeId) -> bool
 pub(super) fn start_epoch(record: &mut PartitionRecord, leader: Option<NodeId>) {
     record.leader = leader;
     record.leader_epoch += 1;
-    record.unclean = false;
+    (record.unclean, record.truncated) = (false, false);
+}
+
+/// Makes a leader that stays the only candidate, in an epoch that begins with the truncation of its tail.
+pub(super) fn elect_to_truncate(record: &PartitionRecord, next: &mut PartitionRecord) {
+    let Some(leader) = next.leader.filter(|_| next.leader == record.leader) else {
+        return;
+    };
+    if !Canary::TruncationKeepsCandidates.is_on() {
+        next.keep_only_isr();
+        next.isr = vec![leader];
+    }
+    start_epoch(next, Some(leader));
+    (next.unclean, next.truncated) = (true, true);
+    next.partition_epoch = record.partition_epoch + 1;
 }

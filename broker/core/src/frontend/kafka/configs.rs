@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ringfence_protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED, ResourceType};
 use ringfence_protocol::kafka::topics::{
     AlterConfigsRequest, AlterConfigsResponse, ConfigResource, DescribeConfigsRequest,
-    DescribeConfigsResponse, IncrementalAlterConfigsRequest, ListConfigResourcesRequest,
+    DescribeConfigsResponse, IncrementalAlterConfigsRequest, Lineage, ListConfigResourcesRequest,
     ListConfigResourcesResponse, ResourceAltered, ResourceDescribed, ResourceListed, SettingChange,
     SettingDescribed, SettingGiven, Synonym,
 };
@@ -63,6 +63,24 @@ fn code_for(kind: i8, error: i16) -> i16 {
         BROKER | BROKER_LOGGER if error == DENIED.code() => CLUSTER_AUTHORIZATION_FAILED,
         GROUP if error == DENIED.code() => GroupError::GROUP_DENIED.code,
         _ => error,
+    }
+}
+
+fn lineage(topic: &Topic) -> Lineage {
+    let from = |source: &crate::mirror::Source, turn: u32| Lineage {
+        cluster: source.cluster.clone(),
+        topic: source.topic.clone(),
+        turn: turn.cast_signed(),
+        ..Lineage::default()
+    };
+    match (&topic.state.mark, &topic.state.promotion) {
+        (Some(mark), _) => from(&mark.source, mark.reversal.as_ref().map_or(0, |it| it.turn)),
+        (None, Some(promotion)) => Lineage {
+            promoted_ms: promotion.parting.promoted_ms,
+            ends: promotion.parting.ends.iter().map(|it| it.cast_signed()).collect(),
+            ..from(&promotion.source, promotion.turn)
+        },
+        (None, None) => Lineage::default(),
     }
 }
 
@@ -133,6 +151,12 @@ impl Handler<'_> {
                     }
                 });
             let (error, message) = described.as_ref().err().map_or((0, None), code_and_message);
+            let has_lineage = request.with_lineage == Some(true) && wanted.kind == TOPIC && error == 0;
+            let lineage = handler
+                .metadata
+                .named(&wanted.name)
+                .filter(|_| has_lineage)
+                .map(|it| lineage(it));
             let keys = wanted.keys.as_deref().unwrap_or_default();
             let settings = described
                 .into_iter()
@@ -146,6 +170,7 @@ impl Handler<'_> {
                 kind: wanted.kind,
                 name: wanted.name.clone(),
                 settings,
+                lineage,
             }
         };
         Plan::Sliced(sliced::response(resources, describe, |_, resources| {

@@ -415,7 +415,7 @@ fn needs_election(record: &PartitionRecord, kind: ElectionKind) -> Result<(), Re
         ElectionKind::Preferred => {
             record.leader.is_some() && record.leader == record.replicas.first().copied()
         }
-        ElectionKind::Unclean => record.leader.is_some(),
+        ElectionKind::Unclean | ElectionKind::Truncating => record.leader.is_some(),
     };
     if settled { Err(Refusal::of(WireError::ElectionNotNeeded)) } else { Ok(()) }
 }

@@ -185,7 +185,7 @@ impl Handler<'_> {
             };
             // A marker would take an offset of the source.
             let known = known.and_then(|it| {
-                (!it.settings.is_copy)
+                (!it.settings.is_read_only)
                     .then_some(it)
                     .ok_or(WireError::InvalidTopic)
             });

@@ -4,7 +4,7 @@ use ringfence_protocol::native::{AddPartitions, Api, CreateTopic, DeleteTopic, R
 use serde::{Deserialize, Serialize};
 
 use crate::metadata::closing::TailReport;
-use crate::mirror::{Mark, Progress, Source};
+use crate::mirror::{Mark, Parting, Progress, Report, Source, TailEdit};
 use crate::settings::live::Overrides;
 use crate::settings::tier::TierState;
 use crate::{BufSlice, TopicId};
@@ -75,7 +75,13 @@ pub struct SettingsEdit {
 pub enum MarkEdit {
     Source(Source),
     Progress(Progress),
-    Promote,
+    /// These two are refused unless the topic has had so many [edits of its tails](crate::settings::TopicState::tail_edits).
+    Report(u32, Box<(Progress, Report)>),
+    Tails(u32, TailEdit),
+    /// Without a parting, no mirror can be reversed later.
+    Promote(Option<Parting>),
+    /// Makes the writable topic with this id a copy.
+    Reverse(TopicId, Box<Mark>),
 }
 
 /// What an operator or a leader asks of the [gate](super::gate).
@@ -103,6 +109,13 @@ impl Alteration {
 }
 
 impl TopicCommand {
+    pub(crate) fn mark_edit(&self) -> Option<&MarkEdit> {
+        match self {
+            TopicCommand::Alter(_, Alteration::Settings(edit)) => edit.mark.as_ref(),
+            _ => None,
+        }
+    }
+
     pub(crate) fn name(&self) -> &str {
         match self {
             TopicCommand::Create(creation) => &creation.request.name,

@@ -1,8 +1,7 @@
 //! Changes of a topic's settings, and what they mean for its state.
 
 use super::Topic;
-use super::command::{MarkEdit, SettingsEdit};
-use crate::mirror::Source;
+use super::command::SettingsEdit;
 use crate::settings::goal::MIN_ISR;
 use crate::settings::{Aspect, TopicConfigError};
 
@@ -21,27 +20,6 @@ impl Topic {
             named.push(Aspect::Setting(key.clone()));
         }
         Ok(named)
-    }
-
-    fn edit_mark(&mut self, edit: &MarkEdit) -> Result<Vec<Aspect>, TopicConfigError> {
-        let identity = |it: &Source| (it.cluster.clone(), it.topic.clone(), it.created_ms);
-        match (edit, &mut self.state.mark) {
-            (MarkEdit::Source(source), Some(mark)) if identity(source) == identity(&mark.source) => {
-                mark.source.clone_from(source);
-                Ok(vec![Aspect::Source])
-            }
-            (MarkEdit::Progress(progress), Some(mark)) if progress.created_ms == mark.source.created_ms => {
-                mark.progress.clone_from(progress);
-                Ok(vec![Aspect::Progress])
-            }
-            (MarkEdit::Promote, mark) => {
-                if let Some(mark) = mark.take() {
-                    self.config.promote(&mark.source);
-                }
-                Ok(vec![Aspect::Source, Aspect::Progress])
-            }
-            _ => Err(TopicConfigError::NotThisCopy),
-        }
     }
 
     /// Sets one key, or returns it to its default.
@@ -63,9 +41,21 @@ impl Topic {
             (Aspect::Setting(key), _) => return self.put(key, other.config.chosen(key)),
             (Aspect::Tier, _) => own.tier = theirs.tier,
             (Aspect::ShareGroups, _) => own.has_share_groups = theirs.has_share_groups,
-            (Aspect::Source, Some((own, theirs))) => own.source.clone_from(&theirs.source),
-            (Aspect::Source, None) => own.mark.clone_from(&theirs.mark),
-            (Aspect::Progress, Some((own, theirs))) => own.progress.clone_from(&theirs.progress),
+            // Tails are never taken back, because the logs have gone on since.
+            (Aspect::Source, _) if theirs.tail_edits < own.tail_edits && theirs.mark.is_some() => {}
+            (Aspect::Source, _) => {
+                let is_same = own.tail_edits == theirs.tail_edits;
+                let kept = own.mark.take().filter(|_| is_same);
+                own.mark.clone_from(&theirs.mark);
+                if let Some((mark, kept)) = own.mark.as_mut().zip(kept) {
+                    (mark.progress, mark.report) = (kept.progress, kept.report);
+                }
+                own.promotion.clone_from(&theirs.promotion);
+                own.tail_edits = own.tail_edits.max(theirs.tail_edits);
+            }
+            (Aspect::Progress, Some((own, theirs))) => {
+                (own.progress, own.report) = (theirs.progress.clone(), theirs.report.clone());
+            }
             (Aspect::Progress, None) => {}
         }
         Ok(())

@@ -3,6 +3,7 @@
 pub mod command;
 mod edit;
 mod gate;
+mod marking;
 pub(crate) mod rules;
 #[cfg(test)]
 pub(crate) mod samples;
@@ -103,6 +104,7 @@ impl Topic {
         self.settings = self.config.over(defaults);
         if let Some(mark) = &self.state.mark {
             self.settings.is_copy = true;
+            self.settings.is_read_only = !mark.tails.as_ref().is_some_and(|it| it.takes_writes());
             self.settings.copy_retention = self.config.retention_below(&mark.source, &self.settings);
         }
     }
@@ -111,6 +113,11 @@ impl Topic {
     pub(crate) fn resolve(&mut self, defaults: &TopicSettings) {
         self.config.shield(&self.name, defaults);
         self.follow(defaults);
+    }
+
+    /// Whether any partition may have a [tail](crate::mirror::Tails).
+    pub(crate) fn has_tails(&self) -> bool {
+        self.state.mark.as_ref().is_some_and(|it| it.tails.is_some())
     }
 
     /// Whether 0.6.0 would discard all of its settings.

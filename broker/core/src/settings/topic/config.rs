@@ -27,6 +27,14 @@ pub enum TopicConfigError {
     Twice(String),
     #[error("the topic is not that copy; only `ringfence mirror run` makes one, under a name that is free")]
     NotThisCopy,
+    #[error(
+        "the copy is in a drill; end that first with `ringfence mirror drill end`, which needs no source"
+    )]
+    InDrill,
+    #[error(
+        "a tiered topic cannot be truncated; only a whole copy can be replaced, with `ringfence mirror resync`"
+    )]
+    TailInBucket,
     #[error("the name belongs to another topic by now; see `ringfence recovery` again")]
     OtherTopic,
 }

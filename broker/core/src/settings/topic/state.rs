@@ -1,6 +1,6 @@
 //! What the cluster stores about a topic besides its settings and partitions.
 
-use crate::mirror::Mark;
+use crate::mirror::{Mark, Promotion};
 use crate::settings::goal::ReplicaGoal;
 use crate::settings::held::HeldChange;
 use crate::settings::tier::TierState;
@@ -15,6 +15,11 @@ pub struct TopicState {
     pub tier: TierState,
     /// Present if the topic is a copy.
     pub mark: Option<Box<Mark>>,
+    /// Present if it was one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub promotion: Option<Box<Promotion>>,
+    /// Counts the changes of its [tails](crate::mirror::Tails). On a single node each begins a leader epoch.
+    pub tail_edits: u32,
     /// This is the offsets topic, and it may hold the records of share groups.
     pub has_share_groups: bool,
 }

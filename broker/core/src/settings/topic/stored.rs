@@ -45,13 +45,19 @@ impl TopicState {
         let progress = progress.unwrap_or_default();
         TopicState {
             tier: take(TIER).and_then(|it| parse_tier(&it)).unwrap_or_default(),
-            mark: source.map(|source| Box::new(Mark { source, progress })),
+            mark: source.map(|source| {
+                Box::new(Mark {
+                    source,
+                    progress,
+                    ..Mark::default()
+                })
+            }),
             has_share_groups: take(SHARE_GROUPS).is_some(),
             ..TopicState::default()
         }
     }
 
-    /// The reserved settings. The goal and the held change are stored beside them.
+    /// The reserved settings. The rest is stored beside them.
     pub fn settings(&self) -> impl Iterator<Item = (String, String)> + use<> {
         let mark = self.mark.as_deref();
         let progress = mark

@@ -66,8 +66,10 @@ pub struct TopicSettings {
     /// Otherwise `retention_ms` is the built-in one, and a record's age counts from its append.
     pub has_chosen_retention: bool,
     pub tier: TierOptions,
-    /// Only a [mirror](crate::mirror) writes the topic.
+    /// A [mirror](crate::mirror) writes the topic.
     pub is_copy: bool,
+    /// It is a copy, and in no drill.
+    pub is_read_only: bool,
     /// The limits of a copy that do not wait for its source to delete.
     pub copy_retention: Retention,
 }
@@ -93,6 +95,7 @@ impl TopicSettings {
             durability: Durability::Sync,
             protected: false,
             is_copy: false,
+            is_read_only: false,
             copy_retention: Retention::default(),
             unclean: false,
             cleanup_policy: Cleanup::DELETE,

@@ -14,20 +14,30 @@ use crate::{Canary, PartitionId, WireError};
 const READ_ONLY: &str =
     "the topic is a read-only copy; write to its source, or make it writable with `ringfence mirror promote`";
 const NO_COPY: &str = "the topic is no copy, or has been promoted";
+const HAS_TAIL: &str = "clients may have written to the copy; see `ringfence mirror status`";
 const BUSY: &str = "an earlier import is still waiting; retry";
 /// An import of this size is a part of a backlog, which yields the drive to producers.
 const BACKLOG_BYTES: usize = 256 << 10;
 
-fn is_copy(cx: &Context<'_>, at: PartitionId) -> bool {
-    cx.metadata.topic(at.topic).is_some_and(|it| it.settings.is_copy)
-}
-
 #[inline]
 pub(super) fn refuse_copy(cx: &Context<'_>, at: PartitionId) -> Result<(), Refusal> {
-    if is_copy(cx, at) {
+    if cx
+        .metadata
+        .topic(at.topic)
+        .is_some_and(|it| it.settings.is_read_only)
+    {
         Err(refusal::because(at, WireError::InvalidTopic, READ_ONLY))
     } else {
         Ok(())
+    }
+}
+
+fn admit_import(cx: &Context<'_>, at: PartitionId) -> Result<(), Refusal> {
+    let refuse = |message| Err(refusal::because(at, WireError::InvalidTopic, message));
+    match cx.metadata.topic(at.topic).and_then(|it| it.state.mark.as_ref()) {
+        None => refuse(NO_COPY),
+        Some(mark) if mark.tail(at.index).is_some() => refuse(HAS_TAIL),
+        Some(_) => Ok(()),
     }
 }
 
@@ -69,9 +79,7 @@ impl Run {
             .filter(|(last, _)| *last == at)
             .map(|(_, it)| it);
         self.current.set(Some((at, is_admitted == Some(true))));
-        if !is_copy(cx, at) {
-            return Err(refusal::because(at, WireError::InvalidTopic, NO_COPY));
-        }
+        admit_import(cx, at)?;
         let by_store = |error: AppendError| refusal::by_store(cx, at, &error);
         if Canary::ImportIgnoresLogEnd.is_on() {
             return Checked::from_coordinator(request).map_err(|it| by_store(it.into()));

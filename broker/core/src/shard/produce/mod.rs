@@ -556,7 +556,7 @@ impl Produces {
     ) -> Option<Gated> {
         let (token, at) = (outcome.token, outcome.partition);
         let append = waiting(cx.calls, token)?;
-        let progress = still_leading(partitions, at, &append).and_then(|state| match &outcome.result {
+        let progress = still_leading(cx, partitions, at, &append).and_then(|state| match &outcome.result {
             Ok(batch) => self.pass_gate(cx, state, &append, token, &batch.as_checked()),
             Err(reason) => Err(refusal::invalid(cx, at, reason, outcome.invalid_records)),
         });
@@ -574,7 +574,7 @@ impl Produces {
         let Some(append) = waiting(cx.calls, token) else {
             return;
         };
-        let progress = still_leading(partitions, at, &append).and_then(|state| {
+        let progress = still_leading(cx, partitions, at, &append).and_then(|state| {
             let batch = verdict.map_err(|error| refusal::not_admitted(at, error))?;
             self.append(cx, state, &append, &batch.as_checked())
         });
@@ -750,13 +750,15 @@ fn admit(
     })
 }
 
-/// Checks leadership after a wait. The store would still take the batch, because a follower's log keeps its epoch until
+/// Checks after a wait that the topic is writable, and leadership. The store would still take the batch, because a follower's log keeps its epoch until
 /// it replicates a newer one.
 fn still_leading<'a>(
+    cx: &Context<'_>,
     partitions: &'a mut Partitions,
     at: PartitionId,
     append: &Append,
 ) -> Result<&'a mut Partition, Refusal> {
+    import::refuse_copy(cx, at)?;
     let state = partitions
         .get_mut(append.slot)
         .filter(|state| state.leading(Some(append.epoch)).is_ok());

@@ -174,6 +174,7 @@ fn a_topics_settings_are_described_once_and_weigh_less_than_the_topic() {
         keys: None,
     };
     let request = DescribeConfigsRequest {
+        with_lineage: None,
         resources: vec![resource; 100],
         synonyms: true,
         documentation: true,

@@ -181,7 +181,7 @@ pub(crate) fn change_between(
         partition_epoch: after.partition_epoch,
         before: leadership(before),
         after: leadership(after),
-        unclean: after.unclean,
+        unclean: after.may_have_lost(),
         cause: None,
     };
     (change.before != change.after).then_some(change)

@@ -739,6 +739,7 @@ impl From<PartitionState> for PartitionRecord {
             isr: state.isr,
             eligible: eligible.to_vec(),
             unclean: state.unclean,
+            truncated: false,
             adding: state.adding,
             removing: state.removing,
             before: Vec::new(),

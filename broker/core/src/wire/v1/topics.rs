@@ -58,7 +58,13 @@ pub(in crate::wire) fn decode_creation(mut request: CreateTopic) -> Result<Creat
     Ok(Creation {
         request,
         restored,
-        mark: source.map(|source| Box::new(crate::mirror::Mark { source, progress })),
+        mark: source.map(|source| {
+            Box::new(crate::mirror::Mark {
+                source,
+                progress,
+                ..Default::default()
+            })
+        }),
     })
 }
 
@@ -74,7 +80,10 @@ pub(in crate::wire) fn decode_alteration(
         return command.ok_or_else(|| reserved(key));
     }
     let edits = [
-        unset.iter().any(|key| key == SOURCE).then_some(MarkEdit::Promote),
+        unset
+            .iter()
+            .any(|key| key == SOURCE)
+            .then_some(MarkEdit::Promote(None)),
         take_parsed(&mut set, SOURCE, parse_json)?.map(MarkEdit::Source),
         take_parsed(&mut set, PROGRESS, parse_json)?.map(MarkEdit::Progress),
     ];
@@ -102,6 +111,13 @@ fn decode_alone(name: String, key: &str, value: &str) -> Option<TopicCommand> {
         _ => held(HeldDecision::Keep(parse_json(rest)?))?,
     };
     Some(TopicCommand::Alter(name, alteration))
+}
+
+pub(in crate::wire) fn can_encode(command: &TopicCommand) -> bool {
+    !matches!(
+        command.mark_edit(),
+        Some(MarkEdit::Tails(..) | MarkEdit::Reverse(..))
+    )
 }
 
 pub(in crate::wire) fn encode<B>(command: TopicCommand) -> Request<B> {
@@ -149,7 +165,9 @@ fn encode_alteration(name: String, alteration: Alteration) -> AlterTopic {
             match mark {
                 Some(MarkEdit::Source(source)) => set.push(setting(SOURCE, json(&source))),
                 Some(MarkEdit::Progress(progress)) => set.push(setting(PROGRESS, json(&progress))),
-                Some(MarkEdit::Promote) => unset.extend([SOURCE, PROGRESS].map(str::to_owned)),
+                Some(MarkEdit::Report(_, new)) => set.push(setting(PROGRESS, json(&new.0))),
+                Some(MarkEdit::Promote(_)) => unset.extend([SOURCE, PROGRESS].map(str::to_owned)),
+                Some(MarkEdit::Tails(..) | MarkEdit::Reverse(..)) => unreachable!("see `can_encode`"),
                 None => {}
             }
             AlterTopic { name, set, unset }

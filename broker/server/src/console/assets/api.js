@@ -41,8 +41,9 @@
  * @typedef {{id: string, state: string, type: string, lag: Maybe, topics: {topic: string, lag: Maybe}[]}} Group
  * @typedef {{id: string, state: string, producer_id: string, producer_epoch: number, age_ms: Maybe, timeout_ms: number,
  *   partition_count: number, partitions: PartitionId[]}} Transaction
- * @typedef {{name: string, partitions: number, source: string, complete_ago_ms: Maybe, is_stale: boolean,
- *   is_catching_up?: boolean, stopped: {partitions: string, cause: string, advice: string}[]}} Copy
+ * @typedef {{kind: string, message: string}} Gap
+ * @typedef {{name: string, partitions: number, source: string, state: string, severity: Severity, lag: Maybe, gaps: Gap[],
+ *   complete_ago_ms: Maybe, reported_ago_ms: Maybe}} Copy
  */
 
 /**
@@ -57,7 +58,7 @@
  * @property {{partitions: {from: number, to: number, total: number}, next: string | null, remaining: number,
  *   records: (LogRecord & {partition: number})[], errors: string[]}} topic-records
  * @property {{total: number, topics: Topic[], restorable: {total: number, names: string[]}, errors: string[]}} topics
- * @property {{total: number, settings: {key: string, value: string, own: boolean}[], partitions: Partition[], errors: string[],
+ * @property {{total: number, settings: {key: string, value: string, own: boolean}[], partitions: Partition[], errors: string[], copy?: Copy | null,
  *   tier: {local_bytes: Maybe, remote_bytes: Maybe, upload_lag_bytes: Maybe, failing_partitions: Maybe,
  *     pending_deletion_bytes: Maybe, grace_ms: Maybe, is_partial: boolean} | null}} topic
  * @property {Epochs} epochs
@@ -67,7 +68,7 @@
  *   members: {id: string, client: string, host: string, partitions: number}[],
  *   partitions: (PartitionId & Queue & {committed: Maybe, end: Maybe, lag: Maybe, member: string | null})[]}} group
  * @property {{total: number, transactions: Transaction[], errors: string[]}} transactions
- * @property {{total: number, copies: Copy[]}} mirror
+ * @property {{total: number, copies: Copy[], gaps: Gap[]}} mirror
  * @property {{damage: (PartitionId & {broker: number, from: number, to: number, since_ms: Maybe, given_up: boolean,
  *     cause: string})[],
  *   faults: {broker: number, id: number, rule: string, fired: number}[],

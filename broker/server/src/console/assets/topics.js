@@ -4,6 +4,7 @@ import { ApiError, get } from './api.js';
 import { h } from './dom.js';
 import { bytes, count, ids, plural, rate } from './format.js';
 import { stateBadge } from './groups.js';
+import { copyNotice } from './mirror.js';
 import { href } from './route.js';
 import { sparkline } from './sparkline.js';
 import { badge, card, empty, filter, heading, incomplete, pager, paging, partitionLink, stats, table, tabs, topicLink } from './widgets.js';
@@ -102,13 +103,14 @@ function unavailable(error) {
 /** @type {import('./route.js').Page} */
 export async function topicPage(route, signal) {
   const topic = route.query.name ?? '';
-  const [{ total, partitions, settings, tier, errors }, rates, groups] = await Promise.all([
+  const [{ total, partitions, settings, tier, copy, errors }, rates, groups] = await Promise.all([
     get('topic', { name: topic, ...paging(route) }, signal),
     throughput(topic, signal).catch(unavailable),
     consumers(topic, signal).catch(unavailable),
   ]);
   return [
     topicHeading(route, badge('plain', plural(total, 'partition'))),
+    !!copy && copyNotice(copy),
     rates,
     !!tier && tierStats(tier),
     card('Consumers', groups),

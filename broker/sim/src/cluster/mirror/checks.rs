@@ -27,6 +27,12 @@ fn read(source: &Source, log: &Log) -> Result<Contents, String> {
         let plain = batch::plain(bytes, usize::MAX).map_err(|it| it.to_string())?;
         let records = batch::records(&plain).map_err(|it| it.to_string())?.flatten();
         for record in records.filter(|it| !header.is_marker() && it.offset.0 >= log.start) {
+            if record.key.is_none() {
+                return Err(format!(
+                    "offset {} of the copy has a record that a client wrote here",
+                    record.offset
+                ));
+            }
             let (number, offset) = (number_of(&record), record.offset.0);
             let (written, key) = (source.written.get(number as usize), key_of(number).to_be_bytes());
             let is_same = record.key == Some(&key)

@@ -1,10 +1,12 @@
 //! Two mirrors copy a model source into one more topic, while they, the source, the brokers and the disks fail.
 
 mod checks;
+mod operator;
 mod process;
 mod settings;
 mod source;
 
+use ringfence_core::metadata::topic::Topic;
 use ringfence_core::mirror::{Copier, Progress, Rules, Stop, Stopped, cap};
 use ringfence_engine::formats::batch::import::{Origin, push_fillers};
 use ringfence_engine::formats::batch::{BatchBuilder, NewRecord};
@@ -17,6 +19,7 @@ use ringfence_protocol::native::{Request, Response};
 use super::judge::from_offset;
 use super::{CONVERGENCE_NS, Cluster, MS, SECOND, sickness};
 use crate::Violation;
+use operator::Operator;
 use process::{Call, Process, batches_of};
 use settings::Settings;
 use source::{Source, TOMBSTONE_MS};
@@ -48,6 +51,8 @@ struct Partition {
     processes: Vec<Process>,
     /// The source's start when a mirror could last follow it.
     may_start_at: u64,
+    /// The edits of the copy's tails and whether it has one, as a mirror would read them now.
+    stage: (u32, bool),
 }
 
 impl Partition {
@@ -68,6 +73,7 @@ impl Partition {
             source,
             progress: Progress::default(),
             processes: Vec::new(),
+            stage: (0, false),
         };
         (0..rng.below(100)).for_each(|_| partition.source.write(rng));
         partition.processes = (0..MIRRORS).map(|_| partition.start(0)).collect::<Vec<_>>();
@@ -78,8 +84,25 @@ impl Partition {
         let rules = Rules {
             follows_deletes: self.habit == Habit::Purges,
             tombstone_ms: (self.habit == Habit::Compacts).then_some(TOMBSTONE_MS),
+            has_tail: self.stage.1,
+            ..Rules::default()
         };
-        Process::new(self.at, Copier::new(0, &self.progress, rules), at)
+        Process::new(self.at, (Copier::new(0, &self.progress, rules), self.stage.0), at)
+    }
+
+    /// Each mirror notices only after a while that the topic was promoted, or that its tails have changed.
+    fn follow(&mut self, cluster: &mut Cluster, topic: &Topic, rng: &mut Rng) {
+        self.stage = match &topic.state.mark {
+            Some(mark) => (topic.state.tail_edits, mark.tail(self.at.index).is_some()),
+            None => (u32::MAX, true),
+        };
+        for mirror in 0..MIRRORS {
+            let process = &self.processes[mirror];
+            if process.tail_edits != self.stage.0 && process.frozen_until <= cluster.now && rng.odds(1, 30) {
+                let next = self.start(cluster.now);
+                std::mem::replace(&mut self.processes[mirror], next).kill(cluster);
+            }
+        }
     }
 
     fn act(&mut self, now: u64, rng: &mut Rng) {
@@ -96,6 +119,10 @@ impl Partition {
     }
 
     fn report(&mut self, mirror: usize) {
+        // The brokers refuse it.
+        if self.processes[mirror].tail_edits != self.stage.0 {
+            return;
+        }
         let copier = &self.processes[mirror].copier;
         let stop = copier
             .stop()
@@ -118,7 +145,8 @@ struct Run {
     rng: Rng,
     partitions: Vec<Partition>,
     settings: Settings,
-    /// A producer that tries to write to the copy.
+    operator: Operator,
+    /// A producer that tries to write to the copy. What it writes in a drill or after a promotion must be gone at the end.
     intruder: Option<Call>,
 }
 
@@ -129,6 +157,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
         .collect();
     let mut run = Run {
         settings: Settings::new(&mut rng),
+        operator: Operator::new(cluster.plan),
         rng,
         partitions,
         intruder: None,
@@ -176,6 +205,10 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.compare_final(&logs)
 }
 
+fn copy(cluster: &Cluster) -> Option<Topic> {
+    cluster.topics().into_iter().find(|it| it.id == TOPIC)
+}
+
 fn plain_batch() -> Vec<u8> {
     let mut builder = BatchBuilder::new();
     builder.push(NewRecord::default()).expect("it is small");
@@ -205,10 +238,16 @@ impl Run {
     }
 
     fn step(&mut self, cluster: &mut Cluster, is_source_active: bool) -> Result<(), Violation> {
-        let first = self.partitions[0].at;
+        let (first, topic) = (self.partitions[0].at, copy(cluster));
+        if let Some(topic) = &topic {
+            self.operator.act(cluster, topic, is_source_active);
+            self.partitions
+                .iter_mut()
+                .for_each(|it| it.follow(cluster, topic, &mut self.rng));
+        }
         if cluster.record(first).is_none() && self.rng.odds(1, 10) {
             self.settings.create_copy(cluster);
-        } else if is_source_active && cluster.record(first).is_some() {
+        } else if is_source_active && topic.as_ref().is_some_and(|it| it.state.mark.is_some()) {
             self.settings.act(cluster, &mut self.rng);
         }
         cluster.run_for(STEP_NS)?;
@@ -224,22 +263,26 @@ impl Run {
                 {
                     partition.may_start_at = partition.source.start;
                 }
-                process.drive(cluster, &partition.source, &arrivals, &mut self.rng)?;
+                process.drive(
+                    cluster,
+                    &partition.source,
+                    (&arrivals, self.operator.has_acted),
+                    &mut self.rng,
+                )?;
             }
             check_group(cluster, partition)?;
             check_start(cluster, partition)?;
         }
         match self.intruder.as_mut().map(|it| it.poll(cluster, &arrivals)) {
-            Some(Some(Some(Response::Produce(it)))) if it.partitions[0].error.is_none() => {
+            Some(Some(Some(Response::Produce(it))))
+                if it.partitions[0].error.is_none() && !self.operator.has_acted =>
+            {
                 return Err(Violation("a producer has written to the copy".to_owned()));
             }
             Some(Some(_)) => self.intruder = None,
-            None if is_source_active && self.rng.odds(1, 30) => {
-                self.intruder = Call::begin(
-                    cluster,
-                    first,
-                    Request::Produce(batches_of(first, &plain_batch())),
-                );
+            None if is_source_active && (!Operator::is_done(topic.as_ref()) || self.rng.odds(1, 30)) => {
+                let at = self.partitions[cluster.now as usize / STEP_NS as usize % self.partitions.len()].at;
+                self.intruder = Call::begin(cluster, at, Request::Produce(batches_of(at, &plain_batch())));
             }
             _ => {}
         }
@@ -270,6 +313,11 @@ impl Run {
         let mut restart_at = Some(cluster.now + CONVERGENCE_NS / 2);
         while cluster.now < earliest
             || self.intruder.is_some()
+            || !Operator::is_done(copy(cluster).as_ref())
+            || self
+                .partitions
+                .iter()
+                .any(|it| it.processes.iter().any(|own| own.tail_edits != it.stage.0))
             || !self.partitions.iter().all(|it| is_settled(&it.processes))
         {
             // As in `converge`: an election can need a replica that is fenced until its broker restarts.
@@ -308,7 +356,7 @@ impl Run {
             &mut filler,
         );
         for _ in 0..20 {
-            settings::promote(cluster);
+            settings::promote(cluster, None);
             cluster.run_for(500 * MS)?;
             if error_of(cluster, at, Request::Import(batches_of(at, &filler)))?
                 == Some(WireError::InvalidTopic)

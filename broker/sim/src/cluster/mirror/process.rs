@@ -90,6 +90,10 @@ pub(super) fn batches_of(partition: PartitionId, run: &[u8]) -> ProduceRequest<B
     }
 }
 
+fn failed() -> Outcome {
+    Outcome::Failed(String::new())
+}
+
 /// A fetch whose response is on its way.
 struct Fetch {
     asked_ms: i64,
@@ -107,10 +111,12 @@ pub(super) struct Process {
     bounds: (Offset, Offset),
     /// It does nothing until then.
     pub(super) frozen_until: u64,
+    /// Those of the copy when it was started.
+    pub(super) tail_edits: u32,
 }
 
 impl Process {
-    pub(super) fn new(at: PartitionId, copier: Copier, frozen_until: u64) -> Process {
+    pub(super) fn new(at: PartitionId, (copier, tail_edits): (Copier, u32), frozen_until: u64) -> Process {
         Process {
             copier,
             at,
@@ -118,6 +124,7 @@ impl Process {
             call: None,
             bounds: Default::default(),
             frozen_until,
+            tail_edits,
         }
     }
 
@@ -132,13 +139,13 @@ impl Process {
         &mut self,
         cluster: &mut Cluster,
         source: &Source,
-        arrivals: &[Arrival],
+        (arrivals, may_be_writable): (&[Arrival], bool),
         rng: &mut Rng,
     ) -> Result<(), Violation> {
         let now_ms = (cluster.now / MS).cast_signed();
         if let Some(response) = self.call.as_mut().and_then(|it| it.poll(cluster, arrivals)) {
             self.call = None;
-            self.on_response(cluster, response)?;
+            self.on_response(cluster, response, may_be_writable)?;
         }
         if cluster.now < self.frozen_until {
             return Ok(());
@@ -197,8 +204,7 @@ impl Process {
     fn send(&mut self, cluster: &mut Cluster, request: Request<BufSlice>) {
         self.call = Call::begin(cluster, self.at, request);
         if self.call.is_none() {
-            self.copier
-                .on_step((cluster.now / MS).cast_signed(), Outcome::Failed);
+            self.copier.on_step((cluster.now / MS).cast_signed(), failed());
         }
     }
 
@@ -206,6 +212,7 @@ impl Process {
         &mut self,
         cluster: &mut Cluster,
         response: Option<Response<BufSlice>>,
+        may_be_writable: bool,
     ) -> Result<(), Violation> {
         let (start, end) = self.bounds;
         let outcome = match response {
@@ -229,14 +236,14 @@ impl Process {
                     end,
                     last: None,
                 }),
-                _ => Ok(Outcome::Failed),
+                _ => Ok(failed()),
             },
             Some(Response::Fetch(response)) => {
                 let last = response.partitions[0]
                     .records
                     .first()
                     .and_then(|it| batch::peek(it));
-                Ok(last.map_or(Outcome::Failed, |_| Outcome::Loaded { start, end, last }))
+                Ok(last.map_or(failed(), |_| Outcome::Loaded { start, end, last }))
             }
             Some(Response::Produce(response)) => response
                 .partitions
@@ -244,13 +251,14 @@ impl Process {
                 .find_map(|it| it.error)
                 .map_or(Ok(Outcome::Done), Err),
             Some(Response::DeleteRecords(done)) => done[0].error.map_or(Ok(Outcome::Done), Err),
-            _ => Ok(Outcome::Failed),
+            _ => Ok(failed()),
         };
         let outcome = outcome.or_else(|error| {
             if (error.retriable() && error != WireError::CorruptMessage)
                 || error == WireError::OffsetOutOfRange
+                || (error == WireError::InvalidTopic && may_be_writable)
             {
-                Ok(Outcome::Failed)
+                Ok(failed())
             } else {
                 Err(Violation(format!("{}: the mirror gets {error:?}", self.at)))
             }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ringfence_core::metadata::topic::command::{Alteration, Creation, MarkEdit, SettingsEdit, TopicCommand};
-use ringfence_core::mirror::Mark;
+use ringfence_core::mirror::{Mark, Parting};
 use ringfence_core::settings::mirrored::SourceSettings;
 use ringfence_engine::io::rng::Rng;
 use ringfence_protocol::native::Setting;
@@ -110,12 +110,12 @@ impl Settings {
 }
 
 /// The promoted topic keeps what the copy had, so that this can be checked.
-pub(super) fn promote(cluster: &mut Cluster) {
+pub(super) fn promote(cluster: &mut Cluster, parting: Option<Parting>) {
     let unlimited = LIMITS.map(|(key, _)| (key.to_owned(), UNLIMITED.to_owned()));
-    alter(cluster, unlimited, &[], Some(MarkEdit::Promote));
+    alter(cluster, unlimited, &[], Some(MarkEdit::Promote(parting)));
 }
 
-fn alter(
+pub(super) fn alter(
     cluster: &mut Cluster,
     set: impl IntoIterator<Item = (String, String)>,
     unset: &[&str],
