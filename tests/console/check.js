@@ -6,6 +6,7 @@ import { api, eventually, setting } from './cluster.js';
 import { constructed } from './constructed.js';
 import { damage } from './damage.js';
 import { failover } from './failover.js';
+import { mirror } from './mirror.js';
 import { outage } from './outage.js';
 import { pages } from './pages.js';
 import { records } from './records.js';
@@ -24,7 +25,7 @@ import { wide } from './wide.js';
  */
 
 // The failover is first, while its partition is among the few that the health page names. The outage leaves a broker down.
-const SUITES = { failover, pages, topicRecords, records, traffic, transactions, wide, tiered, shares, damage, secured, constructed, outage };
+const SUITES = { failover, pages, topicRecords, records, traffic, transactions, wide, tiered, shares, damage, secured, mirror, constructed, outage };
 const only = setting('ONLY').split(',').filter(Boolean);
 for (const name of only) assert.ok(name in SUITES, `there is no suite ${name}, only ${Object.keys(SUITES).join(', ')}`);
 

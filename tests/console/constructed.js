@@ -238,24 +238,25 @@ async function frozenBroker(tab) {
 
 /** @param {Tab} tab */
 async function stoppedCopy(tab) {
-  const copy = { partitions: 3, source: 'kafka-1:9092', complete_ago_ms: 600_000, is_stale: true, stopped: [] };
-  const stop = { partitions: 'partitions 0-1', cause: 'the source has <b>lost</b> records', advice: 'copy it again with `ringfence mirror resync`' };
+  const copy = { partitions: 3, source: 'kafka-1:9092', complete_ago_ms: 600_000, reported_ago_ms: 120_000, lag: null, gaps: [] };
+  const stop = { kind: 'stopped', message: 'the source has <b>lost</b> records; copy it again with `ringfence mirror resync`' };
   /** @type {import('./assets/api.js').Copy[]} */
   const copies = [
-    { ...copy, name: 'orders', stopped: [stop] },
-    { ...copy, name: 'clicks' },
-    { ...copy, name: 'archive', complete_ago_ms: null, is_stale: false },
-    { ...copy, name: 'users', complete_ago_ms: 120_000, is_stale: false },
+    { ...copy, name: 'orders', state: 'stopped', severity: 'critical', gaps: [stop] },
+    { ...copy, name: 'clicks', state: 'stale', severity: 'warning', lag: 56_319 },
+    { ...copy, name: 'archive', state: 'catching up', severity: 'warning', complete_ago_ms: null, reported_ago_ms: null },
+    { ...copy, name: 'users', state: 'copying', severity: 'ok', lag: 3, complete_ago_ms: 120_000 },
   ];
-  await respond(tab, 200, { total: copies.length, copies });
+  await respond(tab, 200, { total: copies.length, copies, gaps: [{ kind: 'topics', message: 'these topics of the source have no copy: logs' }] });
   await tab.visit('mirror');
   assert.deepEqual(await tab.rows(''), [
-    ['orders', 'stopped', '3', '10 min ago', 'kafka-1:9092'],
-    ['clicks', 'stale', '3', '10 min ago', 'kafka-1:9092'],
-    ['archive', 'catching up', '3', 'never', 'kafka-1:9092'],
-    ['users', 'copying', '3', '2 min ago', 'kafka-1:9092'],
+    ['orders', 'stopped', 'unknown', '3', '10 min ago', '2 min ago', 'kafka-1:9092'],
+    ['clicks', 'stale', '56,319', '3', '10 min ago', '2 min ago', 'kafka-1:9092'],
+    ['archive', 'catching up', 'unknown', '3', 'never', 'never', 'kafka-1:9092'],
+    ['users', 'copying', '3', '3', '2 min ago', '2 min ago', 'kafka-1:9092'],
   ]);
-  assert.match(await tab.text('main .notice.critical'), /orders: partitions 0-1 stopped\s+the source has <b>lost<\/b> records; copy it again/);
+  assert.match(await tab.text('main .notice.warning'), /Not protected\s+these topics of the source have no copy: logs/);
+  assert.match(await tab.text('main .notice.critical'), /orders: stopped\s+the source has <b>lost<\/b> records; copy it again/);
   assert.equal(await tab.text('main .notice code'), 'ringfence mirror resync');
   await tab.screenshot('mirror');
   await tab.page.setViewportSize(PHONE);

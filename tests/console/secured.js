@@ -9,13 +9,13 @@ import { eventually, run, setting } from './cluster.js';
 /** @typedef {import('./check.js').Suite} Suite */
 
 /** @param {string} name */
-const secret = (name) => `${setting('SECURED_DIR')}/security/${name}`;
-/** @param {number} offset 0 is the native port, and 2 the admin port */
-const address = (offset) => `127.0.0.1:${Number(setting('SECURED_PORT')) + 10 + offset}`;
+export const secret = (name) => `${setting('SECURED_DIR')}/security/${name}`;
+/** @param {number} offset 0 is the native port, 2 the admin port, and 3 Kafka's */
+export const securedAddress = (offset) => `127.0.0.1:${Number(setting('SECURED_PORT')) + 10 + offset}`;
 
 /** @param {string[]} args @param {string} [input] */
-function asAdmin(args, input) {
-  return run(`${setting('PROGRAMS')}/ringfence`, [...args, '--bootstrap', address(0), '--command-config', secret('admin.properties')], input);
+export function asAdmin(args, input) {
+  return run(`${setting('PROGRAMS')}/ringfence`, [...args, '--bootstrap', securedAddress(0), '--command-config', secret('admin.properties')], input);
 }
 
 /** The header that a proxy adds. @param {string} user @param {number} seconds until the token expires */
@@ -31,7 +31,7 @@ async function withTab({ browser }, login, body) {
   // Chromium cannot be given a CA for one run, so this looks at the certificate itself.
   const page = await browser.newPage({ viewport: DESKTOP, ignoreHTTPSErrors: true, ...login });
   try {
-    const tab = new Tab(page, `https://${address(2)}`);
+    const tab = new Tab(page, `https://${securedAddress(2)}`);
     const response = await page.goto(`${tab.origin}/#/topics`);
     assert.deepEqual([response?.status(), (await response?.securityDetails())?.subjectName], [200, 'broker-1']);
     await body(tab);

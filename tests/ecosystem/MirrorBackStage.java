@@ -34,9 +34,8 @@ final class MirrorBackStage {
         source.topics().write(TOPIC, 300);
         try (Mirror mirror = new Mirror(source, cluster, TOPIC).start()) {
             mirror.awaitCopy(TOPIC);
-            mirror.command("promote").require(0);
+            mirror.command("promote").require(0, "the group 'way-back' has the promoted ends");
         }
-        Command.run(cluster.words("groups", "reset-offsets", "way-back", "--topic", TOPIC, "--to", "end", "--execute")).require(0);
         try (Producer<String, String> producer = ringfence.producer(Map.of("transactional.id", "back", "max.request.size", 2_000_000))) {
             producer.initTransactions();
             producer.beginTransaction();

@@ -27,6 +27,7 @@ final class PromotionStage {
         checks.check("interrupted", this::interrupted);
         checks.check("added-partitions", this::addedPartitions);
         checks.check("drill", this::drill);
+        checks.check("deleted-after-promotion", this::deletedAfterPromotion);
         if (source instanceof Cluster first) {
             checks.check("fail-back", () -> failBack(first));
         }
@@ -62,8 +63,7 @@ final class PromotionStage {
             Checks.eventually(() -> here.requireOffsets("witness", Topics.each(here.partitions(topic), 5L)));
             here.requireCaughtUp("same", topic);
             there.admin.deleteConsumerGroups(List.of("witness")).all().get();
-            mirror.command("promote").require(1, "nothing was promoted", "would not resume at the source's offsets: same");
-            mirror.command("promote", "--force", "--yes").require(0, "keep the offsets that were committed here: same", "that the source lacks: witness");
+            mirror.command("promote").require(0, "keep the offsets that were committed here: same", "that the source lacks: witness");
             here.requireCaughtUp("same", topic);
         }
         return "its offsets are not overwritten";
@@ -75,8 +75,8 @@ final class PromotionStage {
         here.create("named-twice", 1, Map.of());
         copied("named-once", 1).kill();
         Mirror both = new Mirror(source, cluster, "named-.*");
-        both.command("status").require(0, "lack records of the source: named-twice");
-        both.command("promote").require(1, "lack records of the source: named-twice");
+        both.command("status").require(1, "do not get the records of the source: named-twice");
+        both.command("promote").require(1, "do not get the records of the source: named-twice");
         both.command("promote", "--exclude", "named-twice").require(0, "promoted");
         return "an empty topic that has a copy's name here prevents the promotion";
     }
@@ -142,7 +142,27 @@ final class PromotionStage {
     }
 
     private String drill() throws Exception {
-        String topic = "drill";
+        String topic = "rehearsed";
+        try (Mirror mirror = copied(topic, 2)) {
+            there.consume("actor", topic, "earliest");
+            Checks.eventually(() -> here.requireCaughtUp("actor", topic));
+            Command.run(cluster.words("mirror", "drill", "start", "--topics", topic)).require(0);
+            here.write(topic, 7);
+            Checks.equal(here.consume("actor", topic, "none").size(), 7, "the records that the group read in the drill");
+            there.write(topic, 30);
+            mirror.command("status").require(1, "is in a drill");
+            cluster.killNextUnder(topic, () -> { });
+            Checks.eventually(() -> Command.run(cluster.words("mirror", "drill", "end", "--yes")).require(0, "The drill has ended"));
+            cluster.restartKilled();
+            String copied = mirror.awaitCopy(topic);
+            mirror.command("promote").require(0);
+            Checks.equal(here.consume("actor", topic, "none").size(), 30, "the records that the group read after the promotion");
+            return "it ends while a broker is down, the group repeats and skips nothing, and " + copied;
+        }
+    }
+
+    private String deletedAfterPromotion() throws Exception {
+        String topic = "discarded";
         try (Mirror mirror = copied(topic, 2)) {
             mirror.command("promote", "--force", "--yes").require(0);
             here.write(topic, 7);
@@ -155,16 +175,20 @@ final class PromotionStage {
     private String failBack(Cluster first) throws Exception {
         String topic = "returning";
         try (Mirror out = copied(topic, 2); Mirror back = new Mirror(cluster, first, topic)) {
-            out.command("promote").require(0);
+            out.kill();
+            there.write(topic, 6);
+            out.command("promote", "--force", "--yes").require(0, "waives the check [lag]");
             here.write(topic, 30);
             here.consume("home", topic, "earliest");
-            back.start().command("run", "--source", here.bootstrap, "--dry-run").require(1, "a writable topic has that name");
-            there.delete(topic);
+            back.command("run", "--source", here.bootstrap, "--dry-run").require(1, "pass --reverse");
+            back.start("--reverse").awaitStatus(1, "only this cluster has 6 offset(s)");
+            Checks.equal(there.read(topic).size(), 26, "the records of the first site before the decision");
+            back.command("resync", "--yes").require(0);
             String copied = back.awaitCopy(topic);
             back.command("promote").require(0);
             there.write(topic, 4);
             Checks.equal(there.consume("home", topic, "none").size(), 4, "the records that the group read");
-            return "it is refused until the old topic is deleted, and then " + copied;
+            return "the first site keeps its own records until a resync, and then " + copied;
         }
     }
 

@@ -47,6 +47,12 @@ impl Drop for Mirror {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+        if std::thread::panicking() {
+            eprintln!(
+                "the mirror: {}",
+                fs::read_to_string(self.log.path()).unwrap_or_default()
+            );
+        }
     }
 }
 

@@ -46,6 +46,7 @@ mod probes;
 mod returning;
 mod scenario_filters;
 mod scenarios;
+mod second_site;
 mod security;
 mod setting_effects;
 mod shard_aware;
