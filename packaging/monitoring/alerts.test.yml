@@ -545,6 +545,19 @@ tests:
         exp_samples:
           - { labels: '{alertname="RingfenceMirrorLagUnknown", job="m"}', value: 1 }
 
+  - name: the offsets of a group stay unprotected, beside a short drill and a long first catch-up
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_mirror_gaps{job="m", instance="1", kind="offsets"}', values: 1x20 }
+      - { series: 'ringfence_mirror_gaps{job="m", instance="1", kind="drill"}', values: 0x7 1x8 0x3 }
+      - { series: 'ringfence_mirror_gaps{job="m", instance="1", kind="catching_up"}', values: 3x20 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="RingfenceMirrorUnprotected", job="m", kind="offsets"}', value: 1 }
+
   - name: the errors of one mirror last, and those of another pass
     interval: 1m
     input_series:

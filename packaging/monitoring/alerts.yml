@@ -396,6 +396,16 @@ groups:
           summary: '{{ $labels.job }} cannot tell how far {{ $value }} copies are behind their source'
           runbook_url: docs/reference/alerts.md#ringfencemirrorlagunknown
 
+      # Stops, lags and failed attempts have the rules above and below, and a first catch-up may take days.
+      - alert: RingfenceMirrorUnprotected
+        expr: max by (job, kind) (ringfence_mirror_gaps{kind!~"stopped|stale|failing|catching_up"}) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.job }} does not protect all that it selects ({{ $labels.kind }}); `ringfence mirror status` names it'
+          runbook_url: docs/reference/alerts.md#ringfencemirrorunprotected
+
       - alert: RingfenceMirrorErrors
         expr: ringfence_mirror_errors > 0
         for: 10m
