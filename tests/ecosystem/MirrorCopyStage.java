@@ -355,11 +355,11 @@ final class MirrorCopyStage {
             }
             Config settings = here.admin.describeConfigs(List.of(resource)).all().get().get(resource);
             long began = System.nanoTime();
-            long earlier = requests("AlterTopic");
+            long earlier = requests("TopicCommand");
             awaitRequests("DescribeAcls", 5);
             awaitRequests("ListGroups", 1);
-            Checks.eventually(() -> Checks.require(requests("AlterTopic") > earlier, "the mirror does not report its progress"));
-            long reports = requests("AlterTopic") - earlier;
+            Checks.eventually(() -> Checks.require(requests("TopicCommand") > earlier, "the mirror does not report its progress"));
+            long reports = requests("TopicCommand") - earlier;
             long seconds = Duration.ofNanos(System.nanoTime() - began).toSeconds();
             // A report is due every 30 s, and the first may be late.
             Checks.require(reports <= 2 + seconds / 30, "the topic was altered " + reports + " times in " + seconds + " s");

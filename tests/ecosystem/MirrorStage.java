@@ -194,7 +194,11 @@ final class MirrorStage {
         try (Mirror mirror = new Mirror(source, cluster, "interleaved").start("--access")) {
             Checks.eventually(() -> Checks.equal(here.admin.describeClientQuotas(ClientQuotaFilter.all()).entities().get(),
                     Map.of(entity, Map.of("consumer_byte_rate", 5e6)), "the quotas"));
-            mirror.awaitStatus(0, "complete");
+            if (source.login().isEmpty()) {
+                mirror.awaitStatus(0, "complete");
+            } else {
+                mirror.awaitStatus(1, "complete", "this cluster has no authorizer", "1 problem(s)");
+            }
         }
         return "--access copies a quota";
     }

@@ -1,7 +1,7 @@
 //! A drill, a failover and a return, as the manual gives them and with an operator's slips.
 
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ringfence_harness::transactions::{Producer, Protocol, Router};
@@ -65,6 +65,7 @@ fn begin_drill(there: &Broker, brokers: &[Broker]) -> Mirror {
     }
     commit(there, "invoicer", "payments", 10);
     commit(there, "moved", "invoices", 2);
+    commit(there, "bystander", "payments", 20);
     let mirror = Mirror::start(there, here, &[]);
     await_offset(here, "invoicer", 10);
     wait_until("both copies", || status(here)["protected"] == true);
@@ -73,8 +74,8 @@ fn begin_drill(there: &Broker, brokers: &[Broker]) -> Mirror {
     assert_refused(here, "mirror drill end", "no copy is in a drill");
     assert_refused(
         here,
-        "mirror drill start --topics invoice",
-        "no selected topic is a copy",
+        "mirror drill start --topics payments --topics invoice",
+        "match no copy: invoice;",
     );
     here.run("mirror drill start --topics invoices --dry-run", "");
     assert_eq!(status(here)["protected"], true);
@@ -94,7 +95,7 @@ fn begin_drill(there: &Broker, brokers: &[Broker]) -> Mirror {
     assert_eq!(status(here)["copies"][0]["state"], "drill");
     assert!(
         here.shown(&["mirror", "status"])
-            .contains("committed here: moved\n")
+            .contains("committed here: moved;")
     );
     assert_refused(here, FAIL_OVER, "mirror drill end");
     assert_refused(here, "topics trim invoices --before 22 --execute", "copy");
@@ -108,7 +109,29 @@ fn end_drill_and_fail_over(source: Fixture, here: &Broker) {
         preview.contains("8 offset(s) of 'invoices'") && preview.contains("invoicer, moved, tester"),
         "{preview}"
     );
+    let mut forgotten = Command::new(&here.setup.program)
+        .args([
+            "consume",
+            "payments",
+            "--follow",
+            "--group",
+            "bystander",
+            "--bootstrap",
+        ])
+        .arg(here.setup.native.to_string())
+        .stdout(Stdio::null())
+        .spawn()
+        .expect("a consumer");
+    wait_until("the refusal", || {
+        here.shown(&["mirror", "drill", "end", "--dry-run"])
+            .contains("still have members: bystander")
+    });
+    let interrupt = Command::new("kill")
+        .args(["-INT", &forgotten.id().to_string()])
+        .status();
+    assert!(interrupt.is_ok_and(|it| it.success()) && forgotten.wait().is_ok());
     here.run("mirror drill end --yes", "");
+    assert_eq!(here.run("transactions list --open", ""), "");
     // The drill had read further than the source's group has.
     await_offset(here, "invoicer", 15);
     wait_complete(here);
@@ -181,17 +204,21 @@ fn a_return_copies_only_what_is_new_and_keeps_the_old_sites_records_until_told()
     first.run("topics create orders", "");
     first.run("topics create quiet", "");
     first.run("produce orders", &old);
-    commit(first, "billing", "orders", 1_990);
+    for group in ["billing", "replay", "stayer"] {
+        commit(first, group, "orders", 1_990);
+    }
     let outward = Mirror::start(first, second, &[]);
-    await_offset(second, "billing", 1_990);
+    await_offset(second, "stayer", 1_990);
     wait_complete(second);
     let reverse = |from: &Broker| format!("mirror run --source {} --reverse", from.setup.kafka);
-    assert_refused(first, &reverse(second), "promote it there first");
+    Mirror::start(second, first, &["--reverse"]).wait_for("'orders' is not reversed");
+    assert_refused(first, FAIL_OVER, "--bootstrap names the cluster with the copies");
     drop(outward);
 
     first.run("produce orders", &lines("lost", 5));
     let mut undecided = transaction(std::slice::from_ref(first), "undecided", "orders");
     commit(first, "billing", "orders", 2_004);
+    commit(first, "stayer", "orders", 1_999);
     assert!(
         second
             .run(FAIL_OVER, "")
@@ -200,7 +227,8 @@ fn a_return_copies_only_what_is_new_and_keeps_the_old_sites_records_until_told()
     assert_eq!(status(second)["promoted"][0]["only_at_source"], 6);
     second.run("produce orders", &new);
     commit(second, "billing", "orders", 2_098);
-    assert_refused(second, &reverse(first), "--reverse belongs to the other cluster");
+    commit(second, "replay", "orders", 3);
+    Mirror::start(first, second, &["--reverse"]).wait_for("--reverse belongs to the other cluster");
     let forgetful = format!("mirror run --source {} --dry-run", second.setup.kafka);
     assert!(
         first
@@ -236,7 +264,13 @@ fn a_return_copies_only_what_is_new_and_keeps_the_old_sites_records_until_told()
 
     first.run("mirror promote --topics .*", "");
     assert!(first.run("consume orders", "") == old + &new);
-    assert_eq!(read_on(first, "billing", "orders").lines().count(), 2);
+    let unread = ["billing", "replay", "stayer"].map(|it| read_on(first, it, "orders").lines().count());
+    assert_eq!(unread, [2, 2_097, 101]);
+    assert_refused(
+        second,
+        "mirror promote --topics .*",
+        "run the mirror with --reverse",
+    );
 
     // The second site protects the first again.
     first.run("produce orders", "home\n");
@@ -258,7 +292,13 @@ fn groups_move_one_by_one_and_later_writes_to_the_source_are_reported() {
     await_offset(here, "early", 5);
     assert_eq!(read_on(here, "early", "orders").lines().count(), 15);
     commit(there, "late", "orders", 12);
+    assert_refused(
+        here,
+        "mirror promote --topics orders --topics order",
+        "match no topic here: order;",
+    );
     let promoted = here.run("mirror promote --topics .*", "");
+    assert!(promoted.contains("not selected, and get no offsets here: left-out"));
     assert!(promoted.contains("have moved, and keep the offsets that were committed here: early"));
     assert_eq!(read_on(here, "early", "orders"), "");
     assert_eq!(read_on(here, "late", "orders").lines().count(), 8);

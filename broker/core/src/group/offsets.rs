@@ -232,10 +232,11 @@ impl Offsets {
         }
     }
 
-    /// Adds the copied offset to each one that was committed here in a copy.
+    /// Adds the copied offset to each one that was committed here in a copy, or in a promoted topic.
     pub(super) fn add_copied(&self, metadata: &MetadataCache, topics: &mut [CommittedTopic]) {
         for topic in topics {
-            let Some(copy) = metadata.named(&topic.name).filter(|it| it.settings.is_copy) else {
+            let named = metadata.named(&topic.name);
+            let Some(copy) = named.filter(|it| it.settings.is_copy || it.state.promotion.is_some()) else {
                 continue;
             };
             let aside = format!("{ASIDE}{}", topic.name);

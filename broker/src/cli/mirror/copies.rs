@@ -9,6 +9,7 @@ use ringfence_core::settings::mirrored::SourceSettings;
 use ringfence_protocol::kafka::metadata::MetadataTopic;
 use ringfence_protocol::native::DecodeError;
 use ringfence_protocol::native::TopicInfo;
+use ringfence_protocol::topic_name::is_internal_topic;
 
 use super::Selection;
 use super::site::{Layout, SiteError};
@@ -63,7 +64,7 @@ impl Inventory {
             ..Inventory::default()
         };
         for topic in all.topics {
-            let is_selected = is_selected(&topic.name);
+            let is_selected = is_selected(&topic.name) && !is_internal_topic(&topic.name);
             inventory.add(client, topic, is_selected)?;
         }
         inventory.copies.sort_by(|one, other| one.name.cmp(&other.name));

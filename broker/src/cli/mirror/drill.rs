@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use ringfence_client::groups::Positions;
+use ringfence_client::groups::{ONGOING, Positions};
 use ringfence_core::mirror::{self, MAX_TRACKED_PARTITIONS, TailEdit, Tails};
 use serde_json::json;
 
 use super::copies::{Inventory, TopicCopy};
 use super::offsets::{Committer, GroupOffsets};
-use super::selection::{Pattern, matches};
+use super::selection::{Pattern, idle, matches};
 use super::site::{Bound, Layout};
 use super::{Target, some_of, tails};
 use crate::cli::confirmation::{Confirmation, ask};
@@ -105,6 +105,27 @@ impl Stage {
         self.copies.iter().filter(|it| it.mark.drill().is_some())
     }
 
+    /// Their producers could otherwise commit records that are gone, and offsets with them.
+    async fn abort_transactions(&self) -> Result<(), String> {
+        let mut client = self.target.site.group_client();
+        let (open, names) = (
+            client
+                .open_transactions(usize::MAX)
+                .await
+                .map_err(|it| it.to_string())?,
+            BTreeSet::from_iter(self.drilled().map(|it| &it.name)),
+        );
+        for it in open.transactions.iter().filter(|it| it.state == ONGOING) {
+            if it.topics.iter().any(|topic| names.contains(&topic.name)) {
+                client
+                    .fence_producer(&it.transactional_id, it.timeout_ms)
+                    .await
+                    .map_err(|it| it.to_string())?;
+            }
+        }
+        open.errors.into_iter().next().map_or(Ok(()), Err)
+    }
+
     fn moved_before(&self) -> BTreeSet<&String> {
         let drills = self.drilled().flat_map(|it| it.mark.drill());
         drills.flat_map(|it| &it.moved).collect()
@@ -132,8 +153,8 @@ fn kept_groups<'a>(moved: impl IntoIterator<Item = &'a String>) -> String {
     match some_of(moved) {
         groups if groups.is_empty() => groups,
         groups => format!(
-            "These groups had committed here before the drill, and keep their offsets after it: {groups}. \
-             If one belongs to the test, remove those with `ringfence groups delete-offsets`.\n"
+            "These groups had committed here before the drill, and count as moved: {groups}. They go back only behind its records. \
+             If one belongs to the test, remove its offsets with `ringfence groups delete-offsets`.\n"
         ),
     }
 }
@@ -142,10 +163,11 @@ impl Start {
     async fn run(self) -> Result<(), CliError> {
         let stage = Stage::read(&self.remote).await?;
         let chosen = Vec::from_iter(stage.copies.iter().filter(|it| matches(&self.topics, &it.name)));
-        if chosen.is_empty() {
-            return Err(CliError::failed(
-                "no selected topic is a copy; `ringfence mirror status` lists them",
-            ));
+        let typos = some_of(idle(&self.topics, stage.copies.iter().map(|it| &it.name)));
+        if !typos.is_empty() {
+            return Err(CliError::failed(format!(
+                "no drill has begun, because these --topics match no copy: {typos}; `ringfence mirror status` lists them"
+            )));
         }
         stage.target.require_upgraded().await?;
         let running = stage.drilled().find_map(|it| it.mark.drill()).cloned();
@@ -212,13 +234,7 @@ impl End {
         }
         let (undone, rewound) = self.offsets(&stage);
         let groups = BTreeSet::from_iter(undone.groups.keys().chain(rewound.groups.keys()).cloned());
-        let active = some_of(groups.intersection(&stage.offsets.active));
-        if !active.is_empty() {
-            return Err(CliError::failed(format!(
-                "nothing was changed, because these groups still have members: {active}; stop those consumers, and wait until a \
-                 killed one's session has ended. Name a group that has moved here for good with --exclude-groups"
-            )));
-        }
+        self.check_stopped(&stage, &rewound)?;
         let (preview, kept) = (
             End::preview(&stage, &groups).await,
             kept_groups(stage.moved_before()),
@@ -232,21 +248,48 @@ impl End {
             }
             self.undo(&mut stage).await?;
         }
-        let text = match self.dry_run {
-            true => format!("{kept}would delete {preview}"),
-            false => format!(
-                "deleted {preview}\n{kept}The drill has ended, and `ringfence mirror run` copies {} again.",
-                some_of(&names)
-            ),
+        let text = if self.dry_run {
+            format!("{kept}would delete {preview}")
+        } else {
+            let names = some_of(&names);
+            format!(
+                "deleted {preview}\n{kept}The drill has ended, and `ringfence mirror run` copies {names} again."
+            )
         };
         let object = json!({"ended": !self.dry_run, "topics": names, "groups": groups, "deleted": preview});
         Done { text, object }.print(self.remote.json)
     }
 
+    fn is_of_drill(&self, stage: &Stage) -> impl Fn(&String) -> bool {
+        let moved = BTreeSet::from_iter(stage.moved_before().into_iter().cloned());
+        move |group| !moved.contains(group) && !matches(&self.exclude_groups, group)
+    }
+
+    /// A consumer that has not committed yet would do so after the drill, and then count as moved.
+    fn check_stopped(&self, stage: &Stage, rewound: &GroupOffsets) -> Result<(), CliError> {
+        let (active, is_of_drill) = (stage.offsets.active.iter(), self.is_of_drill(stage));
+        let (testers, others): (Vec<_>, Vec<_>) = active.partition(|it| is_of_drill(it));
+        let readers = others.into_iter().filter(|it| rewound.groups.contains_key(*it));
+        let (groups, more) = match (some_of(testers), some_of(readers)) {
+            (testers, _) if !testers.is_empty() => (
+                testers,
+                "Name a group that has moved here for good with --exclude-groups",
+            ),
+            (_, readers) if !readers.is_empty() => (
+                readers,
+                "They have read records of the drill, and must go back behind those",
+            ),
+            _ => return Ok(()),
+        };
+        Err(CliError::failed(format!(
+            "nothing was changed, because these groups still have members: {groups}; stop those consumers, and wait until a \
+             killed one's session has ended. {more}"
+        )))
+    }
+
     /// The offsets that the drill has committed, and the others that lie among its records.
     fn offsets(&self, stage: &Stage) -> (GroupOffsets, GroupOffsets) {
-        let moved = stage.moved_before();
-        let is_of_drill = |group: &String| !moved.contains(group) && !matches(&self.exclude_groups, group);
+        let is_of_drill = self.is_of_drill(stage);
         let offsets = &stage.offsets;
         let undone = offsets
             .all()
@@ -269,11 +312,17 @@ impl End {
         });
         let or = |list: String, none: &str| if list.is_empty() { none.to_owned() } else { list };
         let (records, groups) = (or(some_of(written), "no records"), or(some_of(groups), "none"));
-        format!("{records}, and the drill's commits of these groups: {groups}")
+        format!("{records}, and what these groups have committed in the drill: {groups}")
     }
 
     /// The marks keep the drill until the last step, so that an interrupted command can be repeated.
     async fn undo(&self, stage: &mut Stage) -> Result<(), CliError> {
+        if let Err(error) = stage.abort_transactions().await {
+            // That must not hold up a failover.
+            eprintln!(
+                "note: a transaction of the test may still be open: {error}; see `ringfence transactions list --open`"
+            );
+        }
         let condemned =
             stream::iter(stage.drilled()).map(|copy| tails::condemn(&stage.target, copy, |_| true));
         condemned

@@ -261,10 +261,10 @@ impl Fetcher {
 
 fn fail(ready: &[Ready], began_ms: i64, cause: &str) {
     let times = (began_ms, wall_clock_ms());
-    ready.iter().for_each(|it| {
+    for it in ready {
         it.partition
             .copier
             .borrow_mut()
-            .on_failure(times, cause.to_owned())
-    });
+            .on_failure(times, cause.to_owned());
+    }
 }

@@ -16,6 +16,8 @@ pub(super) struct Groups {
     /// `None` if the source cannot be read.
     pub(super) there: Option<GroupOffsets>,
     pub(super) here: GroupOffsets,
+    /// The source's other groups with offsets in the copied topics.
+    pub(super) unselected: Vec<String>,
     /// Its end undoes what the groups commit here, unless they had moved before.
     pub(super) drill: Option<Drill>,
 }
@@ -86,7 +88,7 @@ impl Groups {
     pub(super) fn notes(&self) -> impl Iterator<Item = String> {
         let moved = self.names(Relation::Moved);
         let moved = moved.map(|it| {
-            format!("these groups have moved, and keep the offsets that were committed here: {it}")
+            format!("these groups have moved, and keep the offsets that were committed here: {it}; if those came from a test, remove them with `ringfence groups delete-offsets`")
         });
         let overtaken = self.names(Relation::Overtaken).map(|it| {
             format!("these groups have committed here, but have read further at the source, where a promotion takes their offsets from: {it}")

@@ -137,7 +137,7 @@ impl Partition {
                     shared.progress.notify_waiters();
                 }
                 None if self.tail.is_some() || self.copier.borrow().position(i64::MAX).is_some() => {
-                    self.has_steps.notified().await
+                    self.has_steps.notified().await;
                 }
                 None => _ = tokio::time::timeout(TICK, self.has_steps.notified()).await,
             }
@@ -194,7 +194,7 @@ impl Partition {
                 .borrow_mut()
                 .on_failure((began_ms, began_ms), cause.clone()),
             Outcome::Done if shared.log.troubles() > 0 => {
-                _ = shared.log.note(&self.name(), Ok::<_, String>(()))
+                _ = shared.log.note(&self.name(), Ok::<_, String>(()));
             }
             _ => {}
         }

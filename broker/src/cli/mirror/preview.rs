@@ -213,7 +213,10 @@ impl Preview<'_> {
 
     async fn verdict(&self, name: &String, described: site::Result<Described>) -> site::Result<String> {
         if let Some(reversal) = self.reversals.as_ref().and_then(|it| it.topics.get(name)) {
-            let only_here = reversal.as_ref().map_err(Clone::clone)?.only_here;
+            let only_here = reversal
+                .as_ref()
+                .map_err(|it| SiteError(it.to_string()))?
+                .only_here;
             return Ok(format!("reverse; {only_here} offset(s) exist only here"));
         }
         let described = described?;

@@ -13,9 +13,11 @@ use super::copies::{Inventory, TopicCopy};
 use super::offsets::{Committer, GroupOffsets};
 use super::selection::Expectation;
 use super::site::{self, Bound};
+use super::status::Findings;
 use super::survey::Subject;
 use super::{Selection, SourceArgs, Target, bookmark, some_of};
 use crate::cli::confirmation::{Confirmation, ask};
+use crate::cli::damage::time;
 use crate::cli::output::{self, CliError, Table};
 use crate::cli::{Remote, topic_command, wall_clock_ms};
 use checks::{Checks, Objection};
@@ -121,14 +123,25 @@ impl Promote {
 
     /// The topics are promoted already. An interrupted command may not have stored their bookmark.
     async fn repeat(&self, target: &Target, inventory: &Inventory) -> Result<(), CliError> {
-        if inventory.writable.is_empty() {
+        let Some(last_ms) = inventory.promotions().map(|(_, it)| it.parting.promoted_ms).max() else {
             return Err(CliError::failed(
-                "no topic here is selected; `ringfence mirror status` lists the copies",
+                "no selected topic is a copy, or was promoted here; check --topics, and that --bootstrap names the cluster with the copies",
             ));
-        }
-        let mut summary = Summary::default();
+        };
+        let found = Findings::of(target, inventory, (&self.selection, &self.source)).await?;
+        let outdated = Some(some_of(found.outdated())).filter(|it| !it.is_empty());
+        let outdated = outdated.map(|it| {
+            let message = format!("these topics have moved on to the source, and lack its new records: {it}; run the mirror with --reverse");
+            Objection::new("topics", message)
+        });
+        let mut summary = Summary {
+            waived: Vec::from_iter(outdated),
+            ..Summary::default()
+        };
+        self.decide(&summary.waived)?;
         summary.notes.push(format!(
-            "already writable: {}",
+            "already writable, and not copied since {}: {}",
+            time(last_ms),
             some_of(inventory.writable.keys())
         ));
         let ends = inventory

@@ -200,7 +200,7 @@ impl Reporter {
                 Ok(sent) => self.sent.extend([sent]),
                 // It was promoted, deleted or drilled meanwhile.
                 Err(error) if error.wire().is_some_and(is_of_other_topic) => {
-                    self.shared.outdated.notify_one()
+                    self.shared.outdated.notify_one();
                 }
                 Err(error) => result = Err(error.into()),
             }

@@ -34,10 +34,20 @@ pub(super) struct Turnabout {
     pub(super) only_here: u64,
 }
 
+/// Why a topic is not reversed.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(super) enum Refusal {
+    /// Its applications are here, as when only other topics have failed over. It holds up none of those.
+    #[error("{0}")]
+    IsNewer(&'static str),
+    #[error(transparent)]
+    Obstacle(#[from] SiteError),
+}
+
 /// The selected topics that are writable here, and that the source has.
 pub(super) struct Reversals {
-    pub(super) topics: BTreeMap<String, site::Result<Turnabout>>,
-    /// The offsets that a group has passed at the source. One that moves back before the promotion would resume at them.
+    pub(super) topics: BTreeMap<String, Result<Turnabout, Refusal>>,
+    /// The offsets that a group has passed or replaced at the source. It must not resume at them.
     outdated: GroupOffsets,
 }
 
@@ -101,26 +111,35 @@ impl Reversals {
             };
             let lineage = pair.lineage(&inventory.cluster)?;
             pair.check_unused(&earlier, &own_offsets)?;
-            pair.plan((shared, choices), lineage).await
+            Ok(pair.plan((shared, choices), lineage).await?)
         };
         let plans = stream::iter(&names).map(async |name| ((*name).clone(), plan(name).await));
-        let passed = own_offsets
-            .all()
-            .filter(|(group, at, own)| offsets.offset(group, at) >= Some(*own));
-        let (topics, outdated) = (plans.buffered(TOPICS_AT_ONCE).collect().await, passed.collect());
-        if !names.is_empty() {
+        let topics: BTreeMap<_, _> = plans.buffered(TOPICS_AT_ONCE).collect().await;
+        let outdated = own_offsets.all().filter(|(group, at, own)| {
+            let is_replaced =
+                offsets.set_aside(group, at).is_some() || offsets.offset(group, at) >= Some(*own);
+            is_replaced && topics[&at.0].is_ok()
+        });
+        let outdated = outdated.collect();
+        if topics.values().any(Result::is_ok) {
             shared.target.require_upgraded().await?;
         }
         Ok(Reversals { topics, outdated })
     }
 
-    /// Changes nothing unless all topics can be reversed. Returns a line about each.
+    /// Changes nothing while any topic has an obstacle. Returns a line about each.
     pub(super) async fn carry_out(self, target: &Target) -> site::Result<Vec<String>> {
-        let obstacles = self
+        let (mut obstacles, mut lines) = (String::new(), Vec::new());
+        for (name, refusal) in self
             .topics
             .iter()
-            .filter_map(|(name, it)| Some(format!("\n- {name}: {}", it.as_ref().err()?)));
-        let obstacles = String::from_iter(obstacles);
+            .filter_map(|(name, it)| Some((name, it.as_ref().err()?)))
+        {
+            match refusal {
+                Refusal::IsNewer(why) => lines.push(format!("'{name}' is not reversed: {why}")),
+                Refusal::Obstacle(error) => obstacles.push_str(&format!("\n- {name}: {error}")),
+            }
+        }
         if !obstacles.is_empty() {
             return Err(SiteError(format!("nothing was reversed:{obstacles}")));
         }
@@ -140,9 +159,9 @@ impl Reversals {
                 it.only_here
             ))
         });
-        let lines: site::Result<_> = reversed.buffered(TOPICS_AT_ONCE).try_collect().await;
-        let lines = lines?;
-        // If this is left undone, a promotion replaces them.
+        let reversed: site::Result<Vec<_>> = reversed.buffered(TOPICS_AT_ONCE).try_collect().await;
+        lines.extend(reversed?);
+        // If this is left undone, a promotion takes the higher offset.
         Committer::new(&target.site).delete(&self.outdated).await?;
         Ok(lines)
     }
@@ -150,22 +169,23 @@ impl Reversals {
 
 impl Pair<'_> {
     /// That of the source's topic, if it is the later one of the two.
-    fn lineage(&self, cluster: &str) -> site::Result<&Lineage> {
-        const WHOLE: &str = "to copy it whole, delete it here; or else --exclude it";
+    fn lineage(&self, cluster: &str) -> Result<&Lineage, Refusal> {
         let ((topic, _), (layout, described)) = (self.here, self.there);
         let lineage = described
             .descent_from(cluster)
             .filter(|it| it.topic == topic.id.to_string());
         let original = layout.topics[self.name].id.to_string();
         let own = topic.promotion.as_ref().filter(|it| it.source.topic == original);
-        Err(SiteError(match (lineage, own) {
+        Err(match (lineage, own) {
             (Some(theirs), own) if own.is_none_or(|it| it.turn < theirs.turn.cast_unsigned()) => match theirs.promoted_ms {
                 0.. => return Ok(theirs),
-                _ => "the source's topic is a copy of this one, so the applications are here; promote it there first".to_owned(),
+                _ => Refusal::IsNewer("the source's topic is a copy of this one, and has not been promoted"),
             },
-            (_, Some(_)) => "it was promoted from the source's topic, and so is the newer one; --reverse belongs to the other cluster".to_owned(),
-            _ => format!("the source's topic was not promoted from this one by Ringfence 0.8.0 or later, so it is unknown where they part; {WHOLE}"),
-        }))
+            (_, Some(_)) => Refusal::IsNewer("it was promoted from the source's topic, and so is the newer one; --reverse belongs to the other cluster"),
+            _ => Refusal::Obstacle(SiteError(
+                "the source's topic of that name does not descend from this one, or was promoted by 0.7.0; --exclude it, or save its records and delete it here".to_owned(),
+            )),
+        })
     }
 
     fn places(&self) -> impl Iterator<Item = (String, i32)> {
@@ -206,9 +226,15 @@ impl Pair<'_> {
     ) -> site::Result<Turnabout> {
         let ((topic, own), (layout, theirs)) = (self.here, self.there);
         let original = &layout.topics[self.name];
-        if topic.partitions as usize > original.partitions.len().min(MAX_TRACKED_PARTITIONS) {
+        let (count, their_count) = (topic.partitions as usize, original.partitions.len());
+        if count > their_count {
             return Err(SiteError(format!(
-                "it has more partitions here than at the source, or than {MAX_TRACKED_PARTITIONS}; add them there, or delete it here to copy it whole"
+                "it has {count} partitions here and {their_count} at the source; add them there with `ringfence topics add-partitions`"
+            )));
+        }
+        if count > MAX_TRACKED_PARTITIONS {
+            return Err(SiteError(format!(
+                "it has more than {MAX_TRACKED_PARTITIONS} partitions; to copy it whole, save its records and delete it here"
             )));
         }
         let bounds = self

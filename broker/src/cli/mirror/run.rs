@@ -1,4 +1,16 @@
 //! `ringfence mirror run`: starts the mirror's tasks.
+//!
+//! No task waits for another, and each wait and buffer has a bound:
+//!
+//! | What | Bound |
+//! |---|---|
+//! | A request to the source, or to this cluster | `SOURCE_TIMEOUT`, and `site::TARGET_TIMEOUT` |
+//! | A throttled fetch | `fetcher::LONGEST_THROTTLE`. Each broker of the source has a fetcher of its own |
+//! | A partition's turn | `FetchPlan`: the one that has waited longest leads every other fetch |
+//! | An import, a trim or a lookup | `partition::STEP_TIMEOUT`, with a queue of lookups for each broker |
+//! | Records that wait for their import | A fetch for each partition, and `fetcher::MAX_QUEUED_BYTES` for all. Failing partitions have their own share |
+//! | A group's commit | `offsets::COMMIT_PATIENCE`. Groups that have failed come last |
+//! | The reports | `REPORT_PATIENCE`, with the oldest first |
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -110,9 +122,10 @@ impl Run {
             ));
         }
         let shared = Rc::new(Shared::new(self.source.site(bootstrap, SOURCE_TIMEOUT), target));
-        let reversals = match self.reverse {
-            true => Some(Reversals::plan((&shared, &self.choices), &layout, &inventory).await?),
-            false => None,
+        let reversals = if self.reverse {
+            Some(Reversals::plan((&shared, &self.choices), &layout, &inventory).await?)
+        } else {
+            None
         };
         if !self.dry_run {
             if let Some(reversals) = reversals {

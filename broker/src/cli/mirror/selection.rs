@@ -1,5 +1,7 @@
 //! Which topics and groups a command is about.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use regex_lite::Regex;
 use ringfence_core::mirror::Scope;
@@ -31,6 +33,17 @@ impl Pattern {
 
 pub(super) fn matches(patterns: &[Pattern], name: &str) -> bool {
     patterns.iter().any(|it| it.matches(name))
+}
+
+/// The patterns that match none of these names, which suggests a typo.
+pub(super) fn idle<'a, 'n>(
+    patterns: impl IntoIterator<Item = &'a Pattern>,
+    names: impl Iterator<Item = &'n String> + Clone,
+) -> BTreeSet<&'a str> {
+    let idle = patterns
+        .into_iter()
+        .filter(|it| !names.clone().any(|name| it.matches(name)));
+    idle.map(|it| &*it.text).collect()
 }
 
 fn selects([included, excluded]: [&[Pattern]; 2], name: &str) -> bool {
@@ -131,9 +144,11 @@ impl Expectation {
     }
 
     /// The patterns for topics that match none of these.
-    pub(super) fn idle_patterns<'a>(&self, names: impl Iterator<Item = &'a String> + Clone) -> Vec<&str> {
+    pub(super) fn idle_patterns<'a>(
+        &self,
+        names: impl Iterator<Item = &'a String> + Clone,
+    ) -> BTreeSet<&str> {
         let patterns = self.mirrors.iter().chain([&self.asked]).flat_map(|it| &it.topics);
-        let idle = patterns.filter(|it| !names.clone().any(|name| it.matches(name)));
-        Vec::from_iter(std::collections::BTreeSet::from_iter(idle.map(|it| &*it.text)))
+        idle(patterns, names)
     }
 }

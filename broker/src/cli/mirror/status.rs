@@ -127,6 +127,12 @@ impl<'a> Findings<'a> {
         Ok(all)
     }
 
+    /// The promoted topics whose source has been promoted in turn.
+    pub(super) fn outdated(&self) -> impl Iterator<Item = &String> {
+        let returned = self.promoted.iter().filter(|(.., it)| *it == Former::Returned);
+        returned.map(|(name, ..)| name)
+    }
+
     /// The messages of all gaps, each once.
     pub(super) fn messages(&self) -> Vec<&String> {
         let mut gaps = Vec::from_iter(
@@ -178,8 +184,11 @@ impl<'a> Findings<'a> {
         let (names, count) = (some_of(troubled.map(|it| &it.copy.name)), self.messages().len());
         let is_unknown = |(.., former): &(String, u32, Former)| *former == Former::Unknown;
         Err(CliError::failed(match count {
+            0 if self.rows.is_empty() && self.promoted.is_empty() => {
+                "no selected topic is a copy; `ringfence mirror run` makes copies, and after a failover needs --reverse".to_owned()
+            }
             0 if self.rows.is_empty() && self.promoted.iter().all(is_unknown) => {
-                "no selected topic is a copy; `ringfence mirror run` makes copies".to_owned()
+                "no selected topic is a copy, and the source of the promoted ones does not tell what it has".to_owned()
             }
             0 => return Ok(()),
             _ if names.is_empty() => format!("{count} problem(s) with the mirror; see above"),

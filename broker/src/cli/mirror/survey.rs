@@ -14,7 +14,7 @@ use super::promoted::{Former, Namesakes};
 use super::selection::Expectation;
 use super::site::{self, Bound, Descriptions, Layout, Site, SiteError};
 use super::starts::Starts;
-use super::{Target, some_of};
+use super::{Target, bookmark, some_of};
 use crate::cli::wall_clock_ms;
 
 /// What lags is watched for this long, or for so many readings' time: a mirror spends a tenth of its time on offsets.
@@ -90,7 +90,13 @@ impl<'a> Survey<'a> {
         survey.groups.here = survey.offsets_here().await;
         survey.source = survey.read_source().await;
         if let Ok(reading) = &survey.source {
-            survey.groups.there = Some(survey.offsets_there(&reading.layout).await);
+            let (all, expected) = (survey.all_offsets_there(&reading.layout).await, subject.expected);
+            let others = all
+                .groups
+                .keys()
+                .filter(|it| *it != bookmark::GROUP && !expected.has_group(it));
+            survey.groups.unselected = others.cloned().collect();
+            survey.groups.there = Some(all.only(|it| expected.has_group(it)));
         }
         survey.took = began.elapsed();
         Ok(survey)
@@ -102,15 +108,19 @@ impl<'a> Survey<'a> {
         all.only(|it| self.subject.expected.has_group(it))
     }
 
-    /// The offsets of a topic that was created again say nothing of its copy.
     pub(super) async fn offsets_there(&self, layout: &Layout) -> GroupOffsets {
+        let all = self.all_offsets_there(layout).await;
+        all.only(|it| self.subject.expected.has_group(it))
+    }
+
+    /// The offsets of a topic that was created again say nothing of its copy.
+    async fn all_offsets_there(&self, layout: &Layout) -> GroupOffsets {
         let intact = self.copies.iter().filter(|it| it.original(layout).is_ok());
         let names = BTreeSet::from_iter(intact.map(|it| it.name.clone()));
         if names.is_empty() {
             return GroupOffsets::default();
         }
-        let all = GroupOffsets::read(self.subject.source, layout, &names).await;
-        all.only(|it| self.subject.expected.has_group(it))
+        GroupOffsets::read(self.subject.source, layout, &names).await
     }
 
     async fn read_source(&self) -> site::Result<Reading> {
@@ -499,6 +509,10 @@ impl<'a> Survey<'a> {
             (
                 "these copies are not among the mirror's --topics",
                 some_of(unattended),
+            ),
+            (
+                "these groups of the source are not selected, so their offsets are not copied",
+                some_of(&self.groups.unselected),
             ),
             (
                 "these --topics match no topic of the source",

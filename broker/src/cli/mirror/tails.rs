@@ -69,8 +69,8 @@ pub(super) fn gap(copy: &TopicCopy, ends: &Positions) -> Option<Gap> {
         Some((index, start, _)) => Gap::new(
             GapKind::Diverged,
             format!(
-                "only this cluster has {} of '{name}', and those partitions are not copied until you decide. Save the records, as with \
-                 `ringfence consume {name} --partition {index} --from {start} --json`, and delete them with `ringfence mirror resync {name}`",
+                "only this cluster has {} of '{name}', and those partitions are not copied until you decide. Save the records of each partition, as with \
+                 `ringfence consume {name} --partition {index} --from {start} --json`, and then delete them with `ringfence mirror resync {name}`",
                 describe(&lengths)
             ),
         ),

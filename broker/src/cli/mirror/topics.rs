@@ -140,7 +140,7 @@ impl Topics {
             .filter(|it| !self.known.contains(**it))
         {
             shared.log.tell(&format!(
-                "'{name}' is not copied, because a writable topic has that name here"
+                "'{name}' is not copied, because a writable topic has that name here; after a failover to the source, pass --reverse"
             ));
         }
         let (this, layout) = (&*self, &*layout);

@@ -49,7 +49,7 @@ fn a_copy_of_every_release_opens_whole_and_continues() {
     for release in Release::ALL.into_iter().filter(|it| *it >= Release::Eighth) {
         let (archive, dirs) = (Archive::open(release, "mirror", store), [scratch(), scratch()]);
         archive.assert_cluster_record(7);
-        let [copy, source] = [1, 2].map(|node| {
+        let [mut copy, source] = [1, 2].map(|node| {
             let setup = site(Setup::new(dirs[node - 1].path()));
             replace(&archive.path(node), &setup.data);
             setup.start()
@@ -69,6 +69,9 @@ fn a_copy_of_every_release_opens_whole_and_continues() {
         wait_until("the new ACL", || copy.run("acls list", "").contains("bob"));
         source.run(&format!("acls remove {ACL}"), "");
         wait_until("the revocation", || !copy.run("acls list", "").contains("alice"));
+        copy.run("mirror drill start --topics ledger", "");
+        copy.run("produce ledger", "rehearsal\n");
+        copy.run("mirror drill end --yes", "");
         copy.run("mirror promote --topics ledger", "");
         assert_eq!(
             copy.run("consume ledger --group billing --max 3", ""),
@@ -78,5 +81,10 @@ fn a_copy_of_every_release_opens_whole_and_continues() {
         wait_until("the default retention", || {
             copy.run("topics describe ledger", "").contains("9000000000000")
         });
+        if release == Release::Eighth {
+            assert!(copy.stop().success());
+            copy.setup.program = release.program();
+            assert!(copy.setup.refused().1.contains("format 8 is not known"));
+        }
     }
 }

@@ -134,7 +134,7 @@ impl Operator {
         let (index, start) = *self.rng.pick(&starts);
         match observe(cluster, topic, index).and_then(|(_, log)| tails.next_step(index, log)) {
             Some(TailStep::Decide(_)) if decides => {
-                edit(cluster, topic, TailEdit::Condemn(vec![(index, start.0)]))
+                edit(cluster, topic, TailEdit::Condemn(vec![(index, start.0)]));
             }
             Some(TailStep::Condemn(from)) => edit(cluster, topic, TailEdit::Condemn(vec![(index, from.0)])),
             Some(TailStep::Release) => edit(cluster, topic, TailEdit::Release(vec![index])),

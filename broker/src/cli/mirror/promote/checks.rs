@@ -10,6 +10,7 @@ use ringfence_core::mirror::{Gap, GapKind};
 use crate::cli::mirror::access::Differences;
 use crate::cli::mirror::deleted::Deleted;
 use crate::cli::mirror::offsets::GroupOffsets;
+use crate::cli::mirror::selection::idle;
 use crate::cli::mirror::site::{self, Bound};
 use crate::cli::mirror::some_of;
 use crate::cli::mirror::survey::{Subject, Survey};
@@ -201,8 +202,23 @@ impl<'a> Checks<'a> {
             .chain(gaps)
             .chain(lags)
             .chain(open)
-            .chain(self.groups_ahead());
+            .chain(self.groups_ahead())
+            .chain(self.typos());
         all.collect()
+    }
+
+    fn typos(&self) -> Option<Objection> {
+        let Subject {
+            inventory, expected, ..
+        } = self.subject;
+        let names = inventory
+            .all_copies()
+            .map(|it| &it.name)
+            .chain(inventory.writable.keys());
+        let patterns = Some(some_of(idle(&expected.asked.topics, names))).filter(|it| !it.is_empty())?;
+        let message =
+            format!("these --topics match no topic here: {patterns}; correct them, or leave them out");
+        Some(Objection::new("topics", message))
     }
 
     fn groups_ahead(&self) -> Option<Objection> {
@@ -236,8 +252,12 @@ impl<'a> Checks<'a> {
             .gaps()
             .into_iter()
             .filter(|it| matches!(it.kind, GapKind::Settings | GapKind::Promoted));
+        let unselected = Some(some_of(&survey.groups.unselected)).filter(|it| !it.is_empty());
+        let unselected =
+            unselected.map(|it| format!("these groups are not selected, and get no offsets here: {it}"));
         let groups = members
             .into_iter()
+            .chain(unselected)
             .chain(survey.groups.notes())
             .chain(survey.groups.only_here());
         groups
