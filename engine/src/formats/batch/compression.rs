@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::io;
 
-use super::decoder::{Decoder, LZ4, SNAPPY, ZSTD, lz4_frame_len};
+use super::decoder::{Decoder, LZ4, SNAPPY, ZSTD, lz4};
 use super::encoder::Encoder;
 use super::{BatchError, BatchHeader, HEADER_BYTES, LENGTH_OVERHEAD, attribute, batch_crc, field, put};
 
@@ -73,7 +73,7 @@ fn bare_snappy(head: &[u8], records: &[u8]) -> io::Result<Vec<u8>> {
 /// Refuses framing that the decoder tolerates but consumers do not.
 pub(crate) fn check_framing(header: &BatchHeader, batch: &[u8]) -> Result<(), BatchError> {
     let body = &batch[HEADER_BYTES..];
-    if header.codec() == LZ4 && lz4_frame_len(body) != Some(body.len()) {
+    if header.codec() == LZ4 && lz4::frame_len(body) != Some(body.len()) {
         return Err(BatchError::Packed(LZ4));
     }
     Ok(())

@@ -4,11 +4,12 @@
 //! for zstd (touched only as far as the output reaches), and one block for snappy. Unframed snappy is a single block of
 //! at most 22 times the batch.
 
+pub(super) mod lz4;
+
 use std::io::{self, ErrorKind, Read};
 use std::ops::Deref;
 
 use flate2::{Decompress, FlushDecompress, Status};
-use lz4_flex::frame::FrameDecoder;
 use zstd_safe::{DCtx, InBuffer, OutBuffer};
 
 use super::{BatchError, HEADER_BYTES};
@@ -39,7 +40,7 @@ pub(super) struct Progress {
 pub(super) enum Decoder<B: Deref<Target = [u8]>> {
     Gzip(Input<B>, Decompress),
     Snappy(Input<B>, Snappy),
-    Lz4(Box<FrameDecoder<Input<B>>>),
+    Lz4(Box<lz4::Frames<B>>),
     Zstd(Input<B>, DCtx<'static>),
 }
 
@@ -53,7 +54,7 @@ impl<B: Deref<Target = [u8]>> Decoder<B> {
         Ok(match codec {
             GZIP => Decoder::Gzip(input, Decompress::new_gzip(GZIP_WINDOW_BITS)),
             SNAPPY => Decoder::Snappy(input, Snappy::default()),
-            LZ4 => Decoder::Lz4(Box::new(FrameDecoder::new(input))),
+            LZ4 => Decoder::Lz4(Box::new(lz4::open(input))),
             ZSTD => Decoder::Zstd(input, DCtx::create()),
             other => return Err(BatchError::Codec(other)),
         })
@@ -85,7 +86,7 @@ impl<B: Deref<Target = [u8]>> Decoder<B> {
             Decoder::Gzip(input, _) | Decoder::Snappy(input, _) | Decoder::Zstd(input, _) => {
                 input.rest().len()
             }
-            Decoder::Lz4(frames) => frames.get_ref().rest().len(),
+            Decoder::Lz4(frames) => frames.get_ref().get_ref().1.rest().len(),
         }
     }
 }
@@ -197,33 +198,5 @@ impl Snappy {
         self.block.get_mut().resize(expanded, 0);
         snap::raw::Decoder::new().decompress(compressed, self.block.get_mut())?;
         Ok(())
-    }
-}
-
-/// The length of the lz4 frame that starts `bytes`, if it is complete and its blocks are independent.
-///
-/// The library also decodes linked blocks, several frames and a frame without its end mark. Java consumers do not.
-pub(super) fn lz4_frame_len(bytes: &[u8]) -> Option<usize> {
-    const MAGIC: [u8; 4] = 0x184D_2204u32.to_le_bytes();
-    const INDEPENDENT_BLOCKS: u8 = 0x20;
-    const BLOCK_CHECKSUMS: u8 = 0x10;
-    const CONTENT_SIZE: u8 = 0x08;
-    const CONTENT_CHECKSUM: u8 = 0x04;
-    const UNCOMPRESSED: u32 = 1 << 31;
-    const MIN_HEADER_BYTES: usize = 7;
-
-    let flags = bytes
-        .strip_prefix(&MAGIC)?
-        .first()
-        .filter(|flags| *flags & INDEPENDENT_BLOCKS != 0)?;
-    let optional = |flag: u8, len: usize| if flags & flag == 0 { 0 } else { len };
-    let mut pos = MIN_HEADER_BYTES + optional(CONTENT_SIZE, 8);
-    loop {
-        let block = u32::from_le_bytes(*bytes.get(pos..)?.first_chunk()?) & !UNCOMPRESSED;
-        pos += 4;
-        if block == 0 {
-            return Some(pos + optional(CONTENT_CHECKSUM, 4));
-        }
-        pos += block as usize + optional(BLOCK_CHECKSUMS, 4);
     }
 }
