@@ -136,6 +136,13 @@ impl LogBounds {
         Some(self.end(at)?.saturating_sub(position.max(start)).max(0))
     }
 
+    /// The offsets of a topic that lie before these and have not been deleted. So a group costs only its own partitions.
+    fn read(&self, topic: &str, committed: &Positions) -> i64 {
+        let own = committed.range((topic.to_owned(), i32::MIN)..=(topic.to_owned(), i32::MAX));
+        own.filter_map(|(at, position)| Some(self.lag(at, 0)? - self.lag(at, *position)?))
+            .fold(0, i64::saturating_add)
+    }
+
     /// A group's lag. Without a committed offset, no record is known to have been read.
     pub fn unread(&self, at: &TopicPartition, committed: &Positions) -> Option<i64> {
         self.lag(at, committed.get(at).copied().unwrap_or(0))

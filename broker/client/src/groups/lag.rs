@@ -255,7 +255,11 @@ impl GroupClient {
             .collect();
         let all = self.whole_topics(known.into_iter().cloned().collect()).await?;
         let logs = self.log_bounds(all.iter().collect()).await?;
-        let mut lags = Vec::new();
+        let (mut lags, mut retained) = (Vec::new(), BTreeMap::new());
+        for at in &all {
+            let sum = retained.entry(&at.0).or_insert(Some(0));
+            *sum = total_lag([*sum, logs.lag(at, 0)]);
+        }
         for Reader {
             group,
             committed,
@@ -268,10 +272,9 @@ impl GroupClient {
             }
             let names: BTreeSet<&String> = committed.keys().chain(&assigned).map(|at| &at.0).collect();
             let topics = names.into_iter().map(|name| {
-                let whole = all.range((name.clone(), 0)..=(name.clone(), i32::MAX));
                 (
                     name.clone(),
-                    total_lag(whole.map(|at| logs.unread(at, &committed))),
+                    retained[name].map(|it| it - logs.read(name, &committed)),
                 )
             });
             lags.push(GroupLag {
