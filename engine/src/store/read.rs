@@ -19,6 +19,7 @@ use std::ops::Range;
 use crate::error::ReadError;
 use crate::formats::batch::scheduler::Turn;
 use crate::formats::epochs::EpochOf;
+use crate::formats::index::INTERVAL_BYTES;
 use crate::io::buf::BufSlice;
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, Done};
@@ -193,6 +194,17 @@ impl Store {
                 Some(bytes)
             }
             Next::JobResult(_) | Next::Range { .. } | Next::Wait(_) => None,
+        }
+    }
+
+    /// Whether the index shows that a read at `offset` would have to take a batch of more than `max_bytes` from the disk.
+    #[must_use]
+    pub fn exceeds(&self, log: LogHandle, offset: Offset, max_bytes: usize) -> bool {
+        let log = self.served(log).filter(|log| !log.has_losses());
+        // All batches of an interval but its last fit into `INTERVAL_BYTES`.
+        match log.map(|log| next_for_offset(log, offset, ReadSize::Interval)) {
+            Some(Next::Range { from, to, .. }) => to.0 - from.0 > max_bytes as u64 + INTERVAL_BYTES,
+            _ => false,
         }
     }
 

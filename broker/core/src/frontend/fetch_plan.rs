@@ -173,6 +173,8 @@ impl FetchPlan {
         let min_bytes = missing.div_ceil(owners);
         let least = (self.limits.max_bytes / SPECULATION / owners).max(min_bytes);
         self.awaited = (min_bytes > 0).then_some(min_bytes);
+        let mut results = self.results.iter();
+        let has_records = results.any(|(_, it)| headers(&it.fetched.records).any(|header| header.count > 0));
         let mut work = RoundWork::new();
         for (owner, (budget, parts)) in &mut round {
             let (max_bytes, parts) = (least.max(*budget), std::mem::take(parts));
@@ -180,6 +182,7 @@ impl FetchPlan {
                 reader: crate::work::Reader {
                     is_committed: self.limits.is_committed,
                     nearby: self.nearby.clone(),
+                    has_records,
                 },
                 min_bytes,
                 max_bytes,

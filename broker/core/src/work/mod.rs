@@ -118,6 +118,8 @@ pub(crate) struct Reader {
     pub(crate) is_committed: bool,
     /// The brokers in its rack, which serve it even as followers (KIP-392).
     pub(crate) nearby: Option<Arc<[NodeId]>>,
+    /// Its response has records from an earlier round, so no batch may exceed a limit.
+    pub(crate) has_records: bool,
 }
 
 /// The response to [`Work`].

@@ -64,6 +64,10 @@ struct FetchAllowance {
     completes_now: bool,
     /// The index of the part whose first batch is served whatever the limits.
     first: Option<u32>,
+    /// No part is that, because an earlier round has found records.
+    follows_records: bool,
+    /// A batch did not fit into the rest of the response. Most others would not either, so only memory is tried for them.
+    is_full: bool,
 }
 
 #[derive(Debug)]
@@ -99,7 +103,8 @@ impl FetchTask {
         }
     }
 
-    pub(crate) fn with_reader(self, reader: Reader) -> FetchTask {
+    pub(crate) fn with_reader(mut self, reader: Reader) -> FetchTask {
+        self.budget.follows_records = reader.has_records;
         FetchTask { reader, ..self }
     }
 
@@ -360,7 +365,8 @@ impl Part {
             if may_get_more && hard_limit < expected_bytes(source.store, partition, offset, limit) {
                 return Ok(());
             }
-            if budget.used() == 0 {
+            let is_first = budget.used() == 0 && !budget.follows_records;
+            if is_first {
                 budget.first = Some(self.index);
             }
             if let Some(read) = state
@@ -373,6 +379,15 @@ impl Part {
                 if self.fetch.next == offset {
                     break;
                 }
+            } else if !is_first
+                && (budget.is_full
+                    || state
+                        .log()
+                        .is_some_and(|log| source.store.exceeds(log, offset, hard_limit)))
+            {
+                self.skip_reads = true;
+                budget.completes_now = true;
+                return Ok(());
             } else {
                 if budget.used() == 0 && !source.has_room_for_batch(partition, shared.reading) {
                     // It tries again when the partition changes, and at its deadline.
@@ -492,6 +507,7 @@ impl Part {
         let no_room = bytes > self.hard_limit || budget.got + bytes > budget.max_bytes;
         let oversize = no_room && (self.got > 0 || budget.first != Some(self.index));
         budget.completes_now |= oversize;
+        budget.is_full |= oversize && self.hard_limit < self.left();
         if bytes == 0 || oversize {
             self.skip_reads = true;
             return 0;

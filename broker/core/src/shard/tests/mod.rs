@@ -437,6 +437,60 @@ fn many_reads_at_once_share_the_memory() {
 }
 
 #[test]
+fn a_fetch_of_many_partitions_reads_little_more_than_it_returns() {
+    const PARTITIONS: u32 = 100;
+    // With several owners, an early partition's records can still displace those that another owner has read.
+    for (shards, bytes, batches, percent) in [(1, 20_000, 1, 130), (1, 90_000, 1, 110), (3, 90_000, 2, 170)] {
+        let mut rig = Rig::new(shards);
+        let (id, client) = (rig.topic(1, PARTITIONS, &[]), rig.connect(0));
+        for index in (0..batches).flat_map(|_| 0..PARTITIONS) {
+            let request = produce(Acks::All, vec![(at(id, index), batch(bytes))]);
+            assert_eq!(produced(rig.call(client, &request))[0].0, None);
+        }
+        let mut in_memory = Vec::from_iter((0..PARTITIONS).map(|it| at(id, it)));
+        let mut rounds = 0..100;
+        while !in_memory.is_empty() {
+            assert!(rounds.next().is_some(), "{in_memory:?} stay in memory");
+            for owner in 0..shards {
+                rig.act_on(owner.into(), |shard, _, out| {
+                    in_memory.retain(|it| {
+                        it.shard(shards).0 != owner
+                            || !shard.store.evict_segment(*it, crate::Offset(0), &mut out.disk)
+                    });
+                });
+            }
+            rig.run(50 * MS);
+        }
+        let from_disk = |rig: &Rig| {
+            (0..shards)
+                .map(|it| rig.stats(it.into()).segment_read_bytes.get())
+                .sum::<u64>()
+        };
+        let (mut positions, mut returned) = (Vec::from_iter((0..PARTITIONS).map(|it| (at(id, it), 0))), 0);
+        let before = from_disk(&rig);
+        while !positions.is_empty() {
+            let Request::Fetch(mut request) = fetch(0, 1, &positions) else {
+                unreachable!()
+            };
+            request.max_bytes = 1_000_000;
+            let parts = fetched(rig.call(client, &Request::Fetch(request)));
+            assert!(parts.iter().any(|(_, got, _)| *got >= bytes), "{parts:?}");
+            for ((_, offset), (_, got, _)) in positions.iter_mut().zip(parts) {
+                *offset += (got / bytes) as u64;
+                returned += got as u64;
+            }
+            positions.retain(|(_, offset)| *offset < batches);
+        }
+        rig.run(1_000 * MS);
+        let read = from_disk(&rig) - before;
+        assert!(
+            (returned..returned * percent / 100).contains(&read),
+            "{read} bytes for {returned}, in batches of {bytes} on {shards} shard(s)"
+        );
+    }
+}
+
+#[test]
 fn a_parked_fetch_gets_every_partition_that_one_sync_commits() {
     let mut rig = Rig::new(1);
     let id = rig.topic(1, 20, &[]);

@@ -140,8 +140,12 @@ impl Rig {
     }
 
     pub(super) fn act(&mut self, action: impl FnOnce(&mut Shard, Now, &mut Outbox)) {
+        self.act_on(0, action);
+    }
+
+    pub(super) fn act_on(&mut self, shard: usize, action: impl FnOnce(&mut Shard, Now, &mut Outbox)) {
         let now = self.now();
-        let slot = &mut self.slots[0];
+        let slot = &mut self.slots[shard];
         action(&mut slot.shard, now, &mut slot.out);
         slot.shard.pump(now, &mut slot.out);
     }
