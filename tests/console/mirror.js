@@ -24,7 +24,7 @@ async function agree({ tab, controller }, expected) {
     assert.deepEqual((await tab.rows('')).map((row) => row.slice(0, 3)), expected);
   });
   const said = (await status(controller)).map((copy) => [copy.topic, copy.state, String(copy.lag ?? 'unknown')]);
-  assert.deepEqual(said, expected.toSorted());
+  assert.deepEqual(said, [...expected].sort());
 }
 
 /** @param {Suite} suite */
@@ -39,7 +39,7 @@ async function troubled(suite) {
   assert.match(await tab.text('main .notice.critical'), /A read-only copy: stopped[^]*the source no longer has the topic/);
   await tab.screenshot('topic-copy');
   await eventually(async () => {
-    await tab.visit('health');
+    await tab.visit('');
     assert.equal((await tab.text()).match(/the source no longer has the topic/g)?.length, 1);
   });
 }
