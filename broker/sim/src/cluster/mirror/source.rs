@@ -132,7 +132,11 @@ impl Source {
         if let Some(producer) = producer.filter(|it| self.open.contains_key(it) && rng.odds(2, 3)) {
             return self.end_transaction(producer, rng.odds(1, 2));
         }
-        let (first, base, count) = (self.written.len() as u64, self.end, rng.between(1, 5));
+        self.write_records(producer, rng.between(1, 5));
+    }
+
+    fn write_records(&mut self, producer: Option<i64>, count: u64) {
+        let (first, base) = (self.written.len() as u64, self.end);
         self.written.extend((base..base + count).map(|offset| Written {
             offset,
             fate: producer.map_or(Fate::Committed, |_| Fate::Open),
@@ -239,10 +243,13 @@ impl Source {
         self.open.clear();
         let lost_end = std::mem::replace(&mut self.end, cut);
         self.has_truncated = true;
-        // If it grows back before the next fetch, only the epoch tells.
-        if rng.odds(2, 3) {
-            while self.end <= lost_end {
+        // If it grows back before the next fetch, and a batch begins at the copy's end, only the epoch tells.
+        let growth = rng.below(3);
+        while growth > 0 && self.end <= lost_end {
+            if growth == 1 {
                 self.write(rng);
+            } else {
+                self.write_records(None, 1);
             }
         }
     }
