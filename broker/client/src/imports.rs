@@ -87,7 +87,8 @@ impl Client {
         header.ok_or_else(|| ClientError::refused(part.error.unwrap_or(WireError::OffsetNotAvailable), ""))
     }
 
-    /// The end of the leader's log, with the records that are not committed yet.
+    /// The end of the leader's log, with the records that are not committed yet. For a copy it is
+    /// `OffsetNotAvailable` while an election could bring back more.
     pub async fn log_end(
         &self,
         partition: PartitionId,

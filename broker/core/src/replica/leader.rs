@@ -69,6 +69,7 @@ pub struct Leader {
     proposed_at: MonoTime,
     durability: Durability,
     min_insync: u32,
+    is_read_only: bool,
     /// See [`PartitionRecord::min_isr`].
     full_replicas: u16,
     accepted_end: Offset,
@@ -107,6 +108,7 @@ impl Leader {
             proposed_at: MonoTime::ZERO,
             durability: settings.durability,
             min_insync: settings.min_insync_replicas,
+            is_read_only: settings.is_read_only,
             full_replicas: 1,
             accepted_end: log_end,
             durable_end: durable_end.min(log_end),
@@ -232,6 +234,7 @@ impl Leader {
     pub(crate) fn alter(&mut self, settings: &TopicSettings) -> bool {
         self.durability = settings.durability;
         self.min_insync = settings.min_insync_replicas;
+        self.is_read_only = settings.is_read_only;
         self.advance()
     }
 

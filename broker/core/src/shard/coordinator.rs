@@ -428,10 +428,12 @@ impl Shard {
         self.transactions.coordinator_mut().set_first_epoch(epoch);
     }
 
-    /// Whether it serves the partition in this epoch, and knows of so many edits of its tails.
+    /// Whether it tells the partition's end in this epoch, and knows of so many edits of its tails.
     pub fn leads_with(&self, at: crate::PartitionId, epoch: crate::LeaderEpoch, tail_edits: u32) -> bool {
         let topic = self.metadata.topic(at.topic);
-        self.leading(at, Some(epoch)).is_ok() && topic.is_some_and(|it| it.state.tail_edits == tail_edits)
+        let leader = self.leading(at, Some(epoch)).ok().and_then(|it| it.leader());
+        leader.is_some_and(|it| !it.may_lack_tail())
+            && topic.is_some_and(|it| it.state.tail_edits == tail_edits)
     }
 
     pub fn store(&self) -> &ringfence_engine::store::Store {

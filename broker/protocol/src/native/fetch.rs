@@ -83,7 +83,7 @@ pub struct FetchedPartition<B> {
     pub high_watermark: Option<Offset>,
     /// First readable offset.
     pub log_start: Option<Offset>,
-    /// Next offset to be assigned.
+    /// Next offset to be assigned. The leader of a mirror's copy tells a consumer only once no candidate has a longer log.
     pub log_end: Option<Offset>,
     pub outcome: FetchOutcome,
     /// Whole record batches, in order; the first may begin below the requested offset. A decoded response holds them in

@@ -308,6 +308,17 @@ impl Leader {
         progress.is_some_and(|progress| progress.acceptance != Acceptance::Missing)
     }
 
+    /// Whether this is a mirror's copy, and an election could still bring back a [tail](crate::mirror::Tails) that the
+    /// leader lacks. A follower has truncated its own once it accepts the epoch.
+    #[inline]
+    pub(crate) fn may_lack_tail(&self) -> bool {
+        let has_truncated = |node: &NodeId| {
+            let progress = self.followers.get(node);
+            *node == self.me || progress.is_some_and(|it| it.acceptance != Acceptance::Missing)
+        };
+        self.is_read_only && !(self.has_min_isr() && self.isr.iter().all(has_truncated))
+    }
+
     /// Whether a follower has synced records, or has begun to fetch, since that monotonic time.
     pub(crate) fn has_progressed_since(&self, node: NodeId, since: MonoTime) -> bool {
         self.followers.get(&node).is_some_and(|it| it.acked_at >= since)

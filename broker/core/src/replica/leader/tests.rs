@@ -486,3 +486,36 @@ fn a_silent_member_of_a_proposed_isr_may_have_been_elected() {
     assert!(!leader.has_heard_from_isr(MonoTime(5), |_| None));
     assert!(leader.has_heard_from_isr(MonoTime(1), |_| None));
 }
+
+#[test]
+fn a_copy_may_lack_a_tail_until_every_candidate_has_accepted_the_epoch() {
+    use crate::replica::acceptance::Acceptance;
+
+    let leader_with = |isr: &[u32], is_read_only| {
+        let record = PartitionRecord {
+            replicas: vec![NodeId(1), NodeId(2), NodeId(3)],
+            isr: isr.iter().copied().map(NodeId).collect(),
+            ..PartitionRecord::single(NodeId(1), LeaderEpoch(3))
+        };
+        let settings = TopicSettings {
+            is_read_only,
+            ..settings(Durability::Sync, 2)
+        };
+        let leader = Leader::new(LeaderEpoch(3), Offset(5), Offset(5), &settings);
+        leader.with_replicas(MonoTime::ZERO, NodeId(1), &record, Offset(5))
+    };
+    assert!(!leader_with(&[1, 2], false).may_lack_tail());
+    assert!(leader_with(&[1], true).may_lack_tail(), "others are eligible");
+
+    let mut leader = leader_with(&[1, 2], true);
+    assert!(leader.may_lack_tail());
+    let follower = FollowerIdentity {
+        node: NodeId(2),
+        generation: 1,
+        session: 1,
+    };
+    for (acceptance, may_lack) in [(Acceptance::Missing, true), (Acceptance::Durable, false)] {
+        leader.fetched_with(MonoTime(1), follower, Offset(5), Offset(5), acceptance);
+        assert_eq!(leader.may_lack_tail(), may_lack);
+    }
+}

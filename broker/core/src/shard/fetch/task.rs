@@ -533,10 +533,16 @@ impl Part {
     #[inline(always)]
     fn result(&mut self, source: &Source<'_>) -> (u32, FetchResult) {
         let state = self.fetch.state(source.partitions);
-        let native = match self.replica {
+        let mut native = match self.replica {
             Replica::Follower => self.respond_as_follower(source, state),
             Replica::Leader | Replica::Preferred(_) => self.fetch.respond(source.store, state),
         };
+        if state
+            .and_then(Partition::leader)
+            .is_some_and(|it| it.may_lack_tail())
+        {
+            native.log_end = None;
+        }
         let stable = native.high_watermark.and_then(|high_watermark| {
             let stable = source.stable_offset(state?, high_watermark).or(native.log_start);
             stable.filter(|stable| *stable < high_watermark)
