@@ -3,6 +3,7 @@
 use ringfence_core::testing::canary::Canary;
 use ringfence_tests::cluster::{Bug, Plan};
 
+use crate::seeds::assert_catches;
 use crate::{FAULTS, assert_mode_catches};
 
 fn assert_caught(canary: Canary, symptom: &str) {
@@ -48,10 +49,10 @@ fn a_copy_that_expires_what_its_source_keeps_is_caught() {
 
 #[test]
 fn a_mirror_that_expires_what_its_source_keeps_is_caught() {
-    assert_caught(
-        Canary::MirrorExpiresBeyondSource,
-        "lacks records that its source serves",
-    );
+    // These seeds have no failover, which would lift the copy's retention.
+    let plan_of = |seed: u64| Plan::new(3 * seed, FAULTS).with_mirror(true);
+    let canary = Bug::Broker(Canary::MirrorExpiresBeyondSource);
+    assert_catches(canary, plan_of, &["lacks records that its source serves"]);
 }
 
 #[test]
