@@ -67,6 +67,14 @@ pub(crate) struct Load {
 }
 
 impl Load {
+    /// The position of the read in flight, if that is one of the scan.
+    pub(crate) fn scans_from(&self) -> Option<Pos> {
+        match self.step {
+            Step::Walk { from } => Some(from),
+            _ => None,
+        }
+    }
+
     /// End of the byte range that the next step of the scan covers.
     fn window_end(&self, end: Pos) -> Pos {
         self.builder.end().plus(self.window.max(self.needed)).min(end)

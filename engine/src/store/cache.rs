@@ -1,4 +1,4 @@
-//! Keeps the bytes that leave a tail, and those that were read from a file, in the host's [idle memory](IdleMemory).
+//! Keeps the bytes that leave a tail, and those that are read from a file more than once, in the host's [idle memory](IdleMemory).
 //!
 //! Each kind has a ring of its own, in which the oldest bytes make room. So a scan of a backlog evicts no recent records.
 //! Readers get views of the memory itself, and go to the file if the kernel has reclaimed a page. A segment whose bytes change gets a new [`CacheKey`].
@@ -21,6 +21,8 @@ const SATURATED_BYTES: u64 = 512 << 10;
 const BACKLOG_NS: u64 = 200_000_000;
 /// The index cannot be reclaimed. This many bytes per piece keep it below a three-hundredth of the capacity.
 const BYTES_PER_PIECE: usize = 32 << 10;
+/// The reads of so many segments are remembered.
+const MAX_READ_SPANS: usize = 16_384;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Origin {
@@ -76,6 +78,8 @@ pub(super) struct Cache {
     rings: [Ring; 2],
     /// Those of a segment are disjoint.
     index: BTreeMap<(CacheKey, Pos), Piece>,
+    /// From the first to the last byte that was read from each segment's file.
+    read_spans: BTreeMap<CacheKey, Range<Pos>>,
     bytes: u64,
     submitted: u64,
     is_behind: bool,
@@ -104,6 +108,7 @@ impl Cache {
             memory,
             rings: [Ring::new(0..written), Ring::new(written..capacity)],
             index: BTreeMap::new(),
+            read_spans: BTreeMap::new(),
             bytes: 0,
             submitted: 0,
             is_behind: false,
@@ -141,11 +146,26 @@ impl Cache {
         })
     }
 
+    /// Adds verified bytes from a file if they were read before, or if their reader takes only `wanted` and will return for most.
+    /// A backlog is usually read once, and the copy would double what that costs.
+    pub(super) fn on_read(&mut self, key: CacheKey, from: Pos, bytes: &BufSlice, wanted: usize) {
+        self.demand_until = self.load.now + DEMAND_NS;
+        if self.read_spans.len() >= MAX_READ_SPANS && !self.read_spans.contains_key(&key) {
+            self.read_spans.pop_first();
+        }
+        let (to, span) = (
+            from.plus(bytes.len() as u64),
+            self.read_spans.entry(key).or_insert(from..from),
+        );
+        let is_repeated = span.start <= from && to <= span.end;
+        *span = span.start.min(from)..span.end.max(to);
+        if is_repeated || wanted < bytes.len() / 2 {
+            self.insert(Origin::Read, key, from, std::slice::from_ref(bytes));
+        }
+    }
+
     /// Adds those parts of `slices`, which begin at `from`, that it lacks.
     pub(super) fn insert(&mut self, origin: Origin, key: CacheKey, from: Pos, slices: &[BufSlice]) {
-        if matches!(origin, Origin::Read) {
-            self.demand_until = self.load.now + DEMAND_NS;
-        }
         let pending = self.submitted - self.memory.completed_bytes();
         let most = MAX_PENDING_BYTES.min(self.memory.capacity() as u64 / 4);
         // Long runs serve more reads than scattered pieces.
@@ -296,6 +316,19 @@ mod tests {
     }
 
     #[test]
+    fn a_read_is_kept_if_it_is_repeated_or_mostly_unused() {
+        let mut cache = Cache::new(Box::new(SimIdleMemory::new(30_000, 1, 0)));
+        let mut keeps = |range: Range<u64>, wanted| {
+            let bytes = BufSlice::copy_of(&file(range.clone()));
+            cache.on_read(KEY, Pos(range.start), &bytes, wanted);
+            read(&mut cache, range).is_some()
+        };
+        assert!(!keeps(0..1_000, 1_000) && !keeps(900..1_900, 1_000));
+        assert!(keeps(500..1_500, 1_000));
+        assert!(keeps(1_900..2_900, 100));
+    }
+
+    #[test]
     fn saturating_producers_fill_it_only_for_readers() {
         let (mut cache, mut now) = (Cache::new(Box::new(SimIdleMemory::new(3_000, 1, 0))), 0);
         let mut takes_after = |cache: &mut Cache, ms, backlog| {
@@ -312,7 +345,7 @@ mod tests {
         assert!(takes_after(&mut cache, 1_000, 128 << 10));
         assert!(takes_after(&mut cache, 10, 4 << 20));
         assert!(!takes_after(&mut cache, 50, 4 << 20));
-        insert(&mut cache, Origin::Read, 0..100);
+        cache.on_read(KEY, Pos(0), &BufSlice::copy_of(&file(0..100)), 100);
         assert!(takes_after(&mut cache, 59_000, 4 << 20));
         assert!(!takes_after(&mut cache, 2_000, 4 << 20));
         assert!(takes_after(&mut cache, 1_000, 0));

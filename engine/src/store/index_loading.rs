@@ -1,9 +1,9 @@
 //! Issues the I/O of [index loads](crate::partition::index_load), and what their [cache](super::index_cache) asks for.
 
-use crate::io::DiskError;
 use crate::io::scheduler::IoClass;
+use crate::io::{DiskError, Done};
 use crate::partition::index_load::{IndexLoader, Next, gap_after};
-use crate::partition::segment::SegmentState;
+use crate::partition::segment::{IndexState, SegmentState};
 use crate::store::index_cache::Need;
 use crate::store::small_files::SmallKind;
 use crate::store::{Outbox, Pending, Store};
@@ -13,6 +13,25 @@ use crate::types::{LogNo, Now, Offset};
 const SWEEP: usize = 64;
 
 impl Store {
+    /// Handles the completion of a load's operation. The reader that waits for the index often wants the very bytes of its scan.
+    pub(crate) fn index_load_step(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        base: Offset,
+        result: Result<Done, DiskError>,
+        out: &mut Outbox,
+    ) {
+        let index = self.log(no).and_then(|log| log.segment(base)).map(|it| &it.index);
+        if let (Some(IndexState::Loading(load)), Ok(Done::Read(bytes))) = (index, &result)
+            && let Some(from) = load.scans_from()
+        {
+            self.reads.offer(Some(((no, base, from), bytes.clone())));
+        }
+        self.drive_index_load(now, no, base, out, |loader| loader.on_completion(now, result));
+        self.reads.offer(None);
+    }
+
     /// Passes an event to the segment's index load, if it has one, and serves the load until it waits or ends.
     pub(crate) fn drive_index_load(
         &mut self,

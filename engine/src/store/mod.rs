@@ -753,9 +753,7 @@ impl Store {
             Pending::Close { file } => self.ops.files.release(file),
             Pending::Checkpoint => self.checkpoint_step(now, result, out),
             Pending::List { log } => self.listed(now, log, result, out),
-            Pending::IndexLoad { log, base } => {
-                self.drive_index_load(now, log, base, out, |loader| loader.on_completion(now, result));
-            }
+            Pending::IndexLoad { log, base } => self.index_load_step(now, log, base, result, out),
             Pending::Rebuild { log } => self.rebuild_file_step(now, log, result, out),
             Pending::Read { read, log, segment } => self.read_done(now, read, log, segment, result, out),
             Pending::SetAside { log, rename } => self.was_set_aside(now, log, rename, result, out),

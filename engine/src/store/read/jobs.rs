@@ -16,7 +16,7 @@ use super::plan::{
 };
 use super::record::{Progress, RecordRead};
 use super::search::{Hit, Search};
-use super::shared::SharedReads;
+use super::shared::{SharedReads, Start};
 use super::times::{Target, next_for_time};
 use super::{B, Blocked, JobKind, JobResult, Next, ReadSize};
 use crate::error::ReadError;
@@ -31,7 +31,6 @@ use crate::partition::log::Log;
 use crate::partition::requests::{ReadBytes, ReadRequest};
 use crate::partition::segment::{CacheKey, FileState, IndexState};
 use crate::stats::StoreStats;
-use crate::store::cache::Origin;
 use crate::types::{LogNo, Offset, PartitionId, Pos};
 
 /// Limit on concurrent read jobs; further ones fail as busy.
@@ -217,6 +216,8 @@ pub(crate) struct Reads {
     ahead: ReadAhead,
     shared: SharedReads,
     cached: CachedReads,
+    /// The unverified blocks that an index load has just read. One job may take them for its own disk read.
+    offered: Option<(Start, BufSlice)>,
     /// The memory that read-ahead may hold.
     ahead_bytes: usize,
     /// The last requests of sequential readers, for which read-ahead starts at the end of the turn.
@@ -234,6 +235,7 @@ impl Reads {
             ahead: ReadAhead::default(),
             shared: SharedReads::default(),
             cached: CachedReads::default(),
+            offered: None,
             ahead_bytes: (memory_bytes / 24) as usize,
             due_ahead: BTreeMap::new(),
         }
@@ -251,6 +253,10 @@ impl Reads {
 
     pub(in crate::store) fn cache_bytes(&self) -> u64 {
         self.cached.bytes()
+    }
+
+    pub(in crate::store) fn offer(&mut self, blocks: Option<(Start, BufSlice)>) {
+        self.offered = blocks;
     }
 
     pub(super) fn end_turn(&mut self) {
@@ -472,10 +478,16 @@ impl Reads {
         let pos = from.floor(B).0;
         let len = (to.ceil(B).min(in_segment.tail.start().ceil(B)).0 - pos) as usize;
         if matches!(job.kind, JobKind::Bytes(_) | JobKind::Ahead(_)) {
+            job.cache_key = self.cached.cache().map(|it| it.key_of(in_segment));
+            let start = (job.log, segment, from.floor(B));
+            if let Some((_, blocks)) = self.offered.take_if(|it| it.0 == start && it.1.len() >= len)
+                && let Some(bytes) = in_segment.complete_range(from, to, &blocks.slice(0..len))
+            {
+                return self.bytes_arrived(id, log, segment, from, &bytes);
+            }
             if self.shared.join((job.log, segment, from), len, id, job.class) {
                 return job.wait(Blocked::Shared);
             }
-            job.cache_key = self.cached.cache().map(|it| it.key_of(in_segment));
         }
         job.blocked = Blocked::Disk { segment, from, to };
         in_segment.readers += 1;
@@ -579,7 +591,8 @@ impl Reads {
         };
         let bytes = bytes.slice(0..good);
         if let Some((cache, key)) = self.cached.cache().zip(job.cache_key.take()) {
-            cache.insert(Origin::Read, key, from, std::slice::from_ref(&bytes));
+            let wanted = job.kind.request().map_or(0, |it| it.max_bytes);
+            cache.on_read(key, from, &bytes, wanted);
         }
         self.shared
             .on_verified((job.log, segment, from), &bytes, self.ahead_bytes);

@@ -11,8 +11,8 @@ use crate::types::{LogNo, Offset, Pos};
 /// A smaller read costs less than waiting for another.
 const MIN_BYTES: usize = 128 << 10;
 
-/// A log, a segment, and the start of an index interval.
-pub(super) type Start = (LogNo, Offset, Pos);
+/// A log, a segment, and where a read begins.
+pub(in crate::store) type Start = (LogNo, Offset, Pos);
 
 #[derive(Debug)]
 struct InFlight {

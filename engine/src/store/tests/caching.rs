@@ -33,7 +33,7 @@ fn disk_reads(rig: &mut Rig, values: &[Vec<u8>]) -> u64 {
 }
 
 #[test]
-fn what_was_written_or_read_is_served_without_the_drive_unless_that_is_bypassed() {
+fn what_was_written_or_read_twice_is_served_without_the_drive_unless_that_is_bypassed() {
     let (mut rig, values) = cached(0);
     assert_eq!(disk_reads(&mut rig, &values), 0);
     assert!(rig.store.stats().cache_reads > 0);
@@ -44,6 +44,7 @@ fn what_was_written_or_read_is_served_without_the_drive_unless_that_is_bypassed(
     rig.store
         .use_idle_memory(Box::new(SimIdleMemory::new(12 << 20, 1, 0)));
     assert!(disk_reads(&mut rig, &values) > 0);
+    disk_reads(&mut rig, &values);
     assert_eq!(disk_reads(&mut rig, &values), 0);
 }
 

@@ -409,3 +409,15 @@ fn a_read_from_memory_leaves_the_disk_and_errors_to_a_job() {
         assert!(rig.store.read_cached(log, offset..Offset(99), 1).is_none());
     }
 }
+
+#[test]
+fn the_first_read_after_a_restart_takes_its_batch_from_the_scan_of_the_index() {
+    let (mut rig, value) = (Rig::new(), vec![7; 60_000]);
+    rig.append_durably(&value);
+    rig.checkpoint();
+    rig.checkpoint();
+    let mut rig = rig.restart(Crash::Power);
+    assert_eq!(rig.read_all(), [value]);
+    let read = rig.store.stats().read_bytes;
+    assert!((50_000..70_000).contains(&read), "{read}");
+}
