@@ -322,7 +322,7 @@ impl BufSlice {
         view
     }
 
-    /// A view of memory that another owns.
+    /// A view of memory that another owns. A socket may refer to its pages instead of copying them, even after the loan.
     ///
     /// # Safety
     /// The `len` bytes at `start` are initialised, and do not change until `loan` is dropped.
@@ -341,6 +341,10 @@ impl BufSlice {
             start: start.as_ptr(),
             len,
         }
+    }
+
+    pub(super) fn is_lent(&self) -> bool {
+        self.memory.as_ref().is_some_and(|it| it.loan.is_some())
     }
 
     /// The offset of the first byte within its block of memory.

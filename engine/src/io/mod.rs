@@ -25,6 +25,8 @@ pub mod rng;
 pub mod scheduler;
 #[doc(hidden)]
 pub mod sim;
+#[doc(hidden)]
+pub mod threads;
 pub mod uring;
 
 use std::fmt;

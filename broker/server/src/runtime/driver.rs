@@ -60,6 +60,7 @@ pub(super) struct ShardSetup {
     pub(super) io_driver: ringfence_engine::io::uring::Driver,
     pub(super) store: StoreConfig,
     pub(super) cache: Option<LazyPages>,
+    pub(super) splice_bytes: usize,
     pub(super) last_shutdown: Arc<LastShutdown>,
     pub(super) endpoint: Endpoint<Post>,
     pub(super) stats: Arc<ShardStats>,
@@ -85,6 +86,7 @@ fn open_reactor(setup: &ShardSetup) -> Result<Reactor, ServeError> {
         })?;
     reactor.attach(&setup.endpoint);
     reactor.report_eof();
+    reactor.allow_splices(setup.splice_bytes);
     reactor.hand_out_connections();
     if let Some(plan) = &setup.faults {
         reactor.inject(injector(setup.id, plan));

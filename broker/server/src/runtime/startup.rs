@@ -54,7 +54,8 @@ use crate::recovery;
 use crate::scenarios::ScenarioSetup;
 use crate::sizing::journal::largest_batch;
 use crate::sizing::{
-    Machine, buffer_bytes, cache_bytes, counts_mapped_memory, host_defaults, request_limits, state_limits,
+    Machine, buffer_bytes, cache_bytes, counts_mapped_memory, host_defaults, request_limits, splice_bytes,
+    state_limits,
 };
 use crate::store::embedded::Embedded;
 use crate::tls::Gateway;
@@ -343,6 +344,7 @@ impl Launch<'_> {
             cache: (shard < owners)
                 .then(|| map_cache(self.host.cache_bytes))
                 .flatten(),
+            splice_bytes: splice_bytes(self.host.cache_bytes, owners, self.host.shards),
             running: Arc::clone(&running),
             gateway: Arc::clone(&self.host.gateway),
             placement: Arc::clone(&placement),

@@ -221,6 +221,11 @@ pub(crate) fn cache_bytes(config: &Config, machine: Machine, owners: u16, buffer
     }
 }
 
+/// What each shard's sockets may hold of the owners' caches. The kernel cannot reclaim that.
+pub(crate) fn splice_bytes(cache_bytes: u64, owners: u16, shards: u16) -> usize {
+    (cache_bytes / 16 * u64::from(owners) / u64::from(shards)) as usize
+}
+
 /// The limits on clients' state. Their defaults share what records (`buffers`, on all shards) and requests leave.
 pub(crate) fn state_limits(config: &Config, machine: Machine, shards: u16, buffers: u64) -> MemoryLimits {
     let requests = RESPONSE_OVERHEAD * config.limits.max_shard_bytes as u64 * u64::from(shards);

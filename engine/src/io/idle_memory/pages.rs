@@ -1,7 +1,8 @@
 //! The kernel's [`IdleMemory`].
 //!
 //! Its pages are marked with `MADV_FREE`. They count as available, are never swapped, and read as zeros once they are reclaimed.
-//! A write to a page removes its mark, which is how a page is kept while it is lent.
+//! A write to a page removes its mark, which is how a page is kept while it is lent. The kernel makes that write: to touch each page
+//! from here would cost more than to send it.
 //! A thread of their own fills them, so that no shard waits for a page fault or spends time on the copy.
 //! They are small pages: in a virtual machine the first touch of a huge one can hold a CPU for milliseconds.
 
@@ -19,6 +20,7 @@ use super::witness::Witness;
 use super::{IdleMemory, Write};
 use crate::io::buf::BufSlice;
 use crate::io::probe::page_size;
+use crate::io::threads::Policy;
 
 /// Pages are marked once so many bytes are written, or after a pause, because each call interrupts the other threads.
 const MARK_BYTES: usize = 4 << 20;
@@ -88,25 +90,35 @@ impl Mapping {
         unsafe { std::slice::from_raw_parts(self.address(page), self.page_bytes) }
     }
 
-    /// A mark also makes a page look unused, so that the kernel would reclaim what is read often as early as the rest.
-    fn mark_as_used(&self, pages: Range<usize>) {
-        // It has worked for these pages before.
-        _ = self.advise(pages.clone(), libc::MADV_FREE);
-        for page in pages {
-            // SAFETY: the page lies in the mapping. If it is reclaimed, this reads a zero.
-            unsafe { self.address(page).read_volatile() };
-        }
+    /// Removes the pages' marks, and makes them count as used. Returns whether that took a page fault, as each reclaimed one does.
+    fn populate(&self, pages: Range<usize>) -> io::Result<bool> {
+        let before = page_faults()?;
+        self.advise(pages, libc::MADV_POPULATE_WRITE)?;
+        Ok(page_faults()? != before)
     }
 
-    /// None of the pages may be lent.
+    /// None of the pages may be lent if the advice can discard them.
     fn advise(&self, pages: Range<usize>, advice: i32) -> io::Result<()> {
         assert!(pages.end <= self.pages, "within the mapping");
         let (start, len) = (self.address(pages.start), pages.len() * self.page_bytes);
-        // SAFETY: the pages lie in the mapping, and nothing refers to them.
+        // SAFETY: the pages lie in the mapping, and nothing refers to those that may change.
         match unsafe { libc::madvise(start.cast(), len, advice) } {
             0 => Ok(()),
             _ => Err(io::Error::last_os_error()),
         }
+    }
+}
+
+/// Those of the calling thread.
+fn page_faults() -> io::Result<libc::c_long> {
+    // SAFETY: zeros are a valid `rusage`, which lives across the call.
+    let (status, usage) = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        (libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage), usage)
+    };
+    match status {
+        0 => Ok(usage.ru_minflt.wrapping_add(usage.ru_majflt)),
+        _ => Err(io::Error::last_os_error()),
     }
 }
 
@@ -131,13 +143,19 @@ impl Drop for Loan {
     }
 }
 
+/// A write, and whether it needs new pages. A socket may refer to a page long after its loan has ended.
+type Job = (Write, bool);
+
 /// The kernel's [`IdleMemory`].
 #[derive(Debug)]
 pub struct LazyPages {
     mapping: Arc<Mapping>,
-    jobs: Sender<Write>,
+    jobs: Sender<Job>,
     /// The number of each page's loans.
     loans: Vec<u32>,
+    /// Since each was written. A page that is found lost has been replaced, and takes no further fault.
+    was_lent: Vec<bool>,
+    is_lost: Vec<bool>,
     ended: (Sender<Range<usize>>, Receiver<Range<usize>>),
 }
 
@@ -148,6 +166,9 @@ impl LazyPages {
     /// When the kernel refuses the mapping or the thread.
     pub fn new(capacity: usize) -> io::Result<LazyPages> {
         let (mapping, (jobs, queue)) = (Arc::new(Mapping::new(capacity)?), channel());
+        if mapping.pages > 0 && !mapping.populate(0..1)? {
+            return Err(io::Error::other("this kernel does not count page faults"));
+        }
         let filler = Filler {
             mapping: Arc::clone(&mapping),
             unmarked: Vec::new(),
@@ -164,23 +185,28 @@ impl LazyPages {
         Ok(LazyPages {
             jobs,
             loans: vec![0; mapping.pages],
+            was_lent: vec![false; mapping.pages],
+            is_lost: vec![false; mapping.pages],
             ended: channel(),
             mapping,
         })
     }
 
-    /// Counts a loan of a page whose write has completed. Returns whether it is intact.
-    fn hold(&mut self, page: usize) -> bool {
-        let first = self.mapping.address(page);
-        if self.loans[page] == 0 {
-            // SAFETY: the page lies in the mapping, and nothing refers to it.
-            unsafe { first.write_volatile(first.read_volatile()) };
-            // The page is read only once it can no longer be replaced.
-            std::sync::atomic::compiler_fence(Ordering::SeqCst);
+    /// Counts a loan of pages whose write has completed. Returns whether they are intact.
+    fn hold(&mut self, pages: Range<usize>) -> bool {
+        self.loans[pages.clone()].iter_mut().for_each(|it| *it += 1);
+        self.was_lent[pages.clone()].fill(true);
+        match self.mapping.populate(pages.clone()) {
+            Ok(false) => {}
+            // A page that the kernel is moving also takes a fault.
+            Ok(true) => pages.clone().for_each(|page| {
+                // SAFETY: a page with a loan is neither marked nor written. Its witness was stored before its write completed.
+                let is_intact = unsafe { (*self.mapping.witness(page)).confirms(self.mapping.page(page)) };
+                self.is_lost[page] |= !is_intact;
+            }),
+            Err(_) => self.is_lost[pages.clone()].fill(true),
         }
-        self.loans[page] += 1;
-        // SAFETY: a page with a loan is neither marked nor written. Its witness was stored before its write completed.
-        unsafe { (*self.mapping.witness(page)).confirms(self.mapping.page(page)) }
+        !self.is_lost[pages].contains(&true)
     }
 
     fn release(&mut self, pages: Range<usize>) {
@@ -188,7 +214,8 @@ impl LazyPages {
         loans.iter_mut().for_each(|it| *it -= 1);
         for run in loans.chunk_by(|a, b| (*a == 0) == (*b == 0)) {
             if run[0] == 0 {
-                self.mapping.mark_as_used(start..start + run.len());
+                // It has worked for these pages before.
+                _ = self.mapping.advise(start..start + run.len(), libc::MADV_FREE);
             }
             start += run.len();
         }
@@ -206,7 +233,13 @@ impl IdleMemory for LazyPages {
 
     fn write(&mut self, write: Write) {
         assert!(write.at.is_multiple_of(self.page_bytes()) && !self.is_lent(write.range()));
-        _ = self.jobs.send(write);
+        let pages = self.mapping.pages_of(&write.range());
+        let needs_new_pages = self.was_lent[pages.clone()].contains(&true);
+        if needs_new_pages {
+            self.was_lent[pages.clone()].fill(false);
+            self.is_lost[pages].fill(false);
+        }
+        _ = self.jobs.send((write, needs_new_pages));
     }
 
     fn completed_bytes(&mut self) -> u64 {
@@ -215,8 +248,8 @@ impl IdleMemory for LazyPages {
 
     fn lend(&mut self, range: Range<usize>) -> Option<BufSlice> {
         let pages = self.mapping.pages_of(&range);
-        if let Some(lost) = pages.clone().find(|page| !self.hold(*page)) {
-            self.release(pages.start..lost + 1);
+        if !self.hold(pages.clone()) {
+            self.release(pages);
             return None;
         }
         let loan = Loan {
@@ -250,11 +283,8 @@ struct Filler {
 }
 
 impl Filler {
-    fn run(mut self, jobs: &Receiver<Write>) -> io::Result<()> {
-        // A batch thread preempts nobody when it wakes, but gets its share of a busy CPU. With less, it could starve while it holds
-        // a lock, or while it frees the memory of a killed process.
-        // SAFETY: zeros are a valid parameter, which is read only during the call.
-        unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &std::mem::zeroed::<libc::sched_param>()) };
+    fn run(mut self, jobs: &Receiver<Job>) -> io::Result<()> {
+        _ = Policy::Batch.apply();
         loop {
             let next = if self.unmarked.is_empty() {
                 jobs.recv().map_err(RecvTimeoutError::from)
@@ -269,8 +299,11 @@ impl Filler {
         }
     }
 
-    fn write(&mut self, write: Write) -> io::Result<()> {
+    fn write(&mut self, (write, needs_new_pages): Job) -> io::Result<()> {
         let pages = self.mapping.pages_of(&write.range());
+        if needs_new_pages {
+            self.mapping.advise(pages.clone(), libc::MADV_DONTNEED)?;
+        }
         self.unmarked_bytes += write.range().len();
         self.copy(write, pages.start);
         for page in pages.clone() {
@@ -356,6 +389,18 @@ mod tests {
         assert!(!pages.is_lent(0..8 * MIB));
         pages.reclaim();
         assert!(pages.lend(MIB..2 * MIB).is_none());
+    }
+
+    #[test]
+    fn a_lost_page_stays_lost_until_it_is_written() {
+        let mut pages = LazyPages::new(8 * MIB).unwrap();
+        pages.store(&vec![7; 4 * MIB]);
+        pages.reclaim();
+        for _ in 0..2 {
+            assert!(pages.lend(0..MIB).is_none());
+        }
+        pages.store(&vec![8; MIB]);
+        assert!(*pages.lend(0..MIB).unwrap() == *vec![8; MIB]);
     }
 
     #[test]

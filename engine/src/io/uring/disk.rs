@@ -207,6 +207,7 @@ pub(super) struct DiskDriver {
     block_queue: Option<Arc<BlockQueue>>,
     /// The writes in flight that include a flush, by `RWF_DSYNC` or `O_DSYNC`.
     synced_writes: Vec<OpId>,
+    last_synced_bytes: usize,
     /// Directories used since the last [`DiskOp::SyncAll`], which looks up their file systems on the helper thread.
     directories: BTreeSet<String>,
     /// Operations that completed without the ring. The next turn delivers them.
@@ -230,6 +231,7 @@ impl DiskDriver {
             syncs: Arc::clone(&cfg.syncs),
             block_queue: None,
             synced_writes: Vec::new(),
+            last_synced_bytes: 0,
             directories: BTreeSet::new(),
             ready: VecDeque::new(),
             direct_refused: cfg.plain,
@@ -276,6 +278,11 @@ impl DiskDriver {
         self.flights.len() + self.queue.len() + self.ready.len()
     }
 
+    /// The size of the latest synced write, if any is in flight.
+    pub(super) fn synced_write_bytes(&self) -> Option<usize> {
+        (!self.synced_writes.is_empty()).then_some(self.last_synced_bytes)
+    }
+
     /// Whether [`DiskDriver::pop_ready`] has something.
     pub(super) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
@@ -314,8 +321,11 @@ impl DiskDriver {
 
     /// Starts an operation, applying any injected fault.
     fn start(&mut self, ring: &mut Ring, op: OpId, disk_op: DiskOp) {
-        if matches!(disk_op, DiskOp::Write { .. }) && self.is_urgent(&disk_op) {
+        if let DiskOp::Write { bufs, .. } = &disk_op
+            && self.is_urgent(&disk_op)
+        {
             self.synced_writes.push(op);
+            self.last_synced_bytes = inject::total(bufs);
         }
         match self.injection(&disk_op) {
             None => self.begin(ring, op, disk_op),

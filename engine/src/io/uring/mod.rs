@@ -20,6 +20,7 @@ mod disk;
 mod helper;
 mod inject;
 mod kernel;
+mod naps;
 mod net;
 mod portable;
 mod recv_buffers;
@@ -28,6 +29,7 @@ mod ring;
 mod short_turns;
 mod slab;
 mod socket;
+mod splice;
 mod syncs;
 
 use std::collections::VecDeque;
@@ -60,6 +62,7 @@ use super::{Completion, Disk, DiskError, DiskGone, DiskOp, Done, NetEvent, NetOp
 use crate::names;
 use crate::types::Now;
 use disk::DiskDriver;
+use naps::Naps;
 use net::NetDriver;
 use recv_buffers::RecvBuffers;
 use ring::{Cqe, Kind, Ring, Tag};
@@ -238,6 +241,7 @@ pub struct Reactor {
     cqes: VecDeque<Cqe>,
     turn_bytes: usize,
     short_turns: ShortTurns,
+    naps: Naps,
     grain: usize,
     direct_warned: bool,
     /// Whether a mailbox wake-up arrived during [`Disk::run`] and is still to be reported.
@@ -291,6 +295,7 @@ impl Reactor {
             cqes: VecDeque::new(),
             turn_bytes: cfg.turn_bytes.max(1),
             short_turns: ShortTurns::default(),
+            naps: Naps::default(),
             grain,
             direct_warned: false,
             mail_pending: false,
@@ -445,9 +450,8 @@ impl Reactor {
     ) -> Result<(), RingError> {
         self.send_wakes();
         self.net.arm_deferred_receives(&mut self.ring);
-        let send_bytes = if self.short_turns.was_last() { 0 } else { self.turn_bytes.div_ceil(2) };
-        self.net.start_sends(&mut self.ring, send_bytes);
-        let mut wait = self.wait_timeout(wait_until);
+        let longest = self.start_sends()?;
+        let mut wait = self.wait_timeout(wait_until).into_iter().chain(longest).min();
         let mut mail = std::mem::take(&mut self.mail_pending);
         if mail {
             wait = Some(Duration::ZERO);
@@ -473,9 +477,31 @@ impl Reactor {
         reaped
     }
 
+    /// Returns how long the turn may wait before it continues with them.
+    fn start_sends(&mut self) -> Result<Option<Duration>, RingError> {
+        self.net.start_small_sends(&mut self.ring);
+        let (written, queued) = (self.disk.synced_write_bytes(), self.net.next_large_bytes());
+        if let Some(nanos) = self.naps.plan(written, queued, || now().mono) {
+            return Ok(Some(Duration::from_nanos(nanos)));
+        }
+        let budget = if self.short_turns.was_last() { 0 } else { self.turn_bytes.div_ceil(2) };
+        // A splice runs at once, so it would overtake a journal write or an acknowledgement.
+        let enters_early = budget > 0 && self.net.is_splice_next() && self.ring.has_queued();
+        if enters_early {
+            self.ring.enter(Some(Duration::ZERO))?;
+        }
+        self.net.start_large_sends(&mut self.ring, budget);
+        Ok((enters_early || self.net.has_large_sends()).then_some(Duration::ZERO))
+    }
+
     /// Long sends are cheaper, but delay all else by several hundred microseconds.
     pub fn allow_long_sends(&mut self, are_allowed: bool) {
         self.net.allow_long_sends(are_allowed);
+    }
+
+    /// Lets the sockets hold so many more bytes of the cache's pages, instead of copies.
+    pub fn allow_splices(&mut self, bytes: usize) {
+        self.net.allow_splices(bytes);
     }
 
     /// How long this turn may wait.

@@ -22,6 +22,7 @@ use super::recv_buffers::RecvBuffers;
 use super::request::{ReadyCall, Request};
 use super::ring::{Cqe, Kind, Ring, Tag};
 use super::slab::{Key, Slab};
+use super::splice::{Held, Part, Splicer};
 use super::{clock, socket};
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::io::{ConnId, NetEvent, NetOp, Socket};
@@ -133,23 +134,26 @@ impl SendQueue {
         })
     }
 
+    /// The next bytes to send.
+    fn parts(&self, max_bytes: usize) -> impl Iterator<Item = Part<'_>> + Clone {
+        let bufs = self.bufs.iter().take(MAX_SLICES);
+        bufs.scan((self.skip, max_bytes), |(skip, left), buf| {
+            let rest = &buf[std::mem::take(skip)..];
+            let (bytes, is_lent) = (&rest[..rest.len().min(*left)], buf.is_lent());
+            *left -= bytes.len();
+            (!bytes.is_empty()).then_some(Part { bytes, is_lent })
+        })
+    }
+
     /// Points the vector at the next bytes to send; false when there are none.
     fn fill(&mut self, max_bytes: usize) -> bool {
-        self.iovecs.clear();
-        let (mut skip, mut bytes) = (self.skip, 0);
-        for buf in self.bufs.iter().take(MAX_SLICES) {
-            let rest = &buf[skip..];
-            skip = 0;
-            let len = rest.len().min(max_bytes - bytes);
-            self.iovecs.push(libc::iovec {
-                iov_base: rest.as_ptr().cast_mut().cast(),
-                iov_len: len,
-            });
-            bytes += len;
-            if bytes == max_bytes {
-                break;
-            }
-        }
+        let mut iovecs = std::mem::take(&mut self.iovecs);
+        iovecs.clear();
+        iovecs.extend(self.parts(max_bytes).map(|part| libc::iovec {
+            iov_base: part.bytes.as_ptr().cast_mut().cast(),
+            iov_len: part.bytes.len(),
+        }));
+        self.iovecs = iovecs;
         self.message.msg_iov = self.iovecs.as_mut_ptr();
         self.message.msg_iovlen = self.iovecs.len();
         !self.iovecs.is_empty()
@@ -194,6 +198,7 @@ struct Conn {
     /// Whether the peer has closed its side. Set only with `reports_eof`.
     eof: bool,
     send: Box<SendQueue>,
+    held: Held,
 }
 
 impl Conn {
@@ -248,6 +253,7 @@ struct Listener {
 enum Ready {
     Adopted { conn: ConnId, tag: u64 },
     HungUp { conn: ConnId, unread: usize },
+    Sent { conn: ConnId, bytes: usize },
     Closed { conn: ConnId },
     Released { conn: ConnId, socket: Socket },
 }
@@ -264,6 +270,7 @@ pub(super) struct NetDriver {
     to_send: Vec<Key>,
     large_sends: VecDeque<Key>,
     send_bytes: usize,
+    splicer: Splicer,
     /// See [`super::Reactor::report_eof`].
     reports_eof: bool,
     /// See [`super::Reactor::hand_out_connections`].
@@ -297,6 +304,7 @@ impl NetDriver {
             to_send: Vec::new(),
             large_sends: VecDeque::new(),
             send_bytes: SEND_BYTES,
+            splicer: Splicer::default(),
             reports_eof: false,
             handed_out: None,
         }
@@ -304,6 +312,10 @@ impl NetDriver {
 
     pub(super) fn allow_long_sends(&mut self, are_allowed: bool) {
         self.send_bytes = if are_allowed { LONG_SEND_BYTES } else { SEND_BYTES };
+    }
+
+    pub(super) fn allow_splices(&mut self, bytes: usize) {
+        self.splicer.add_room(bytes);
     }
 
     pub(super) fn report_eof(&mut self) {
@@ -320,9 +332,8 @@ impl NetDriver {
         }
     }
 
-    /// Starts one send per connection. The kernel copies the data during `io_uring_enter`, so large sends take turns
-    /// within `budget` bytes.
-    pub(super) fn start_sends(&mut self, ring: &mut Ring, mut budget: usize) {
+    /// Starts one send per connection, but only lists the large ones.
+    pub(super) fn start_small_sends(&mut self, ring: &mut Ring) {
         for key in self.to_send.drain(..) {
             match self.conns.get_mut(key) {
                 Some(conn) if conn.send.next_bytes(self.send_bytes) <= SMALL_SEND => {
@@ -331,14 +342,55 @@ impl NetDriver {
                 _ => self.large_sends.push_back(key),
             }
         }
+    }
+
+    fn next_large_send(&self) -> Option<&Conn> {
+        self.conns.get(*self.large_sends.front()?)
+    }
+
+    /// What is queued on the connection of the next large send.
+    pub(super) fn next_large_bytes(&self) -> usize {
+        self.next_large_send()
+            .map_or(0, |conn| conn.send.next_bytes(usize::MAX))
+    }
+
+    pub(super) fn is_splice_next(&self) -> bool {
+        let next = self.next_large_send();
+        next.is_some_and(|conn| self.splicer.takes(conn.send.parts(self.send_bytes)))
+    }
+
+    /// They take the shard's own time, so they take turns within `budget` bytes.
+    pub(super) fn start_large_sends(&mut self, ring: &mut Ring, mut budget: usize) {
         while budget > 0
             && let Some(key) = self.large_sends.pop_front()
         {
             if let Some(conn) = self.conns.get_mut(key) {
                 budget = budget.saturating_sub(conn.send.next_bytes(self.send_bytes));
-                arm_send(ring, key, conn, self.send_bytes);
+                self.start_large_send(ring, key);
             }
         }
+    }
+
+    fn start_large_send(&mut self, ring: &mut Ring, key: Key) {
+        let Some(conn) = self.conns.get_mut(key) else {
+            return;
+        };
+        let Some(spliced) = self
+            .splicer
+            .send(&conn.fd, &mut conn.held, conn.send.parts(self.send_bytes))
+        else {
+            return arm_send(ring, key, conn, self.send_bytes);
+        };
+        conn.send.advance(spliced.bytes);
+        conn.send.is_listed = false;
+        self.ready.push_back(Ready::Sent {
+            conn: conn_id(key),
+            bytes: spliced.bytes,
+        });
+        if !spliced.is_complete {
+            arm_send(ring, key, conn, self.send_bytes);
+        }
+        self.reconcile(ring, key);
     }
 
     /// The number of open connections.
@@ -352,7 +404,11 @@ impl NetDriver {
     }
 
     pub(super) fn has_ready(&self) -> bool {
-        !self.ready.is_empty() || !self.large_sends.is_empty()
+        !self.ready.is_empty()
+    }
+
+    pub(super) fn has_large_sends(&self) -> bool {
+        !self.large_sends.is_empty()
     }
 
     /// Delivers the events that arose without a kernel completion.
@@ -361,6 +417,7 @@ impl NetDriver {
             handler(match ready {
                 Ready::Adopted { conn, tag } => NetEvent::Adopted { conn, tag },
                 Ready::HungUp { conn, unread } => NetEvent::HungUp { conn, unread },
+                Ready::Sent { conn, bytes } => NetEvent::Sent { conn, bytes },
                 Ready::Closed { conn } => NetEvent::Closed { conn },
                 Ready::Released { conn, socket } => NetEvent::Released { conn, socket },
             });
@@ -542,6 +599,7 @@ impl NetDriver {
             ration: None,
             eof: false,
             send: SendQueue::new(),
+            held: Held::default(),
         })
     }
 
@@ -581,6 +639,7 @@ impl NetDriver {
             Phase::Open | Phase::Flushing => false,
         };
         if leaving && let Some(gone) = self.conns.remove(key) {
+            self.splicer.on_closed(&gone.held);
             let conn = conn_id(key);
             self.ready.push_back(match gone.phase {
                 Phase::Releasing => Ready::Released {
@@ -649,6 +708,9 @@ impl NetDriver {
             conn.receive = Receive::Off;
         }
         let phase = conn.phase;
+        if cqe.result > 0 {
+            self.splicer.on_received(&conn.fd, &mut conn.held);
+        }
         match cqe.result {
             count if count > 0 && filling => take_fill(key, conn, count as usize, handler),
             count if count > 0 => {

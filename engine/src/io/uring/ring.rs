@@ -155,6 +155,7 @@ enum Backend {
 pub(super) struct Ring {
     backend: Backend,
     in_flight: usize,
+    has_queued: bool,
     pub(super) features: RingFeatures,
     pub(super) stats: RingStats,
 }
@@ -170,6 +171,7 @@ impl Ring {
         Ok(Ring {
             backend,
             in_flight: 0,
+            has_queued: false,
             features,
             stats: RingStats::default(),
         })
@@ -205,6 +207,11 @@ impl Ring {
         self.in_flight
     }
 
+    /// Whether a request waits for the next enter.
+    pub(super) fn has_queued(&self) -> bool {
+        self.has_queued
+    }
+
     /// Queues a request for the next enter.
     ///
     /// # Safety
@@ -212,6 +219,7 @@ impl Ring {
     #[inline]
     pub(super) unsafe fn push(&mut self, tag: Tag, request: Request) {
         self.in_flight += 1;
+        self.has_queued = true;
         self.stats.submitted += 1;
         // SAFETY: the caller's.
         unsafe {
@@ -236,6 +244,7 @@ impl Ring {
 
     /// Submits what is queued and waits for a completion: not at all with `Some(0)`, forever with `None`.
     pub(super) fn enter(&mut self, wait: Option<Duration>) -> Result<(), RingError> {
+        self.has_queued = false;
         match &mut self.backend {
             Backend::Kernel(ring) => ring.enter(wait, &mut self.stats),
             Backend::Portable(driver) => {

@@ -78,6 +78,14 @@ pub(super) fn unread_after_hang_up(fd: &OwnedFd) -> Option<usize> {
     has_hung_up.then_some(unread as usize)
 }
 
+/// The bytes that are queued for sending, or sent and not acknowledged.
+pub(super) fn unacknowledged(fd: &OwnedFd) -> Option<usize> {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: a call on our own descriptor; the counter lives across it.
+    let status = unsafe { libc::ioctl(fd.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    usize::try_from(bytes).ok().filter(|_| status == 0)
+}
+
 fn bind(fd: &OwnedFd, addr: SocketAddr) -> io::Result<()> {
     let fd = fd.as_raw_fd();
     let result = match addr {

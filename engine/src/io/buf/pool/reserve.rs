@@ -44,10 +44,7 @@ fn wanted_slabs(resident: usize, limit: usize) -> usize {
 }
 
 fn refill() {
-    // A batch thread does not preempt the shard that wakes it. An idle one could starve while it holds a lock of the
-    // address space.
-    // SAFETY: zeros are a valid parameter, which is read only during the call.
-    unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &std::mem::zeroed::<libc::sched_param>()) };
+    _ = crate::io::threads::Policy::Batch.apply();
     loop {
         drop(TAKEN.wait_while(ready(), |slabs| {
             slabs.len() >= wanted_slabs(RESIDENT.load(Ordering::Relaxed), LIMIT.load(Ordering::Relaxed))

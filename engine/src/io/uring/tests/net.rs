@@ -629,6 +629,7 @@ fn lent_pages_arrive_as_they_were_although_the_cache_reuses_them() {
 
     let dir = TempDir::new().unwrap();
     let mut reactor = Reactor::new(&config(&dir)).unwrap();
+    reactor.allow_splices(64 << 20);
     let (conn, mut client) = accept_one(&mut reactor);
     let (mut pages, mut expected) = (LazyPages::new(32 << 20).unwrap(), Vec::new());
     let mut send = |seed, len| {
@@ -667,30 +668,50 @@ fn lent_pages_arrive_as_they_were_although_the_cache_reuses_them() {
 }
 
 #[test]
-fn a_peer_that_reads_nothing_holds_no_page_of_the_cache() {
+fn peers_that_read_nothing_hold_no_more_of_the_cache_than_the_budget() {
     use crate::io::idle_memory::{IdleMemory, LazyPages};
 
     const LEN: usize = 60_000;
     let dir = TempDir::new().unwrap();
     let mut reactor = Reactor::new(&config(&dir)).unwrap();
-    let (conn, mut client) = accept_one(&mut reactor);
-    let (mut pages, payload) = (LazyPages::new(4 << 20).unwrap(), pattern(1, 4 << 20));
-    pages.store(&payload);
-    let bufs = vec![pages.lend(0..LEN).unwrap()];
-    reactor.submit_net(NetOp::Send { conn, bufs });
-    while pages.is_lent(0..LEN) {
-        turn(&mut reactor);
-        pages.end_loans();
-    }
-    // The kernel skips a page that another CPU has yet to put on its lists.
-    let is_reclaimed = |_| {
-        pages.reclaim();
-        let is_lost = pages.lend(0..LEN).is_none();
-        pages.end_loans();
-        is_lost
+    reactor.allow_splices(LEN * 3 / 2);
+    let [(first, mut reader), (second, mut stalled)] = [(); 2].map(|()| accept_one(&mut reactor));
+    let payload = pattern(1, 4 << 20);
+    let holds_what_it_is_sent = |reactor: &mut Reactor, conn| {
+        let mut pages = LazyPages::new(4 << 20).unwrap();
+        pages.store(&payload);
+        let bufs = vec![pages.lend(0..LEN).unwrap()];
+        reactor.submit_net(NetOp::Send { conn, bufs });
+        while pages.is_lent(0..LEN) {
+            turn(reactor);
+            pages.end_loans();
+        }
+        // The kernel skips a page that another CPU has yet to put on its lists.
+        (0..100).all(|_| {
+            pages.reclaim();
+            let is_intact = pages.lend(0..LEN).is_some();
+            pages.end_loans();
+            is_intact
+        })
     };
-    assert!((0..100).any(is_reclaimed));
-    let mut got = vec![0; LEN];
-    client.read_exact(&mut got).unwrap();
-    assert!(got == payload[..LEN]);
+    assert!(holds_what_it_is_sent(&mut reactor, first));
+    assert!(!holds_what_it_is_sent(&mut reactor, second));
+    for client in [&mut reader, &mut stalled] {
+        let mut got = vec![0; LEN];
+        client.read_exact(&mut got).unwrap();
+        assert!(got == payload[..LEN]);
+    }
+
+    reader.write_all(b"next request").unwrap();
+    assert!(matches!(turn(&mut reactor).pop_front(), Some(Seen::Received(..))));
+    assert!(holds_what_it_is_sent(&mut reactor, second));
+    assert!(!holds_what_it_is_sent(&mut reactor, first));
+
+    reactor.submit_net(NetOp::Close {
+        conn: second,
+        abort: true,
+    });
+    while !turn(&mut reactor).iter().any(|it| matches!(it, Seen::Closed(_))) {}
+    reader.read_exact(&mut vec![0; LEN]).unwrap();
+    assert!(holds_what_it_is_sent(&mut reactor, first));
 }
