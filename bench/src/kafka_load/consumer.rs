@@ -23,6 +23,8 @@ const MAX_WAIT_MS: i32 = 500;
 const MAX_BYTES: i32 = 50 << 20;
 /// How soon idle consumers notice that the run has ended.
 const TICK: Duration = Duration::from_millis(20);
+/// Just long enough for the thread to leave its core.
+const GIVE_WAY: Duration = Duration::from_micros(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
@@ -52,6 +54,7 @@ struct Connection {
 pub(super) struct Consumers<'a> {
     topic: &'a Topic,
     mode: Mode,
+    gives_way: bool,
     starts: BTreeMap<i32, i64>,
     connections: Vec<Connection>,
     poller: Poller,
@@ -100,12 +103,19 @@ impl<'a> Consumers<'a> {
         Ok(Consumers {
             topic,
             mode,
+            gives_way: false,
             starts,
             connections,
             poller,
             counts: Consumed::default(),
             timeline: Vec::new(),
         })
+    }
+
+    /// Pauses after each response. The kernel's workers, which complete a broker's writes, are in another scheduling group, and
+    /// preempt not even an idle thread of this one.
+    pub(super) fn give_way(&mut self) {
+        self.gives_way = true;
     }
 
     /// Runs each group on a thread. `done` says that the producers have finished.
@@ -176,6 +186,9 @@ impl<'a> Consumers<'a> {
             self.poller.update(index, stream)?;
             if self.receive(index, window)? {
                 self.fetch(index)?;
+                if self.gives_way {
+                    std::thread::sleep(GIVE_WAY);
+                }
             }
         }
         Ok(())

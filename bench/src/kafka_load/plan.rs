@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use ringfence_engine::io::threads::Policy;
+
 use super::Compression;
 use super::admin::Topic;
 use super::consumer::{Consumers, Mode};
@@ -18,7 +20,6 @@ use crate::timers::PreciseTimers;
 
 /// The length of a run that ends by its bytes.
 const UNLIMITED: Duration = Duration::from_secs(365 * 86_400);
-const LOWEST_PRIORITY: i32 = 19;
 
 /// When each batch, identified by partition and base offset, was due or arrived.
 pub(super) type Timeline = Vec<((i32, i64), Instant)>;
@@ -101,8 +102,11 @@ impl Plan<'_> {
         &self,
         senders: Vec<Sender>,
         tail: Vec<Consumers<'_>>,
-        readers: Vec<Consumers<'_>>,
+        mut readers: Vec<Consumers<'_>>,
     ) -> io::Result<Measurement> {
+        if !senders.is_empty() {
+            readers.iter_mut().for_each(Consumers::give_way);
+        }
         let _timers = PreciseTimers::enable();
         let (start, stop, done) = (Instant::now(), AtomicBool::new(false), AtomicBool::new(false));
         let window = self.window(start);
@@ -110,8 +114,9 @@ impl Plan<'_> {
             let tail = scope.spawn(|| Consumers::run_all(tail, &window, &done));
             let readers = scope.spawn(|| {
                 // Readers are always busy. A producer that waits for their core would measure the client, not the broker.
+                // A nice value is not enough: the kernel lets such a thread finish its time slice.
                 if !readers.is_empty() {
-                    rustix::process::setpriority_process(None, LOWEST_PRIORITY)?;
+                    Policy::Idle.apply()?;
                 }
                 Consumers::run_all(readers, &window, &done)
             });
