@@ -14,7 +14,8 @@ unit_tests=(--exclude ringfence-bench --lib)
 # Unit tests with these names try every step, order or size. The stage `models` runs them, and spares the short tier their time.
 exhaustive=(tier::tests::model:: ::frugality:: _every_step _any_step _any_transaction)
 # Without the tests' package, the dependencies would get other features. The stage `unit` runs the tests of its library.
-tool_tests=(--exclude=ringfence-{engine,protocol,client,core,sim,server,broker,harness} --lib --bins -- --skip layers:: --skip sim::model::)
+tools_only=(--exclude=ringfence-{engine,protocol,client,core,sim,server,broker,harness})
+tool_tests=("${tools_only[@]}" --lib --bins -- --skip layers:: --skip sim::model::)
 
 # first_steps [CLIENT]: does what the README begins with: starts a broker, types what it says, and stops it like Ctrl-C.
 first_steps() {

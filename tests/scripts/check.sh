@@ -182,6 +182,20 @@ test_a_second_clone_compiles_only_its_own_crates() {
     compiles repaired ringfence-toy
 }
 
+# features [OPTION]...: each crate of that part of the test build, with its features.
+features() {
+    cargo tree "${test_build[@]}" --prefix none --no-dedupe --format '{p} {f}' "$@" | sort -u
+}
+
+test_the_tests_of_the_tools_compile_no_crate_again() {
+    cd "$root"
+    source scripts/lib/stages.sh
+    features >"$base/all"
+    features "${tools_only[@]}" >"$base/tools"
+    grep ringfence-core "$base/tools"
+    fails grep -vxFf "$base/all" "$base/tools"
+}
+
 passed=0 failed=0 verdict=ok
 for test in $(compgen -A function test_); do
     base=$work/$test
