@@ -80,25 +80,21 @@ struct Stage {
 impl Stage {
     async fn read(remote: &Remote) -> Result<Stage, CliError> {
         let target = Target::connect(remote).await?;
-        let mut stage = Stage {
-            copies: Inventory::read(&target.client, |_| true).await?.copies,
-            layout: target.site.layout().await?,
+        let copies = Inventory::read(&target.client, |_| true).await?.copies;
+        let names = copies.iter().map(|it| it.name.clone()).collect();
+        let (layout, offsets) = GroupOffsets::read_whole(&target.site, &names).await?;
+        Ok(Stage {
             target,
-            offsets: GroupOffsets::default(),
-        };
-        stage.read_offsets().await?;
-        Ok(stage)
+            layout,
+            copies,
+            offsets,
+        })
     }
 
     async fn read_offsets(&mut self) -> Result<(), CliError> {
         let names = self.copies.iter().map(|it| it.name.clone()).collect();
-        self.offsets = GroupOffsets::read(&self.target.site, &self.layout, &names).await;
-        let error = self.offsets.error.as_ref();
-        error.map_or(Ok(()), |it| {
-            Err(CliError::failed(format!(
-                "cannot read the groups' offsets: {it}; retry"
-            )))
-        })
+        (self.layout, self.offsets) = GroupOffsets::read_whole(&self.target.site, &names).await?;
+        Ok(())
     }
 
     fn drilled(&self) -> impl Iterator<Item = &TopicCopy> + Clone {

@@ -20,6 +20,9 @@ const COMMITS_AT_ONCE: usize = 8;
 /// A running mirror gives up a commit after the first, and spends at most the second on groups that have failed before.
 const COMMIT_PATIENCE: Duration = Duration::from_secs(3);
 const RETRIES_PATIENCE: Duration = Duration::from_secs(6);
+/// A broker that has just stopped is still listed for a moment, and its groups then need a new coordinator.
+const READ_PATIENCE: Duration = Duration::from_secs(10);
+const READ_PAUSE: Duration = Duration::from_millis(250);
 /// A group was deleted after it was listed, or is of a kind without such offsets.
 const GROUP_ID_NOT_FOUND: i16 = 69;
 
@@ -57,6 +60,27 @@ impl GroupOffsets {
             all.error = all.error.or(part.error);
         }
         all
+    }
+
+    /// For a command that needs those of every group. Also returns the layout with which they were read.
+    pub(super) async fn read_whole(
+        site: &Site,
+        topics: &BTreeSet<String>,
+    ) -> site::Result<(Layout, GroupOffsets)> {
+        let began = Instant::now();
+        loop {
+            let layout = site.layout().await?;
+            let offsets = GroupOffsets::read(site, &layout, topics).await;
+            match &offsets.error {
+                None => return Ok((layout, offsets)),
+                Some(_) if began.elapsed() < READ_PATIENCE => tokio::time::sleep(READ_PAUSE).await,
+                Some(error) => {
+                    return Err(SiteError(format!(
+                        "cannot read the groups' offsets: {error}; retry"
+                    )));
+                }
+            }
+        }
     }
 
     async fn read_at(site: &Site, address: &str, topics: &BTreeSet<String>) -> site::Result<GroupOffsets> {

@@ -97,11 +97,8 @@ impl Resync {
 
     /// Deletes the records that only this cluster has.
     async fn truncate(&self, target: &Target, copies: &[&TopicCopy]) -> Result<(), CliError> {
-        let (layout, names) = (
-            target.site.layout().await?,
-            copies.iter().map(|it| it.name.clone()).collect(),
-        );
-        let offsets = GroupOffsets::read(&target.site, &layout, &names).await;
+        let names = copies.iter().map(|it| it.name.clone()).collect();
+        let (layout, offsets) = GroupOffsets::read_whole(&target.site, &names).await?;
         let ends = target.site.bounds(&layout, names.iter(), Bound::End).await;
         let (mut starts, mut lines) = (Positions::new(), Vec::new());
         for copy in copies {
@@ -122,9 +119,9 @@ impl Resync {
                 .filter(|(index, _)| self.is_selected(*index));
             starts.extend(chosen.map(|(index, start)| (copy.at(index), start.0.cast_signed())));
         }
-        if offsets.error.is_some() || starts.keys().any(|at| !ends.contains_key(at)) {
+        if starts.keys().any(|at| !ends.contains_key(at)) {
             return Err(CliError::failed(
-                "a leader or a coordinator does not answer, so nothing was changed; retry",
+                "a leader does not answer, so nothing was changed; retry",
             ));
         }
         lines.push("This deletes those records for good, and the source's take their offsets.".to_owned());
