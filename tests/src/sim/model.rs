@@ -360,7 +360,7 @@ impl Partition {
     }
 
     /// Checks that every record between the known log start and `start` was deleted by request or by retention.
-    fn check_retention(&self, start: u64, wall_ms: i64) -> Result<(), Violation> {
+    pub(super) fn check_retention(&self, start: u64, wall_ms: i64) -> Result<(), Violation> {
         let from = self.start_known.max(self.start_requested);
         if start <= from {
             return Ok(());

@@ -299,7 +299,17 @@ impl Runner {
         let start = view.map_or(0, |view| view.log_start.0);
         let was_truncated = !partition.truncated_batches.is_empty();
         let starts = [start, partition.start_known, partition.start_requested];
-        if starts.into_iter().any(|start| expect(start) == found) || was_truncated {
+        // A log that is being deleted has no view. Its start may be any that retention or a request allows.
+        let hidden = found
+            .map(|it| it.0)
+            .zip(self.node.as_ref())
+            .filter(|(start, node)| {
+                view.is_none()
+                    && partition.is_dropping()
+                    && partition.check_retention(*start, node.now().wall_ms).is_ok()
+            });
+        let mut starts = starts.into_iter().chain(hidden.map(|it| it.0));
+        if starts.any(|start| expect(start) == found) || was_truncated {
             Ok(())
         } else {
             let expect = expect(start);
