@@ -100,9 +100,12 @@ impl Splicer {
 fn open_pipe() -> io::Result<(PipeReader, PipeWriter)> {
     let (reader, writer) = io::pipe()?;
     fcntl_setfl(&writer, OFlags::NONBLOCK)?;
-    // SAFETY: the call touches no memory. If it fails, the pipe keeps its size.
-    unsafe { libc::fcntl(writer.as_raw_fd(), libc::F_SETPIPE_SZ, PIPE_BYTES) };
-    Ok((reader, writer))
+    // SAFETY: the call touches no memory.
+    match unsafe { libc::fcntl(writer.as_raw_fd(), libc::F_SETPIPE_SZ, PIPE_BYTES) } {
+        // The user's pipes have used up their memory. A copy is faster than splices of a few pages.
+        ..0 => Err(io::Error::last_os_error()),
+        _ => Ok((reader, writer)),
+    }
 }
 
 /// Returns how many bytes the pipe has taken. Those that are not lent are copied, because their memory is reused.
